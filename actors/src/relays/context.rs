@@ -13,7 +13,7 @@ use std::{
 
 use postroad_cluster::{
     id::{Generation, LinkId, NodeId, Version},
-    limits::{CALL_TIMEOUT, FLOW_WAIT_DEFAULT_SECONDS},
+    limits::{CALL_TIMEOUT, FLOW_WAIT_DEFAULT_SECONDS, SNAPSHOT_CHECK_INTERVAL},
     relays::{
         drain::{self, DrainNotice},
         grant::SignedGrant,
@@ -36,6 +36,7 @@ use super::{
 };
 use crate::{
     context::{NodeContext, STOPPING_REASON},
+    ports::sleep,
     relay_call::{AnswerFuture, RelayCaller},
 };
 
@@ -192,6 +193,20 @@ impl RelaysContext {
     /// Whether this route was revoked, even if this node's snapshot still has it.
     pub fn is_revoked(&self, link: LinkId, generation: Generation) -> bool {
         self.revoked.look(|revocations| revocations.is_revoked(link, generation))
+    }
+
+    /// The link, once this node knows where it leads (RP-31): the revocation of its former target may come before the snapshot
+    /// that has the next one.
+    pub async fn settled_link(&self, link: LinkId) -> Option<LinkView> {
+        let limit = self.node.now().saturating_add(self.flow_wait());
+        loop {
+            let view = self.link(link)?;
+            let is_changed = self.revoked.look(|revocations| revocations.is_changed(link, view.generation));
+            if !is_changed || self.node.now() >= limit {
+                return Some(view);
+            }
+            sleep(&*self.node.clock, SNAPSHOT_CHECK_INTERVAL).await;
+        }
     }
 
     /// Whether a relay is stale for a link, so that its new flows avoid that relay (RP-35).

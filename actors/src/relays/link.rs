@@ -99,7 +99,7 @@ async fn accept(context: Arc<RelaysContext>, link: LinkId, listener: Arc<dyn Tcp
             accepted = listener.accept() => accepted,
         };
         match accepted {
-            Ok(tcp) => consumer::take(&context, link, tcp),
+            Ok(tcp) => consumer::take(&context, link, tcp).await,
             Err(error) => {
                 // Without free descriptors, accept fails again at once: the pause avoids a busy loop.
                 tracing::warn!(%link, %error, "cannot accept a connection");

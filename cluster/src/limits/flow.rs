@@ -100,6 +100,9 @@ pub const OPEN_FRAME_BYTES_MAX: usize = 4 << 10;
 /// How long a target may take to accept a connection.
 pub const TARGET_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How often a connection that is ahead of its node's snapshot checks for a newer one.
+pub const SNAPSHOT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
 /// Flows of one node; each holds a task and two sockets.
 pub const FLOWS_MAX: usize = 100_000;
 

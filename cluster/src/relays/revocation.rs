@@ -89,6 +89,13 @@ impl Revocations {
         self.routes.get(&link).is_some_and(|revocation| generation < revocation.below_generation)
     }
 
+    /// Whether the link leads elsewhere since that generation, and was not deleted.
+    #[must_use]
+    pub fn is_changed(&self, link: LinkId, generation: Generation) -> bool {
+        let newest = self.routes.get(&link).map(|revocation| revocation.below_generation);
+        newest.is_some_and(|newest| generation < newest && newest < Generation(u64::MAX))
+    }
+
     /// Whether a relay that has applied `applied` is stale for a link: it lacks a revocation of it that is older than
     /// [`REVOCATION_STALE_AFTER`], so nothing new of that link uses it.
     #[must_use]

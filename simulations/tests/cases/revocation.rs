@@ -354,6 +354,29 @@ async fn admission(case: &Revoked, relay: usize) -> Option<Code> {
     }
 }
 
+// RP-31: the same at the consumer's node, which learns from relays that the link has changed, and only later where it leads.
+#[test]
+fn rp31_a_connection_waits_for_its_new_route() {
+    run(|| async {
+        let mut case = Revoked::new(33).await;
+        let (web, db) = (case.fleet.web, case.fleet.db);
+        let flow = case.open().await;
+        case.fleet.cut_both(AMS, web, true);
+        let target_address = SocketAddr::new(case.fleet.world.hosts[db].host.ip(), FAR + 1).to_string();
+        let moved = listen(&case.fleet.world, db, FAR + 1);
+        case.fleet.world.propose(Action::LinkRetarget { link: case.link, target_address }).await.unwrap();
+        case.ends(flow).await;
+        tokio::time::sleep(seconds(2)).await;
+        let address = SocketAddr::new(case.fleet.world.hosts[web].host.ip(), NEAR);
+        let mut near = case.fleet.world.hosts[web].applications.tcp_connect(address).await.unwrap();
+        send(&mut *near.write, 9, 0, 8).await.unwrap();
+        tokio::time::sleep(seconds(3)).await;
+        case.fleet.cut_both(AMS, web, false);
+        let mut far = within("it goes to the new target", seconds(20), moved.accept()).await.unwrap();
+        assert_eq!(receive(&mut *far.read, 9, 0, 8).await, Ok(()));
+    });
+}
+
 // RP-31: a connection of the new route that is ahead of the target's snapshot is held, not refused.
 #[test]
 fn rp31_a_new_route_waits_for_its_target() {

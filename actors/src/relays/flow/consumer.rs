@@ -20,9 +20,10 @@ use super::{
 };
 use crate::relays::{RelaysContext, flow_stats::FlowSide};
 
-/// Opens a flow for an application's connection to a link.
-pub(crate) fn take(context: &Arc<RelaysContext>, link: LinkId, tcp: TcpStream) {
-    let Some(view) = context.link(link) else { return reset(tcp) };
+/// Opens a flow for an application's connection to a link. While it is not known where that leads, the next connections wait in the
+/// system's queue.
+pub(crate) async fn take(context: &Arc<RelaysContext>, link: LinkId, tcp: TcpStream) {
+    let Some(view) = context.settled_link(link).await else { return reset(tcp) };
     let counters = Arc::new(FlowCounters::new(context.node.clock.clone()));
     let listed = FlowView::of_consumer(link, &view, &counters);
     let of = Arc::clone(context);

@@ -1,11 +1,11 @@
 //! The target's end of a flow: checks the grant in its first frame, waits for a relay's admission, and connects to the
 //! target.
 
-use std::{fmt, io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{fmt, io, net::SocketAddr, sync::Arc};
 
 use postroad_cluster::{
     id::NodeId,
-    limits::{TARGET_CONNECT_TIMEOUT, TUNNEL_TIMEOUT, TUNNELS_WAITING_MAX},
+    limits::{SNAPSHOT_CHECK_INTERVAL, TARGET_CONNECT_TIMEOUT, TUNNEL_TIMEOUT, TUNNELS_WAITING_MAX},
     relays::{
         grant::{self, Right},
         link::{RouteState, route},
@@ -35,9 +35,6 @@ use crate::{
         grants,
     },
 };
-
-/// How often a tunnel that is ahead of this node's snapshot checks for a newer one.
-const SNAPSHOT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Serves the streams of a circuit until it ends. A closing circuit refuses them with a code that allows a retry
 /// elsewhere.
