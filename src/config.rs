@@ -22,7 +22,7 @@ use postroad_cluster::{
     balancer::proxy_header::TrustedSources,
     failure_domain::FailureDomain,
     id::Name,
-    limits::{CONFIG_BYTES_MAX, CONFIG_ERRORS_MAX},
+    limits::{CIRCUIT_PACKET_BYTES, CONFIG_BYTES_MAX, CONFIG_ERRORS_MAX},
 };
 use serde_json::json;
 
@@ -101,7 +101,7 @@ pub struct Link {
 /// Circuits to other nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fabric {
-    /// The largest packet that is sent, in bytes of QUIC: 1,200 to 8,936.
+    /// The largest packet that is sent, in bytes of QUIC: 1,200 to 1,436.
     pub packet_bytes_max: u32,
 }
 
@@ -450,7 +450,9 @@ fn config(settings: &[Setting]) -> Config {
             flow_wait: Duration::from_secs(number(settings, "link", "flow_wait_seconds")),
             proxy_protocol_from: sources(text(settings, "link", "proxy_protocol_from")),
         },
-        fabric: Fabric { packet_bytes_max: number(settings, "fabric", "packet_bytes_max") as u32 },
+        fabric: Fabric {
+            packet_bytes_max: (number(settings, "fabric", "packet_bytes_max") as u32).min(CIRCUIT_PACKET_BYTES),
+        },
         log: Log {
             format: if text(settings, "log", "format") == Some("json") { LogFormat::Json } else { LogFormat::Human },
             level: text(settings, "log", "level").expect(CHECKED).to_owned(),

@@ -15,7 +15,7 @@ use postroad_cluster::{
     alert::notifier::Policy,
     balancer::proxy_header::TrustedSources,
     failure_domain::FailureDomain,
-    limits::{CIRCUIT_PACKET_BYTES_JUMBO, CLOCK_OFF_MIN, LANE_AFTER_BYTES},
+    limits::{CIRCUIT_PACKET_BYTES, CLOCK_OFF_MIN, LANE_AFTER_BYTES},
 };
 use postroad_core::time::{Clock, Entropy, MonotonicTime, Timer, WallTime};
 use postroad_raft::{Observer, Retention, Timeouts};
@@ -108,7 +108,7 @@ impl NodeSettings {
             retention: Retention::default(),
             observer: None,
             blocked_relays: BTreeSet::new(),
-            packet_bytes_max: CIRCUIT_PACKET_BYTES_JUMBO,
+            packet_bytes_max: CIRCUIT_PACKET_BYTES,
             lane_after_bytes: LANE_AFTER_BYTES,
             proxy_protocol_from: TrustedSources::default(),
             alerts: Policy::default(),

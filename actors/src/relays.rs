@@ -18,7 +18,6 @@ pub mod flow_stats;
 mod grants;
 mod link;
 mod notices;
-mod packet_size;
 mod peer;
 mod problems;
 mod revocations;

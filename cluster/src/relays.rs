@@ -8,7 +8,6 @@ pub mod circuit;
 pub mod drain;
 pub mod grant;
 pub mod link;
-pub mod packet_size;
 pub mod peer;
 pub mod rebalance;
 pub mod revocation;

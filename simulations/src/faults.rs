@@ -6,7 +6,7 @@ use rand::{RngExt, rngs::StdRng};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    network::{ETHERNET_PAYLOAD_BYTES, PathCondition, VirtualNetwork},
+    network::{PathCondition, VirtualNetwork},
     world::{HOSTS, RELAYS, host},
 };
 
@@ -69,13 +69,6 @@ pub enum Fault {
         host: usize,
         /// Bytes a second in each direction and to each other host.
         bytes_per_second: u64,
-        /// For how long.
-        for_ms: u64,
-    },
-    /// The paths from and to one host drop large packets.
-    Narrow {
-        /// The host.
-        host: usize,
         /// For how long.
         for_ms: u64,
     },
@@ -164,12 +157,6 @@ impl Fault {
         Self::Drain { host: rng.random_range(0..RELAYS), for_ms: rng.random_range(500..15_000) }
     }
 
-    /// A random host whose paths drop large packets, for long enough to be noticed.
-    #[must_use]
-    pub fn draw_narrow(rng: &mut StdRng) -> Self {
-        Self::Narrow { host: rng.random_range(0..HOSTS), for_ms: rng.random_range(2_000..40_000) }
-    }
-
     /// A random host without UDP, for long enough to find another way.
     #[must_use]
     pub fn draw_blocked_udp(rng: &mut StdRng) -> Self {
@@ -185,7 +172,6 @@ impl Fault {
             Self::Cut { from, to, .. } => *from < HOSTS && *to < HOSTS,
             Self::Partition { hosts, .. } => hosts.iter().all(|host| *host < HOSTS),
             Self::Slow { host, .. }
-            | Self::Narrow { host, .. }
             | Self::BlockUdp { host, .. }
             | Self::Crash { host, .. }
             | Self::Kill { host, .. }
@@ -205,7 +191,6 @@ impl Fault {
             | Self::Cut { for_ms, .. }
             | Self::Partition { for_ms, .. }
             | Self::Slow { for_ms, .. }
-            | Self::Narrow { for_ms, .. }
             | Self::BlockUdp { for_ms, .. }
             | Self::Crash { for_ms, .. }
             | Self::Kill { for_ms, .. }
@@ -232,9 +217,6 @@ impl Fault {
             Self::Partition { hosts, .. } => condition.cut |= hosts.contains(&from) != hosts.contains(&to),
             Self::Slow { host, bytes_per_second, .. } if from == *host || to == *host => {
                 condition.bytes_per_second = *bytes_per_second;
-            }
-            Self::Narrow { host, .. } if from == *host || to == *host => {
-                condition.payload_bytes_max = condition.payload_bytes_max.min(ETHERNET_PAYLOAD_BYTES);
             }
             Self::BlockUdp { host, .. } if from == *host || to == *host => condition.udp_blocked = true,
             _ => {}

@@ -16,7 +16,7 @@ mod condition;
 pub mod tcp;
 pub mod udp;
 
-pub use self::condition::{ETHERNET_PAYLOAD_BYTES, JUMBO_PAYLOAD_BYTES, PathCondition, QUEUE_DELAY_MAX};
+pub use self::condition::{PathCondition, QUEUE_DELAY_MAX};
 
 /// A host of the world: one node runs on it, one incarnation at a time. Its address is 10.0.x.y.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

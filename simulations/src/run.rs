@@ -31,9 +31,9 @@ use crate::{
     event_log::EventLog,
     faults::{ActiveFaults, Fault},
     mutation,
-    network::{JUMBO_PAYLOAD_BYTES, PathCondition},
+    network::PathCondition,
     report::Report,
-    scenario::{Scenario, has_large_frames},
+    scenario::Scenario,
     traffic::{ROUTES, Traffic},
     world::{HostPlan, RELAYS, World, is_control},
 };
@@ -147,18 +147,12 @@ struct Life {
     converged_after: Option<Duration>,
 }
 
-/// The condition of every path of a seed's network without faults.
-fn default_condition(seed: u64) -> PathCondition {
-    let wide = PathCondition { payload_bytes_max: JUMBO_PAYLOAD_BYTES, ..PathCondition::default() };
-    if has_large_frames(seed) { wide } else { PathCondition::default() }
-}
-
 impl Life {
     fn new(scenario: Scenario, keeps: bool) -> Self {
         let log = EventLog::new(keeps);
         let findings = Findings::new(log.clone());
         let (raft, votes) = RaftCheck::new(findings.clone(), log.clone());
-        let world = World::new(scenario.seed, default_condition(scenario.seed), Some(raft.clone()));
+        let world = World::new(scenario.seed, PathCondition::default(), Some(raft.clone()));
         let datagrams = Arc::new(AtomicU64::new(0));
         let (to, count) = (log.clone(), Arc::clone(&datagrams));
         world.fabric.observe(Box::new(move |at, from, target, bytes, lost| {

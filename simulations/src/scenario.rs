@@ -21,15 +21,6 @@ const FAULTS_MAX: usize = 10;
 /// The maximum of drains of one seed: fewer than relays, so that one that takes new flows is always left.
 const DRAINS_MAX: usize = 2;
 
-/// The maximum of hosts of one seed whose paths begin to drop large packets, where the network carries them.
-const NARROW_MAX: usize = 2;
-
-/// Whether the network of a seed carries frames of 9,000 bytes.
-#[must_use]
-pub const fn has_large_frames(seed: u64) -> bool {
-    seed.is_multiple_of(3)
-}
-
 /// The initial state of a world and all its faults.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -65,11 +56,6 @@ impl Scenario {
         for _ in 0..drains.random_range(0..=DRAINS_MAX) {
             let at_ms = drains.random_range(1_000..SECONDS * 1_000 - 5_000);
             faults.push(ScheduledFault { at_ms, fault: Fault::draw_drain(&mut drains) });
-        }
-        let mut narrow = StdRng::seed_from_u64(seed ^ 0x6E61_7272_6F77);
-        for _ in 0..narrow.random_range(0..=if has_large_frames(seed) { NARROW_MAX } else { 0 }) {
-            let at_ms = narrow.random_range(1_000..SECONDS * 1_000 - 5_000);
-            faults.push(ScheduledFault { at_ms, fault: Fault::draw_narrow(&mut narrow) });
         }
         let mut blocked = StdRng::seed_from_u64(seed ^ 0x6669_7265_7761_6C6C);
         if blocked.random_ratio(1, 3) {

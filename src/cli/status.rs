@@ -269,9 +269,8 @@ fn circuit_line(circuit: &postroad_actors::relays::status::Circuit) -> String {
     let ways = circuit.channels.iter().filter(|channel| channel.candidate).count();
     let flows = plural(circuit.flows, "flow");
     let opens = &circuit.takes_flows;
-    let packets = format!("packets of {} bytes: {}", circuit.packet_bytes, circuit.packet_reason);
     let ways = plural(ways as u64, "way");
-    format!("circuit to {} by {relay}{why}, {flows}, {ways}{moves}; {opens}; {packets}", circuit.peer_name)
+    format!("circuit to {} by {relay}{why}, {flows}, {ways}{moves}; {opens}", circuit.peer_name)
 }
 
 fn sessions_line(status: &Status) -> String {

@@ -6,7 +6,7 @@ mod kind;
 
 use postroad_cluster::{
     id::Name,
-    limits::{CIRCUIT_PACKET_BYTES_JUMBO, FLOW_WAIT_DEFAULT_SECONDS, FLOW_WAIT_SECONDS_MAX},
+    limits::{CIRCUIT_PACKET_BYTES, FLOW_WAIT_DEFAULT_SECONDS, FLOW_WAIT_SECONDS_MAX},
 };
 
 pub use self::kind::{Kind, Value};
@@ -49,9 +49,12 @@ const _: () = assert!(FLOW_WAIT_DEFAULT_SECONDS == 60, "the text above is the sa
 /// The smallest packet size that QUIC allows.
 const QUIC_PACKET_BYTES_MIN: u64 = 1_200;
 
+/// The largest `fabric.packet_bytes_max` that files written for earlier releases may have.
+const PACKET_BYTES_ACCEPTED_MAX: u64 = 8_936;
+
 /// The default of `fabric.packet_bytes_max` as text.
-const PACKET_BYTES_MAX_DEFAULT: &str = "8936";
-const _: () = assert!(CIRCUIT_PACKET_BYTES_JUMBO == 8_936, "the text above is the same number");
+const PACKET_BYTES_MAX_DEFAULT: &str = "1436";
+const _: () = assert!(CIRCUIT_PACKET_BYTES == 1_436, "the text above is the same number");
 
 /// Every key, in the order of the example file.
 pub const KEYS: &[Key] = &[
@@ -160,13 +163,12 @@ pub const KEYS: &[Key] = &[
     Key {
         section: "fabric",
         name: "packet_bytes_max",
-        kind: Kind::Number { min: QUIC_PACKET_BYTES_MIN, max: CIRCUIT_PACKET_BYTES_JUMBO as u64 },
+        kind: Kind::Number { min: QUIC_PACKET_BYTES_MIN, max: PACKET_BYTES_ACCEPTED_MAX },
         default: Some(PACKET_BYTES_MAX_DEFAULT),
-        example: "1436",
+        example: "1200",
         summary: "The largest packet to another node, in bytes of QUIC; over IPv6 it has 64 more. More than 1436 \
-                  is used only if every reachable relay carries it in both directions.",
-        reason: "a network that sometimes loses large packets is better used without them; QUIC needs 1,200, and 8,936 \
-                 fit frames of 9,000 bytes",
+                  counts as 1436.",
+        reason: "1,436 fit frames of 1,500 bytes, and a network with smaller ones needs less; QUIC needs 1,200",
     },
     Key {
         section: "log",

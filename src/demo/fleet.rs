@@ -135,10 +135,7 @@ impl Fleet {
     }
 
     /// Adds lines to every node's configuration, for its next start.
-    ///
-    /// # Errors
-    /// If the configurations cannot be written.
-    pub fn append(&self, lines: &str) -> Result<(), Failure> {
+    fn append(&self, lines: &str) -> Result<(), Failure> {
         for member in &self.members {
             self.write(&member.config, &format!("{}{lines}", member.configured()?))?;
         }

@@ -74,9 +74,6 @@ pub struct CircuitExplanation {
     pub moves: u64,
     /// The reason of its last move.
     pub move_reason: Option<String>,
-    /// The size of its packets and the reason, as text.
-    #[serde(default)]
-    pub packets: String,
     /// Every relay, best first.
     pub choices: Vec<RankedRelay>,
 }

@@ -59,7 +59,7 @@ fn run(chosen: &[&str], size: Size) -> Result<(), String> {
     }
     if chosen.contains(&"moves") {
         let (runtime, target) = begin()?;
-        let tool = runtime.block_on(tools::postroad(tools::SMALL, target))?;
+        let tool = runtime.block_on(tools::postroad(target))?;
         moves::measure(&runtime, tool, size.moves, &mut report)?;
     }
     report.finish();
@@ -87,13 +87,8 @@ fn compare(chosen: &[&str], size: Size, report: &mut Report) -> Result<(), Strin
             measured.push(measure(&runtime, tool, chosen, size)?);
         }
     }
-    let tool = runtime.block_on(tools::postroad(tools::SMALL, target))?;
+    let tool = runtime.block_on(tools::postroad(target))?;
     measured.push(measure(&runtime, tool, chosen, size)?);
-    if chosen.contains(&"bulk") {
-        // Only transfers fill packets.
-        let tool = runtime.block_on(tools::postroad(tools::LARGE, target))?;
-        measured.push(measure(&runtime, tool, &["bulk"], size)?);
-    }
     steps::tell(&measured, chosen, report);
     Ok(())
 }

@@ -15,7 +15,6 @@ use postroad_cluster::{
         admission_cache::AdmissionCache,
         assignment::{self, CircuitCandidate, CircuitChoice, RelayExclusion},
         backoff::{RefusalLog, RelayBackoff},
-        packet_size::lacks_large_packets,
         view::LinkView,
     },
 };
@@ -27,7 +26,6 @@ use postroad_transport::{
 use tokio::sync::Notify;
 
 use super::RelaysContext;
-use crate::relays::packet_size::{carried_bytes, large_packet_support};
 
 /// The relay that carries a circuit now.
 pub(crate) fn current_relay(status: &CircuitStatus) -> Option<NodeId> {
@@ -281,7 +279,6 @@ impl RelaysContext {
         circuit: &Circuit,
         status: Option<&CircuitStatus>,
         round_trips: &BTreeMap<NodeId, Option<Duration>>,
-        narrow: bool,
         link: LinkId,
     ) -> CircuitCandidate {
         let relay = status.and_then(current_relay);
@@ -291,7 +288,6 @@ impl RelaysContext {
             round_trip: relay.and_then(|relay| round_trips.get(&relay).copied().flatten()),
             away: relay.map_or(Some(RelayExclusion::NoRelay), |relay| self.exclusion(relay, link)),
             flows: circuit.streams(),
-            packet_bytes: status.map_or(0, |status| carried_bytes(circuit, status, narrow)),
         }
     }
 
@@ -309,11 +305,10 @@ impl RelaysContext {
         }
         let known: Vec<Option<CircuitStatus>> =
             circuits.iter().map(|circuit| self.socket.status(circuit.key).ok()).collect();
-        let narrow = lacks_large_packets(&large_packet_support(known.iter().flatten()));
         let round_trips = round_trips(known.iter().flatten());
         let both = circuits.iter().zip(&known);
         let candidate = |(circuit, status): (&Arc<Circuit>, &Option<CircuitStatus>)| {
-            self.candidate(circuit, status.as_ref(), &round_trips, narrow, link)
+            self.candidate(circuit, status.as_ref(), &round_trips, link)
         };
         let candidates: Vec<CircuitCandidate> = both.map(candidate).collect();
         let choice = assignment::choose_circuit(&candidates)?;

@@ -68,14 +68,11 @@ impl PeerHandler {
         CircuitKey { peer: self.peer, circuit }
     }
 
-    fn circuit_add(&mut self, circuit: CircuitId, large: bool) {
-        let (small_bytes, larger_bytes) = self.context.packet_sizes();
+    fn circuit_add(&mut self, circuit: CircuitId) {
         let spec = CircuitSpec {
             key: self.key(circuit),
             me: self.context.node.me,
-            packet_bytes: if large { larger_bytes } else { small_bytes },
-            larger_bytes,
-            enlarges: self.context.accepts_large(self.peer),
+            packet_bytes: self.context.node.settings.packet_bytes_max,
         };
         match self.context.socket.circuit_add(spec) {
             Ok(address) => {
@@ -330,7 +327,7 @@ impl EffectHandler<Peer> for PeerHandler {
 
     fn handle_effect(&mut self, effect: Effect, me: &Me) {
         match effect {
-            Effect::CircuitAdd { circuit, large } => self.circuit_add(circuit, large),
+            Effect::CircuitAdd { circuit } => self.circuit_add(circuit),
             Effect::CircuitRemove { circuit, reason } => {
                 for timer in self.timers.remove(&circuit).unwrap_or_default() {
                     me.cancel_timer(timer_key(timer));

@@ -2,7 +2,7 @@
 
 mod outage;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use postroad_cluster::workload::entrance::Entrance;
 
@@ -207,18 +207,11 @@ fn circuits(collector: &mut ProblemCollector<'_>, status: &Status) {
 
 /// Relays that do not carry the packets of a circuit, each reported once.
 fn too_small(collector: &mut ProblemCollector<'_>, status: &Status) {
-    let mut found: BTreeMap<&str, u32> = BTreeMap::new();
-    for circuit in status.circuits.iter().filter(|circuit| circuit.connected) {
-        for channel in circuit.channels.iter().filter(|channel| channel.candidate && channel.too_small) {
-            let bytes = found.entry(&channel.name).or_insert(circuit.packet_bytes);
-            *bytes = circuit.packet_bytes.min(*bytes);
-        }
-    }
-    for (relay, bytes) in found {
-        let message = format!(
-            "relay {relay} carries no packets of {bytes} bytes: it is the last resort for circuits that use them"
-        );
-        let hint = "Look for a smaller MTU on the path to it; new circuits avoid such packets automatically";
+    let channels = status.circuits.iter().filter(|circuit| circuit.connected).flat_map(|circuit| &circuit.channels);
+    let relays: BTreeSet<_> = channels.filter(|it| it.candidate && it.too_small).map(|it| &it.name).collect();
+    for relay in relays {
+        let message = format!("relay {relay} carries no packets of full size: it is the last resort for circuits");
+        let hint = "Look for a smaller MTU on the path to it, or lower fabric.packet_bytes_max on both nodes";
         collector.add_own(lasting(Severity::AtRisk, "PACKETS_TOO_LARGE"), format!("relay {relay}"), message, hint);
     }
 }

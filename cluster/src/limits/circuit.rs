@@ -2,12 +2,9 @@
 
 use core::time::Duration;
 
-/// A circuit's QUIC packet where nothing larger is proven: 1,500 bytes of Ethernet less 40 of IPv6, 8 of UDP and 16 of
+/// A circuit's QUIC packet at its largest: 1,500 bytes of Ethernet less 40 of IPv6, 8 of UDP and 16 of
 /// our header. IPv4 would carry 20 more, but a path may change its family.
 pub const CIRCUIT_PACKET_BYTES: u32 = 1_436;
-
-/// A circuit's QUIC packet on networks with frames of 9,000 bytes, used where every candidate's probe has carried it.
-pub const CIRCUIT_PACKET_BYTES_JUMBO: u32 = 8_936;
 
 /// How often a circuit's driver may go on at once when it has more to send: quinn sends up to 20 datagrams a turn, and
 /// the 40 of two turns leave as one send, which fits 45 full ones.
@@ -116,9 +113,6 @@ pub const PATH_PROBE_PAIRS: usize = 7;
 /// The circuit's relay is given up after this many lost probes in a row, about 1.6 s after it died on an idle
 /// circuit.
 pub const PATH_PROBE_MISSES_MAX: u32 = 5;
-
-/// A larger packet size is probed for every this many rounds.
-pub const PATH_PROBE_LARGER_ROUNDS: u64 = 30;
 
 /// The size of probes where the circuit's own never comes back: what every QUIC path carries.
 pub const PATH_PROBE_SMALL_BYTES: u32 = 1_200;

@@ -79,7 +79,7 @@ pub const FALLBACK_ADDRESSES_MAX: usize = 256;
 /// Bytes that wait to be written to one such connection. What exceeds that is lost, which slows QUIC down as a full network does.
 pub const TCP_QUEUE_BYTES: usize = 256 << 10;
 
-/// The largest packet on such a connection: those of circuits on networks with frames of 9,000 bytes.
+/// The largest packet on such a connection: nodes of earlier releases fill frames of 9,000 bytes.
 pub const TCP_PACKET_BYTES_MAX: usize = 9_000;
 
 /// Connections for packets over TCP at one relay; each has a buffer of 32 KiB.

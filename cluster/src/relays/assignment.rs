@@ -3,7 +3,7 @@
 //!
 //! Nothing here moves a flow: a circuit moves as a whole, by its own behavior.
 
-use core::{cmp::Reverse, fmt, time::Duration};
+use core::{fmt, time::Duration};
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
@@ -152,8 +152,6 @@ pub struct CircuitCandidate {
     pub away: Option<RelayExclusion>,
     /// Flows that it carries already.
     pub flows: u64,
-    /// The size of its packets if every relay that could carry the circuit carries them; else 0.
-    pub packet_bytes: u32,
 }
 
 /// The circuit that serves a new flow.
@@ -179,15 +177,12 @@ pub enum CircuitChoiceReason {
     },
     /// No circuit is over a relay that takes new connections: this one is the last resort.
     LastResort(RelayExclusion),
-    /// It is the one with the largest packets.
-    Largest,
 }
 
 impl fmt::Display for CircuitChoiceReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Only => f.write_str("the only circuit over a relay that takes new connections"),
-            Self::Largest => f.write_str("the one with the largest packets of those over near relays"),
             Self::Fewest { of } => write!(f, "the fewest flows of {of} circuits over near relays"),
             Self::LastResort(exclusion) => {
                 write!(f, "no circuit is over a relay that takes new connections: {}", exclusion.describe())
@@ -196,8 +191,8 @@ impl fmt::Display for CircuitChoiceReason {
     }
 }
 
-/// The circuit for a new flow: of those over near relays that take new connections, and of these with the largest
-/// packets, the one with the fewest flows; without any, the one with the mildest reason against it.
+/// The circuit for a new flow: of those over near relays that take new connections, the one with the fewest flows;
+/// without any, the one with the mildest reason against it.
 #[must_use]
 pub fn choose_circuit(candidates: &[CircuitCandidate]) -> Option<CircuitChoice> {
     let good = |it: &&CircuitCandidate| it.away.is_none();
@@ -206,14 +201,11 @@ pub fn choose_circuit(candidates: &[CircuitCandidate]) -> Option<CircuitChoice> 
     let near = |it: &CircuitCandidate| {
         it.round_trip.zip(closest).is_none_or(|(duration, closest)| is_near_enough(duration, closest))
     };
-    let rank =
-        |it: &&CircuitCandidate| (it.away, !near(it), Reverse(it.packet_bytes), it.flows, it.round_trip, it.circuit);
+    let rank = |it: &&CircuitCandidate| (it.away, !near(it), it.flows, it.round_trip, it.circuit);
     let chosen = candidates.iter().min_by_key(rank)?;
-    let among: Vec<&CircuitCandidate> = candidates.iter().filter(good).filter(|it| near(it)).collect();
-    let of = among.iter().filter(|it| it.packet_bytes == chosen.packet_bytes).count();
+    let of = candidates.iter().filter(good).filter(|it| near(it)).count();
     let why = match (chosen.away, of) {
         (Some(exclusion), _) => CircuitChoiceReason::LastResort(exclusion),
-        (None, 1) if among.len() > 1 => CircuitChoiceReason::Largest,
         (None, 1) => CircuitChoiceReason::Only,
         (None, of) => CircuitChoiceReason::Fewest { of },
     };
@@ -223,7 +215,6 @@ pub fn choose_circuit(candidates: &[CircuitCandidate]) -> Option<CircuitChoice> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::{CIRCUIT_PACKET_BYTES, CIRCUIT_PACKET_BYTES_JUMBO};
 
     fn paths(list: &[(u64, u64)]) -> BTreeMap<NodeId, PairRelay> {
         let path = |ms| PairRelay { round_trip: Some(Duration::from_millis(ms)), ..PairRelay::default() };
@@ -298,14 +289,12 @@ mod tests {
 
     fn candidate(circuit: u64, ms: u64, exclusion: Option<RelayExclusion>, flows: u64) -> CircuitCandidate {
         let round_trip = Some(Duration::from_millis(ms));
-        let packet_bytes = CIRCUIT_PACKET_BYTES;
         CircuitCandidate {
             circuit: CircuitId(circuit),
             relay: Some(NodeId(circuit)),
             round_trip,
             away: exclusion,
             flows,
-            packet_bytes,
         }
     }
 
@@ -325,17 +314,6 @@ mod tests {
         assert_eq!(why(&none), Some((2, CircuitChoiceReason::LastResort(RelayExclusion::Refuses))));
         let moved = [CircuitCandidate { round_trip: None, ..candidate(1, 0, None, 0) }, candidate(2, 4, None, 1)];
         assert_eq!(why(&moved), Some((1, CircuitChoiceReason::Fewest { of: 2 })));
-        let sized = |it: CircuitCandidate, packet_bytes| CircuitCandidate { packet_bytes, ..it };
-        let [small, large, larger] =
-            [(1, 0), (2, 9), (3, 8)].map(|(circuit, flows)| candidate(circuit, 10, None, flows));
-        let [large, larger] = [large, larger].map(|it| sized(it, CIRCUIT_PACKET_BYTES_JUMBO));
-        assert_eq!(why(&[small.clone(), large.clone()]), Some((2, CircuitChoiceReason::Largest)));
-        assert_eq!(why(&[small.clone(), large.clone(), larger]), Some((3, CircuitChoiceReason::Fewest { of: 2 })));
-        assert_eq!(
-            why(&[small, sized(large, 0)]),
-            Some((1, CircuitChoiceReason::Largest)),
-            "some relay does not carry them"
-        );
     }
 
     #[test]

@@ -39,7 +39,6 @@ pub struct Circuit {
     me: NodeId,
     peer: NodeId,
     packet_bytes: u32,
-    larger_bytes: u32,
     /// Whether there is a key to authenticate moves. Before that only the dialling end, the lower id, chooses.
     connected: bool,
     path: Path,
@@ -56,15 +55,13 @@ pub struct Circuit {
 }
 
 impl Circuit {
-    /// A circuit between this node and its peer whose QUIC packets have up to `packet_bytes`. `larger_bytes` are
-    /// probed too where that is more.
+    /// A circuit between this node and its peer whose QUIC packets have up to `packet_bytes`.
     #[must_use]
-    pub fn new(now: MonotonicTime, me: NodeId, peer: NodeId, packet_bytes: u32, larger_bytes: u32) -> Self {
+    pub fn new(now: MonotonicTime, me: NodeId, peer: NodeId, packet_bytes: u32) -> Self {
         Self {
             me,
             peer,
             packet_bytes,
-            larger_bytes,
             connected: false,
             path: Path::default(),
             duplicate: None,
@@ -115,13 +112,6 @@ impl Circuit {
         self.channels.get(&relay).is_some_and(|channel| channel.candidate(now))
     }
 
-    /// The largest QUIC packet that every candidate's probes have carried, in bytes; 0 without candidates.
-    #[must_use]
-    pub fn proven_packet_bytes(&self, now: MonotonicTime) -> u32 {
-        let candidates = self.channels.values().filter(|channel| channel.candidate(now));
-        candidates.map(|channel| channel.carried_bytes).min().unwrap_or(0)
-    }
-
     /// Every channel, in order of relays.
     #[must_use]
     pub fn channels(&self, now: MonotonicTime) -> Vec<ChannelStatus> {
@@ -134,7 +124,6 @@ impl Circuit {
             proven_age: channel.proven().map(|sent| now.duration_since(sent)),
             carried_bytes: channel.carried_bytes,
             too_small: channel.too_small,
-            larger: channel.larger(self.packet_bytes, self.larger_bytes),
         };
         self.channels.iter().map(view).collect()
     }
@@ -175,8 +164,6 @@ impl Circuit {
                 }
             }
             Event::Connected => self.connected = true,
-            Event::PacketSizeSet { packet_bytes } if !self.connected => self.packet_bytes = packet_bytes,
-            Event::PacketSizeSet { .. } => {}
             Event::Tick(counters) => self.tick(now, counters, effects),
             Event::ProbeAnswered { relay, sequence } => self.echoed(now, relay, sequence, effects),
             Event::PeerPath { path } => self.heard(now, path, effects),
@@ -366,11 +353,7 @@ impl Circuit {
             if !channel.connected || (round.is_none() && !quick) {
                 continue;
             }
-            let larger = round.is_some_and(|round| channel.larger_due(round)) && self.larger_bytes > self.packet_bytes;
             self.probe(now, relay, round, effects);
-            if larger {
-                self.probe_larger(now, relay, effects);
-            }
         }
     }
 
@@ -378,15 +361,8 @@ impl Circuit {
         let Some(channel) = self.channels.get_mut(&relay) else { return };
         self.sequence += 1;
         let bytes = channel.probe_bytes(self.packet_bytes, self.sequence);
-        channel.sent(now, self.sequence, bytes, round, false);
+        channel.sent(now, self.sequence, bytes, round);
         effects.push(Effect::Probe { relay, sequence: self.sequence, bytes });
-    }
-
-    fn probe_larger(&mut self, now: MonotonicTime, relay: NodeId, effects: &mut Vec<Effect>) {
-        let Some(channel) = self.channels.get_mut(&relay) else { return };
-        self.sequence += 1;
-        channel.sent(now, self.sequence, self.larger_bytes, None, true);
-        effects.push(Effect::Probe { relay, sequence: self.sequence, bytes: self.larger_bytes });
     }
 
     /// Reports which relays became candidates or ceased to be.

@@ -45,8 +45,6 @@ pub struct Peer {
     pub assigned_relays: Vec<NodeId>,
     /// The circuits as they were last reported.
     pub reported_circuits: BTreeMap<CircuitId, CircuitSummary>,
-    /// Whether new circuits have large packets (see [`crate::relays::packet_size`]).
-    pub large: bool,
     /// Circuits in a row whose relay did not open their channel.
     pub refusals: u32,
     /// Why the last circuit or dial ended, for people.
@@ -72,7 +70,6 @@ impl Peer {
             circuits: BTreeMap::new(),
             assigned_relays: Vec::new(),
             reported_circuits: BTreeMap::new(),
-            large: false,
             refusals: 0,
             last_error: None,
             incarnation: None,
@@ -91,8 +88,7 @@ impl Peer {
         self.circuits.values().any(PairCircuit::serves)
     }
 
-    /// Opens another circuit: over the channel of `assigned_relay` first, if it is for one relay. One for any relay
-    /// has small packets, which get through before anything is proven.
+    /// Opens another circuit: over the channel of `assigned_relay` first, if it is for one relay.
     fn open(&mut self, turn: Turn, assigned_relay: Option<NodeId>, effects: &mut Vec<Effect>) {
         let half = |salt| turn.random_below(salt, u64::from(u32::MAX)) + 1;
         let incarnation = *self.incarnation.get_or_insert(half(1) as u32);
@@ -101,12 +97,9 @@ impl Peer {
         if self.circuits.contains_key(&circuit) {
             return;
         }
-        let large = self.large && assigned_relay.is_some();
-        self.circuits.insert(
-            circuit,
-            PairCircuit { assigned_relay, waits: assigned_relay.is_some(), large, ..PairCircuit::default() },
-        );
-        effects.push(Effect::CircuitAdd { circuit, large });
+        self.circuits
+            .insert(circuit, PairCircuit { assigned_relay, waits: assigned_relay.is_some(), ..PairCircuit::default() });
+        effects.push(Effect::CircuitAdd { circuit });
         self.ask_all(circuit, effects);
     }
 
@@ -190,7 +183,7 @@ impl Peer {
                 self.remove(spare, "the peer opened another circuit", effects);
             }
             self.circuits.insert(circuit, PairCircuit::default());
-            effects.push(Effect::CircuitAdd { circuit, large: false });
+            effects.push(Effect::CircuitAdd { circuit });
         }
         self.channel_add(relay, circuit, tokens, effects);
     }
@@ -255,12 +248,11 @@ impl Peer {
             return;
         }
         for assigned in self.assigned_relays.clone() {
-            if self.at(assigned).any(|circuit| self.fits(circuit)) || !self.relays.contains(&assigned) {
+            if self.at(assigned).next().is_some() || !self.relays.contains(&assigned) {
                 continue;
             }
             if let Some(circuit) = self.idle_elsewhere() {
-                self.reported_circuits
-                    .insert(circuit, CircuitSummary { relay: Some(assigned), busy: false, right_size: true });
+                self.reported_circuits.insert(circuit, CircuitSummary { relay: Some(assigned), busy: false });
                 effects.push(Effect::Move { circuit, relay: assigned });
             } else if self.circuits.len() < CIRCUITS_OF_A_PAIR_MAX && self.is_usable() {
                 self.open(turn, Some(assigned), effects);
@@ -279,26 +271,20 @@ impl Peer {
         open.filter(move |(circuit, known)| is_there(circuit, known)).map(|(circuit, _)| *circuit)
     }
 
-    /// Whether a circuit's packets have the size of new ones.
-    fn fits(&self, circuit: CircuitId) -> bool {
-        let under_way = || self.circuits.get(&circuit).is_some_and(|known| known.large == self.large);
-        self.reported_circuits.get(&circuit).map_or_else(under_way, |summary| summary.right_size)
-    }
-
-    /// An empty circuit that no relay needs where it is and that would serve elsewhere.
+    /// An empty circuit that no relay needs where it is.
     fn idle_elsewhere(&self) -> Option<CircuitId> {
         let needed = self.needed();
         let idle = self.circuits.iter().filter(|(circuit, known)| known.serves() && !needed.contains(circuit));
-        let serves = |summary: &CircuitSummary| !summary.busy && summary.right_size;
-        idle.map(|(circuit, _)| *circuit).find(|circuit| self.reported_circuits.get(circuit).is_some_and(serves))
+        let empty = |summary: &CircuitSummary| !summary.busy;
+        idle.map(|(circuit, _)| *circuit).find(|circuit| self.reported_circuits.get(circuit).is_some_and(empty))
     }
 
     /// One circuit for each relay that takes new connections, and any where there is none such: the one that stays
-    /// open. One of another packet size than new ones is needed until its replacement is established.
+    /// open.
     fn needed(&self) -> BTreeSet<CircuitId> {
         let serves = |circuit: &CircuitId| self.circuits.get(circuit).is_some_and(PairCircuit::serves);
         let busy = |circuit: &CircuitId| self.reported_circuits.get(circuit).is_some_and(|summary| summary.busy);
-        let best = |circuit: &CircuitId| (!self.fits(*circuit), !busy(circuit), *circuit);
+        let best = |circuit: &CircuitId| (!busy(circuit), *circuit);
         let at = |assigned: &NodeId| self.at(*assigned).filter(serves).min_by_key(best);
         let needed: BTreeSet<CircuitId> = self.assigned_relays.iter().filter_map(at).collect();
         if !needed.is_empty() {
@@ -341,10 +327,6 @@ impl Peer {
 
     fn dial_failed(&mut self, turn: Turn, circuit: CircuitId, reason: String, effects: &mut Vec<Effect>) {
         let Some(known) = self.circuits.get_mut(&circuit) else { return };
-        if known.large {
-            // Its path may be too narrow by now: it is dialled again only once that is known.
-            return self.give_up(turn, circuit, &reason, effects);
-        }
         known.dialling = false;
         known.failures = known.failures.saturating_add(1);
         let wait = retry::backoff(&turn, known.failures, DIAL_RETRY_MIN, DIAL_RETRY_MAX);
@@ -416,8 +398,8 @@ impl Behavior for Peer {
                     known.stranded = false;
                 }
             }
-            Event::Assigned { relays, circuits, large } => {
-                (self.assigned_relays, self.reported_circuits, self.large) = (relays, circuits, large);
+            Event::Assigned { relays, circuits } => {
+                (self.assigned_relays, self.reported_circuits) = (relays, circuits);
                 self.reported_circuits.retain(|circuit, _| self.circuits.contains_key(circuit));
                 self.level(turn, effects);
             }

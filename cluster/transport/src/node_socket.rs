@@ -336,10 +336,9 @@ impl NodeSocket {
     }
 }
 
-/// The part of the transport configuration that all circuits share. Discovery of the packet size is off: the size is
-/// what probes have proven, and a larger one takes effect with a new circuit. The connection's window exceeds the
-/// windows of its streams, so that one slow reader stops no other flow. How many streams there may be grows with those that
-/// are admitted.
+/// The part of the transport configuration that all circuits share. Discovery of the packet size is off: a circuit
+/// changes its path without QUIC's knowledge. The connection's window exceeds the windows of its streams, so that one
+/// slow reader stops no other flow. How many streams there may be grows with those that are admitted.
 fn circuit_transport(packet_bytes: u32, flow_wait: Duration) -> TransportConfig {
     let mut config = TransportConfig::default();
     let size = u16::try_from(packet_bytes).unwrap_or(CIRCUIT_PACKET_BYTES as u16);

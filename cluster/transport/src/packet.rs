@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! byte  0      type: 1 data, 2 probe, 3 echo, 4 challenge; the two highest bits are clear, unlike in our QUIC packets
-//!       1      flags: 1 this path began after a silence; 2 the circuit has large packets
+//!       1      flags: 1 this path began after a silence; 2 is ignored, and not free: earlier releases set it
 //!       2..4   generation of the path, its low 16 bits, little endian
 //!       4..8   MAC of the path; zero while the circuit has no key
 //!       8..16  token of the channel, little endian; the relay rewrites it
@@ -18,10 +18,6 @@ pub const HEADER_BYTES: usize = 16;
 
 /// The flag of a path that began after a silence: both ends send again what may have been lost in it.
 pub const FLAG_RESEND: u8 = 1;
-
-/// The flag of a circuit with large packets: by it the end that is dialled learns the size before the connection is
-/// established. No MAC covers it, since there is no key yet.
-pub const FLAG_LARGE: u8 = 2;
 
 /// Bytes before the padding of a probe or echo: its sequence and a tag.
 pub const PROBE_BODY_BYTES: usize = 16;
@@ -45,7 +41,7 @@ pub enum PacketType {
 pub struct Header {
     /// The type of the packet.
     pub packet_type: PacketType,
-    /// See [`FLAG_RESEND`] and [`FLAG_LARGE`]; unknown ones are ignored.
+    /// See [`FLAG_RESEND`]; unknown ones are ignored.
     pub flags: u8,
     /// The low bits of the path's generation.
     pub generation: u16,
@@ -117,12 +113,6 @@ pub const fn is_forwarded(first_byte: u8) -> bool {
 #[must_use]
 pub const fn begins_connection(first_byte: u8) -> bool {
     first_byte & 0x80 != 0
-}
-
-/// Whether a packet that begins so is a probe, or its echo.
-#[must_use]
-pub const fn is_probe(first_byte: u8) -> bool {
-    first_byte == 2 || first_byte == 3
 }
 
 /// A QUIC packet of no version: whoever listens answers with the versions that it speaks, and keeps nothing.

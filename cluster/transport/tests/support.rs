@@ -404,13 +404,8 @@ impl World {
         let id = CircuitId(number);
         let mut addresses = Vec::new();
         for end in [0, 1] {
-            let spec = CircuitSpec {
-                key: self.key(end, id),
-                me: self.nodes[end].id,
-                packet_bytes: CIRCUIT_PACKET_BYTES,
-                larger_bytes: 0,
-                enlarges: false,
-            };
+            let spec =
+                CircuitSpec { key: self.key(end, id), me: self.nodes[end].id, packet_bytes: CIRCUIT_PACKET_BYTES };
             addresses.push(self.nodes[end].socket.circuit_add(spec).unwrap());
         }
         for place in 0..self.relays.len() {

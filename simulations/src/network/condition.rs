@@ -24,10 +24,7 @@ pub struct PathCondition {
 }
 
 /// What frames of 1,500 bytes carry.
-pub const ETHERNET_PAYLOAD_BYTES: usize = 1_472;
-
-/// What frames of 9,000 bytes carry.
-pub const JUMBO_PAYLOAD_BYTES: usize = 8_972;
+const ETHERNET_PAYLOAD_BYTES: usize = 1_472;
 
 /// How long packets may wait for a slow path: the buffer of an ordinary router.
 pub const QUEUE_DELAY_MAX: Duration = Duration::from_millis(200);

@@ -53,11 +53,6 @@ impl ApiState {
                 chooses: context.me < key.peer,
                 moves: circuit.moves(),
                 move_reason: status.reason.map(|reason| reason.describe().to_owned()),
-                packets: format!(
-                    "{} bytes: {}",
-                    status.packet_bytes,
-                    self.relays().describe_packet_size(&status, name)
-                ),
                 choices: explain::choices(&circuit, now, name),
             })
         };

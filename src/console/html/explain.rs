@@ -92,7 +92,6 @@ fn circuit(explanation: &CircuitExplanation) -> Markup {
             }
             p.note {
                 @if !explanation.opens.is_empty() { "New flows: " (explanation.describe_opening()) ". " }
-                @if !explanation.packets.is_empty() { "Packets: " (explanation.packets) ". " }
                 @if explanation.moves > 0 { (explanation.moves) @if explanation.moves == 1 { " move" } @else { " moves" } @if let Some(reason) = &explanation.move_reason { ", last: " (reason) } ". " }
                 @if explanation.chooses { "This end moves to nearer relays, if one is 30 % and 5 ms nearer." } @else { (explanation.peer) " moves to nearer relays; this end leaves only silent ones." }
             }

@@ -13,7 +13,7 @@ use crate::{
         report::{Report, Table},
         steady::steady,
     },
-    tools::{self, LARGE, SMALL, Tool},
+    tools::{self, POSTROAD, Tool},
 };
 
 /// The size of each step.
@@ -256,7 +256,7 @@ fn goals(
     report: &mut Report,
 ) {
     let of = |name: &str| find(measured, name).and_then(&figure);
-    let Some(ours) = of(SMALL.0) else { return };
+    let Some(ours) = of(POSTROAD) else { return };
     if let Some(haproxy) = of(tools::HAPROXY) {
         report.goal(&format!("{what}, as a multiple of HAProxy's"), ours / haproxy, factor, " ×");
     }
@@ -297,10 +297,6 @@ fn tell_bulk(measured: &[Measured], report: &mut Report) {
     report.part("bulk", "A transfer over one flow", &table, json!(json));
     let all = |it: &Measured| it.bulk.as_ref().map(|bulk| sum(&bulk.seconds_per_gigabyte));
     goals(measured, all, "CPU for a byte of a transfer", 4.1, report);
-    let of = |name: &str| find(measured, name).and_then(all);
-    if let (Some(large), Some(haproxy)) = (of(LARGE.0), of(tools::HAPROXY)) {
-        report.goal("the same with jumbo packets, as a multiple of HAProxy's", large / haproxy, 2.3, " ×");
-    }
     let relay = |it: &Measured| {
         let place = it.parts.iter().position(|part| ["relay", "proxy"].contains(part))?;
         it.bulk.as_ref()?.seconds_per_gigabyte.get(place).copied()
@@ -368,7 +364,7 @@ fn tell_idle(measured: &[Measured], report: &mut Report) {
         json.push(json!({ "tool": it.name, "bytes": sum(bytes), "parts": parts_json(it, bytes) }));
     }
     report.part("idle", "Memory of one more idle connection", &table, json!(json));
-    if let Some((it, bytes)) = find(measured, SMALL.0).and_then(|it| Some((it, it.idle.as_ref()?))) {
+    if let Some((it, bytes)) = find(measured, POSTROAD).and_then(|it| Some((it, it.idle.as_ref()?))) {
         for (part, bytes) in it.parts.iter().zip(bytes) {
             report.goal(&format!("memory of an idle flow, {part}"), bytes / 1024.0, 8.0, " KiB");
         }

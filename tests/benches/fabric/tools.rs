@@ -13,7 +13,6 @@ use postroad::{
         fleet::{Fleet, Planned, Role},
         member::Member,
         setup::{self, CONSUMER, TARGET},
-        status::NodeStatus,
     },
     output::{errors::Failure, progress::ProgressOutput, result::Style},
 };
@@ -94,26 +93,15 @@ const NODES: [Planned; 5] = [
     (TARGET, Role::Node, ""),
 ];
 
-/// Postroad with packets for every network: 1,452 bytes with our header.
-pub(crate) const SMALL: (&str, u64) = ("postroad", 1_436);
+/// Postroad's name in the tables.
+pub(crate) const POSTROAD: &str = "postroad";
 
-/// Postroad with packets for frames of 9,000 bytes, which loopback carries.
-pub(crate) const LARGE: (&str, u64) = ("postroad jumbo", 8_936);
-
-/// How long until large packets are tested and a circuit uses them.
-const LARGE_WITHIN: Duration = Duration::from_secs(40);
-
-/// A Postroad cluster with a link to the target, and packets of up to this many bytes of QUIC.
-pub(crate) async fn postroad((name, packet_bytes): (&'static str, u64), target: SocketAddr) -> Result<Tool, String> {
+/// A Postroad cluster with a link to the target.
+pub(crate) async fn postroad(target: SocketAddr) -> Result<Tool, String> {
     let failed = |error: Failure| said(&error);
     let mut fleet = Fleet::of(PathBuf::from(env!("CARGO_BIN_EXE_postroad")), &NODES, false).map_err(failed)?;
-    fleet.append(&format!("[fabric]\npacket_bytes_max = {packet_bytes}\n")).map_err(failed)?;
     let story = ProgressOutput::new(Style { colour: false }, true);
     setup::set_up(&mut fleet, &story, target.port()).await.map_err(failed)?;
-    let sized = |seen: &NodeStatus| seen.packet_bytes() == packet_bytes;
-    for end in [CONSUMER, TARGET] {
-        fleet.wait_until(end, "a circuit has packets of this size", LARGE_WITHIN, sized).await.map_err(failed)?;
-    }
     let pids = |is_of: &dyn Fn(&str) -> bool| {
         let members = fleet.members().iter().filter(|member| is_of(member.name));
         members.filter_map(Member::pid).collect::<Vec<u32>>()
@@ -127,7 +115,7 @@ pub(crate) async fn postroad((name, packet_bytes): (&'static str, u64), target: 
     ];
     let verifies = "both nodes' certificates, the grant of each connection";
     let address = loopback(fleet.link_port);
-    Ok(Tool { name, verifies, address, parts, processes: Vec::new(), fleet: Some(fleet) })
+    Ok(Tool { name: POSTROAD, verifies, address, parts, processes: Vec::new(), fleet: Some(fleet) })
 }
 
 /// A tool of other processes, which `start` returns with their roles.

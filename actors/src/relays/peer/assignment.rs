@@ -13,7 +13,6 @@ use postroad_cluster::{
     limits::SPREAD_CHECK_INTERVAL,
     relays::{
         assignment::{PairRelay, RelayAssignment},
-        packet_size::{PacketSize, choose},
         peer::{CircuitSummary, Event},
     },
 };
@@ -25,7 +24,6 @@ use crate::{
     relays::{
         RelaysContext,
         circuits::{Circuit, round_trips},
-        packet_size,
     },
 };
 
@@ -44,17 +42,15 @@ type CircuitSummaries = BTreeMap<CircuitId, CircuitSummary>;
 /// Checks once a second, and notifies the pair when its relays or circuits have changed.
 pub(super) async fn run_checks(context: Arc<RelaysContext>, peer: NodeId, state: Arc<CheckState>, me: Me) {
     let mut assignment = RelayAssignment::default();
-    let mut size = PacketSize::default();
-    let mut reported: Option<(Vec<NodeId>, CircuitSummaries, bool)> = None;
+    let mut reported: Option<(Vec<NodeId>, CircuitSummaries)> = None;
     loop {
         sleep(&*context.node.clock, SPREAD_CHECK_INTERVAL).await;
         let established = established(&context, peer);
         assignment.update(&pair_relays(&context, peer, &established), context.spread(peer));
-        let large = sized(&context, peer, &mut size, &established);
-        let circuits = established.iter().map(|(circuit, details)| (*circuit, details.summary(large)));
-        let now = (assignment.chosen().to_vec(), circuits.collect(), large);
+        let circuits = established.iter().map(|(circuit, details)| (*circuit, details.summary()));
+        let now = (assignment.chosen().to_vec(), circuits.collect());
         if state.0.swap(false, Ordering::Relaxed) || reported.as_ref() != Some(&now) {
-            let _ = me.send(Event::Assigned { relays: now.0.clone(), circuits: now.1.clone(), large });
+            let _ = me.send(Event::Assigned { relays: now.0.clone(), circuits: now.1.clone() });
             reported = Some(now);
         }
     }
@@ -65,14 +61,11 @@ struct EstablishedCircuit {
     status: CircuitStatus,
     /// Whether a stream is open on it.
     busy: bool,
-    /// Whether its packets still have their initial size.
-    whole: bool,
 }
 
 impl EstablishedCircuit {
-    fn summary(&self, large: bool) -> CircuitSummary {
-        let right_size = self.whole && packet_size::is_large(&self.status) == large;
-        CircuitSummary { relay: self.status.relay.filter(|_| !self.status.stranded), busy: self.busy, right_size }
+    fn summary(&self) -> CircuitSummary {
+        CircuitSummary { relay: self.status.relay.filter(|_| !self.status.stranded), busy: self.busy }
     }
 }
 
@@ -81,32 +74,9 @@ fn established(context: &RelaysContext, peer: NodeId) -> BTreeMap<CircuitId, Est
     let circuits = context.circuits.of_peer(peer).into_iter();
     let details = |circuit: Arc<Circuit>| {
         let status = context.socket.status(circuit.key).ok()?;
-        let whole = packet_size::has_full_size(&circuit, &status);
-        Some((circuit.key.circuit, EstablishedCircuit { status, busy: circuit.is_busy(), whole }))
+        Some((circuit.key.circuit, EstablishedCircuit { status, busy: circuit.is_busy() }))
     };
     circuits.filter_map(details).collect()
-}
-
-/// Decides whether new circuits use large packets, and logs changes.
-fn sized(
-    context: &RelaysContext,
-    peer: NodeId,
-    size: &mut PacketSize,
-    established: &BTreeMap<CircuitId, EstablishedCircuit>,
-) -> bool {
-    let (before, bounded) = (size.is_large(), context.packets_are_bounded());
-    let found = packet_size::large_packet_support(established.values().map(|it| &it.status));
-    size.update(bounded, &found);
-    match (before, size.is_large()) {
-        (false, true) => tracing::info!(%peer, "new circuits use large packets"),
-        (true, false) => {
-            let (_, why) = choose(before, bounded, &found);
-            let why = why.describe(|relay| relay.to_string());
-            tracing::warn!(%peer, why, "new circuits use small packets");
-        }
-        _ => {}
-    }
-    size.is_large()
 }
 
 /// The relays over which a circuit of the pair has a channel.

@@ -105,10 +105,6 @@ pub struct Circuit {
     pub sent_bytes: u64,
     /// Bytes received.
     pub received_bytes: u64,
-    /// The size of its packets, in bytes.
-    pub packet_bytes: u32,
-    /// Why they have that size.
-    pub packet_reason: String,
     /// Its channels.
     pub channels: Vec<Channel>,
 }
@@ -279,8 +275,6 @@ pub(super) fn circuits(context: &RelaysContext, input: &StatusInput<'_>) -> Vec<
         replayed: status.counters.resent,
         sent_bytes: status.counters.sent_bytes,
         received_bytes: status.counters.received_bytes,
-        packet_bytes: status.packet_bytes,
-        packet_reason: context.describe_packet_size(&status, |relay| input.name(relay)),
         channels: channels(input, &status),
     });
     circuits.collect()
@@ -304,7 +298,7 @@ pub fn opens(context: &RelaysContext, key: CircuitKey, status: &CircuitStatus) -
             )
         }
         Some(exclusion) => exclusion.describe().to_owned(),
-        None => context.opens_by_size(&circuit, status).to_owned(),
+        None => "its relay takes new connections".to_owned(),
     }
 }
 

@@ -10,11 +10,10 @@ use crate::{
     id::NodeId,
     limits::{
         CIRCUIT_TICK, FAILOVER_FALSE_POSITIVES_PER_BILLION, FAILOVER_LOST_PROBES_MAX, FAILOVER_LOST_PROBES_MIN,
-        PATH_PROBE_BURST, PATH_PROBE_BURST_INTERVAL, PATH_PROBE_FRESH, PATH_PROBE_FULL_MISSES,
-        PATH_PROBE_LARGER_ROUNDS, PATH_PROBE_LOSS_SAMPLES, PATH_PROBE_ROUNDS_KEPT, PATH_PROBE_SMALL_BYTES,
-        PATH_PROBE_TIMEOUT_MIN, PATH_PROBE_TIMEOUT_UNKNOWN, SELECTIVE_DROP_PENALTY_MAX, SELECTIVE_DROP_PENALTY_MIN,
+        PATH_PROBE_BURST, PATH_PROBE_BURST_INTERVAL, PATH_PROBE_FRESH, PATH_PROBE_FULL_MISSES, PATH_PROBE_LOSS_SAMPLES,
+        PATH_PROBE_ROUNDS_KEPT, PATH_PROBE_SMALL_BYTES, PATH_PROBE_TIMEOUT_MIN, PATH_PROBE_TIMEOUT_UNKNOWN,
+        SELECTIVE_DROP_PENALTY_MAX, SELECTIVE_DROP_PENALTY_MIN,
     },
-    relays::packet_size::LargePacketSupport,
 };
 
 /// A probe under way.
@@ -23,8 +22,6 @@ struct Sent {
     at: MonotonicTime,
     bytes: u32,
     round: Option<u64>,
-    /// A probe of a larger size than the circuit needs: its loss says nothing about the relay.
-    extra: bool,
     overdue: bool,
 }
 
@@ -53,9 +50,6 @@ pub(super) struct Channel {
     distrusted: Option<MonotonicTime>,
     /// The largest packet that a probe has carried there and back, without our header.
     pub(super) carried_bytes: u32,
-    /// Whether it carries the larger size, and how many probes of that in a row have shown the opposite.
-    larger: LargePacketSupport,
-    against: u8,
     missed_in_row: u32,
     /// When the first small probe came back since one of full size did.
     small_since: Option<MonotonicTime>,
@@ -157,8 +151,8 @@ impl Channel {
     }
 
     /// Records a probe that is sent now.
-    pub(super) fn sent(&mut self, now: MonotonicTime, sequence: u64, bytes: u32, round: Option<u64>, extra: bool) {
-        self.outstanding.insert(sequence, Sent { at: now, bytes, round, extra, overdue: false });
+    pub(super) fn sent(&mut self, now: MonotonicTime, sequence: u64, bytes: u32, round: Option<u64>) {
+        self.outstanding.insert(sequence, Sent { at: now, bytes, round, overdue: false });
     }
 
     /// Counts one quick probe if it is due.
@@ -179,12 +173,7 @@ impl Channel {
             self.proven = Some(sent.at);
             self.missed_in_row = 0;
         }
-        if sent.extra {
-            self.larger_found(LargePacketSupport::Yes);
-        }
-        if !sent.extra || self.larger == LargePacketSupport::Yes {
-            self.carried_bytes = self.carried_bytes.max(sent.bytes);
-        }
+        self.carried_bytes = self.carried_bytes.max(sent.bytes);
         if sent.bytes >= packet_bytes {
             self.small_since = None;
             self.full_missing = 0;
@@ -192,14 +181,12 @@ impl Channel {
         } else if self.small_since.is_none() {
             self.small_since = Some(sent.at);
         }
-        if !sent.extra {
-            self.variation = match self.round_trip {
-                Some(smooth) => (self.variation * 3 + smooth.abs_diff(took)) / 4,
-                None => took / 2,
-            };
-            self.round_trip = Some(self.round_trip.map_or(took, |smooth| (smooth * 7 + took) / 8));
-        }
-        if !sent.extra && !sent.overdue {
+        self.variation = match self.round_trip {
+            Some(smooth) => (self.variation * 3 + smooth.abs_diff(took)) / 4,
+            None => took / 2,
+        };
+        self.round_trip = Some(self.round_trip.map_or(took, |smooth| (smooth * 7 + took) / 8));
+        if !sent.overdue {
             self.count(false);
         }
         if let Some(round) = sent.round {
@@ -214,15 +201,10 @@ impl Channel {
     /// Gives up overdue probes. Returns whether one was lost.
     pub(super) fn expire(&mut self, now: MonotonicTime, packet_bytes: u32) -> bool {
         let patience = self.patience();
-        let (mut lost, mut gone, mut larger_gone) = (false, 0, 0);
+        let (mut lost, mut gone) = (false, 0);
         for sent in self.outstanding.values_mut().filter(|sent| !sent.overdue && now.duration_since(sent.at) > patience)
         {
             sent.overdue = true;
-            if sent.extra {
-                // If the relay carries nothing at all, the loss says nothing about the size.
-                larger_gone += u32::from(self.proven.is_some_and(|proven| proven >= sent.at));
-                continue;
-            }
             if sent.bytes >= packet_bytes && self.small_since.is_some_and(|since| sent.at > since) {
                 self.full_missing = self.full_missing.saturating_add(1);
                 if self.full_missing >= PATH_PROBE_FULL_MISSES {
@@ -244,44 +226,12 @@ impl Channel {
         for _ in 0..gone {
             self.count(true);
         }
-        for _ in 0..larger_gone {
-            self.larger_found(LargePacketSupport::No);
-        }
-        if self.larger == LargePacketSupport::No {
-            self.carried_bytes = self.carried_bytes.min(packet_bytes);
-        }
         // A late echo still measures the path, for a while.
         self.outstanding.retain(|_, sent| now.duration_since(sent.at) <= PATH_PROBE_FRESH);
         if lost && self.missed_in_row == 1 {
             self.burst(now);
         }
         lost
-    }
-
-    /// A probe of the larger size came back or did not. The first that comes back is enough; a loss counts only after
-    /// several in a row, since any may just be lost.
-    fn larger_found(&mut self, found: LargePacketSupport) {
-        self.against = if self.larger == found { 0 } else { self.against + 1 };
-        let first = (self.larger, found) == (LargePacketSupport::Unknown, LargePacketSupport::Yes);
-        if first || self.against >= PATH_PROBE_FULL_MISSES {
-            (self.larger, self.against) = (found, 0);
-        }
-    }
-
-    /// Whether the larger size is probed in this round: now and then, and in every round while it is undecided.
-    pub(super) fn larger_due(&self, round: u64) -> bool {
-        let unsettled = self.larger == LargePacketSupport::Unknown || self.against > 0;
-        self.proven.is_some() && (unsettled || round % PATH_PROBE_LARGER_ROUNDS == 1)
-    }
-
-    /// Whether it carries the larger size; on a circuit that has that size, whether it carries the circuit.
-    pub(super) const fn larger(&self, packet_bytes: u32, larger_bytes: u32) -> LargePacketSupport {
-        match (larger_bytes > packet_bytes, self.too_small) {
-            (true, _) => self.larger,
-            (false, true) => LargePacketSupport::No,
-            (false, false) if self.carried_bytes >= packet_bytes => LargePacketSupport::Yes,
-            (false, false) => LargePacketSupport::Unknown,
-        }
     }
 
     /// How large the next probe is: the circuit's size, and every other one small where that never comes back.

@@ -5,10 +5,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    id::{Generation, NodeId},
-    relays::packet_size::LargePacketSupport,
-};
+use crate::id::{Generation, NodeId};
 
 /// The path of a circuit's packets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -153,11 +150,6 @@ pub enum Event {
     },
     /// The circuit has its key: from now on moves are authenticated, and both ends may choose.
     Connected,
-    /// The dialling end announces the size of the circuit's packets, which it may do before there is a key.
-    PacketSizeSet {
-        /// The size in bytes, without our header.
-        packet_bytes: u32,
-    },
     /// Time has passed.
     Tick(TransportCounters),
     /// A probe came back.
@@ -255,6 +247,4 @@ pub struct ChannelStatus {
     pub carried_bytes: u32,
     /// Whether it is a last resort because it does not carry packets of the circuit's size.
     pub too_small: bool,
-    /// Whether it carries packets of the larger size.
-    pub larger: LargePacketSupport,
 }

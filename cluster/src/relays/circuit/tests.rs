@@ -5,10 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::*;
-use crate::{
-    limits::{CIRCUIT_PACKET_BYTES, CIRCUIT_PACKET_BYTES_JUMBO, PATH_PROBE_SMALL_BYTES},
-    relays::packet_size::LargePacketSupport,
-};
+use crate::limits::{CIRCUIT_PACKET_BYTES, PATH_PROBE_SMALL_BYTES};
 
 const A: usize = 0;
 const B: usize = 1;
@@ -95,7 +92,7 @@ struct World {
 impl World {
     fn new(relays: &[(u64, u64)]) -> Self {
         let end = |me: u64, peer: u64| End {
-            circuit: Circuit::new(MonotonicTime::ZERO, NodeId(me), NodeId(peer), CIRCUIT_PACKET_BYTES, 0),
+            circuit: Circuit::new(MonotonicTime::ZERO, NodeId(me), NodeId(peer), CIRCUIT_PACKET_BYTES),
             sends: false,
             talk: None,
             stamp: 0,
@@ -599,92 +596,13 @@ fn a_relay_too_small_for_the_packets_is_a_last_resort() {
     world.run(Duration::from_secs(10));
     let channels = world.ends[A].circuit.channels(world.now);
     assert!(channels[1].too_small && channels[1].candidate, "small probes prove it: {:?}", channels[1]);
-    assert_eq!(world.ends[A].circuit.proven_packet_bytes(world.now), PATH_PROBE_SMALL_BYTES);
+    assert_eq!(channels[1].carried_bytes, PATH_PROBE_SMALL_BYTES);
     world.kill(7);
     world.run(ms(500));
     assert_eq!(world.on(A), 9, "8 is nearer but too small");
     world.kill(9);
     world.run(ms(500));
     assert_eq!(world.on(A), 8, "better than none");
-}
-
-#[test]
-fn a_larger_size_is_found_by_probes() {
-    let mut circuit = Circuit::new(MonotonicTime::ZERO, NodeId(1), NodeId(2), CIRCUIT_PACKET_BYTES, 8_936);
-    let mut effects = Vec::new();
-    circuit.on(MonotonicTime::ZERO, Event::ChannelAdded { relay: NodeId(7), shares: BTreeSet::new() }, &mut effects);
-    let mut now = MonotonicTime::ZERO;
-    for _ in 0..300 {
-        for effect in std::mem::take(&mut effects) {
-            if let Effect::Probe { relay, sequence, .. } = effect {
-                circuit.on(now, Event::ProbeAnswered { relay, sequence }, &mut effects);
-            }
-        }
-        now = now.saturating_add(CIRCUIT_TICK);
-        circuit.on(now, Event::Tick(TransportCounters::default()), &mut effects);
-    }
-    assert_eq!(circuit.proven_packet_bytes(now), 8_936);
-    assert_eq!(circuit.channels(now)[0].larger, LargePacketSupport::Yes);
-}
-
-/// An end of a circuit whose larger probes come back only from a relay that carries so many bytes.
-fn narrowed(circuit: &mut Circuit, now: &mut MonotonicTime, rounds: u64, bytes_max: impl Fn(u64) -> u32) -> usize {
-    let (mut effects, mut larger) = (Vec::new(), 0);
-    for tick in 0..rounds * 200 {
-        *now = now.saturating_add(CIRCUIT_TICK);
-        circuit.on(*now, Event::Tick(TransportCounters::default()), &mut effects);
-        for effect in std::mem::take(&mut effects) {
-            let Effect::Probe { relay, sequence, bytes } = effect else { continue };
-            larger += usize::from(bytes == CIRCUIT_PACKET_BYTES_JUMBO);
-            if bytes <= bytes_max(tick / 200) {
-                circuit.on(*now, Event::ProbeAnswered { relay, sequence }, &mut effects);
-            }
-        }
-    }
-    larger
-}
-
-#[test]
-fn a_larger_size_takes_several_losses_in_a_row_to_be_given_up_and_several_echoes_to_return() {
-    let jumbo = CIRCUIT_PACKET_BYTES_JUMBO;
-    let mut circuit = Circuit::new(MonotonicTime::ZERO, NodeId(1), NodeId(2), CIRCUIT_PACKET_BYTES, jumbo);
-    circuit.on(MonotonicTime::ZERO, Event::ChannelAdded { relay: NodeId(7), shares: BTreeSet::new() }, &mut Vec::new());
-    let mut now = MonotonicTime::ZERO;
-    let found = |circuit: &Circuit, now| (circuit.channels(now)[0].larger, circuit.proven_packet_bytes(now));
-    narrowed(&mut circuit, &mut now, 40, |round| if round == 30 { 1_500 } else { u32::MAX });
-    assert_eq!(found(&circuit, now), (LargePacketSupport::Yes, jumbo), "one may be lost");
-    narrowed(&mut circuit, &mut now, 30, |_| 1_500);
-    assert_eq!(found(&circuit, now), (LargePacketSupport::No, CIRCUIT_PACKET_BYTES));
-    let probes = narrowed(&mut circuit, &mut now, 60, |_| 1_500);
-    assert_eq!(probes, 2, "then it is probed now and then");
-    narrowed(&mut circuit, &mut now, 40, |_| u32::MAX);
-    assert_eq!(found(&circuit, now), (LargePacketSupport::Yes, jumbo));
-    // A relay that carries nothing does not count as too small.
-    narrowed(&mut circuit, &mut now, 40, |_| 0);
-    assert_eq!(circuit.channels(now)[0].larger, LargePacketSupport::Yes);
-}
-
-#[test]
-fn the_dialling_end_announces_the_size_before_there_is_a_key() {
-    let jumbo = CIRCUIT_PACKET_BYTES_JUMBO;
-    for (connected, expected) in [(false, jumbo), (true, CIRCUIT_PACKET_BYTES)] {
-        let mut circuit = Circuit::new(MonotonicTime::ZERO, NodeId(2), NodeId(1), CIRCUIT_PACKET_BYTES, jumbo);
-        let mut effects = Vec::new();
-        if connected {
-            circuit.on(MonotonicTime::ZERO, Event::Connected, &mut effects);
-        }
-        circuit.on(MonotonicTime::ZERO, Event::PacketSizeSet { packet_bytes: jumbo }, &mut effects);
-        circuit.on(
-            MonotonicTime::ZERO,
-            Event::ChannelAdded { relay: NodeId(7), shares: BTreeSet::new() },
-            &mut effects,
-        );
-        let probes = effects.iter().filter_map(|effect| match effect {
-            Effect::Probe { bytes, .. } => Some(*bytes),
-            _ => None,
-        });
-        assert_eq!(probes.max(), Some(expected));
-    }
 }
 
 #[test]
@@ -770,8 +688,8 @@ fn during_a_silence_both_relays_get_the_packets_until_an_answer_comes() {
 
 #[test]
 fn before_the_key_the_dialling_end_chooses_and_the_other_follows_its_packets() {
-    let mut dialler = Circuit::new(MonotonicTime::ZERO, NodeId(1), NodeId(2), CIRCUIT_PACKET_BYTES, 0);
-    let mut other = Circuit::new(MonotonicTime::ZERO, NodeId(2), NodeId(1), CIRCUIT_PACKET_BYTES, 0);
+    let mut dialler = Circuit::new(MonotonicTime::ZERO, NodeId(1), NodeId(2), CIRCUIT_PACKET_BYTES);
+    let mut other = Circuit::new(MonotonicTime::ZERO, NodeId(2), NodeId(1), CIRCUIT_PACKET_BYTES);
     let mut effects = Vec::new();
     for relay in [NodeId(7), NodeId(8)] {
         for circuit in [&mut dialler, &mut other] {

@@ -18,8 +18,6 @@ pub struct PairCircuit {
     pub assigned_relay: Option<NodeId>,
     /// Its channel there must open before all others, so that it begins on its assigned relay.
     pub waits: bool,
-    /// Whether it has large packets; at the end that is dialled, only the socket knows.
-    pub large: bool,
     /// Channels by relay.
     pub channels: BTreeMap<NodeId, Channel>,
     /// A dial is under way.

@@ -23,8 +23,6 @@ pub struct CircuitSummary {
     pub relay: Option<NodeId>,
     /// Whether something is open on it.
     pub busy: bool,
-    /// Whether its packets have the size that new circuits have.
-    pub right_size: bool,
 }
 
 /// What happens to a pair.
@@ -111,15 +109,12 @@ pub enum Event {
         /// The circuit.
         circuit: CircuitId,
     },
-    /// Which relays take the pair's new connections, where its circuits are and how large the packets of new ones
-    /// are; sent when that has changed.
+    /// Which relays take the pair's new connections and where its circuits are; sent when that has changed.
     Assigned {
         /// The relays.
         relays: Vec<NodeId>,
         /// The established circuits.
         circuits: BTreeMap<CircuitId, CircuitSummary>,
-        /// Whether new circuits have large packets.
-        large: bool,
     },
     /// Nothing is open on a circuit that was to be closed, and nothing is opened there any more.
     CloseAgreed {
@@ -171,8 +166,6 @@ pub enum Effect {
     CircuitAdd {
         /// The circuit.
         circuit: CircuitId,
-        /// Whether this end dials it with large packets.
-        large: bool,
     },
     /// Close its connection and forget it, with its timers.
     CircuitRemove {

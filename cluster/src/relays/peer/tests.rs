@@ -29,7 +29,7 @@ fn opened(relay: NodeId, circuit: CircuitId) -> Event {
 fn connected() -> (Peer, CircuitId) {
     let mut peer = Peer::new(NodeId(1), NodeId(2));
     let effects = on(&mut peer, Event::RelayUp { relay: RELAY });
-    let [Effect::CircuitAdd { circuit, .. }, Effect::ChannelOpen { relay: RELAY, .. }] = effects[..] else {
+    let [Effect::CircuitAdd { circuit }, Effect::ChannelOpen { relay: RELAY, .. }] = effects[..] else {
         panic!("{effects:?}")
     };
     let effects = on(&mut peer, opened(RELAY, circuit));
@@ -40,18 +40,9 @@ fn connected() -> (Peer, CircuitId) {
 }
 
 fn spread(assignment: &[NodeId], circuits: &[(CircuitId, NodeId, bool)]) -> Event {
-    let summary = |&(circuit, relay, busy): &(CircuitId, NodeId, bool)| {
-        (circuit, CircuitSummary { relay: Some(relay), busy, right_size: true })
-    };
-    Event::Assigned { relays: assignment.to_vec(), circuits: circuits.iter().map(summary).collect(), large: false }
-}
-
-/// The same for circuits of which some have another size than new ones, at one relay, each with whether it fits.
-fn sized(large: bool, circuits: &[(CircuitId, bool, bool)]) -> Event {
-    let summary = |&(circuit, busy, right_size): &(CircuitId, bool, bool)| {
-        (circuit, CircuitSummary { relay: Some(RELAY), busy, right_size })
-    };
-    Event::Assigned { relays: vec![RELAY], circuits: circuits.iter().map(summary).collect(), large }
+    let summary =
+        |&(circuit, relay, busy): &(CircuitId, NodeId, bool)| (circuit, CircuitSummary { relay: Some(relay), busy });
+    Event::Assigned { relays: assignment.to_vec(), circuits: circuits.iter().map(summary).collect() }
 }
 
 /// A pair with a circuit at each of two relays, both of which take new connections.
@@ -60,7 +51,7 @@ fn two() -> (Peer, CircuitId, CircuitId) {
     on(&mut peer, Event::RelayUp { relay: OTHER });
     on(&mut peer, opened(OTHER, first));
     let effects = on_random(&mut peer, 78, spread(&[OTHER, RELAY], &[(first, RELAY, true)]));
-    let [Effect::CircuitAdd { circuit: second, .. }, Effect::ChannelOpen { relay: OTHER, .. }] = effects[..] else {
+    let [Effect::CircuitAdd { circuit: second }, Effect::ChannelOpen { relay: OTHER, .. }] = effects[..] else {
         panic!("it begins on its assigned relay: {effects:?}")
     };
     assert_eq!(incarnation_of(first), incarnation_of(second));
@@ -105,7 +96,7 @@ fn a_closed_circuit_is_opened_anew_under_another_number() {
     let effects = on_random(&mut peer, 78, closed);
     assert!(matches!(effects[0], Effect::ChannelClose { .. }), "{effects:?}");
     assert!(effects.iter().any(|effect| matches!(effect, Effect::Down { .. })));
-    assert!(effects.iter().any(|effect| matches!(effect, Effect::CircuitAdd { circuit: new, .. } if *new != circuit)));
+    assert!(effects.iter().any(|effect| matches!(effect, Effect::CircuitAdd { circuit: new } if *new != circuit)));
     assert_eq!(on(&mut peer, opened(RELAY, circuit)), [Effect::ChannelClose { relay: RELAY, circuit }]);
 }
 
@@ -275,52 +266,6 @@ fn an_empty_surplus_circuit_closes_after_a_minute() {
         on(&mut peer, Event::Timer(Timer::Surplus(first)));
         assert!(peer.is_usable(), "one stays open");
     }
-}
-
-// Large packets come with further circuits. Those of another size take flows until such a one is established, then
-// none, and close once they are empty; and back.
-#[test]
-fn circuits_of_another_size_are_replaced_and_close_when_they_are_empty() {
-    let (mut peer, first) = connected();
-    on(&mut peer, sized(false, &[(first, false, true)]));
-    let effects = on_random(&mut peer, 78, sized(true, &[(first, false, false)]));
-    let [Effect::CircuitAdd { circuit: second, large: true }, Effect::ChannelOpen { .. }] = effects[..] else {
-        panic!("{effects:?}")
-    };
-    assert_eq!(on(&mut peer, sized(true, &[(first, false, false)])), [], "it is under way, and the old one needed");
-    on(&mut peer, opened(RELAY, second));
-    on(&mut peer, Event::Connected { circuit: second, connection: 6 });
-    assert_eq!(on(&mut peer, sized(true, &[(first, true, false), (second, false, true)])), [], "one carries flows");
-    let timer = Timer::Surplus(first);
-    let idle = on(&mut peer, sized(true, &[(first, false, false), (second, false, true)]));
-    assert_eq!(idle, [Effect::StartTimer { timer, after_ms: 60_000 }]);
-    assert_eq!(on(&mut peer, Event::Timer(timer)), [Effect::ProposeClose { circuit: first }]);
-    on(&mut peer, Event::CloseAgreed { circuit: first });
-
-    // A relay has begun to lose large packets.
-    let effects = on_random(&mut peer, 79, sized(false, &[(second, true, false)]));
-    let [Effect::CircuitAdd { circuit: third, large: false }, Effect::ChannelOpen { .. }] = effects[..] else {
-        panic!("{effects:?}")
-    };
-    on(&mut peer, opened(RELAY, third));
-    on(&mut peer, Event::Connected { circuit: third, connection: 7 });
-    assert!(peer.circuits[&second].serves(), "its flows live on");
-    let idle = on(&mut peer, sized(false, &[(second, false, false), (third, false, true)]));
-    assert_eq!(idle, [Effect::StartTimer { timer: Timer::Surplus(second), after_ms: 60_000 }]);
-}
-
-#[test]
-fn a_circuit_with_large_packets_that_cannot_be_dialled_is_given_up_and_the_one_for_any_relay_is_small() {
-    let (mut peer, first) = connected();
-    on_random(&mut peer, 78, sized(true, &[(first, false, false)]));
-    let second = *peer.circuits.keys().find(|circuit| **circuit != first).unwrap();
-    on(&mut peer, opened(RELAY, second));
-    let effects = on(&mut peer, Event::DialFailed { circuit: second, reason: "no answer".into() });
-    assert!(effects.iter().any(|it| matches!(it, Effect::CircuitRemove { circuit, .. } if *circuit == second)));
-    assert!(matches!(effects.last(), Some(Effect::StartTimer { timer: Timer::Spread, .. })), "{effects:?}");
-    assert!(peer.circuits[&first].serves());
-    let effects = on_random(&mut peer, 80, Event::Closed { circuit: first, connection: 5, reason: "reset".into() });
-    assert!(effects.iter().any(|it| matches!(it, Effect::CircuitAdd { large: false, .. })), "{effects:?}");
 }
 
 // With 8 circuits of 8 channels a pair has the 64 that it may have.

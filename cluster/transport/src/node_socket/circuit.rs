@@ -7,7 +7,7 @@ use std::{
     net::SocketAddr,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     congestion::CongestionFeedback,
-    packet::{FLAG_LARGE, HEADER_BYTES, Header, PROBE_BODY_BYTES, PacketType, PathKey},
+    packet::{HEADER_BYTES, Header, PROBE_BODY_BYTES, PacketType, PathKey},
 };
 
 /// The relay number of a path without a relay.
@@ -85,9 +85,6 @@ pub(super) struct SocketCircuit {
     index: u64,
     address: SocketAddr,
     feedback: Arc<CongestionFeedback>,
-    /// The size of its packets, and whether the dialling end may still announce the larger one.
-    packet_bytes: AtomicU32,
-    enlarges: AtomicBool,
     /// Whether a tick is scheduled for what was sent.
     ticking: AtomicBool,
     /// The current path, for receivers: only packets of another one take the lock.
@@ -113,7 +110,7 @@ impl fmt::Debug for SocketCircuit {
 impl SocketCircuit {
     pub(super) fn new(common: Arc<Common>, spec: CircuitSpec, index: u64, address: SocketAddr) -> Self {
         let now = common.clock.now();
-        let circuit = Circuit::new(now, spec.me, spec.key.peer, spec.packet_bytes, spec.larger_bytes);
+        let circuit = Circuit::new(now, spec.me, spec.key.peer, spec.packet_bytes);
         let feedback = Arc::new(CongestionFeedback::default());
         Self {
             inner: Mutex::new(Inner::new(Arc::clone(&common), spec, Arc::clone(&feedback), circuit)),
@@ -122,8 +119,6 @@ impl SocketCircuit {
             index,
             address,
             feedback,
-            packet_bytes: AtomicU32::new(spec.packet_bytes),
-            enlarges: AtomicBool::new(spec.enlarges && spec.larger_bytes > spec.packet_bytes),
             ticking: AtomicBool::new(false),
             generation: AtomicU64::new(0),
             relay: AtomicU64::new(NO_RELAY),
@@ -146,18 +141,8 @@ impl SocketCircuit {
         self.address
     }
 
-    pub(super) fn packet_bytes(&self) -> u32 {
-        self.packet_bytes.load(Ordering::Acquire)
-    }
-
-    /// The dialling end sends large packets: so does this one. Only before the connection is established, which then
-    /// keeps its size.
-    fn enlarge(&self) {
-        if self.enlarges.swap(false, Ordering::AcqRel) {
-            let packet_bytes = self.spec.larger_bytes;
-            self.packet_bytes.store(packet_bytes, Ordering::Release);
-            self.handle(self.lock(), Event::PacketSizeSet { packet_bytes });
-        }
+    pub(super) const fn packet_bytes(&self) -> u32 {
+        self.spec.packet_bytes
     }
 
     pub(super) fn feedback(&self) -> Arc<CongestionFeedback> {
@@ -196,7 +181,6 @@ impl SocketCircuit {
 
     pub(super) fn connected(&self, counters: Arc<dyn QuicCounters>, key: PathKey) {
         *self.quic.lock().unwrap_or_else(PoisonError::into_inner) = Some(counters);
-        self.enlarges.store(false, Ordering::Release);
         let mut inner = self.lock();
         inner.key = Some(key);
         self.handle(inner, Event::Connected);
@@ -329,9 +313,6 @@ impl SocketCircuit {
 
     /// Evaluates the peer's path in the header of a received packet.
     pub(super) fn receive_header(&self, relay: NodeId, header: &Header) {
-        if header.flags & FLAG_LARGE != 0 {
-            self.enlarge();
-        }
         let present = self.generation.load(Ordering::Acquire) as u16;
         if header.generation == present && self.relay.load(Ordering::Acquire) == relay.0 {
             return;
@@ -380,8 +361,6 @@ impl SocketCircuit {
             reason: inner.reason,
             choice: inner.choice.clone(),
             channels: inner.circuit.channels(now),
-            packet_bytes: self.packet_bytes(),
-            proven_packet_bytes: inner.circuit.proven_packet_bytes(now),
             counters: CircuitCounters {
                 received: self.received.load(Ordering::Relaxed),
                 received_bytes: self.received_bytes.load(Ordering::Relaxed),

@@ -26,10 +26,6 @@ pub struct CircuitSpec {
     pub me: NodeId,
     /// The largest QUIC packet, without our header.
     pub packet_bytes: u32,
-    /// A larger size that its probes test, to be used by a later circuit; not used if not larger.
-    pub larger_bytes: u32,
-    /// Whether this circuit itself gets the larger size once the dialling end announces it.
-    pub enlarges: bool,
 }
 
 /// A channel to add. `Debug` leaves out the tokens.
@@ -236,10 +232,6 @@ pub struct CircuitStatus {
     pub choice: String,
     /// Its channels.
     pub channels: Vec<ChannelStatus>,
-    /// The size of its packets.
-    pub packet_bytes: u32,
-    /// The largest packet that every candidate's probes have carried: the size for a new circuit.
-    pub proven_packet_bytes: u32,
     /// Its packet counters.
     pub counters: CircuitCounters,
 }

@@ -2,16 +2,13 @@
 
 use std::{io::IoSliceMut, time::Duration};
 
-use postroad_cluster::{
-    id::CircuitId,
-    limits::{CIRCUIT_PACKET_BYTES_JUMBO, UDP_PAYLOAD_BYTES_MAX},
-};
+use postroad_cluster::{id::CircuitId, limits::UDP_PAYLOAD_BYTES_MAX};
 use postroad_core::time::{Entropy, Timer, WallTime};
 
 use super::*;
 use crate::{
     endpoint::endpoint_config,
-    packet::{FLAG_LARGE, HEADER_BYTES, Header, PacketType},
+    packet::{HEADER_BYTES, Header, PacketType},
     switch::SwitchSocket,
 };
 
@@ -101,23 +98,17 @@ struct Bench {
 
 impl Bench {
     async fn new() -> Self {
-        let bench = Self::with(PACKET_BYTES as u32, false).await;
-        bench.fill();
-        bench
-    }
-
-    async fn with(packet_bytes: u32, enlarges: bool) -> Self {
         let narrow = Arc::new(Narrow { room: AtomicU64::new(u64::MAX), ..Narrow::default() });
         let clock = Arc::new(TestClock(tokio::time::Instant::now()));
         let (socket, events) = NodeSocket::new(Arc::clone(&narrow) as Arc<dyn UdpSocket>, clock);
-        let larger_bytes = CIRCUIT_PACKET_BYTES_JUMBO;
-        let spec = CircuitSpec { key: KEY, me: NodeId(1), packet_bytes, larger_bytes, enlarges };
+        let spec = CircuitSpec { key: KEY, me: NodeId(1), packet_bytes: PACKET_BYTES as u32 };
         socket.circuit_add(spec).unwrap();
         let bench = Self { cell: socket.cell(KEY).unwrap(), narrow, socket, _events: events };
         bench.channel(RELAY);
         tokio::time::sleep(Duration::from_millis(50)).await;
         bench.echo(RELAY);
         assert_eq!(bench.socket.status(KEY).unwrap().relay, Some(RELAY));
+        bench.fill();
         bench
     }
 
@@ -238,20 +229,20 @@ async fn held_back_datagrams_use_the_new_relay_when_the_old_one_is_lost() {
     assert!(tokens.iter().filter(|header| circuit::is_data(header)).all(|header| header.token == other.0 * 10));
 }
 
-// The end that is dialled learns the size from the header of the first packet, and uses it where it may.
+// Such a node may dial a circuit with packets of this size, and gives up a relay over which its probes get no echo.
 #[tokio::test(start_paused = true)]
-async fn a_circuit_has_large_packets_when_its_dialler_announces_them_before_the_connection() {
-    let (small, large) = (CIRCUIT_PACKET_BYTES, CIRCUIT_PACKET_BYTES_JUMBO);
-    let size = |bench: &Bench| bench.socket.status(KEY).unwrap().packet_bytes;
-    let dialler = Bench::with(large, false).await;
-    let header = Header::parse(&dialler.narrow.sent()[0]).unwrap();
-    let plain = Header::parse(&Bench::with(small, false).await.narrow.sent()[0]).unwrap();
-    assert_eq!((header.flags, plain.flags), (FLAG_LARGE, 0));
-    for (enlarges, said, expected) in [(true, header, large), (true, plain, small), (false, header, small)] {
-        let bench = Bench::with(small, enlarges).await;
-        bench.cell.receive_header(RELAY, &said);
-        assert_eq!(size(&bench), expected, "{enlarges} {said:?}");
-    }
+async fn a_large_probe_of_an_earlier_release_is_echoed_whole() {
+    let bench = Bench::new().await;
+    bench.drain();
+    let header =
+        Header { packet_type: PacketType::Probe, flags: 2, generation: 0, mac: [0; 4], token: RELAY.0 * 10 + 1 };
+    let mut probe = header.encode().to_vec();
+    probe.resize(HEADER_BYTES + 8_936, 0);
+    bench.cell.receive_header(RELAY, &header);
+    bench.cell.answer(RELAY, &mut probe);
+    let echo = bench.narrow.sent().pop().unwrap();
+    let answered = Header::parse(&echo).unwrap();
+    assert_eq!((answered.packet_type, answered.flags, echo.len()), (PacketType::Echo, 0, probe.len()));
 }
 
 #[test]

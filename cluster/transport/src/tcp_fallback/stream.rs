@@ -8,15 +8,12 @@ use std::{
 
 use postroad_cluster::{
     id::{ChannelToken, LaneId},
-    limits::{CIRCUIT_PACKET_BYTES, TCP_PACKET_BYTES_MAX, TCP_QUEUE_BYTES},
+    limits::{TCP_PACKET_BYTES_MAX, TCP_QUEUE_BYTES},
 };
 use quinn::udp::Transmit;
 use tokio::sync::Notify;
 
-use crate::{
-    network::{TcpRead, TcpStream, TcpWrite},
-    packet::{self, HEADER_BYTES},
-};
+use crate::network::{TcpRead, TcpStream, TcpWrite};
 
 /// What the dialling end of a connection for packets sends first.
 const FOR_PACKETS: [u8; 16] = *b"postroad packets";
@@ -64,11 +61,6 @@ pub fn first_packet(bytes: &[u8]) -> Result<Option<&[u8]>, Malformed> {
     }
 }
 
-/// Whether a packet only finds out whether networks carry one of its size. Over TCP all arrive, and UDP may be used again soon.
-fn tests_size(packet: &[u8]) -> bool {
-    packet.len() > CIRCUIT_PACKET_BYTES as usize + HEADER_BYTES && packet::is_probe(packet[0])
-}
-
 /// What waits to be written to a connection.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
@@ -86,7 +78,7 @@ impl Outbox {
         let stride = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
         let mut waiting = self.lock();
         for packet in transmit.contents.chunks(stride).filter(|packet| packet.len() <= TCP_PACKET_BYTES_MAX) {
-            if waiting.len() + LENGTH_BYTES + packet.len() <= TCP_QUEUE_BYTES && !tests_size(packet) {
+            if waiting.len() + LENGTH_BYTES + packet.len() <= TCP_QUEUE_BYTES {
                 waiting.extend_from_slice(&(packet.len() as u16).to_be_bytes());
                 waiting.extend_from_slice(packet);
             }
@@ -276,8 +268,7 @@ mod tests {
     fn what_does_not_fit_is_lost() {
         let outbox = Outbox::default();
         put(&outbox, &[0x40; TCP_PACKET_BYTES_MAX + 1], None);
-        put(&outbox, &[2; 2_000], None);
-        assert!(outbox.lock().is_empty(), "a probe for large packets would always succeed here");
+        assert!(outbox.lock().is_empty());
         for _ in 0..1_000 {
             put(&outbox, &[0x40; 1_200], None);
         }

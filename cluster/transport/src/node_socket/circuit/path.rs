@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration}
 
 use postroad_cluster::{
     id::{Generation, NodeId},
-    limits::{CIRCUIT_PACKET_BYTES, CIRCUIT_ROUND_TRIP_UNKNOWN, RESEND_DATAGRAMS_PER_MS},
+    limits::{CIRCUIT_ROUND_TRIP_UNKNOWN, RESEND_DATAGRAMS_PER_MS},
     relays::circuit::{Circuit, Effect, Event, MoveReason, Path, PathChange},
 };
 use postroad_core::time::MonotonicTime;
@@ -17,7 +17,7 @@ use crate::{
         common::{Common, RateLimit},
         status::{ChannelSpec, CircuitCounters, CircuitEvent, CircuitSpec, RelayDoor},
     },
-    packet::{FLAG_LARGE, FLAG_RESEND, HEADER_BYTES, Header, PROBE_BODY_BYTES, PacketType, PathKey, expand_generation},
+    packet::{FLAG_RESEND, HEADER_BYTES, Header, PROBE_BODY_BYTES, PacketType, PathKey, expand_generation},
     resend_buffer::{Entry, ResendBuffer},
 };
 
@@ -160,14 +160,13 @@ impl Inner {
     /// The header of a packet over `relay`, which claims `path` if that is the relay's.
     fn header(&self, packet_type: PacketType, relay: NodeId, path: Path) -> Option<Header> {
         let token = self.channels.get(&relay)?.token_out;
-        let large = if self.spec.packet_bytes > CIRCUIT_PACKET_BYTES { FLAG_LARGE } else { 0 };
-        let plain = Header { packet_type, flags: large, generation: 0, mac: [0; 4], token };
+        let plain = Header { packet_type, flags: 0, generation: 0, mac: [0; 4], token };
         let Some(key) = self.key.as_ref().filter(|_| path.relay == Some(relay) && path.generation.0 > 0) else {
             return Some(plain);
         };
         let flags = if path.after_silence { FLAG_RESEND } else { 0 };
         let mac = key.path_mac(self.spec.me, relay, path.generation, flags);
-        Some(Header { flags: flags | large, generation: path.generation.0 as u16, mac, ..plain })
+        Some(Header { flags, generation: path.generation.0 as u16, mac, ..plain })
     }
 
     fn apply(&mut self, now: MonotonicTime, effect: &Effect) {
