@@ -7,6 +7,7 @@ pub mod control;
 pub mod explain;
 pub mod fleet_checks;
 pub mod health;
+pub mod lanes;
 pub mod node_stats;
 pub mod overview;
 pub mod query;

@@ -11,6 +11,8 @@ mod config;
 mod dns;
 #[path = "fuzz/targets/identity.rs"]
 mod identity;
+#[path = "fuzz/targets/lane.rs"]
+mod lane;
 #[path = "fuzz/targets/mutation.rs"]
 mod mutation;
 #[path = "fuzz/targets/packet.rs"]
@@ -127,7 +129,13 @@ fn packets_at_relays_and_nodes() {
         })
         .collect();
     fuzz(packet::run, &seeds, 1_500);
-    fuzz(tcp_packets::run, &[[&[0, 3, 1, 2, 3, 0, 1, 9, 1, 0][..], &[7; 256]].concat()], 5_000);
+    fuzz(tcp_packets::run, &[[&[0, 16][..], &[9; 16], &[1, 0], &[7; 256]].concat()], 5_000);
+}
+
+#[test]
+fn greetings_records_and_messages_of_lanes() {
+    let messages = (1..=6).flat_map(|kind| [0, kind, 0, 0, 0, 0, 0, 0, 0]).collect();
+    fuzz(lane::run, &[b"\x03postroad lane v112345678".to_vec(), vec![0; 100], messages], 10_000);
 }
 
 #[test]

@@ -343,7 +343,7 @@ async fn accept(endpoint: Arc<Endpoint>, relays: Arc<RelaysContext>, service: Op
         };
         let Some(accepted) = accepted else { return };
         if let (InboundPeer::Peer(connection), Some(switch)) = (&accepted, &relays.switch) {
-            switch.member_at(connection.remote_address());
+            switch.member_at(connection.peer().get().node, connection.remote_address());
         }
         match (accepted, &service) {
             (InboundPeer::Peer(connection), _) if connection.protocol() == Protocol::Relay => {

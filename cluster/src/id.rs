@@ -70,15 +70,11 @@ pub struct ChannelToken(pub u64);
 
 hidden!(ChannelToken as u64);
 
-/// What both ends of a lane say to a relay, so that it joins their connections: random, and known to nobody else.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct LaneId(pub [u8; 16]);
+/// What one end of a lane shows its relay, once.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LaneToken(pub u64);
 
-impl fmt::Debug for LaneId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("LaneId(hidden)")
-    }
-}
+hidden!(LaneToken as u64);
 
 /// What a relay sends to a new address of a session's node; by repeating it the node proves that it receives there.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -6,6 +6,7 @@
 //! - `console`: the console, traces and configuration
 //! - `fleet`: what the fleet agrees on, and what its nodes report
 //! - `flow`: flows: how they open, what they hold, and how they are measured
+//! - `lane`: lanes: which flows get one, what they hold, and when they are given up
 //! - `raft`: the Raft group
 //! - `relay`: what a relay serves and forwards
 //! - `session`: a node's sessions, and how it dials
@@ -19,6 +20,7 @@ mod connection;
 mod console;
 mod fleet;
 mod flow;
+mod lane;
 mod raft;
 mod relay;
 mod session;
@@ -28,6 +30,6 @@ mod store;
 mod trust;
 
 pub use self::{
-    circuit::*, connection::*, console::*, fleet::*, flow::*, raft::*, relay::*, session::*, splice::*, spread::*,
-    store::*, trust::*,
+    circuit::*, connection::*, console::*, fleet::*, flow::*, lane::*, raft::*, relay::*, session::*, splice::*,
+    spread::*, store::*, trust::*,
 };

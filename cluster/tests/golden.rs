@@ -32,7 +32,8 @@ use postroad_cluster::{
         view::{HealthReport, HealthView, KnockError, KnockFigures, KnockReport, KnockStep, Target},
     },
     id::{
-        Challenge, ChannelToken, CircuitId, Generation, LaneId, LinkId, Name, NodeId, Role, TokenId, TunnelId, Version,
+        Challenge, ChannelToken, CircuitId, Generation, LaneToken, LinkId, Name, NodeId, Role, TokenId, TunnelId,
+        Version,
     },
     refusal::{Refusal, code},
     relays::{
@@ -737,6 +738,7 @@ fn sessions_and_flows(golden: &mut Golden) {
             "admit_batch",
             NodeRequest::AdmitBatch { tunnels: vec![TunnelId(1), tunnel], link, generation, grant: grant.clone() },
         ),
+        ("lane_open", NodeRequest::LaneOpen { channel: ChannelToken(7) }),
         ("lease", NodeRequest::Lease { request: vec![1, 2] }),
     ];
     for (text, request) in requests {
@@ -750,6 +752,7 @@ fn sessions_and_flows(golden: &mut Golden) {
         ("admitted", NodeResponse::Admitted { target: peer }),
         ("refused", NodeResponse::Refused(refusal())),
         ("revocations", NodeResponse::Revocations { signed: Some(Box::new(signed_revocations())) }),
+        ("lane_admitted", NodeResponse::LaneAdmitted { tokens: [LaneToken(7), LaneToken(8)] }),
         ("lease", NodeResponse::Lease { response: vec![1, 2] }),
     ];
     for (text, response) in responses {
@@ -775,7 +778,7 @@ fn sessions_and_flows(golden: &mut Golden) {
     golden.check("session.relay.response.refused", &RelayResponse::Refused(refusal()));
     let open = OpenFrame { tunnel, link, generation, grant };
     golden.check("flow.open", &open);
-    golden.check("flow.lane", &LaneFrame { tunnel: TunnelId(9), relay: NodeId(300), lane: LaneId([7; 16]) });
+    golden.check("flow.lane", &LaneFrame { flow: 9, relay: NodeId(300), token: LaneToken(7) });
     golden.check("flow.link_test", &LinkTestFrame { open, kind: LinkTestKind::Sink });
     golden.check("flow.circuit_close", &CircuitCloseFrame);
 }
@@ -798,7 +801,7 @@ fn every_message_keeps_its_bytes() {
 #[test]
 fn a_message_that_was_cut_is_refused() {
     let lines: Vec<_> = FILE.lines().filter(|line| line.starts_with("session.node.request.")).collect();
-    assert_eq!(lines.len(), 14);
+    assert_eq!(lines.len(), 15);
     for line in lines {
         let (_, hex) = line.split_once(' ').expect("lines have a name and bytes");
         let byte = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).expect("lines hold hex");

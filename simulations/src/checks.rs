@@ -37,6 +37,7 @@ pub fn all(raft: &Arc<RaftCheck>) -> Vec<Box<dyn Check>> {
         Box::new(store::StoreCheck::default()),
         Box::new(runtime::ActorCheck),
         Box::new(relays::CircuitCheck),
+        Box::new(relays::LaneCheck),
         Box::new(Arc::clone(raft)),
     ]
 }

@@ -6,8 +6,9 @@ use rand::{RngExt, rngs::StdRng};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    network::{PathCondition, VirtualNetwork},
-    world::{HOSTS, RELAYS, host},
+    lanes::Tampering,
+    network::PathCondition,
+    world::{HOSTS, RELAYS, World, host},
 };
 
 /// A fault and when it begins, counted from the moment at which the world is ready.
@@ -76,6 +77,15 @@ pub enum Fault {
     BlockUdp {
         /// The host.
         host: usize,
+        /// For how long.
+        for_ms: u64,
+    },
+    /// A relay tampers with the lanes that it carries.
+    Tamper {
+        /// The host of the relay.
+        host: usize,
+        /// What it does.
+        tampering: Tampering,
         /// For how long.
         for_ms: u64,
     },
@@ -163,6 +173,13 @@ impl Fault {
         Self::BlockUdp { host: rng.random_range(0..HOSTS), for_ms: rng.random_range(2_000..40_000) }
     }
 
+    /// A random relay that tampers with lanes.
+    #[must_use]
+    pub fn draw_tampering(rng: &mut StdRng) -> Self {
+        let tampering = Tampering::ALL[rng.random_range(0..Tampering::ALL.len())];
+        Self::Tamper { host: rng.random_range(0..RELAYS), tampering, for_ms: rng.random_range(500..15_000) }
+    }
+
     /// Whether every host that it names exists.
     #[must_use]
     pub fn is_sound(&self) -> bool {
@@ -177,7 +194,7 @@ impl Fault {
             | Self::Kill { host, .. }
             | Self::Restart { host, .. }
             | Self::Pause { host, .. } => *host < HOSTS,
-            Self::Drain { host, .. } => *host < RELAYS,
+            Self::Drain { host, .. } | Self::Tamper { host, .. } => *host < RELAYS,
         }
     }
 
@@ -196,6 +213,7 @@ impl Fault {
             | Self::Kill { for_ms, .. }
             | Self::Restart { for_ms, .. }
             | Self::Pause { for_ms, .. }
+            | Self::Tamper { for_ms, .. }
             | Self::Drain { for_ms, .. } => *for_ms,
             Self::Election { for_ms, voter_for_ms } => *for_ms.max(voter_for_ms),
         };
@@ -232,24 +250,30 @@ pub struct ActiveFaults {
 
 impl ActiveFaults {
     /// Begins a fault; `number` identifies it when it ends.
-    pub fn begin(&mut self, number: usize, fault: Fault, fabric: &VirtualNetwork) {
+    pub fn begin(&mut self, number: usize, fault: Fault, world: &World) {
         self.present.insert(number, fault);
-        self.apply(fabric);
+        self.apply(world);
     }
 
     /// Ends a fault.
-    pub fn end(&mut self, number: usize, fabric: &VirtualNetwork) {
+    pub fn end(&mut self, number: usize, world: &World) {
         self.present.remove(&number);
-        self.apply(fabric);
+        self.apply(world);
     }
 
     /// Ends all faults.
-    pub fn clear(&mut self, fabric: &VirtualNetwork) {
+    pub fn clear(&mut self, world: &World) {
         self.present.clear();
-        self.apply(fabric);
+        self.apply(world);
     }
 
-    fn apply(&self, fabric: &VirtualNetwork) {
+    fn apply(&self, world: &World) {
+        let tampering = self.present.values().filter_map(|fault| match fault {
+            Fault::Tamper { host: index, tampering, .. } => Some((host(*index), *tampering)),
+            _ => None,
+        });
+        world.lanes.tamper(tampering.collect());
+        let fabric = &world.fabric;
         fabric.heal();
         for from in 0..HOSTS {
             for to in (0..HOSTS).filter(|to| *to != from) {
@@ -269,17 +293,18 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn faults_of_one_path_add_up_and_end_one_by_one() {
-        let fabric = VirtualNetwork::new(1, PathCondition::default());
+        let world = World::new(1, PathCondition::default(), None);
+        let fabric = &world.fabric;
         let mut faults = ActiveFaults::default();
-        faults.begin(1, Fault::Cut { from: 0, to: 1, for_ms: 1 }, &fabric);
-        faults.begin(2, Fault::Partition { hosts: vec![0, 4], for_ms: 1 }, &fabric);
-        faults.begin(3, Fault::Loss { percent: 10, for_ms: 1 }, &fabric);
+        faults.begin(1, Fault::Cut { from: 0, to: 1, for_ms: 1 }, &world);
+        faults.begin(2, Fault::Partition { hosts: vec![0, 4], for_ms: 1 }, &world);
+        faults.begin(3, Fault::Loss { percent: 10, for_ms: 1 }, &world);
         let cut = |from, to| fabric.condition(host(from), host(to)).cut;
         assert!(cut(0, 1) && cut(1, 0) && cut(3, 4) && !cut(0, 4) && !cut(1, 2));
-        faults.end(2, &fabric);
+        faults.end(2, &world);
         assert!(cut(0, 1) && !cut(1, 0) && !cut(3, 4));
         assert!((fabric.condition(host(1), host(2)).loss - 0.1).abs() < 1e-9);
-        faults.clear(&fabric);
+        faults.clear(&world);
         assert!(!cut(0, 1));
         assert_eq!(fabric.condition(host(1), host(2)), PathCondition::default());
     }

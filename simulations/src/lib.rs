@@ -34,6 +34,7 @@ pub mod disk;
 pub mod event_log;
 pub mod faults;
 pub mod knock;
+pub mod lanes;
 pub mod lease;
 pub mod mesh;
 pub mod mutation;

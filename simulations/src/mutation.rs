@@ -14,6 +14,12 @@ pub enum Mutation {
     UnsyncedVote,
     /// After a silence, new packets are sent before the lost ones are sent again.
     RingLast,
+    /// Two records of a lane are sealed with one nonce.
+    NonceTwice,
+    /// The end of a lane's connection is taken for the end of its flow.
+    UnsealedEnd,
+    /// A record is acknowledged before the application has it.
+    EarlyAck,
 }
 
 impl Mutation {
@@ -27,6 +33,9 @@ pub fn apply(mutation: Option<Mutation>) {
     postroad_cluster::mutation::accept_stale_goodbyes(mutation == Some(Mutation::OldGoodbye));
     postroad_raft::mutation::skip_vote_sync(mutation == Some(Mutation::UnsyncedVote));
     postroad_transport::mutation::resend_after_new_packets(mutation == Some(Mutation::RingLast));
+    postroad_transport::mutation::reuse_nonces(mutation == Some(Mutation::NonceTwice));
+    postroad_transport::mutation::trust_lane_ends(mutation == Some(Mutation::UnsealedEnd));
+    postroad_transport::mutation::acknowledge_early(mutation == Some(Mutation::EarlyAck));
 }
 
 /// This build has no mutations.

@@ -80,6 +80,7 @@ pub(crate) struct Inner {
     names: BTreeMap<String, IpAddr>,
     observer: Option<Observer>,
     filter: Option<PacketFilter>,
+    pub(crate) tap: Option<tcp::Tap>,
 }
 
 /// Sees every datagram that is sent: its ends, its length and whether it was lost.
@@ -137,6 +138,7 @@ impl VirtualNetwork {
             names: BTreeMap::new(),
             observer: None,
             filter: None,
+            tap: None,
         };
         Self { inner: Arc::new(Mutex::new(inner)), posted: Arc::new(Notify::new()) }
     }

@@ -209,7 +209,8 @@ impl Life {
             ("nyc", Role::Relay),
             ("web", Role::Node),
         ] {
-            self.world.add(HostPlan { name, role });
+            let index = self.world.add(HostPlan { name, role });
+            self.world.hosts[index].settings.lane_after_bytes = self.scenario.lane_after_bytes(index);
         }
         self.world.init_cluster(0).await?;
         for index in 1..self.world.hosts.len() {
@@ -263,7 +264,7 @@ impl Life {
             Step::Begin(number) => self.begin(number).await,
             Step::End(number) => {
                 self.log.note(format_args!("fault {number} ends"));
-                self.faults.end(number, &self.world.fabric);
+                self.faults.end(number, &self.world);
             }
             Step::Start(index) => self.start(index).await,
             Step::Drain(index, draining) => self.drain(index, draining).await,
@@ -321,7 +322,7 @@ impl Life {
         let fault = timed.fault.clone();
         let now = Instant::now();
         self.log.note(format_args!("fault {number}: {fault:?}"));
-        if !matches!(fault, Fault::Drain { .. }) {
+        if !matches!(fault, Fault::Drain { .. } | Fault::Tamper { .. }) {
             self.faulty_until = self.faulty_until.max(now + fault.lasts());
         }
         match fault {
@@ -343,7 +344,7 @@ impl Life {
             }
             of_paths => {
                 let end = now + of_paths.lasts();
-                self.faults.begin(number, of_paths, &self.world.fabric);
+                self.faults.begin(number, of_paths, &self.world);
                 self.plan(end, Step::End(number));
             }
         }
@@ -424,7 +425,7 @@ impl Life {
         for index in 0..RELAYS {
             self.plan(Instant::now(), Step::Drain(index, false));
         }
-        self.faults.clear(&self.world.fabric);
+        self.faults.clear(&self.world);
         for index in 0..self.world.hosts.len() {
             self.start(index).await;
         }

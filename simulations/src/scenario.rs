@@ -1,5 +1,6 @@
 //! A scenario: all inputs of a world, as a value. It is generated from a seed, or read from a file.
 
+use postroad_cluster::limits::LANE_AFTER_BYTES;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +18,9 @@ pub const FLOWS: usize = 20;
 
 /// The maximum of faults of one seed: enough that some overlap, few enough for a person to follow.
 const FAULTS_MAX: usize = 10;
+
+/// The maximum of times in one seed that a relay tampers with lanes.
+const TAMPERINGS_MAX: usize = 3;
 
 /// The maximum of drains of one seed: fewer than relays, so that one that takes new flows is always left.
 const DRAINS_MAX: usize = 2;
@@ -62,6 +66,11 @@ impl Scenario {
             let at_ms = blocked.random_range(1_000..SECONDS * 1_000 - 5_000);
             faults.push(ScheduledFault { at_ms, fault: Fault::draw_blocked_udp(&mut blocked) });
         }
+        let mut lanes = StdRng::seed_from_u64(seed ^ 0x006C_616E_6573);
+        for _ in 0..lanes.random_range(0..=TAMPERINGS_MAX) {
+            let at_ms = lanes.random_range(0..SECONDS * 1_000 - 5_000);
+            faults.push(ScheduledFault { at_ms, fault: Fault::draw_tampering(&mut lanes) });
+        }
         faults.sort_by_key(|timed| timed.at_ms);
         Self { seed, seconds: SECONDS, flows: FLOWS, faults, mutation }
     }
@@ -70,6 +79,13 @@ impl Scenario {
     #[must_use]
     pub const fn without_faults(seed: u64, seconds: u64) -> Self {
         Self { seed, seconds, flows: FLOWS, faults: Vec::new(), mutation: None }
+    }
+
+    /// How much a flow of a host sends until it gets a lane. Flows are small here, so on every other host a little is enough;
+    /// the rest keep circuits busy.
+    #[must_use]
+    pub const fn lane_after_bytes(&self, host: usize) -> u64 {
+        if self.seed % 2 == host as u64 % 2 { 2_000 } else { LANE_AFTER_BYTES }
     }
 
     /// As a file for [`Scenario::read`].

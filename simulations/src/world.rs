@@ -31,6 +31,7 @@ use crate::{
     copies::SimCopies,
     disk::SimDisk,
     knock::SimKnocker,
+    lanes::LaneTap,
     network::{Host, PathCondition, SimNetwork, VirtualNetwork},
 };
 
@@ -78,7 +79,7 @@ pub struct SimHost {
     pub node: Option<NodeHandle>,
     /// The network of applications on this host, which start and end with the host.
     pub applications: SimNetwork,
-    settings: NodeSettings,
+    pub(crate) settings: NodeSettings,
     balancers: BTreeMap<Name, BalancerConfig>,
     runs_workloads: bool,
     boots: u64,
@@ -103,6 +104,8 @@ pub struct World {
     pub receiver: SimReceiver,
     /// The copies of workloads, whatever nodes believe.
     pub copies: SimCopies,
+    /// What relays see of lanes, and do to them.
+    pub lanes: LaneTap,
 }
 
 /// The plan of a host.
@@ -130,6 +133,7 @@ impl World {
         tokio::spawn(fabric.clone().run());
         Self {
             seed,
+            lanes: LaneTap::new(seed, &fabric, PORT),
             fabric,
             hosts: Vec::new(),
             authority: None,
@@ -169,10 +173,6 @@ impl World {
             election_min: Duration::from_millis(500),
             election_max: Duration::from_secs(1),
         };
-        // Flows of a simulation are small, and half of the worlds have lanes for them all the same.
-        if self.seed.is_multiple_of(2) {
-            settings.lane_after_bytes = 2_000;
-        }
         settings.retention = Retention { snapshot_entries: 50, keep_entries: 10 };
         self.fabric.name(plan.name, host);
         let applications = self.fabric.boot(host);

@@ -33,3 +33,13 @@ fn a_ring_that_goes_last_is_found() {
     let (_, checks) = found(Mutation::RingLast).expect("200 seeds did not find it");
     assert!(checks.contains(&"circuits"), "{checks:?}");
 }
+
+#[test]
+fn defects_of_lanes_are_found() {
+    for (mutation, check) in
+        [(Mutation::NonceTwice, "lanes"), (Mutation::UnsealedEnd, "flows"), (Mutation::EarlyAck, "flows")]
+    {
+        let (_, checks) = found(mutation).expect("200 seeds did not find it");
+        assert!(checks.contains(&check), "{mutation:?}: {checks:?}");
+    }
+}

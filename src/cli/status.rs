@@ -14,10 +14,13 @@ use postroad_cluster::{id::NodeId, refusal::Kind, relays::drain::Phase};
 use postroad_core::time::WallTime;
 
 use super::{Context, milliseconds, read};
-use crate::output::{
-    errors::Failure,
-    format,
-    result::{Output, Style},
+use crate::{
+    model::lanes,
+    output::{
+        errors::Failure,
+        format,
+        result::{Output, Style},
+    },
 };
 
 /// Show whether all is well, what is wrong and what to do
@@ -71,6 +74,12 @@ fn text(status: &Status, style: Style) -> String {
     for circuit in &status.circuits {
         line("", circuit_line(circuit));
     }
+    if status.flows.lanes.are_used() {
+        line("lanes", lanes::summary(&status.flows.lanes));
+        for [peer, relay, state] in lanes::rows(&status.flows.lanes) {
+            line("", format!("{peer} by {relay}: {state}"));
+        }
+    }
     if status.health.servers > 0 {
         line("servers", servers_line(&status.health));
     }
@@ -83,10 +92,11 @@ fn text(status: &Status, style: Style) -> String {
     }
     if let Some(relay) = &status.relay_service {
         let text = format!(
-            "{} sessions, {} endpoints, {} channels · {} forwarded",
+            "{} sessions, {} endpoints, {} channels, {} · {} forwarded",
             relay.sessions,
             relay.registrations,
             relay.channels,
+            plural(relay.lanes as u64, "lane"),
             format::bytes(relay.bytes)
         );
         line("relay", text);

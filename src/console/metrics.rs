@@ -101,6 +101,7 @@ pub fn text(stats: &NodeStats, rows: &[ActorRow], known: &Servers<'_>, of_worklo
     text.counter("postroad_flows_ended_total", "Flows that have closed at this node.", stats.flows.ended);
     refusals(&mut text, stats);
     stalls(&mut text, stats);
+    lanes(&mut text, stats);
     sessions(&mut text, stats);
     relay(&mut text, stats);
     watch(&mut text, stats);
@@ -165,6 +166,19 @@ fn stalls(text: &mut Text, stats: &NodeStats) {
     }
 }
 
+fn lanes(text: &mut Text, stats: &NodeStats) {
+    let lanes = &stats.flows.lanes;
+    text.gauge("postroad_lanes", "Lanes that carry large flows of this node.", lanes.open);
+    text.gauge("postroad_lane_memory_bytes", "The memory that this node's lanes may take now.", lanes.memory_bytes);
+    let mut family = text.family("postroad_lane_bytes_total", "counter", "Bytes of this node's flows on lanes.");
+    family.value(&[("direction", "sent")], lanes.sent_bytes);
+    family.value(&[("direction", "received")], lanes.received_bytes);
+    let mut family = text.family("postroad_lanes_ended_total", "counter", "Lanes that this node has ended, by reason.");
+    for (reason, count) in &lanes.ended {
+        family.value(&[("reason", reason)], count);
+    }
+}
+
 fn sessions(text: &mut Text, stats: &NodeStats) {
     let mut family = text.family("postroad_session_up", "gauge", "Whether the session with a relay is established.");
     for session in &stats.ways {
@@ -198,6 +212,7 @@ fn relay(text: &mut Text, stats: &NodeStats) {
     text.gauge("postroad_relay_sessions", "Sessions at this relay.", relay.sessions);
     text.gauge("postroad_relay_nodes_over_tcp", "Nodes whose packets reach this relay over TCP.", relay.over_tcp);
     text.gauge("postroad_relay_registrations", "Endpoints registered at this relay.", relay.registrations);
+    text.gauge("postroad_relay_lanes", "Open lanes of this relay.", relay.lanes);
     text.gauge("postroad_relay_channels", "Open channels of this relay.", relay.channels);
     text.counter(
         "postroad_relay_admissions_total",

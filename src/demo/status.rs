@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use postroad_actors::relays::status::Flows;
 use serde::Deserialize;
 
 /// The needed fields of a status; missing ones are empty, as on nodes that know less.
@@ -12,6 +13,7 @@ pub struct NodeStatus {
     circuits: Vec<Circuit>,
     sessions: Vec<Session>,
     links: Vec<Link>,
+    flows: Flows,
     control: Option<Control>,
 }
 
@@ -79,6 +81,17 @@ impl NodeStatus {
         let carried = self.links.iter().flat_map(|link| &link.flows_by_relay).filter(|(relay, _)| !relay.is_empty());
         let busiest = carried.max_by_key(|(_, flows)| **flows).map(|(relay, _)| relay.as_str());
         busiest.or_else(|| self.circuits.iter().find_map(|circuit| circuit.relay_name.as_deref()))
+    }
+
+    /// The relay that carries a lane.
+    pub fn lane_relay(&self) -> Option<&str> {
+        self.flows.lanes.paths.first().map(|path| path.relay.as_str())
+    }
+
+    /// Whether each circuit could move to every relay at once.
+    pub fn can_use_all_relays(&self) -> bool {
+        let candidates = |circuit: &Circuit| circuit.channels.iter().filter(|channel| channel.candidate).count();
+        self.circuits.iter().all(|circuit| candidates(circuit) == self.sessions.len())
     }
 
     /// How many flows `relay` carries.

@@ -1,10 +1,12 @@
 //! Compares the cost and speed of the fabric with other tools for the same purpose, in one run on one machine.
 //!
 //! `cargo bench --bench fabric` measures everything; `cargo bench --bench fabric -- bulk exchange` only the named steps
-//! of `bulk`, `exchange`, `connections`, `idle`, `stall` and `moves`; with `quick` each step is short. Results are the
+//! of `bulk`, `exchange`, `connections`, `idle`, `stall`, `moves` and `lanes`; with `quick` each step is short. Results are the
 //! CPU seconds of each tool's processes and ratios to HAProxy's in the same run: elapsed time depends on what else runs
 //! on the machine.
 
+#[path = "fabric/lanes.rs"]
+mod lanes;
 #[path = "fabric/load.rs"]
 mod load;
 #[path = "fabric/moves.rs"]
@@ -27,7 +29,7 @@ use support::report::Report;
 use tools::{Starter, Tool};
 
 /// Everything that can be measured.
-const STEPS: [&str; 6] = ["bulk", "exchange", "connections", "idle", "stall", "moves"];
+const STEPS: [&str; 7] = ["bulk", "exchange", "connections", "idle", "stall", "moves", "lanes"];
 
 fn main() -> ExitCode {
     // `cargo bench` adds a flag of its own.
@@ -51,7 +53,7 @@ fn main() -> ExitCode {
 
 fn run(chosen: &[&str], size: Size) -> Result<(), String> {
     let mut report = Report::default();
-    if chosen.iter().any(|step| !["stall", "moves"].contains(step)) {
+    if chosen.iter().any(|step| !["stall", "moves", "lanes"].contains(step)) {
         compare(chosen, size, &mut report)?;
     }
     if chosen.contains(&"stall") {
@@ -61,6 +63,11 @@ fn run(chosen: &[&str], size: Size) -> Result<(), String> {
         let (runtime, target) = begin()?;
         let tool = runtime.block_on(tools::postroad(target))?;
         moves::measure(&runtime, tool, size.moves, &mut report)?;
+    }
+    if chosen.contains(&"lanes") {
+        let (runtime, target) = begin()?;
+        let tool = runtime.block_on(tools::postroad(target))?;
+        lanes::measure(&runtime, tool, size.kills, &mut report)?;
     }
     report.finish();
     Ok(())

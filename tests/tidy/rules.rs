@@ -276,7 +276,7 @@ pub(crate) const ORDER: &[Order] = &[
         source: "simulations/src/",
         layers: &[
             "clock disk lease mesh mutation network recording",
-            "alert copies knock",
+            "alert copies knock lanes",
             "event_log world",
             "faults traffic",
             "checks scenario",

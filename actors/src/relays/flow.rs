@@ -50,7 +50,7 @@ use postroad_runtime::locks::lock;
 use postroad_transport::{flow::FlowCounters, node_socket::CircuitKey};
 use tokio::sync::Notify;
 
-use self::{copy_loads::CopyLoads, copy_places::CopyPlaces, lane_table::LaneTable, requests::HttpRequests};
+use self::{copy_loads::CopyLoads, copy_places::CopyPlaces, lane_table::NodeLanes, requests::HttpRequests};
 
 use crate::relays::{
     RelaysContext,
@@ -111,7 +111,7 @@ pub struct Flows {
     /// How many connections this node has to each copy.
     loads: Arc<CopyLoads>,
     /// The lanes of large flows.
-    lanes: LaneTable,
+    pub(crate) lanes: NodeLanes,
     /// HTTP requests that this process passes on to workloads.
     pub requests: HttpRequests,
     /// Tunnels that were refused, here or by the other end.
@@ -175,9 +175,9 @@ impl Flows {
         lock(&self.open).values().map(|open| open.view.clone()).collect()
     }
 
-    /// Bytes that lanes may have under way now: so much memory they may take.
-    pub fn lane_window_bytes(&self) -> usize {
-        self.lanes.window_bytes()
+    /// Whether any has a lane.
+    pub fn has_lanes(&self) -> bool {
+        lock(&self.lanes.table).lanes().any(|lane| lane.bytes > 0)
     }
 
     /// How many are open on each circuit.

@@ -121,6 +121,7 @@ pub(crate) async fn serve(context: Arc<RelaysContext>, connection: Connection) {
         let (asked, switch_of) = (connection.clone(), Arc::clone(&switch));
         let handler = move |request: NodeRequest| {
             let (session, challenge) = (SwitchSession(number), Challenge(of.node.entropy.next_u64()));
+            switch_of.member_at(node, asked.remote_address());
             match &request {
                 NodeRequest::AddressProof { challenge } => _ = switch_of.confirm_session_address(session, *challenge),
                 // Every request shows the node's present address.
@@ -219,6 +220,13 @@ impl EffectHandler<Relay> for RelayHandler {
                 for token in tokens {
                     self.switch.close(token.0);
                 }
+            }
+            Effect::SwitchLane { reply, admission, tokens } => {
+                let admitted = self.switch.admit_lane(admission, tokens);
+                me.reply(
+                    reply,
+                    admitted.map_or_else(NodeResponse::Refused, |()| NodeResponse::LaneAdmitted { tokens }),
+                );
             }
             Effect::CloseSession { connection, reason } => self.close(connection, &reason),
             Effect::VerifyGrant { waiting, grant } => {

@@ -6,6 +6,7 @@
 //! - `flows`: statistics of this node's flows, refusals and stalls
 
 mod flows;
+mod lanes;
 mod local;
 mod pool;
 mod reach;
@@ -16,6 +17,7 @@ use postroad_cluster::id::NodeId;
 
 pub use self::{
     flows::{Flows, Stall},
+    lanes::{AvoidedPath, Lanes, UsedPath},
     local::{Channel, Circuit, CircuitFlows, Link, LinkEnds, RelayService, Session, opens},
     pool::{CircuitLoad, DrainView, PendingRevocations, Relay, RelayState, Relays, SharedDomain},
 };

@@ -88,6 +88,12 @@ pub const TCP_STREAMS_MAX: usize = 4_096;
 /// The same from one host: a site of many nodes may have a single address.
 pub const TCP_STREAMS_PER_HOST_MAX: usize = 512;
 
+/// Those of them that one node keeps when room is short: its present one, and some that it has lost.
+pub const TCP_STREAMS_PER_NODE_MAX: usize = 4;
+
+/// Packets on such a connection before a node of the cluster has proved itself: joining takes some dozen.
+pub const TCP_STRANGER_PACKETS_MAX: usize = 2_000;
+
 /// A relay closes such a connection after this much silence, or if no node of the cluster has proved itself over it by then. Nodes
 /// send something every second, and joining takes less.
 pub const TCP_STREAM_IDLE_MAX: Duration = Duration::from_secs(20);

@@ -157,6 +157,18 @@ impl Circuit {
                     self.lost(now, relay, MoveReason::SessionLost, effects);
                 }
             }
+            Event::LaneSilent { relay } => {
+                if let Some(channel) = self.channels.get_mut(&relay) {
+                    channel.burst(now);
+                    self.probe_due(now, effects);
+                }
+            }
+            Event::RelayDown { relay } => {
+                // It may only be a firewall that refuses, so the last relay is not given up for that.
+                if self.path.relay == Some(relay) && self.best(now, Some(relay)).is_some() {
+                    self.fail_over(now, MoveReason::Down, effects);
+                }
+            }
             Event::DrainChanged { relay, avoided } => {
                 if let Some(channel) = self.channels.get_mut(&relay) {
                     channel.avoided = avoided;

@@ -7,6 +7,7 @@
 //! certificate was checked, then a `Request` for each request, `Activity` for everything that arrives, and
 //! `Disconnected` once.
 //! - Each `Request` gets exactly one `Reply` with its `ReplyId`, at once or later, also when its connection has ended.
+//!   That for a lane may get a `SwitchLane` instead.
 //! - Each `Ask` is answered by exactly one `Answered` with its number, in time; `Notify` and `Ping` are not answered.
 //! - A request with a grant carries the result of the actor's check, by the issuers of the accepted snapshot
 //!   ([`GrantVerification`]). `VerifyGrant` asks for that check again, after a newer policy has come, and is answered
@@ -50,10 +51,11 @@ use postroad_core::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    id::{ChannelToken, LinkId, Name, NodeId, Version},
+    id::{ChannelToken, LaneToken, LinkId, Name, NodeId, Version},
     limits::ADMISSION_BATCH_MAX,
     refusal::{Refusal, code},
     relays::{
+        lane::pairing::Admission,
         revocation::Revocations,
         view::RelayPolicy,
         wire::session::{NodeRequest, NodeResponse, RelayRequest, RelayResponse},
@@ -276,6 +278,14 @@ impl Relay {
                 let reason = format!("{node} has closed it");
                 self.channel_close(ChannelKey::new(node, peer, circuit), Some(node), &reason, effects);
                 self.reply(asker.reply, NodeResponse::Done, effects);
+            }
+            NodeRequest::LaneOpen { .. } if self.is_draining() => {
+                self.reply(asker.reply, NodeResponse::Refused(drain::draining()), effects);
+            }
+            NodeRequest::LaneOpen { channel } => {
+                let admission = Admission { node, session: asker.connection, channel };
+                let tokens = [LaneToken(draws[0].0), LaneToken(draws[1].0)];
+                effects.push(Effect::SwitchLane { reply: asker.reply, admission, tokens });
             }
             // The actor has handled these; the transport has removed the trace.
             NodeRequest::Revocations { .. }

@@ -120,7 +120,7 @@ impl TcpFallback {
             Event::ReceivedUdp | Event::ProbeAnswered => self.heard_over_udp(),
             Event::ReceivedTcp => {
                 if matches!(self.phase, Phase::Tcp { .. }) {
-                    self.unanswered = None;
+                    (self.unanswered, self.failures) = (None, 0);
                 }
                 None
             }
@@ -176,6 +176,7 @@ impl TcpFallback {
             Phase::Udp | Phase::Connecting | Phase::Comparing { .. } => {
                 let was_comparing = matches!(self.phase, Phase::Comparing { .. });
                 (self.phase, self.unanswered, self.blocked) = (Phase::Udp, None, None);
+                self.failures = 0;
                 was_comparing.then_some(Effect::Disconnect)
             }
         }
@@ -185,7 +186,6 @@ impl TcpFallback {
         if self.phase != Phase::Connecting {
             return Effect::Disconnect;
         }
-        self.failures = 0;
         if self.blocked.is_some() {
             (self.phase, self.unanswered) = (Phase::Tcp { probes_at: now }, None);
             return Effect::Repeat;
@@ -196,8 +196,12 @@ impl TcpFallback {
 
     fn disconnected(&mut self, now: MonotonicTime) -> Option<Effect> {
         match self.phase {
-            Phase::Tcp { .. } => Some(self.connect()),
-            Phase::Connecting | Phase::Comparing { .. } => {
+            // At once only after a connection that has answered: a proxy before a dead relay accepts every one.
+            Phase::Tcp { .. } if self.failures == 0 => {
+                self.failures = 1;
+                Some(self.connect())
+            }
+            Phase::Tcp { .. } | Phase::Connecting | Phase::Comparing { .. } => {
                 let wait = (DIAL_RETRY_MIN * (1 << self.failures.min(6))).min(DIAL_RETRY_MAX);
                 (self.phase, self.connects_from) = (Phase::Udp, now.saturating_add(wait));
                 self.failures = self.failures.saturating_add(1);
@@ -330,6 +334,9 @@ mod tests {
                 (2_110, Event::Connected, Some(Effect::Repeat)),
                 (2_120, Event::Sent, Some(Effect::Probe)),
                 (5_120, Event::Sent, Some(Effect::Connect)),
+                // But not one after the other, if none answers.
+                (5_130, Event::Connected, Some(Effect::Repeat)),
+                (5_140, Event::Disconnected, None),
             ],
         );
     }

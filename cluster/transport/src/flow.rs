@@ -16,16 +16,16 @@ use std::{
 };
 
 use bytes::{Buf, Bytes};
-use postroad_cluster::limits::{FLOW_CHUNKS, FLOW_COPY_BYTES, FLOW_EARLY_DATA_BYTES, FLOW_READ_BYTES};
+use postroad_cluster::{
+    limits::{FLOW_CHUNKS, FLOW_COPY_BYTES, FLOW_EARLY_DATA_BYTES, FLOW_READ_BYTES},
+    relays::lane::sender::Burst,
+};
 use postroad_core::time::{Clock, MonotonicTime};
 use quinn::{ReadError, RecvStream, SendStream, StoppedError, VarInt, WriteError};
 use tokio::task::yield_now;
 
 use crate::{
-    lane::{
-        self, LaneQueue, SendError,
-        source::{Burst, Lanes, OpeningLane},
-    },
+    lane::{Lane, LaneError, LaneQueue, LaneSource, OpeningLane, Receiving, Sending},
     network::{TcpRead, TcpStream, TcpWrite},
 };
 
@@ -86,7 +86,7 @@ impl FlowCounters {
         MonotonicTime(self.last_activity.load(Ordering::Relaxed))
     }
 
-    /// Notes bytes that went to the other end by themselves, without a TCP connection here.
+    /// Notes bytes that went to the other end.
     pub fn note_sent(&self, bytes: usize) {
         self.count(&self.sent_bytes, bytes);
     }
@@ -164,11 +164,12 @@ impl From<WriteError> for FlowEnd {
     }
 }
 
-impl From<SendError> for FlowEnd {
-    fn from(error: SendError) -> Self {
+impl From<LaneError> for FlowEnd {
+    fn from(error: LaneError) -> Self {
         match error {
-            SendError::Application(error) => tcp_reset(&error),
-            SendError::Circuit(reason) => Self::CircuitLost(reason),
+            LaneError::Application(kind) => Self::TcpReset(kind),
+            LaneError::Peer => Self::PeerReset(RESET_BY_NODE.into()),
+            LaneError::Circuit(error) => error.into(),
         }
     }
 }
@@ -257,7 +258,7 @@ pub async fn pump(
     send: SendStream,
     recv: RecvStream,
     counters: Arc<FlowCounters>,
-    lanes: Option<Lanes>,
+    lanes: Option<&dyn LaneSource>,
 ) -> FlowEnd {
     pump_after(tcp, send, recv, Bytes::new(), counters, lanes).await
 }
@@ -269,42 +270,26 @@ pub async fn pump_after(
     recv: RecvStream,
     first: Bytes,
     counters: Arc<FlowCounters>,
-    lanes: Option<Lanes>,
+    lanes: Option<&dyn LaneSource>,
 ) -> FlowEnd {
     let TcpStream { read, write, .. } = tcp;
     let mut sides = Sides { read, write, send, recv, code: RESET_BY_NODE, done: false };
     let result = {
         let Sides { read, write, send, recv, .. } = &mut sides;
-        let up = async {
+        // Pinned here, or each idle flow would have room for them twice.
+        let up = pin!(async {
             if !first.is_empty() {
                 send.write_chunk(first).await?;
             }
-            upstream(&mut **read, send, &counters, lanes.as_ref()).await
-        };
-        let down = downstream(recv, &mut **write, &counters, lanes.as_ref());
-        both(up, down).await
+            upstream(&mut **read, send, &counters, lanes).await
+        });
+        let down = pin!(downstream(recv, &mut **write, &counters, lanes));
+        tokio::try_join!(biased; up, down)
     };
     let end = result.err().unwrap_or(FlowEnd::Finished);
     sides.code = end.code();
     sides.done = end == FlowEnd::Finished;
     end
-}
-
-/// Waits for both directions, or for the first that fails.
-async fn both(
-    up: impl Future<Output = Result<(), FlowEnd>>,
-    down: impl Future<Output = Result<(), FlowEnd>>,
-) -> Result<(), FlowEnd> {
-    tokio::pin!(up, down);
-    let (mut up_open, mut down_open) = (true, true);
-    while up_open || down_open {
-        tokio::select! {
-            biased;
-            result = &mut up, if up_open => { result?; up_open = false; }
-            result = &mut down, if down_open => { result?; down_open = false; }
-        }
-    }
-    Ok(())
 }
 
 fn tcp_reset(error: &io::Error) -> FlowEnd {
@@ -321,70 +306,74 @@ async fn upstream(
     read: &mut dyn TcpRead,
     send: &mut SendStream,
     counters: &FlowCounters,
-    lanes: Option<&Lanes>,
+    lanes: Option<&dyn LaneSource>,
 ) -> Result<(), FlowEnd> {
-    let stopped = send.stopped();
-    tokio::pin!(stopped);
-    let (mut buffer, mut burst, mut opening) = (Vec::new(), Burst::default(), None::<OpeningLane>);
+    let Some(mut lane) = on_stream(read, send, counters, lanes, None).await? else { return Ok(()) };
+    let Some(source) = lanes else { return Ok(()) };
+    // Few flows get this far, so none of the others has room for it.
+    Box::pin(async move {
+        loop {
+            let mut sending = Sending::new(lane, counters.sent_bytes(), source.after_bytes());
+            let end = sending.carry(read, |bytes| counters.note_sent(bytes)).await?;
+            // The flow goes on while the rest of the lane arrives, so that a planned end leaves no gap.
+            let next = on_stream(read, send, counters, lanes, end.needs_successor().then(|| source.open()));
+            let ((), Some(next)) = tokio::try_join!(async { Ok(sending.finish().await?) }, next)? else {
+                return Ok(());
+            };
+            lane = next;
+        }
+    })
+    .await
+}
+
+/// Sends on the flow's own stream: to its end, or until it has a lane.
+async fn on_stream(
+    read: &mut dyn TcpRead,
+    send: &mut SendStream,
+    counters: &FlowCounters,
+    lanes: Option<&dyn LaneSource>,
+    mut opening: Option<OpeningLane>,
+) -> Result<Option<Box<Lane>>, FlowEnd> {
+    let mut stopped = pin!(send.stopped());
+    let mut burst = Burst::default();
     loop {
-        let readable = tokio::select! {
+        tokio::select! {
             biased;
             code = &mut stopped => return Err(stopped_by(code?)),
-            lane = async { opening.as_mut().expect("it is being opened").await }, if opening.is_some() => {
-                (opening, burst) = (None, Burst::default());
-                let Some(lane) = lane else {
-                    burst = Burst::paused(counters.last_activity());
-                    continue;
-                };
-                let count = |bytes| counters.count(&counters.sent_bytes, bytes);
-                let sent = tokio::select! {
-                    biased;
-                    code = &mut stopped => return Err(stopped_by(code?)),
-                    // Few flows have lanes, so none of the others has room for them.
-                    sent = Box::pin(lane::send(lane, read, counters.sent_bytes(), count)) => sent?,
-                };
-                for part in sent.rest {
-                    send.write_chunk(part).await?;
+            opened = poll_fn(|context| opening.as_mut().map_or(Poll::Pending, |it| Pin::new(it).poll(context))) => {
+                if let Ok(Some(lane)) = opened {
+                    return Ok(Some(lane));
                 }
-                if sent.has_ended {
-                    return finish(send, stopped).await;
-                }
-                continue;
+                opening = None;
+                burst.pause(counters.last_activity());
             }
-            readable = poll_fn(|context| read.poll_readable(context)) => readable,
-        };
-        readable.map_err(|error| tcp_reset(&error))?;
+            readable = poll_fn(|context| read.poll_readable(context)) => readable.map_err(|error| tcp_reset(&error))?,
+        }
         // The buffer exists only as long as there is something to read.
-        loop {
+        let mut buffer = Vec::new();
+        while !opening.as_ref().is_some_and(OpeningLane::is_finished) {
             buffer.reserve_exact(FLOW_READ_BYTES);
-            match read.try_read_behind(&mut buffer) {
+            let count = match read.try_read_behind(&mut buffer) {
                 Ok(0) => {
                     drop((buffer, opening));
-                    return finish(send, stopped).await;
+                    return finish(send, stopped).await.map(|()| None);
                 }
-                Ok(count) => {
-                    let chunk = take(&mut buffer);
-                    send.write_chunk(chunk).await?;
-                    counters.count(&counters.sent_bytes, count);
-                    if let Some(lanes) = lanes.filter(|_| opening.is_none())
-                        && burst.add(counters.last_activity(), count) >= lanes.after_bytes
-                    {
-                        opening = Some((lanes.open)());
-                    }
-                    if opening.is_some() {
-                        // It is only opened while it is waited for.
-                        break;
-                    }
-                    if count == FLOW_READ_BYTES {
-                        // It fills a send by itself; a second read would leave a remainder.
-                        yield_now().await;
-                    }
-                }
+                Ok(count) => count,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => return Err(tcp_reset(&error)),
+            };
+            send.write_chunk(take(&mut buffer)).await?;
+            counters.note_sent(count);
+            if let Some(lanes) = lanes.filter(|_| opening.is_none())
+                && burst.add(counters.last_activity(), count) >= lanes.after_bytes()
+            {
+                opening = Some(lanes.open());
+            }
+            if count == FLOW_READ_BYTES {
+                // It fills a send by itself; a second read would leave a remainder.
+                yield_now().await;
             }
         }
-        buffer = Vec::new();
     }
 }
 
@@ -416,27 +405,19 @@ async fn downstream(
     recv: &mut RecvStream,
     write: &mut dyn TcpWrite,
     counters: &FlowCounters,
-    lanes: Option<&Lanes>,
+    lanes: Option<&dyn LaneSource>,
 ) -> Result<(), FlowEnd> {
-    let mut offered = lanes.map(|lanes| LaneQueue::new(&lanes.offered));
+    let mut queue = LaneQueue::default();
     loop {
-        if let Some(lane) = offered.as_mut().and_then(|offered| offered.take(counters.received_bytes())) {
-            let count = |bytes| counters.count(&counters.received_bytes, bytes);
-            tokio::select! {
-                biased;
-                reset = recv.received_reset() => {
-                    return Err(reset.map_or_else(|error| FlowEnd::CircuitLost(error.to_string()), stopped_by));
-                }
-                received = Box::pin(lane::receive(lane, write, counters.received_bytes(), count)) => {
-                    received.map_err(|error| tcp_reset(&error))?;
-                }
-            }
-        }
+        let offset = counters.received_bytes();
         // An idle flow waits with no more than this.
         let first = tokio::select! {
             biased;
             first = recv.read_chunk(usize::MAX, true) => first?,
-            () = async { offered.as_mut().expect("there may be lanes").next().await }, if offered.is_some() => continue,
+            lane = poll_fn(|context| lanes.map_or(Poll::Pending, |it| queue.poll_at(context, it.slot(), offset))) => {
+                Receiving::new(lane, offset).carry(write, |bytes| counters.note_received(bytes)).await?;
+                continue;
+            }
             // While there is nothing to write, a reset would go unnoticed.
             () = poll_fn(|context| write.poll_closed(context)) => {
                 return Err(FlowEnd::TcpReset(io::ErrorKind::ConnectionReset));

@@ -5,6 +5,9 @@ use std::cell::Cell;
 
 thread_local! {
     static RING_LAST: Cell<bool> = const { Cell::new(false) };
+    static NONCE_TWICE: Cell<bool> = const { Cell::new(false) };
+    static UNSEALED_END: Cell<bool> = const { Cell::new(false) };
+    static EARLY_ACK: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Sends new packets before those that were lost in a silence and wait to be sent again.
@@ -14,4 +17,31 @@ pub fn resend_after_new_packets(on: bool) {
 
 pub(crate) fn resends_after_new_packets() -> bool {
     RING_LAST.get()
+}
+
+/// Seals neighbouring records of a lane with the same nonce.
+pub fn reuse_nonces(on: bool) {
+    NONCE_TWICE.set(on);
+}
+
+pub(crate) fn reuses_nonces() -> bool {
+    NONCE_TWICE.get()
+}
+
+/// Takes the end of a lane's connection for the end of its flow.
+pub fn trust_lane_ends(on: bool) {
+    UNSEALED_END.set(on);
+}
+
+pub(crate) fn trusts_lane_ends() -> bool {
+    UNSEALED_END.get()
+}
+
+/// Acknowledges a record when it begins to arrive, before the application has it.
+pub fn acknowledge_early(on: bool) {
+    EARLY_ACK.set(on);
+}
+
+pub(crate) fn acknowledges_early() -> bool {
+    EARLY_ACK.get()
 }

@@ -45,8 +45,8 @@ use tokio::{sync::mpsc, task::JoinHandle};
 pub use self::{
     circuit::QuicCounters,
     status::{
-        ChannelSpec, CircuitCounters, CircuitError, CircuitEvent, CircuitKey, CircuitSpec, CircuitStatus, RelayDoor,
-        SocketCounters,
+        ChannelSpec, CircuitCounters, CircuitError, CircuitEvent, CircuitKey, CircuitSpec, CircuitStatus,
+        SocketCounters, UsableChannel,
     },
 };
 use self::{circuit::SocketCircuit, common::Common, receive::Receiver, schedule::Schedule};
@@ -297,9 +297,21 @@ impl NodeSocket {
         self.common.deaf.store(true, Ordering::Relaxed);
     }
 
-    /// The relays over which a circuit's packets get through now, with what a lane needs to go the same way.
-    pub fn relay_doors(&self, key: CircuitKey) -> Vec<RelayDoor> {
-        self.cell(key).map(|circuit| circuit.relay_doors()).unwrap_or_default()
+    /// Has a circuit leave a relay that refuses connections.
+    pub fn relay_down(&self, key: CircuitKey, relay: NodeId) -> Result<(), CircuitError> {
+        self.cell(key)?.event(Event::RelayDown { relay });
+        Ok(())
+    }
+
+    /// Has a circuit probe a relay soon.
+    pub fn probe(&self, key: CircuitKey, relay: NodeId) -> Result<(), CircuitError> {
+        self.cell(key)?.event(Event::LaneSilent { relay });
+        Ok(())
+    }
+
+    /// The channels over which a circuit's packets get through now.
+    pub fn usable_channels(&self, key: CircuitKey) -> Vec<UsableChannel> {
+        self.cell(key).map(|circuit| circuit.usable_channels()).unwrap_or_default()
     }
 
     /// For how long packets to an address have travelled over TCP, if they do.

@@ -20,7 +20,12 @@ use std::{
     },
 };
 
-use postroad_cluster::{id::Challenge, limits::SOCKET_RETRY};
+use postroad_cluster::{
+    id::{Challenge, LaneToken, NodeId},
+    limits::SOCKET_RETRY,
+    refusal::{Refusal, code},
+    relays::lane::pairing::{Admission, Pairing},
+};
 use postroad_core::time::Clock;
 use quinn::udp::{BATCH_SIZE, RecvMeta, Transmit};
 use tokio::task::JoinHandle;
@@ -32,7 +37,7 @@ use self::{
 };
 pub use crate::tcp_fallback::TcpStatus;
 use crate::{
-    network::{Network, UdpSocket},
+    network::{Network, TcpStream, UdpSocket},
     packet::{Header, PacketType},
     tcp_fallback::ListeningSocket,
 };
@@ -148,6 +153,8 @@ pub struct SwitchCounters {
     pub quic_packets: u64,
     /// Channels that are open, each direction counted.
     pub channels: u64,
+    /// Lanes that are open.
+    pub lanes: usize,
     /// Packets dropped.
     pub drops: SwitchDrops,
     /// By session.
@@ -171,12 +178,17 @@ fn add(counter: &AtomicU64, number: usize) {
 #[derive(Debug)]
 struct Shared {
     table: Mutex<Table>,
+    lanes: Mutex<Pairing<TcpStream>>,
     totals: Totals,
     quic: Arc<SwitchSocket>,
     clock: Arc<dyn Clock>,
 }
 
 impl Shared {
+    fn lanes(&self) -> MutexGuard<'_, Pairing<TcpStream>> {
+        self.lanes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn table(&self) -> MutexGuard<'_, Table> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -224,6 +236,7 @@ impl Switch {
         let quic = Arc::new(SwitchSocket::new(Arc::clone(&socket)));
         let shared = Arc::new(Shared {
             table: Mutex::new(Table::new(ipv6)),
+            lanes: Mutex::default(),
             totals: Totals::default(),
             quic: Arc::clone(&quic),
             clock,
@@ -244,7 +257,6 @@ impl Switch {
     /// host.
     pub fn check_session_address(&self, session: SwitchSession, address: SocketAddr, challenge: Challenge) {
         let now = self.shared.clock.now();
-        self.member_at(address);
         let asked = self.shared.table().check_session_address(session, address, challenge, now);
         let Some((destination, Challenge(token))) = asked else { return };
         let header = Header { packet_type: PacketType::Challenge, flags: 0, generation: 0, mac: [0; 4], token };
@@ -277,6 +289,15 @@ impl Switch {
         self.shared.table().open(channel, now)
     }
 
+    /// Admits a lane beside a channel: the two connections that show these tokens are joined.
+    pub fn admit_lane(&self, admission: Admission, tokens: [LaneToken; 2]) -> Result<(), Refusal> {
+        let now = self.shared.clock.now();
+        if self.shared.table().sender(admission.channel.0, now) != Some(SwitchSession(admission.session)) {
+            return Err(Refusal::new(code::CHANNEL_CLOSED, "the session has no such channel", "Open it again"));
+        }
+        self.shared.lanes().admit(now, admission, tokens)
+    }
+
     /// Closes the direction of a channel whose packets arrive with `token`; false if there is none.
     pub fn close(&self, token: u64) -> bool {
         self.shared.table().close(token)
@@ -288,9 +309,9 @@ impl Switch {
     }
 
     /// A node of the cluster has proved itself from this address, which may be one that stands for a TCP connection.
-    pub fn member_at(&self, address: SocketAddr) {
+    pub fn member_at(&self, node: NodeId, address: SocketAddr) {
         if let Some(tcp) = &self.tcp {
-            tcp.member_at(address);
+            tcp.member_at(node, address);
         }
     }
 
@@ -304,6 +325,7 @@ impl Switch {
         let totals = &self.shared.totals;
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let mut counters = self.shared.table().counters();
+        counters.lanes = self.shared.lanes().joined();
         counters.packets = load(&totals.packets);
         counters.bytes = load(&totals.bytes);
         counters.sends = load(&totals.sends);

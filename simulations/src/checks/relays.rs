@@ -4,6 +4,7 @@
 //!   existed for the allowed time.
 //! - Circuits: what was lost in a silence is sent again before anything new (quinn drops what comes too late), and a
 //!   pair has no more circuits than it may have.
+//! - Lanes: some were used, no relay could read one, no token worked twice, and none outlives its flow.
 //! - Sessions: no registration is lost while its session is established, neither to an old goodbye nor otherwise.
 
 use std::{
@@ -28,6 +29,7 @@ use crate::{
 
 const FLOWS: &str = "flows";
 const CIRCUITS: &str = "circuits";
+const LANES: &str = "lanes";
 const SESSIONS: &str = "sessions";
 
 /// A flow may give up when no path existed for this long: its wait, less the time in which its node notices that a path
@@ -148,6 +150,27 @@ impl Check for CircuitCheck {
                     findings
                         .add(CIRCUITS, format!("{name} sent new packets to {peer} before those that wait in its ring"));
                 }
+            }
+        }
+    }
+}
+
+/// Checks what relays have seen of lanes.
+#[derive(Debug)]
+pub struct LaneCheck;
+
+impl Check for LaneCheck {
+    fn end(&mut self, input: &CheckInput<'_>) {
+        let seen = input.world.lanes.seen();
+        let mut nodes = input.world.hosts.iter().filter_map(|host| Some(&host.node.as_ref()?.relays().flows));
+        for (is_broken, what) in [
+            (seen.records == 0 && input.flows.len() > 2 * HOSTS, "no flow had a lane"),
+            (seen.readable > 0, "records were not encrypted, or with a key stream that was used before"),
+            (seen.hijacked > 0, "a token worked twice"),
+            (nodes.any(|flows| flows.is_empty() && flows.has_lanes()), "a lane has outlived its flow"),
+        ] {
+            if is_broken {
+                input.findings.add(LANES, format!("{what}: {seen:?}"));
             }
         }
     }

@@ -24,6 +24,9 @@ const BACKLOG: usize = 128;
 /// How often a host repeats what was lost on a path that is cut.
 pub(crate) const SENT_AGAIN_AFTER: Duration = Duration::from_millis(200);
 
+/// Sits between a connection to an address and the host that reads it there.
+pub(crate) type Tap = Box<dyn Fn(&VirtualNetwork, SocketAddr, Box<dyn TcpRead>) -> Box<dyn TcpRead> + Send>;
+
 #[derive(Default)]
 struct State {
     /// What is under way, and when it arrives; an empty part is the end of the file.
@@ -208,7 +211,10 @@ impl TcpWrite for WriteHalf {
         }
         if let Some(route) = &self.end.outgoing.route {
             drop(state);
-            let part: Vec<u8> = slices.iter().flat_map(|slice| slice.iter().copied()).take(room).collect();
+            let mut part = Vec::new();
+            for slice in slices {
+                part.extend_from_slice(&slice[..slice.len().min(room - part.len())]);
+            }
             let taken = part.len();
             if taken > 0 {
                 self.end.outgoing.send(route, part);
@@ -350,12 +356,16 @@ fn open(network: &SimNetwork, address: SocketAddr, other: Option<Host>) -> io::R
         pipes.retain(|pipe| !pipe.is_gone());
         pipes.extend([&there, &back].map(|pipe| WeakPipe(Arc::downgrade(&pipe.state))));
     }
+    let mut accepted = stream(from, there.clone(), back.clone());
+    if let Some(tap) = &inner.tap {
+        accepted.read = tap(&network.fabric, target, accepted.read);
+    }
     drop(inner);
     let mut waiting = queue.waiting.lock().unwrap_or_else(PoisonError::into_inner);
     if waiting.len() >= BACKLOG {
         return Err(io::Error::new(io::ErrorKind::ConnectionRefused, format!("{address} has too many waiting")));
     }
-    waiting.push_back(stream(from, there.clone(), back.clone()));
+    waiting.push_back(accepted);
     drop(waiting);
     queue.arrived.notify_one();
     Ok(stream(address, back, there))

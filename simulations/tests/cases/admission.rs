@@ -20,8 +20,9 @@ fn a_busy_link_asks_its_relays_for_many_tunnels_at_a_time() {
     run(|| async {
         let mut fleet = Fleet::new(150, PathCondition::default(), 1).await;
         let before = asked(&fleet);
-        for flow in 0..FLOWS {
-            half_close(fleet.open().await, flow % 2 == 0).await;
+        for _ in 0..FLOWS {
+            // Too little for a lane, which is a request of its own.
+            fleet.open().await.echo().await;
         }
         let asked = asked(&fleet) - before;
         assert!(asked < FLOWS / 2, "{asked} requests for {FLOWS} flows");

@@ -126,8 +126,7 @@ async fn get(from: &mut TcpStream, length: usize) -> Vec<u8> {
 #[test]
 fn a_relay_that_reads_learns_nothing() {
     run(|| async {
-        // An odd seed: all of it travels in packets.
-        let mut fleet = Fleet::new(91, PathCondition::default(), 1).await;
+        let mut fleet = Fleet::new(94, PathCondition::default(), 1).await;
         let AttackOutcome { attacked, seen, .. } = attacked_flow(&mut fleet, Attack::Reads).await;
         assert!(attacked > 500, "{attacked} packets passed");
         assert!(!seen, "content passed in the clear");

@@ -2,34 +2,49 @@
 
 use std::time::Duration;
 
+use postroad_actors::relays::status::Lanes;
 use postroad_cluster::command::Action;
-use postroad_simulations::network::PathCondition;
-use tokio::time::Instant;
+use postroad_simulations::{lanes::Tampering, network::PathCondition};
+use tokio::time::{Instant, sleep};
 
-use crate::support::{End, Fleet, Flow, ended, half_close, ms, receive, run, seconds, send, shut, until, within};
+use crate::support::{
+    AMS, End, Fleet, Flow, ended, fill, ms, receive, receive_some, run, seconds, send, shut, until, within,
+};
 
 const MIB: usize = 1 << 20;
 
-/// Whether something travels on a lane that a host has opened.
-fn has_lane(fleet: &Fleet, index: usize) -> bool {
-    fleet.status(index).flows.lane_window_bytes > 0
+/// What a paced transfer sends every two milliseconds.
+const PIECE: usize = 16 << 10;
+
+fn lanes(fleet: &Fleet, index: usize) -> Lanes {
+    fleet.status(index).flows.lanes
 }
 
-/// Sends so much from the consumer to the target, and compares it there. The flow must not have carried anything but its opening.
-async fn send_up(flow: &mut Flow, bytes: usize) -> Duration {
-    let (began, number) = (Instant::now(), flow.number);
-    let (sent, got) =
-        tokio::join!(send(&mut *flow.near.write, number, 8, bytes), receive(&mut *flow.far.read, number, 8, bytes));
-    assert_eq!((sent.map_err(|error| error.kind()), got), (Ok(()), Ok(())));
-    began.elapsed()
+/// The host of the relay that carries the consumer's lane, once it has one.
+async fn lane_relay(fleet: &Fleet) -> usize {
+    until("it has a lane", seconds(5), || lanes(fleet, fleet.web).open == 1).await;
+    let name = lanes(fleet, fleet.web).paths.remove(0).relay;
+    fleet.world.hosts.iter().position(|host| host.name.as_str() == name).unwrap()
 }
 
-/// A small message travels the other way.
-async fn send_some_back(flow: &mut Flow) {
-    let number = flow.number;
-    let (sent, got) =
-        tokio::join!(send(&mut *flow.far.write, number, 8, 100), receive(&mut *flow.near.read, number, 8, 100));
-    assert_eq!((sent.map_err(|error| error.kind()), got), (Ok(()), Ok(())));
+/// Sends so much to the target at 8 MB/s, compares it there, and returns the longest time in which nothing arrived.
+async fn transfer(flow: &mut Flow, bytes: usize) -> Duration {
+    let sending = async {
+        for offset in (0..bytes).step_by(PIECE) {
+            send(&mut *flow.near.write, 9, offset, PIECE).await.unwrap();
+            sleep(ms(2)).await;
+        }
+    };
+    let receiving = async {
+        let (mut offset, mut longest) = (0, Duration::ZERO);
+        while offset < bytes {
+            let began = Instant::now();
+            offset += within("it goes on", seconds(5), receive_some(&mut *flow.far.read, 9, offset)).await.unwrap();
+            longest = longest.max(began.elapsed());
+        }
+        longest
+    };
+    tokio::join!(sending, receiving).1
 }
 
 #[test]
@@ -38,82 +53,170 @@ fn a_large_flow_takes_a_lane_and_returns() {
         let mut fleet = Fleet::new(210, PathCondition::default(), 2).await;
         let (web, db) = (fleet.web, fleet.db);
         let mut flow = fleet.open().await;
-        let mut seen = false;
-        let watching = async {
-            until("it has a lane", seconds(5), || has_lane(&fleet, web)).await;
-            seen = true;
-        };
-        tokio::join!(send_up(&mut flow, 40 * MIB), watching);
-        assert!(seen);
-        until("an idle flow needs none", seconds(3), || !has_lane(&fleet, web)).await;
-        send_some_back(&mut flow).await;
-        // The other direction by itself, with the end of the file right behind.
+        transfer(&mut flow, MIB / 2).await;
+        assert!(!lanes(&fleet, web).are_used(), "a short flow needs none");
+        assert!(transfer(&mut flow, 4 * MIB).await <= ms(20));
+        assert!(lanes(&fleet, db).received_bytes > 3 * MIB as u64);
+        assert!(flow.busy(seconds(3)).await <= ms(20));
+        let returned = lanes(&fleet, web);
+        assert_eq!((returned.memory_bytes, returned.ended["idle"]), (0, 1), "small messages are back on the circuit");
+
+        // R3: the other direction by itself, after a half-close, and with the end of the file right behind.
         let Flow { mut near, mut far, .. } = flow;
+        shut(&mut *near.write).await;
+        assert_eq!(ended(&mut *far.read).await, End::File);
         let sending = async {
-            send(&mut *far.write, 9, 0, 30 * MIB).await.unwrap();
-            assert!(has_lane(&fleet, db));
+            send(&mut *far.write, 9, 0, 12 * MIB).await.unwrap();
             shut(&mut *far.write).await;
         };
-        let ((), got) = tokio::join!(sending, receive(&mut *near.read, 9, 0, 30 * MIB));
-        assert_eq!(got, Ok(()));
-        assert_eq!(within("end of file", seconds(2), ended(&mut *near.read)).await, End::File);
-        until("nothing is left", seconds(3), || !has_lane(&fleet, db)).await;
+        assert_eq!(tokio::join!(sending, receive(&mut *near.read, 9, 0, 12 * MIB)).1, Ok(()));
+        assert_eq!(within("end of file", ms(10), ended(&mut *near.read)).await, End::File);
+        until("nothing is left", seconds(1), || lanes(&fleet, db).ended.contains_key("finished")).await;
     });
 }
 
-// The relay of a lane dies, by a crash or without a word, or drains: the rest arrives another way.
+// RP-1, RP-40: the relay of a lane dies, falls silent or drains, and the flow goes on over a lane through another.
 #[test]
 fn a_lane_that_is_lost_costs_a_moment_and_no_byte() {
+    for (reason, gap_max) in [("broken", 20), ("unreachable", 250), ("draining", 10)] {
+        run(move || async move {
+            let mut fleet = Fleet::new(211, PathCondition::default(), 2).await;
+            let (mut flow, web) = (fleet.open().await, fleet.web);
+            // Until the first quick probes are over.
+            sleep(seconds(2)).await;
+            let fault = async {
+                let relay = lane_relay(&fleet).await;
+                assert_ne!(relay, fleet.current_relay(), "a lane avoids the relay of its circuit");
+                sleep(ms(100)).await;
+                let drain = Action::RelayDrain { relay: fleet.id(relay), draining: true };
+                match reason {
+                    "broken" => fleet.crash(relay),
+                    "unreachable" => fleet.cut_both(web, relay, true),
+                    _ => _ = fleet.world.propose(drain).await.unwrap(),
+                }
+                relay
+            };
+            let (gap, before) = tokio::join!(transfer(&mut flow, 12 * MIB), fault);
+            println!("{reason}: a gap of {gap:?}");
+            assert!(gap <= ms(gap_max), "{reason}: {gap:?}");
+            assert_eq!(lanes(&fleet, web).ended, [(reason.to_owned(), 1)].into());
+            assert_ne!(lane_relay(&fleet).await, before);
+        });
+    }
+}
+
+#[test]
+fn the_death_of_the_circuits_relay_does_not_touch_a_lane() {
     run(|| async {
-        for fault in 0..3 {
-            let mut fleet = Fleet::new(211 + fault, PathCondition::default(), 2).await;
-            let mut flow = fleet.open().await;
-            let (web, present) = (fleet.web, fleet.current_relay());
-            let number = flow.number;
-            let bytes = 100 * MIB;
-            let sending = send(&mut *flow.near.write, number, 8, bytes);
-            let receiving = async {
-                let mut longest = Duration::ZERO;
-                for part in 0..bytes / MIB {
-                    let began = Instant::now();
-                    assert_eq!(receive(&mut *flow.far.read, number, 8 + part * MIB, MIB).await, Ok(()));
-                    longest = longest.max(began.elapsed());
-                }
-                longest
-            };
-            let hurting = async {
-                until("it has a lane", seconds(5), || has_lane(&fleet, web)).await;
-                tokio::time::sleep(ms(20)).await;
-                // A lane avoids the relay of its circuit.
-                for relay in fleet.relays.clone().into_iter().filter(|relay| *relay != present) {
-                    match fault {
-                        0 => fleet.crash(relay),
-                        1 => fleet.cut_both(web, relay, true),
-                        _ => {
-                            let relay = fleet.id(relay);
-                            fleet.world.propose(Action::RelayDrain { relay, draining: true }).await.unwrap();
-                        }
-                    }
-                }
-            };
-            let began = Instant::now();
-            let (sent, longest, ()) = tokio::join!(sending, receiving, hurting);
-            sent.unwrap();
-            println!("fault {fault}: {:?} in all, and {longest:?} for the slowest MiB", began.elapsed());
-            assert!(longest < if fault == 1 { seconds(1) } else { ms(200) }, "fault {fault}: {longest:?}");
+        let mut fleet = Fleet::new(212, PathCondition::default(), 2).await;
+        let mut flow = fleet.open().await;
+        transfer(&mut flow, 2 * MIB).await;
+        fleet.crash(fleet.current_relay());
+        assert!(transfer(&mut flow, 4 * MIB).await <= ms(10));
+    });
+}
+
+#[test]
+fn a_lane_leaves_the_relay_of_its_circuit_once_another_is_free() {
+    run(|| async {
+        let mut fleet = Fleet::new(217, PathCondition::default(), 1).await;
+        let mut flow = fleet.open().await;
+        let other = usize::from(fleet.current_relay() == AMS);
+        for draining in [true, false] {
+            fleet.world.propose(Action::RelayDrain { relay: fleet.id(other), draining }).await.unwrap();
+            assert!(transfer(&mut flow, 8 * MIB).await <= ms(10));
+            assert_eq!(lane_relay(&fleet).await == fleet.current_relay(), draining);
         }
     });
 }
 
-// R3 with lanes: each direction ends by itself.
 #[test]
-fn half_closes_carry_large_answers_whole() {
+fn a_lane_tells_its_circuit_that_their_relay_is_dead() {
     run(|| async {
-        for near_first in [true, false] {
-            let mut fleet = Fleet::new(215, PathCondition::default(), 1).await;
+        let mut fleet = Fleet::new(218, PathCondition::default(), 1).await;
+        let mut flow = fleet.open().await;
+        let shared = fleet.current_relay();
+        let relay = fleet.id(usize::from(shared == AMS));
+        fleet.world.propose(Action::RelayDrain { relay, draining: true }).await.unwrap();
+        transfer(&mut flow, 2 * MIB).await;
+        assert_eq!(lane_relay(&fleet).await, shared);
+        fleet.crash(shared);
+        let gap = transfer(&mut flow, MIB).await;
+        assert!(gap <= ms(30), "{gap:?}");
+    });
+}
+
+// Every step of the opening takes a few milliseconds, so one of these moments is in each.
+#[test]
+fn relays_die_while_a_flow_switches_to_a_lane() {
+    for after_ms in (0..24).step_by(3) {
+        run(move || async move {
+            let mut fleet = Fleet::new(213, PathCondition::default(), 1).await;
             let mut flow = fleet.open().await;
-            send_up(&mut flow, 8 * MIB).await;
-            half_close(flow, near_first).await;
-        }
+            let other = usize::from(fleet.current_relay() == AMS);
+            transfer(&mut flow, MIB - PIECE).await;
+            let fault = async {
+                sleep(ms(after_ms)).await;
+                assert!(after_ms == 0 || lanes(&fleet, fleet.web).memory_bytes > 0, "it is being opened");
+                fleet.crash(other);
+            };
+            let (gap, ()) = tokio::join!(transfer(&mut flow, MIB), fault);
+            assert!(gap <= ms(20), "after {after_ms} ms: {gap:?}");
+        });
+    }
+}
+
+#[test]
+fn a_hostile_relay_alters_nothing_and_is_left() {
+    for tampering in Tampering::ALL {
+        run(move || async move {
+            let mut fleet = Fleet::new(214, PathCondition::default(), 1).await;
+            let mut flow = fleet.open().await;
+            transfer(&mut flow, 2 * MIB).await;
+            let hostile = lane_relay(&fleet).await;
+            fleet.world.lanes.tamper([(fleet.world.hosts[hostile].host, tampering)].into());
+            let gap = transfer(&mut flow, 6 * MIB).await;
+            assert!(gap <= ms(if tampering == Tampering::Swallow { 1_100 } else { 60 }), "{tampering:?}: {gap:?}");
+            let seen = fleet.world.lanes.seen();
+            assert!(seen.tampered > 0 && seen.hijacked == 0, "{tampering:?}: {seen:?}");
+            assert_eq!(lane_relay(&fleet).await == hostile, tampering == Tampering::Replay, "{tampering:?}");
+        });
+    }
+}
+
+// An application that reads nothing, or resets its connection, is no fault of the relay.
+#[test]
+fn applications_that_pause_or_reset_blame_no_relay() {
+    run(|| async {
+        let mut fleet = Fleet::new(215, PathCondition::default(), 1).await;
+        let (mut flow, web, db) = (fleet.open().await, fleet.web, fleet.db);
+        transfer(&mut flow, 2 * MIB).await;
+        let waiting = fill(&mut *flow.near.write, 5, 0).await;
+        assert!(waiting < 8 * MIB, "{waiting}");
+        sleep(seconds(20)).await;
+        assert_eq!(receive(&mut *flow.far.read, 5, 0, waiting).await, Ok(()));
+        transfer(&mut flow, 2 * MIB).await;
+        lane_relay(&fleet).await;
+        flow.far.write.reset();
+        assert_eq!(within("it is reset", ms(100), ended(&mut *flow.near.read)).await, End::Reset);
+        assert_eq!(lanes(&fleet, web).avoided, []);
+        assert_eq!([web, db].map(|end| lanes(&fleet, end).memory_bytes), [0, 0]);
+    });
+}
+
+// RP-31: a flow on a lane ends with its link, and never as if it were complete.
+#[test]
+fn a_lane_ends_with_its_link() {
+    run(|| async {
+        let mut fleet = Fleet::new(216, PathCondition::default(), 1).await;
+        let mut flow = fleet.open().await;
+        transfer(&mut flow, 2 * MIB).await;
+        let relay = lane_relay(&fleet).await;
+        let at_relay = |fleet: &Fleet| fleet.status(relay).relay_service.unwrap();
+        assert!(at_relay(&fleet).lanes == 1 && at_relay(&fleet).bytes > MIB as u64 / 2);
+        let link = fleet.node(fleet.web).relays().flows.views()[0].link;
+        fleet.world.propose(Action::LinkRemove { link }).await.unwrap();
+        assert_eq!(within("it is reset", seconds(1), ended(&mut *flow.far.read)).await, End::Reset);
+        until("the relay has no lane", ms(100), || at_relay(&fleet).lanes == 0).await;
     });
 }

@@ -21,7 +21,6 @@ async fn transfer(flow: &mut Flow, bytes: usize) {
 #[test]
 fn a_relay_that_begins_to_lose_full_packets_costs_no_flow() {
     run(|| async {
-        // An odd seed: what is sent stays on the circuit for long enough.
         let mut fleet = Fleet::new(123, PathCondition::default(), 2).await;
         tokio::time::sleep(seconds(10)).await;
         let mut flow = fleet.open().await;

@@ -180,7 +180,7 @@ impl Watched {
             );
         }
         match self.moved.len() {
-            0 => format!("{} is drained: it carried nothing ({seconds})", self.name),
+            0 => format!("{} is drained: no circuit had to move ({seconds})", self.name),
             1 => format!("{} is drained: 1 circuit with {moved} flows moved in {seconds}", self.name),
             count => format!("{} is drained: {count} circuits with {moved} flows moved in {seconds}", self.name),
         }

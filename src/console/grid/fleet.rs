@@ -10,6 +10,7 @@ use crate::{
     model::{
         control::Group,
         explain::{Explanation, Outcome, RankedRelay},
+        lanes,
         overview::{NodeCard, Overview, within},
     },
     output::format::{self, microseconds, nonzero, percent},
@@ -60,6 +61,10 @@ pub fn overview(page: &Overview) -> Vec<Grid> {
             .to(Target::Relay(relay.name.clone()))
     })));
     grids.push(nodes(&page.cards));
+    let lanes = lanes::fleet_rows(&page.cards);
+    if !lanes.is_empty() {
+        grids.push(Grid::new("Lanes", ["node", "peer", "relay", "lanes"]).rows(lanes.into_iter().map(Row::new)));
+    }
     if page.flows.refused > 0 {
         let rows =
             page.refusals().map(|(end, code, count)| Row::new([code.to_owned(), end.to_owned(), nonzero(count)]));

@@ -16,6 +16,7 @@ use crate::{
         page::{Page, read},
     },
     model::{
+        lanes,
         node_stats::NodeStats,
         overview::{NodeCard, Overview, within},
         query::Query,
@@ -43,10 +44,23 @@ fn render(overview: &Overview) -> Markup {
             (relays(overview))
         }
         (fleet(overview))
+        (lanes(overview))
         @if overview.flows.refused > 0 || !overview.flows.stalls.is_empty() {
             div.columns { (refusals(overview)) (stalls(overview)) }
         }
     }
+}
+
+/// The lanes of all nodes.
+fn lanes(overview: &Overview) -> Markup {
+    let rows = lanes::fleet_rows(&overview.cards);
+    html! { @if !rows.is_empty() { section {
+        h2 { "Lanes" small { "TCP connections that carry large flows" } }
+        div.scroll { table {
+            thead { tr { th { "node" } th { "peer" } th { "relay" } th { "lanes" } } }
+            tbody { @for row in &rows { tr { @for cell in row { td { (cell) } } } } }
+        } }
+    } } }
 }
 
 /// Refused tunnels of this node.

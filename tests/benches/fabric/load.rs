@@ -28,6 +28,8 @@ pub(crate) const MESSAGE_BYTES: usize = 100;
 const PROBE: u8 = b'P';
 /// Sends until its end of file, and receives how many bytes arrived.
 const BULK: u8 = b'B';
+/// Receives blocks for ever, each of which begins with its number.
+const ENDLESS: u8 = b'D';
 /// Messages that are echoed.
 const ECHO: u8 = b'E';
 
@@ -62,6 +64,14 @@ async fn answer(mut stream: TcpStream) -> io::Result<()> {
                 }
             }
         }
+        ENDLESS => {
+            let mut block = vec![0; BLOCK_BYTES];
+            for number in 0..u64::MAX {
+                block[..8].copy_from_slice(&number.to_be_bytes());
+                stream.write_all(&block).await?;
+            }
+            Ok(())
+        }
         ECHO => {
             let mut message = [0; MESSAGE_BYTES];
             loop {
@@ -90,11 +100,10 @@ pub(crate) async fn probe(to: SocketAddr) -> io::Result<()> {
     if hello[0] == PROBE { Ok(()) } else { Err(io::ErrorKind::InvalidData.into()) }
 }
 
-/// Sends this many bytes over one connection; returns the time until the other end had all of them.
-pub(crate) async fn bulk(to: SocketAddr, bytes: u64) -> io::Result<Duration> {
+/// Sends this many bytes over one connection, and waits until the other end has all of them.
+pub(crate) async fn bulk(to: SocketAddr, bytes: u64) -> io::Result<()> {
     let mut stream = connect(to, BULK).await?;
     let block: Vec<u8> = (0..BLOCK_BYTES).map(|place| (place * 31) as u8).collect();
-    let began = Instant::now();
     let mut left = bytes;
     while left > 0 {
         let piece = left.min(BLOCK_BYTES as u64) as usize;
@@ -106,9 +115,23 @@ pub(crate) async fn bulk(to: SocketAddr, bytes: u64) -> io::Result<Duration> {
     stream.read_exact(&mut count).await?;
     let arrived = u64::from_be_bytes(count);
     if arrived == bytes {
-        return Ok(began.elapsed());
+        return Ok(());
     }
     Err(io::Error::new(io::ErrorKind::InvalidData, format!("{arrived} of {bytes} bytes arrived")))
+}
+
+/// Sends this many bytes in so many flows one after the other, several times at once; returns how long that took.
+pub(crate) async fn transfers(to: SocketAddr, bytes: u64, (count, at_a_time): (u64, u64)) -> io::Result<Duration> {
+    let (began, mut tasks) = (Instant::now(), JoinSet::new());
+    for _ in 0..at_a_time {
+        tasks.spawn(async move {
+            for _ in 0..count {
+                bulk(to, bytes / count).await?;
+            }
+            Ok(())
+        });
+    }
+    tasks.join_all().await.into_iter().collect::<io::Result<()>>().map(|()| began.elapsed())
 }
 
 /// Exchanges messages over this many connections, each as fast as answers arrive; returns the round trips in µs.
@@ -151,6 +174,25 @@ pub(crate) fn restless(to: SocketAddr, flows: usize) -> (JoinSet<io::Result<()>>
             }
         });
     }
+    (tasks, longest_us)
+}
+
+/// Downloads until it is dropped, and records the longest wait for a block as [`restless`] does for a message.
+pub(crate) fn endless(to: SocketAddr) -> (JoinSet<io::Result<()>>, Arc<AtomicU64>) {
+    let (mut tasks, longest_us) = (JoinSet::new(), Arc::new(AtomicU64::new(0)));
+    let longest = Arc::clone(&longest_us);
+    tasks.spawn(async move {
+        let (mut stream, mut block) = (connect(to, ENDLESS).await?, vec![0; BLOCK_BYTES]);
+        for number in 0..u64::MAX {
+            let began = Instant::now();
+            stream.read_exact(&mut block).await?;
+            longest.fetch_max(began.elapsed().as_micros() as u64, Ordering::Relaxed);
+            if block[..8] != number.to_be_bytes() {
+                return Err(io::Error::other(format!("block {number} is not at its place")));
+            }
+        }
+        Ok(())
+    });
     (tasks, longest_us)
 }
 

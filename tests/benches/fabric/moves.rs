@@ -25,10 +25,10 @@ const FLOWS: usize = 2;
 
 /// How long the flows are watched before a drain begins and after it has ended, to know their usual round trip and to
 /// include late gaps.
-const AROUND: Duration = Duration::from_millis(300);
+pub(crate) const AROUND: Duration = Duration::from_millis(300);
 
 /// How long until relays are probed again.
-const READY_WITHIN: Duration = Duration::from_mins(1);
+pub(crate) const READY_WITHIN: Duration = Duration::from_mins(1);
 
 /// Drains the relay in use this often, and stops the tool.
 pub(crate) fn measure(runtime: &Runtime, mut tool: Tool, moves: u32, report: &mut Report) -> Result<(), String> {
@@ -80,7 +80,7 @@ async fn gaps(tool: &mut Tool, moves: u32) -> Result<(Vec<f64>, Vec<f64>), Strin
     Ok((usual, gaps))
 }
 
-async fn command(fleet: &Fleet, words: &[&str]) -> Result<(), String> {
+pub(crate) async fn command(fleet: &Fleet, words: &[&str]) -> Result<(), String> {
     let step = fleet.step(setup::FIRST, words, None).map_err(|error| said(&error))?;
     step.run().await.map(drop).map_err(|error| said(&error))
 }

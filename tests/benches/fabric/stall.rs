@@ -12,7 +12,7 @@ use crate::support::{
 };
 
 /// Round trips from node to node in milliseconds, and how long flows may stall there.
-const WAYS: [(u32, f64); 2] = [(0, 150.0), (20, 300.0)];
+const WAYS: [(u32, f64); 2] = [(0, 80.0), (20, 300.0)];
 
 /// Kills the relay in use this often, for each round trip.
 pub(crate) fn measure(kills: u32, report: &mut Report) -> Result<(), String> {

@@ -55,6 +55,9 @@ const REST: Duration = Duration::from_secs(3);
 /// How many connections are opened in parallel.
 const AT_A_TIME: usize = 8;
 
+/// Into how many flows Postroad's transfer is also split, and how many such transfers run at a time. The smallest get no lane.
+const SPLITS: [(u64, u64); 5] = [(1, 8), (25, 1), (125, 1), (500, 1), (1_000, 1)];
+
 /// The results of a tool.
 #[derive(Debug)]
 pub(crate) struct Measured {
@@ -62,6 +65,8 @@ pub(crate) struct Measured {
     verifies: &'static str,
     parts: Vec<&'static str>,
     bulk: Option<Bulk>,
+    /// The same for each of [`SPLITS`], with its name.
+    split: Vec<(String, Bulk)>,
     exchange: Vec<Exchange>,
     connections: Option<Connections>,
     idle: Option<Vec<f64>>,
@@ -115,13 +120,18 @@ pub(crate) fn of(runtime: &Runtime, tool: Tool, chosen: &[&str], size: Size) -> 
         verifies: tool.verifies,
         parts: tool.parts.iter().map(|(part, _)| *part).collect(),
         bulk: None,
+        split: Vec::new(),
         exchange: Vec::new(),
         connections: None,
         idle: None,
     };
     eprintln!("{} …", tool.name);
     if named("bulk") {
-        measured.bulk = Some(bulk(runtime, &tool, size)?);
+        measured.bulk = Some(bulk(runtime, &tool, size, (1, 1))?);
+        for split @ (count, at_a_time) in SPLITS.into_iter().filter(|_| tool.name == POSTROAD) {
+            let name = format!("{POSTROAD}, {at_a_time} × {} MB at a time", (size.bytes / count) as f64 / 1e6);
+            measured.split.push((name, bulk(runtime, &tool, size, split)?));
+        }
     }
     if named("exchange") {
         for flows in [1, 64] {
@@ -138,16 +148,18 @@ pub(crate) fn of(runtime: &Runtime, tool: Tool, chosen: &[&str], size: Size) -> 
     Ok(measured)
 }
 
-fn bulk(runtime: &Runtime, tool: &Tool, size: Size) -> Result<Bulk, String> {
+fn bulk(runtime: &Runtime, tool: &Tool, size: Size, split: (u64, u64)) -> Result<Bulk, String> {
     let mut all = Vec::new();
     for _ in 0..size.repeats {
         let step = steady("bulk", || {
-            costing(tool, || runtime.block_on(load::bulk(tool.address, size.bytes)).map_err(|error| error.to_string()))
+            costing(tool, || {
+                runtime.block_on(load::transfers(tool.address, size.bytes, split)).map_err(|error| error.to_string())
+            })
         })?;
         let (took, cpu) = step.value;
-        let gigabytes = size.bytes as f64 / 1e9;
+        let gigabytes = (size.bytes * split.1) as f64 / 1e9;
         all.push(Bulk {
-            megabytes_per_second: size.bytes as f64 / 1e6 / took.as_secs_f64(),
+            megabytes_per_second: gigabytes * 1e3 / took.as_secs_f64(),
             seconds_per_gigabyte: cpu.iter().map(|seconds| seconds / gigabytes).collect(),
             steal: step.steal,
             others: step.others,
@@ -273,11 +285,12 @@ fn goals(
 fn tell_bulk(measured: &[Measured], report: &mut Report) {
     let mut table = Table::new(["one flow", "MB/s", "CPU s/GB", "of which", "steal", "others"]);
     let mut json = Vec::new();
-    for it in measured {
-        let Some(bulk) = &it.bulk else { continue };
+    let whole = measured.iter().filter_map(|it| Some((it, it.name, it.bulk.as_ref()?)));
+    let split = measured.iter().flat_map(|it| it.split.iter().map(move |(name, bulk)| (it, name.as_str(), bulk)));
+    for (it, name, bulk) in whole.chain(split) {
         let all = sum(&bulk.seconds_per_gigabyte);
         table.row([
-            it.name.to_owned(),
+            name.to_owned(),
             format!("{:.0}", bulk.megabytes_per_second),
             format!("{all:.2}"),
             by_part(it, &bulk.seconds_per_gigabyte, 2),
@@ -285,7 +298,7 @@ fn tell_bulk(measured: &[Measured], report: &mut Report) {
             format!("{:.0} %", bulk.others * 100.0),
         ]);
         json.push(json!({
-            "tool": it.name,
+            "tool": name,
             "verifies": it.verifies,
             "megabytes_per_second": bulk.megabytes_per_second,
             "cpu_seconds_per_gigabyte": all,
@@ -296,12 +309,15 @@ fn tell_bulk(measured: &[Measured], report: &mut Report) {
     }
     report.part("bulk", "A transfer over one flow", &table, json!(json));
     let all = |it: &Measured| it.bulk.as_ref().map(|bulk| sum(&bulk.seconds_per_gigabyte));
-    goals(measured, all, "CPU for a byte of a transfer", 4.1, report);
+    goals(measured, all, "CPU for a byte of a transfer", 2.1, report);
+    if let Some((one, (_, eight))) = find(measured, POSTROAD).and_then(|it| all(it).zip(it.split.first())) {
+        report.goal("the same of 8 flows, as a multiple of one", sum(&eight.seconds_per_gigabyte) / one, 1.0, " ×");
+    }
     let relay = |it: &Measured| {
         let place = it.parts.iter().position(|part| ["relay", "proxy"].contains(part))?;
         it.bulk.as_ref()?.seconds_per_gigabyte.get(place).copied()
     };
-    goals(measured, relay, "CPU of the relay alone for a byte", 0.52, report);
+    goals(measured, relay, "CPU of the relay alone for a byte", 0.45, report);
     println!();
 }
 

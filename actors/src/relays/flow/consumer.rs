@@ -14,7 +14,8 @@ use postroad_transport::{
 };
 
 use super::{
-    FlowGuard, FlowView, Flows, copy, lanes,
+    FlowGuard, FlowView, Flows, copy,
+    lanes::FlowLanes,
     opening::{EarlyClient, OpenError, OpenRefusal, OpenRequest, OpenTunnel},
     refusal_log::refused,
 };
@@ -121,8 +122,8 @@ async fn carry(
     let OpenTunnel { mut stream, tunnel, guard: stream_guard, why } = opened;
     guard.served(tunnel, stream_guard.circuit().key, why);
     let (Some((send, recv)), Some(tcp)) = (stream.take(), held.0.take()) else { return Ok(FlowEnd::Finished) };
-    let lanes = lanes::of(context, stream_guard.circuit(), tunnel);
-    let end = pump_after(tcp, send, recv, ahead.unsent(), counters, Some(lanes)).await;
+    let lanes = FlowLanes::new(context, stream_guard.circuit(), &send);
+    let end = pump_after(tcp, send, recv, ahead.unsent(), counters, Some(&lanes)).await;
     if let FlowEnd::PeerReset(code) = end {
         let code = ResetCode::from_number(code);
         if code != ResetCode::PeerReset {

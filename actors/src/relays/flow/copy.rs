@@ -26,7 +26,7 @@ use tokio::task::JoinSet;
 use super::{
     FlowGuard, any_copy,
     copy_places::Waiting,
-    lanes,
+    lanes::FlowLanes,
     opening::{OpenRefusal, OpenRequest, OpenTunnel},
     stream::Stream,
 };
@@ -106,8 +106,8 @@ pub(super) async fn carry(
             guard.served(tunnel, stream_guard.circuit().key, why);
             let Some((send, receive)) = stream.take() else { return Ok(FlowEnd::Finished) };
             let (node, began) = (stream_guard.circuit().key.peer, context.node.now());
-            let lanes = lanes::of(context, stream_guard.circuit(), tunnel);
-            let end = pump(tcp, send, receive, Arc::clone(&counters), Some(lanes)).await;
+            let lanes = FlowLanes::new(context, stream_guard.circuit(), &send);
+            let end = pump(tcp, send, receive, Arc::clone(&counters), Some(&lanes)).await;
             let now = context.node.now();
             let has_asked = counters.sent_bytes() > 0;
             if has_asked && counters.received_bytes() == 0 && now.duration_since(began) < SILENT_END {

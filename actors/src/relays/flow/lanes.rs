@@ -1,24 +1,38 @@
-//! Lanes for flows that carry much: over which relay they go, and how both ends of a flow find each other there.
+//! Opens lanes for large flows: the sender gets two tokens from a relay and hands one to the receiver, and both connect.
 
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    fmt,
+    future::poll_fn,
+    io,
+    net::SocketAddr,
+    sync::{Arc, MutexGuard},
     time::Duration,
 };
 
 use postroad_cluster::{
-    id::{ChannelToken, LaneId, NodeId, TunnelId},
-    limits::{LANE_OPEN_TIMEOUT, LANE_SILENCE_MAX, LANE_SILENCE_ROUND_TRIPS},
-    relays::wire::flow::{LaneFrame, ResetCode},
+    id::{ChannelToken, LaneToken},
+    limits::{ACK_TIMEOUT_MIN, LANE_AVOID_USELESS, LANE_OPEN_TIMEOUT},
+    refusal::Code,
+    relays::{
+        lane::{
+            LaneEnd,
+            sender::RelayState,
+            table::{LanePath, LaneTable},
+        },
+        wire::{
+            flow::{LaneFrame, ResetCode},
+            session::{NodeRequest, NodeResponse},
+        },
+    },
 };
 use postroad_core::codec;
+use postroad_runtime::locks::lock;
 use postroad_transport::{
-    lane::{IncomingLane, LaneKey, OutgoingLane, source::Lanes},
-    network::TcpStream,
-    node_socket::RelayDoor,
-    tcp_fallback::stream,
+    flow::Sender,
+    lane::{Lane, LaneOwner, LaneSlot, LaneSource, OpeningLane},
+    network::{Pending, TcpStream},
+    node_socket::UsableChannel,
+    tcp_fallback::stream::{greet_for_lane, is_joined},
 };
 
 use super::stream::Stream;
@@ -30,128 +44,269 @@ use crate::{
     },
 };
 
-/// A nearer relay than the circuit's is no use for lanes if it is this much farther than the nearest.
-const FARTHER_MAX: Duration = Duration::from_millis(2);
-
-/// Says on a lane's control stream that the receiving end is connected to the relay.
+/// The receiver's answer to a [`LaneFrame`]: the relay has joined both ends.
 const READY: u8 = 1;
 
-/// Ends the listing of a flow with the flow.
-struct Listed {
-    context: Arc<RelaysContext>,
-    peer: NodeId,
-    tunnel: TunnelId,
+/// The lanes of one flow, which takes those of its other end until this is dropped.
+pub(super) struct FlowLanes<'a> {
+    context: &'a Arc<RelaysContext>,
+    circuit: &'a Arc<Circuit>,
+    flow: u64,
+    slot: LaneSlot,
 }
 
-impl Drop for Listed {
-    fn drop(&mut self) {
-        self.context.flows.lanes.remove(self.peer, self.tunnel);
+impl<'a> FlowLanes<'a> {
+    /// For the flow on this stream of a circuit.
+    pub(super) fn new(context: &'a Arc<RelaysContext>, circuit: &'a Arc<Circuit>, stream: &Sender) -> Self {
+        let (flow, slot) = (stream.id().into(), LaneSlot::default());
+        lock(&context.flows.lanes.slots).insert((circuit.key, flow), slot.clone());
+        Self { context, circuit, flow, slot }
     }
 }
 
-/// The lanes of a flow on a circuit.
-pub(super) fn of(context: &Arc<RelaysContext>, circuit: &Arc<Circuit>, tunnel: TunnelId) -> Lanes {
-    let peer = circuit.key.peer;
-    let offered = context.flows.lanes.list(peer, tunnel);
-    let (listed, circuit) = (Listed { context: Arc::clone(context), peer, tunnel }, Arc::clone(circuit));
-    let open = move || Box::pin(open(Arc::clone(&listed.context), Arc::clone(&circuit), tunnel)) as _;
-    Lanes { after_bytes: context.node.settings.lane_after_bytes, open: Box::new(open), offered }
+impl Drop for FlowLanes<'_> {
+    fn drop(&mut self) {
+        lock(&self.context.flows.lanes.slots).remove(&(self.circuit.key, self.flow));
+    }
 }
 
-/// The relay for a new lane: one that is as good as the nearest, and not the circuit's, so that none takes both along.
-fn choose(context: &RelaysContext, circuit: &Circuit) -> Option<RelayDoor> {
-    let peer = circuit.key.peer;
-    let now = context.node.now();
-    let present = context.socket.status(circuit.key).ok()?.relay;
-    let mut doors = context.socket.relay_doors(circuit.key);
-    doors.retain(|door| !context.flows.lanes.is_avoided(now, peer, door.relay) && !context.is_draining(door.relay));
-    let nearest = doors.iter().map(|door| door.round_trip).min()?;
-    doors.retain(|door| door.round_trip <= nearest + nearest / 2 + FARTHER_MAX);
-    doors.into_iter().min_by_key(|door| (Some(door.relay) == present, door.round_trip, door.relay))
+impl LaneSource for FlowLanes<'_> {
+    fn after_bytes(&self) -> u64 {
+        self.context.node.settings.lane_after_bytes
+    }
+
+    fn open(&self) -> OpeningLane {
+        tokio::spawn(open(Arc::clone(self.context), Arc::clone(self.circuit), self.flow))
+    }
+
+    fn slot(&self) -> &LaneSlot {
+        &self.slot
+    }
 }
 
-async fn connect(context: &RelaysContext, door: &RelayDoor, lane: LaneId) -> Option<TcpStream> {
-    let source = Some(context.node.settings.outbound.ip()).filter(|source| !source.is_unspecified());
-    let mut tcp = context.node.network.tcp_connect_from(source, door.address).await.ok()?;
-    tcp.write.lasts();
-    stream::greet_for_lane(&mut *tcp.write, ChannelToken(door.token), lane).await.ok()?;
-    Some(tcp)
+/// A lane in its node's table.
+struct ListedLane {
+    context: Arc<RelaysContext>,
+    circuit: Arc<Circuit>,
+    channel: UsableChannel,
+    number: u64,
+    end: Option<LaneEnd>,
+    /// Counts the control stream at the receiver.
+    stream_guard: Option<StreamGuard>,
+}
+
+impl ListedLane {
+    /// Nothing if the node has no memory for another lane.
+    fn new(context: Arc<RelaysContext>, circuit: Arc<Circuit>, channel: UsableChannel, sends: bool) -> Option<Self> {
+        let path = LanePath { peer: circuit.key.peer, relay: channel.relay };
+        let number = lock(&context.flows.lanes.table).add(path, sends)?;
+        Some(Self { context, circuit, channel, number, end: None, stream_guard: None })
+    }
+
+    fn table(&self) -> MutexGuard<'_, LaneTable> {
+        lock(&self.context.flows.lanes.table)
+    }
+
+    fn avoid(&self, duration: Duration, reason: &str) {
+        let (peer, relay) = (self.circuit.key.peer, self.channel.relay);
+        if self.table().avoid(self.context.node.now(), LanePath { peer, relay }, duration, reason.to_owned()) {
+            tracing::info!(%peer, %relay, reason, seconds = duration.as_secs(), "lanes avoid a relay");
+        }
+    }
+
+    /// Gives a step of the opening up after its time.
+    async fn in_time<T>(
+        &self,
+        step: impl Future<Output = Result<T, OpenError>>,
+        late: OpenError,
+    ) -> Result<T, OpenError> {
+        tokio::select! {
+            biased;
+            result = step => result,
+            () = sleep(&*self.context.node.clock, LANE_OPEN_TIMEOUT) => Err(late),
+        }
+    }
+
+    fn dial(&self) -> Pending<TcpStream> {
+        let node = &self.context.node;
+        let source = Some(node.settings.outbound.ip()).filter(|source| !source.is_unspecified());
+        node.network.tcp_connect_from(source, self.channel.address)
+    }
+
+    async fn connect(&self) -> Result<TcpStream, OpenError> {
+        let failed = |kind| OpenError::Connect(self.channel.address, kind);
+        let connecting = async { self.dial().await.map_err(|it| failed(it.kind())) };
+        self.in_time(connecting, failed(io::ErrorKind::TimedOut)).await
+    }
+
+    async fn greet(&self, tcp: &mut TcpStream, token: LaneToken) -> Result<(), OpenError> {
+        let greeted = greet_for_lane(&mut *tcp.write, token).await;
+        greeted.map_err(|error| OpenError::Connect(self.channel.address, error.kind()))
+    }
+
+    async fn request_tokens(&self) -> Result<[LaneToken; 2], OpenError> {
+        let session = self.context.session(self.channel.relay).ok_or(OpenError::Unanswered)?;
+        let request = NodeRequest::LaneOpen { channel: ChannelToken(self.channel.token) };
+        match session.connection.call(&request, LANE_OPEN_TIMEOUT).await {
+            Ok(NodeResponse::LaneAdmitted { tokens }) => Ok(tokens),
+            Ok(NodeResponse::Refused(refusal)) => Err(OpenError::Refused(refusal.code)),
+            _ => Err(OpenError::Unanswered),
+        }
+    }
+
+    /// Has the receiver connect, and returns the control stream once it has.
+    async fn invite(&self, flow: u64, token: LaneToken) -> Result<Stream, OpenError> {
+        let frame = codec::encode(&LaneFrame { flow, relay: self.channel.relay, token });
+        let opened = Stream::open(&self.circuit.connection, &frame, std::future::pending()).await;
+        let mut stream = opened.map_err(|_| OpenError::Declined)?;
+        let (_, receive) = stream.halves().ok_or(OpenError::Declined)?;
+        let mut answer = [0];
+        if receive.read_exact(&mut answer).await.is_ok() {
+            return if answer == [READY] { Ok(stream) } else { Err(OpenError::Declined) };
+        }
+        match receive.received_reset().await {
+            Ok(Some(code)) if code.into_inner() != ResetCode::NoLane as u64 => Err(OpenError::PeerAbsent),
+            _ => Err(OpenError::Declined),
+        }
+    }
+
+    async fn connect_sender(&self, flow: u64) -> Result<(TcpStream, Stream), OpenError> {
+        let (mut tcp, [own, other]) = tokio::try_join!(self.connect(), self.request_tokens())?;
+        self.greet(&mut tcp, own).await?;
+        Ok((tcp, self.in_time(self.invite(flow, other), OpenError::PeerAbsent).await?))
+    }
+
+    async fn connect_receiver(&self, token: LaneToken, stream: &mut Stream) -> Result<TcpStream, OpenError> {
+        let mut tcp = self.connect().await?;
+        self.greet(&mut tcp, token).await?;
+        if !is_joined(&mut *tcp.read).await {
+            return Err(OpenError::PeerAbsent);
+        }
+        let (send, _) = stream.halves().ok_or(OpenError::Declined)?;
+        send.write_all(&[READY]).await.map_err(|_| OpenError::Declined)?;
+        Ok(tcp)
+    }
+
+    fn into_lane(self, tcp: TcpStream, mut stream: Stream) -> Option<Box<Lane>> {
+        let (circuit, clock) = (Arc::clone(&self.circuit), self.context.node.clock.clone());
+        Some(Lane::new(tcp, circuit.connection.quinn(), stream.take()?, self.channel.round_trip, clock, Box::new(self)))
+    }
+}
+
+impl Drop for ListedLane {
+    fn drop(&mut self) {
+        self.table().remove(self.number, self.end);
+    }
+}
+
+impl LaneOwner for ListedLane {
+    fn relay_state(&self) -> RelayState {
+        let (context, relay) = (&self.context, self.channel.relay);
+        let own = context.socket.usable_channels(self.circuit.key).into_iter().find(|it| it.relay == relay);
+        let is_shared = own.is_some_and(|own| own.is_current)
+            && choose(context, &self.circuit).is_some_and(|best| !best.is_current);
+        RelayState { answers: own.is_some(), drains: context.is_draining(relay), is_shared }
+    }
+
+    fn probe(&self) {
+        // A circuit that is gone ends the flow.
+        let _ = self.context.socket.probe(self.circuit.key, self.channel.relay);
+    }
+
+    /// The lane's rest waits for the circuit, which may be on the same relay. A new connection tells whether that has died
+    /// sooner than a silence does.
+    fn disconnected(&self) {
+        let (context, key, channel, dialled) = (Arc::clone(&self.context), self.circuit.key, self.channel, self.dial());
+        let refused = async move {
+            // A process that is dying may still accept it.
+            if let Ok(mut tcp) = dialled.await {
+                poll_fn(|waker| tcp.write.poll_closed(waker)).await;
+            }
+        };
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                () = refused => { _ = context.socket.relay_down(key, channel.relay); }
+                () = sleep(&*context.node.clock, ACK_TIMEOUT_MIN + channel.round_trip) => {}
+            }
+        });
+    }
+
+    fn resize(&self, bytes: usize) -> usize {
+        self.table().resize(self.number, bytes)
+    }
+
+    fn count(&self, bytes: usize) {
+        self.table().count(self.number, bytes as u64);
+    }
+
+    fn ends(&mut self, reason: LaneEnd) {
+        self.end = Some(reason);
+        if let Some((duration, why)) = reason.blame() {
+            self.avoid(duration, why);
+        }
+    }
+}
+
+/// Why a lane did not open.
+#[derive(Debug)]
+enum OpenError {
+    Connect(SocketAddr, io::ErrorKind),
+    Refused(Code),
+    Unanswered,
+    PeerAbsent,
+    /// The other end wants none for this flow, which is no fault of the relay.
+    Declined,
+}
+
+impl fmt::Display for OpenError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Connect(address, kind) => write!(f, "no TCP connection to {address} ({kind})"),
+            Self::Refused(code) => write!(f, "it refuses lanes ({code})"),
+            Self::Unanswered => f.write_str("it does not answer, or its release has no lanes"),
+            Self::PeerAbsent => f.write_str("the other node does not reach it over TCP, or its release has no lanes"),
+            Self::Declined => f.write_str("the other node takes no lane for the flow"),
+        }
+    }
+}
+
+/// The channel whose relay gets the next lane of a circuit.
+fn choose(context: &RelaysContext, circuit: &Circuit) -> Option<UsableChannel> {
+    let mut channels = context.socket.usable_channels(circuit.key);
+    channels.retain(|channel| !context.is_draining(channel.relay));
+    let round_trips = channels.iter().map(|channel| (channel.relay, channel.round_trip)).collect();
+    let ends = [context.node.me, circuit.key.peer];
+    let current = channels.iter().find(|channel| channel.is_current).map(|channel| channel.relay);
+    let relay = lock(&context.flows.lanes.table).choose(context.node.now(), ends, current, &round_trips)?;
+    channels.into_iter().find(|channel| channel.relay == relay)
 }
 
 /// Opens a lane to the other end of a flow.
-async fn open(context: Arc<RelaysContext>, circuit: Arc<Circuit>, tunnel: TunnelId) -> Option<OutgoingLane> {
-    let window = context.flows.lanes.new_window()?;
-    let door = choose(&context, &circuit)?;
-    let (peer, relay) = (circuit.key.peer, door.relay);
-    let mut id = [0; 16];
-    context.node.entropy.fill(&mut id);
-    let lane = LaneId(id);
-    let takes_none = AtomicBool::default();
-    let asking = async {
-        let frame = codec::encode(&LaneFrame { tunnel, relay, lane });
-        let mut stream = Stream::open(&circuit.connection, &frame, std::future::pending()).await.ok()?;
-        let (_, receive) = stream.halves()?;
-        let mut ready = [0];
-        if receive.read_exact(&mut ready).await.is_err() {
-            let reset = receive.received_reset().await.ok()?.map(|code| ResetCode::from_number(code.into_inner()));
-            takes_none.store(reset == Some(ResetCode::NoLane), Ordering::Relaxed);
-            return None;
-        }
-        (ready == [READY]).then_some(stream)
-    };
-    let opened = tokio::select! {
-        biased;
-        (stream, tcp) = async { tokio::join!(asking, connect(&context, &door, lane)) } => stream.zip(tcp),
-        () = sleep(&*context.node.clock, LANE_OPEN_TIMEOUT) => None,
-    };
-    let Some((control, tcp)) = opened.and_then(|(mut stream, tcp)| Some((stream.take()?, tcp))) else {
-        tracing::debug!(%peer, %relay, "no lane for a large flow: it stays on its circuit");
-        if !takes_none.load(Ordering::Relaxed) {
-            context.flows.lanes.avoid(context.node.now(), peer, relay);
-        }
-        return None;
-    };
-    let quinn = circuit.connection.quinn();
-    let (of, clock) = (Arc::clone(&context), context.node.clock.clone());
-    Some(OutgoingLane {
-        tcp,
-        control,
-        key: LaneKey::new(quinn, lane),
-        window,
-        silence_max: LANE_SILENCE_MAX.max(quinn.rtt() * LANE_SILENCE_ROUND_TRIPS),
-        clock,
-        drains: Box::new(move || of.is_draining(relay)),
-        lost: Box::new(move || context.flows.lanes.avoid(context.node.now(), peer, relay)),
-    })
+async fn open(context: Arc<RelaysContext>, circuit: Arc<Circuit>, flow: u64) -> Option<Box<Lane>> {
+    let channel = choose(&context, &circuit)?;
+    let listed = ListedLane::new(context, circuit, channel, true)?;
+    match listed.connect_sender(flow).await {
+        Ok((tcp, stream)) => return listed.into_lane(tcp, stream),
+        Err(OpenError::Declined) => {}
+        Err(error) => listed.avoid(LANE_AVOID_USELESS, &error.to_string()),
+    }
+    None
 }
 
 /// Connects this end of a lane that the other end of a flow opens.
-pub(super) async fn accept(
-    context: &Arc<RelaysContext>,
-    mut guard: StreamGuard,
-    LaneFrame { tunnel, relay, lane }: LaneFrame,
-    mut stream: Stream,
-) {
+pub(super) async fn accept(context: &Arc<RelaysContext>, mut guard: StreamGuard, frame: LaneFrame, mut stream: Stream) {
     let circuit = Arc::clone(guard.circuit());
-    let Some(offered) = context.flows.lanes.listed(circuit.key.peer, tunnel) else {
-        return stream.end(ResetCode::NoLane);
-    };
-    let opening = async {
-        let door = context.socket.relay_doors(circuit.key).into_iter().find(|door| door.relay == relay)?;
-        let tcp = connect(context, &door, lane).await?;
-        stream.halves()?.0.write_all(&[READY]).await.ok()?;
-        Some(tcp)
-    };
-    let opened = tokio::select! {
-        biased;
-        tcp = opening => tcp,
-        () = sleep(&*context.node.clock, LANE_OPEN_TIMEOUT) => None,
-    };
-    let Some(tcp) = opened else { return stream.end(ResetCode::NotGranted) };
+    let slot = lock(&context.flows.lanes.slots).get(&(circuit.key, frame.flow)).and_then(LaneSlot::reserve);
+    let channel = context.socket.usable_channels(circuit.key).into_iter().find(|it| it.relay == frame.relay);
+    let listed = channel.and_then(|channel| ListedLane::new(Arc::clone(context), circuit, channel, false));
+    let Some((slot, mut listed)) = slot.zip(listed) else { return stream.end(ResetCode::NoLane) };
+    let connected = listed.in_time(listed.connect_receiver(frame.token, &mut stream), OpenError::PeerAbsent).await;
+    let Ok(tcp) = connected else { return stream.end(ResetCode::NotConnected) };
     // It takes none of the room that the other end has for tunnels.
     guard.admit();
-    let (key, clock) = (LaneKey::new(circuit.connection.quinn(), lane), context.node.clock.clone());
-    if let Some(control) = stream.take() {
-        offered.put(IncomingLane { tcp, control, key, clock, guard: Box::new(guard) });
+    listed.stream_guard = Some(guard);
+    if let Some(lane) = listed.into_lane(tcp, stream) {
+        slot.put(lane);
     }
 }

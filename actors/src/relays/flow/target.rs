@@ -230,7 +230,8 @@ async fn carry(
         return;
     }
     let Some((send, recv)) = stream.take() else { return };
-    let end = pump(tcp, send, recv, counters, Some(lanes::of(context, circuit, frame.tunnel))).await;
+    let lanes = lanes::FlowLanes::new(context, circuit, &send);
+    let end = pump(tcp, send, recv, counters, Some(&lanes)).await;
     tracing::debug!(link = %frame.link, tunnel = %frame.tunnel, %end, "flow closed");
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use postroad_cluster::{histogram::Histogram, limits::STALL_BOUNDS_MS, relays::circuit::MoveReason};
 use serde::{Deserialize, Serialize};
 
+use super::lanes::{Lanes, lanes};
 use crate::{component::StatusInput, relays::RelaysContext};
 
 /// How long flows stalled when their circuit left a silent relay, or had none: from the last acknowledgement before
@@ -44,9 +45,9 @@ pub struct Flows {
     /// How long flows of this node have stalled since it started, by cause.
     #[serde(default)]
     pub stalls: Vec<Stall>,
-    /// Memory that the lanes of large flows may take now, in bytes; 0 while there is none.
+    /// The lanes of large flows.
     #[serde(default)]
-    pub lane_window_bytes: usize,
+    pub lanes: Lanes,
     /// Open in the fleet, by the nodes' last reports: both ends of a flow count it, so it is half their sum.
     pub fleet: Option<u64>,
 }
@@ -69,7 +70,7 @@ pub(super) fn flows(context: &RelaysContext, input: &StatusInput<'_>) -> Flows {
         refused: flows.refusals.total(),
         refused_by_reason: flows.refusals.by_reason(),
         stalls: context.flows.stalls.get().causes().map(stall).collect(),
-        lane_window_bytes: flows.lane_window_bytes(),
+        lanes: lanes(context, input),
         fleet: (!input.reports.is_empty()).then_some(reported.div_ceil(2)),
     }
 }

@@ -177,6 +177,9 @@ pub struct RelayService {
     pub registrations: usize,
     /// Open channels.
     pub channels: usize,
+    /// Open lanes.
+    #[serde(default)]
+    pub lanes: usize,
     /// Tunnels admitted since the start, those ahead of need too.
     pub admitted: u64,
     /// Refusals since the start, by code.
@@ -384,6 +387,7 @@ pub(super) fn relay_service(context: &RelaysContext) -> Option<RelayService> {
     let state = handle.and_then(|handle| handle.published()).map(|(state, _)| state);
     let (counters, tcp) = (switch.counters(), switch.tcp_status());
     Some(RelayService {
+        lanes: counters.lanes,
         over_tcp: tcp.streams,
         tcp_failure: tcp.failure,
         sessions: state.as_ref().map_or(0, |state| state.sessions.len()),

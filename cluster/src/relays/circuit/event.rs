@@ -44,6 +44,8 @@ pub enum MoveReason {
     Assigned,
     /// The other end moved.
     Followed,
+    /// The relay has dropped a lane and refuses connections.
+    Down,
     /// Probes come back over the circuit's relay, and nothing else does.
     SelectiveDrop,
 }
@@ -60,6 +62,7 @@ impl MoveReason {
                 | Self::Removed
                 | Self::Recovered
                 | Self::SelectiveDrop
+                | Self::Down
         )
     }
 
@@ -79,6 +82,7 @@ impl MoveReason {
             Self::TooSmall => "too-small",
             Self::Assigned => "assigned",
             Self::Followed => "followed",
+            Self::Down => "down",
         }
     }
 
@@ -98,6 +102,7 @@ impl MoveReason {
             Self::TooSmall => "it does not carry packets of this size",
             Self::Assigned => "the assignment changed",
             Self::Followed => "the other end moved",
+            Self::Down => "it refuses connections",
         }
     }
 }
@@ -138,6 +143,16 @@ pub enum Event {
     },
     /// The session to `relay` ended, so that its channel is dead until it is opened again.
     SessionLost {
+        /// The relay.
+        relay: NodeId,
+    },
+    /// A lane through `relay` has fallen silent: probes are to find out soon whether the relay has.
+    LaneSilent {
+        /// The relay.
+        relay: NodeId,
+    },
+    /// `relay` has dropped a lane and refuses connections: its process is gone, which probes would take longer to tell.
+    RelayDown {
         /// The relay.
         relay: NodeId,
     },

@@ -7,9 +7,10 @@ use postroad_core::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    id::{ChannelToken, Name, NodeId, PublicKeyBytes, Version},
+    id::{ChannelToken, LaneToken, Name, NodeId, PublicKeyBytes, Version},
     relays::{
         grant::{Grant, SignedGrant},
+        lane::pairing::Admission,
         revocation::Revocations,
         view::RelayPolicy,
         wire::session::{NodeRequest, NodeResponse, RelayRequest, RelayResponse},
@@ -186,6 +187,15 @@ pub enum Effect {
         timer: Timer,
         /// When it runs out.
         after_ms: u64,
+    },
+    /// Has the switch admit a lane, if the channel is the session's and there is room, and answers with the outcome.
+    SwitchLane {
+        /// The request.
+        reply: ReplyId,
+        /// Who asks.
+        admission: Admission,
+        /// The sender's token, and the receiver's.
+        tokens: [LaneToken; 2],
     },
 }
 

@@ -4,7 +4,7 @@ use postroad_core::codec::Message;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    id::{Generation, LaneId, LinkId, NodeId, TunnelId},
+    id::{Generation, LaneToken, LinkId, NodeId, TunnelId},
     refusal::{Code, code},
     relays::grant::SignedGrant,
 };
@@ -50,16 +50,16 @@ pub enum LinkTestKind {
     Sink,
 }
 
-/// The first frame of the stream beside a lane, by which one end of a flow has the other connect to the same relay. A node that does
+/// The first frame of a lane's control stream, by which one end of a flow has the other connect to the same relay. A node that does
 /// not know it refuses the stream, and the flow stays on its circuit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LaneFrame {
-    /// The flow's tunnel.
-    pub tunnel: TunnelId,
+    /// The number of the flow's stream.
+    pub flow: u64,
     /// The relay.
     pub relay: NodeId,
-    /// The lane.
-    pub lane: LaneId,
+    /// The receiver's token.
+    pub token: LaneToken,
 }
 
 impl Message for LaneFrame {

@@ -4,7 +4,7 @@ use postroad_core::{carries_traces, codec::Message, trace::TraceId};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    id::{Challenge, ChannelToken, CircuitId, Generation, LinkId, NodeId, TunnelId, Version},
+    id::{Challenge, ChannelToken, CircuitId, Generation, LaneToken, LinkId, NodeId, TunnelId, Version},
     refusal::Refusal,
     relays::{grant::SignedGrant, revocation::SignedRevocations},
 };
@@ -104,6 +104,11 @@ pub enum NodeRequest {
         /// The request, as workloads encode it.
         request: Vec<u8>,
     },
+    /// Requests a lane beside a channel. An older relay cannot decode it; then the flow stays on its circuit.
+    LaneOpen {
+        /// The token that the node writes into its packets to the receiver.
+        channel: ChannelToken,
+    },
 }
 
 carries_traces!(NodeRequest, "session request of a node");
@@ -141,6 +146,11 @@ pub enum NodeResponse {
     Lease {
         /// The response, as workloads encode it.
         response: Vec<u8>,
+    },
+    /// The relay joins the two connections that show these tokens.
+    LaneAdmitted {
+        /// The sender's, and the receiver's.
+        tokens: [LaneToken; 2],
     },
 }
 

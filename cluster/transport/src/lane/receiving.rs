@@ -1,174 +1,236 @@
-//! The receiving end of a lane.
+//! The receiving end of a lane: how it finds its flow, and carries out what its [`Receiver`] decides.
 
 use std::{
     future::poll_fn,
-    io::{self, ErrorKind, IoSlice},
-    sync::Arc,
-    task::Poll,
+    io::ErrorKind,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    task::{Context, Poll, Waker, ready},
 };
 
-use postroad_cluster::limits::LANE_BUSY_INTERVAL;
-use postroad_core::time::Clock;
-use quinn::{RecvStream, SendStream};
+use postroad_cluster::relays::lane::{
+    Message,
+    receiver::{Effect, Event, Receiver, Source},
+};
 
 use super::{
-    BUFFER_BYTES, LaneKey, News, read_fixed,
-    record::{HEADER_BYTES, Malformed, record_length},
-    source::OfferedLane,
+    parts::{Lane, LaneError, Step, end_round, poll_read, poll_write},
+    record::{Forged, RecordReader},
 };
-use crate::network::{TcpStream, TcpWrite};
+use crate::network::TcpWrite;
 
-/// A lane for what the other end of a flow sends.
-pub struct IncomingLane {
-    /// The connection to the relay.
-    pub tcp: TcpStream,
-    /// The stream beside it, on which this end says what it has.
-    pub control: (SendStream, RecvStream),
-    /// The key.
-    pub key: LaneKey,
-    /// The clock port.
-    pub clock: Arc<dyn Clock>,
-    /// Is dropped with it.
-    pub guard: Box<dyn Send + Sync>,
+/// Where the next lane waits for its flow. Clones are the same.
+#[derive(Clone, Debug, Default)]
+pub struct LaneSlot(Arc<Mutex<Slot>>);
+
+#[derive(Debug, Default)]
+struct Slot {
+    is_reserved: bool,
+    lane: Option<Box<Lane>>,
+    flow: Option<Waker>,
 }
 
-impl std::fmt::Debug for IncomingLane {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "IncomingLane({})", self.tcp.peer)
+/// The right to fill a slot, until it is dropped.
+#[derive(Debug)]
+pub struct ReservedSlot(LaneSlot);
+
+impl LaneSlot {
+    fn lock(&self) -> MutexGuard<'_, Slot> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Nothing while another lane is being opened for the flow, or waits for it.
+    pub fn reserve(&self) -> Option<ReservedSlot> {
+        let mut slot = self.lock();
+        let is_free = slot.lane.is_none() && !slot.is_reserved;
+        slot.is_reserved |= is_free;
+        is_free.then(|| ReservedSlot(self.clone()))
+    }
+
+    fn poll_take(&self, context: &Context<'_>) -> Poll<Box<Lane>> {
+        let mut slot = self.lock();
+        slot.flow.get_or_insert_with(|| context.waker().clone()).clone_from(context.waker());
+        slot.lane.take().map_or(Poll::Pending, Poll::Ready)
+    }
+}
+
+impl ReservedSlot {
+    /// Hands the lane to the flow.
+    pub fn put(self, lane: Box<Lane>) {
+        let mut slot = self.0.lock();
+        slot.lane = Some(lane);
+        if let Some(flow) = slot.flow.take() {
+            flow.wake();
+        }
+    }
+}
+
+impl Drop for ReservedSlot {
+    fn drop(&mut self) {
+        self.0.lock().is_reserved = false;
     }
 }
 
 /// The lanes of a flow, one after the other, as it waits for them while it reads its stream.
-pub(crate) struct LaneQueue<'a> {
-    offered: &'a OfferedLane,
-    lane: Option<IncomingLane>,
-    /// What has come of the offset at which it begins.
-    held: Vec<u8>,
-    begins: Option<u64>,
+#[derive(Default)]
+pub(crate) struct LaneQueue {
+    next: Option<Box<Lane>>,
+    begin: Option<u64>,
 }
 
-impl<'a> LaneQueue<'a> {
-    pub(crate) const fn new(offered: &'a OfferedLane) -> Self {
-        Self { offered, lane: None, held: Vec::new(), begins: None }
+impl LaneQueue {
+    /// The lane on which the flow goes on at this offset, once it does.
+    pub(crate) fn poll_at(&mut self, context: &mut Context<'_>, slot: &LaneSlot, offset: u64) -> Poll<Box<Lane>> {
+        while self.begin.is_none() {
+            match &mut self.next {
+                None => self.next = Some(ready!(slot.poll_take(context))),
+                Some(lane) => match ready!(lane.control.poll_message(context)) {
+                    Ok(Message::Begin(begin)) => self.begin = Some(begin),
+                    // The other end has not needed it.
+                    _ => self.next = None,
+                },
+            }
+        }
+        self.begin.take_if(|begin| *begin == offset).and_then(|_| self.next.take()).map_or(Poll::Pending, Poll::Ready)
+    }
+}
+
+/// A lane that receives.
+pub(crate) struct Receiving {
+    lane: Box<Lane>,
+    receiver: Receiver,
+    effects: Vec<Effect>,
+    records: RecordReader,
+    /// The rest of the acknowledgement that is being written.
+    ack: Vec<u8>,
+    /// The next one; a newer one replaces it.
+    next_ack: Option<u64>,
+}
+
+impl Receiving {
+    /// For what the application gets from `offset` on.
+    pub(crate) fn new(lane: Box<Lane>, offset: u64) -> Box<Self> {
+        let mut effects = Vec::new();
+        let receiver = Receiver::new(offset, &mut effects);
+        Box::new(Self { lane, receiver, effects, records: RecordReader::default(), ack: Vec::new(), next_ack: None })
     }
 
-    /// Completes when it is known at which offset the next lane begins. Whoever waits may stop at any time.
-    pub(crate) async fn next(&mut self) {
-        if self.begins.is_some() {
-            return std::future::pending().await;
+    /// Gives the application all that the lane carries. `count` is told of each part.
+    pub(crate) async fn carry(&mut self, write: &mut dyn TcpWrite, count: impl Fn(usize)) -> Result<(), LaneError> {
+        self.apply();
+        poll_fn(|context| {
+            #[cfg(feature = "mutations")]
+            self.misbehave(context, write);
+            let steps = [
+                self.read_message(context)?,
+                self.read_record(context)?,
+                self.write_application(context, write, &count)?,
+                self.tick(context)?,
+                self.write_ack(context)?,
+                self.lane.control.poll_flush(context),
+            ];
+            end_round(context, steps.iter().any(Poll::is_ready), self.is_done().then_some(()))
+        })
+        .await
+    }
+
+    fn is_done(&self) -> bool {
+        self.receiver.is_complete() && self.records.content().is_empty() && self.lane.control.is_flushed()
+    }
+
+    fn read_message(&mut self, context: &mut Context<'_>) -> Step {
+        if self.receiver.is_complete() || self.receiver.source() == Source::ControlStream {
+            return Poll::Pending;
+        }
+        let message = ready!(self.lane.control.poll_message(context))?;
+        self.on(Event::Message(message))
+    }
+
+    fn read_record(&mut self, context: &mut Context<'_>) -> Step {
+        if self.receiver.is_complete() || !self.records.content().is_empty() {
+            return Poll::Pending;
         }
         loop {
-            if self.lane.is_none() {
-                self.lane = Some(self.offered.take().await);
-                self.held.clear();
+            match self.records.open(&mut self.lane.key, self.receiver.offset()) {
+                Ok(Some(bytes)) => return self.on(Event::Opened(bytes)),
+                Ok(None) => {}
+                Err(Forged) => return self.on(Event::Broken),
             }
-            if let Some(lane) = &mut self.lane {
-                match read_fixed(&mut lane.control.1, &mut self.held).await {
-                    Ok(offset) => return self.begins = Some(u64::from_be_bytes(offset)),
-                    // The other end has not needed it.
-                    Err(_) => self.lane = None,
+            let room = self.records.room();
+            let bytes = match (self.receiver.source(), &mut self.lane.tcp) {
+                (Source::ControlStream, _) => ready!(self.lane.control.poll_read(context, room))?,
+                (_, Some(tcp)) => ready!(poll_read(&mut *tcp.read, context, room)).unwrap_or(0),
+                (_, None) => return Poll::Pending,
+            };
+            if bytes == 0 {
+                return self.on(Event::Broken);
+            }
+            self.records.filled(bytes);
+        }
+    }
+
+    fn write_application(
+        &mut self,
+        context: &mut Context<'_>,
+        write: &mut dyn TcpWrite,
+        count: impl Fn(usize),
+    ) -> Step {
+        if self.records.content().is_empty() {
+            // While there is nothing to write, a reset would go unnoticed.
+            return write.poll_closed(context).map(|()| Err(LaneError::Application(ErrorKind::ConnectionReset)));
+        }
+        let written = ready!(poll_write(write, context, self.records.content()));
+        let bytes = written.map_err(|error| LaneError::Application(error.kind()))?;
+        self.records.taken(bytes);
+        self.lane.owner.count(bytes);
+        count(bytes);
+        if self.records.content().is_empty() { self.on(Event::Delivered) } else { Poll::Ready(Ok(())) }
+    }
+
+    fn write_ack(&mut self, context: &mut Context<'_>) -> Step {
+        let Some(tcp) = &mut self.lane.tcp else { return Poll::Pending };
+        if let Some(offset) = self.next_ack.take_if(|_| self.ack.is_empty()) {
+            self.ack.extend(self.lane.key.seal_ack(offset));
+        }
+        let Ok(bytes) = ready!(poll_write(&mut *tcp.write, context, &self.ack)) else { return self.on(Event::Broken) };
+        self.ack.drain(..bytes);
+        Poll::Ready(Ok(()))
+    }
+
+    fn tick(&mut self, context: &mut Context<'_>) -> Step {
+        ready!(self.lane.poll_due(context, self.receiver.next_due()));
+        self.on(Event::Tick)
+    }
+
+    fn on(&mut self, event: Event) -> Step {
+        self.receiver.on(self.lane.clock.now(), event, &mut self.effects)?;
+        self.apply();
+        Poll::Ready(Ok(()))
+    }
+
+    fn apply(&mut self) {
+        for effect in self.effects.drain(..) {
+            match effect {
+                Effect::Send(message) => self.lane.control.queue(message),
+                Effect::Acknowledge(offset) => self.next_ack = Some(offset),
+                Effect::Disconnect => {
+                    self.lane.disconnect();
+                    self.records.discard_sealed();
                 }
             }
         }
     }
 
-    /// The lane on which the flow goes on at this offset, if it does.
-    pub(crate) fn take(&mut self, offset: u64) -> Option<IncomingLane> {
-        self.begins.take_if(|begins| *begins == offset)?;
-        self.lane.take()
-    }
-}
-
-/// Gives the application what comes over the lane, until that ends. An error is one of the application's connection. `count` is told
-/// of each part that it took.
-pub(crate) async fn receive(
-    lane: IncomingLane,
-    write: &mut dyn TcpWrite,
-    mut offset: u64,
-    count: impl Fn(usize),
-) -> io::Result<()> {
-    let IncomingLane { mut tcp, control: (mut news, mut other), key, clock, guard: _guard } = lane;
-    let (mut buffer, mut filled, mut reported) = (vec![0; BUFFER_BYTES + HEADER_BYTES], 0, offset);
-    // From now on the sending end counts how long nothing comes.
-    report(&mut news, News::Busy).await;
-    let interval = || clock.sleep_until(clock.now().saturating_add(LANE_BUSY_INTERVAL));
-    let (mut timer, mut has_read) = (interval(), false);
-    loop {
-        let length = match buffer[..filled].first_chunk().map(record_length) {
-            Some(Ok(length)) => Some(length),
-            Some(Err(Malformed)) => break,
-            None => None,
-        };
-        if let Some(length) = length.filter(|length| *length <= filled) {
-            let Ok(content) = key.open(offset, &mut buffer[..length]) else { break };
-            let taken = content.len();
-            give(write, content, &*clock, &mut news).await?;
-            count(taken);
-            offset += taken as u64;
-            buffer.copy_within(length..filled, 0);
-            filled -= length;
-            continue;
+    /// Does what a mutation wants, if one is on.
+    #[cfg(feature = "mutations")]
+    fn misbehave(&mut self, context: &mut Context<'_>, write: &mut dyn TcpWrite) {
+        use crate::mutation::{acknowledges_early, trusts_lane_ends};
+        if trusts_lane_ends() && self.receiver.source() == Source::None && !self.receiver.is_complete() {
+            let _ = write.poll_shutdown(context);
         }
-        if offset > reported && report(&mut news, News::Taken(offset)).await {
-            reported = offset;
-        }
-        // With the next header, so that hardly anything has to be moved.
-        let wanted = length.unwrap_or(HEADER_BYTES) + HEADER_BYTES;
-        tokio::select! {
-            biased;
-            // The sending end gives the lane up.
-            _ = other.read_chunk(1, true) => break,
-            () = poll_fn(|context| write.poll_closed(context)) => return Err(ErrorKind::ConnectionReset.into()),
-            // A record may take long on a slow path.
-            () = &mut timer => {
-                if has_read {
-                    report(&mut news, News::Busy).await;
-                }
-                (timer, has_read) = (interval(), false);
-            }
-            readable = poll_fn(|context| tcp.read.poll_readable(context)) => {
-                match readable.and_then(|()| tcp.read.try_read(&mut buffer[filled..wanted.max(filled + 1)])) {
-                    Ok(0) => break,
-                    Ok(part) => (filled, has_read) = (filled + part, true),
-                    Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                    Err(_) => break,
-                }
-            }
+        if let (true, Some(length), Some(tcp)) = (acknowledges_early(), self.records.next_length(), &mut self.lane.tcp)
+        {
+            let ack = self.lane.key.seal_ack(self.receiver.offset() + (length - super::record::HEADER_BYTES) as u64);
+            let _ = poll_write(&mut *tcp.write, context, &ack);
         }
     }
-    report(&mut news, News::Ended(offset)).await;
-    // An error means that the circuit has ended, which the flow's own stream reports.
-    let _ = news.finish();
-    Ok(())
-}
-
-/// False if the circuit has ended, which the flow's own stream reports.
-async fn report(to: &mut SendStream, news: News) -> bool {
-    to.write_all(&news.encode()).await.is_ok()
-}
-
-/// Writes everything to the application. While that takes nothing, the sending end is told that the lane is well.
-async fn give(
-    write: &mut dyn TcpWrite,
-    mut content: &[u8],
-    clock: &dyn Clock,
-    news: &mut SendStream,
-) -> io::Result<()> {
-    while !content.is_empty() {
-        let mut timer = None;
-        let written = poll_fn(|context| {
-            if let Poll::Ready(written) = write.poll_write(context, &[IoSlice::new(content)]) {
-                return Poll::Ready(Some(written));
-            }
-            let timer = timer.get_or_insert_with(|| clock.sleep_until(clock.now().saturating_add(LANE_BUSY_INTERVAL)));
-            timer.as_mut().poll(context).map(|()| None)
-        });
-        match written.await {
-            Some(Ok(0)) => return Err(ErrorKind::WriteZero.into()),
-            Some(Ok(written)) => content = &content[written..],
-            Some(Err(error)) => return Err(error),
-            None => _ = report(news, News::Busy).await,
-        }
-    }
-    Ok(())
 }

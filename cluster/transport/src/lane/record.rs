@@ -1,30 +1,63 @@
-//! What travels on a lane: numbered by its place in the flow, sealed, and kept as it was sent until it has arrived.
+//! What travels on a lane. A record is its content's length, a tag, and the encrypted content; an acknowledgement is an
+//! offset and a tag. The offset in the flow is the nonce, so a record opens only at its own place.
 
-use std::{collections::VecDeque, fmt};
+use std::{fmt, ops::Range};
 
-use bytes::{Buf, Bytes};
-use postroad_cluster::{id::LaneId, limits::LANE_RECORD_BYTES};
+use postroad_cluster::limits::LANE_RECORD_BYTES_MAX;
 use ring::aead::{AES_128_GCM, Aad, LessSafeKey, Nonce, Tag, UnboundKey};
 
-/// What a record begins with: the offset of its first byte in the flow, and its length.
-pub const HEADER_BYTES: usize = 12;
-
-/// What authenticates it, between the header and the content.
+const LENGTH_BYTES: usize = 4;
 const TAG_BYTES: usize = 16;
 
-/// Everything before the content.
-pub const PREFIX_BYTES: usize = HEADER_BYTES + TAG_BYTES;
+/// Everything of a record before its content.
+pub const HEADER_BYTES: usize = LENGTH_BYTES + TAG_BYTES;
 
-/// The label of the exporter that keys come from.
-const KEY_LABEL: &[u8] = b"EXPORTER-postroad-lane";
+/// The longest record.
+pub(super) const RECORD_BYTES_MAX: usize = HEADER_BYTES + LANE_RECORD_BYTES_MAX;
 
-/// A record that its sender has not sealed, or that does not follow the last one.
+/// The length of an acknowledgement.
+pub const ACK_BYTES: usize = 8 + TAG_BYTES;
+
+/// The label of the exporter that secrets come from.
+const SECRET_LABEL: &[u8] = b"EXPORTER-postroad-lane";
+
+/// Each 64 GiB of a flow have a key of their own: AES-GCM keeps its margin up to some 360 GB (RFC 8446, 5.5).
+const KEY_OFFSET_BITS: u32 = 36;
+
+/// Bytes that the other end has not sealed, or not for this place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Malformed;
+pub struct Forged;
 
-/// The key of one lane, which only its two ends know. It carries one direction, and an offset is sealed once at most. In a box, since
-/// every flow has room for a lane, and few have one.
-pub struct LaneKey(Box<LessSafeKey>);
+/// What is sealed; part of the nonce.
+#[derive(Clone, Copy)]
+enum Kind {
+    Record,
+    Ack,
+}
+
+fn nonce(kind: Kind, offset: u64) -> Nonce {
+    #[cfg(feature = "mutations")]
+    let offset = if crate::mutation::reuses_nonces() { offset >> 12 } else { offset };
+    let mut nonce = [kind as u8; 12];
+    nonce[4..].copy_from_slice(&offset.to_be_bytes());
+    Nonce::assume_unique_for_key(nonce)
+}
+
+/// The length of the record that these bytes begin with, header and all; nothing while they are too few to tell.
+pub fn record_length(bytes: &[u8]) -> Result<Option<usize>, Forged> {
+    match bytes.first_chunk().map(|length| u32::from_be_bytes(*length) as usize) {
+        None => Ok(None),
+        Some(length @ 1..=LANE_RECORD_BYTES_MAX) => Ok(Some(HEADER_BYTES + length)),
+        Some(_) => Err(Forged),
+    }
+}
+
+/// The keys of one lane, which only its two ends know.
+pub struct LaneKey {
+    secret: ring::hkdf::Prk,
+    /// The one that was used last, and its number.
+    current: Option<(u64, LessSafeKey)>,
+}
 
 impl fmt::Debug for LaneKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -32,229 +65,177 @@ impl fmt::Debug for LaneKey {
     }
 }
 
-fn nonce(offset: u64) -> Nonce {
-    let mut nonce = [0; 12];
-    nonce[4..].copy_from_slice(&offset.to_be_bytes());
-    Nonce::assume_unique_for_key(nonce)
-}
-
-/// The length of the record that begins with this header, content and all.
-///
-/// # Errors
-/// If no record has that length.
-pub fn record_length(header: &[u8; HEADER_BYTES]) -> Result<usize, Malformed> {
-    let [_, _, _, _, _, _, _, _, length @ ..] = *header;
-    match u32::from_be_bytes(length) as usize {
-        length @ 1..=LANE_RECORD_BYTES => Ok(PREFIX_BYTES + length),
-        _ => Err(Malformed),
-    }
-}
-
 impl LaneKey {
-    /// The key of a lane between the ends of a circuit.
-    pub fn new(circuit: &quinn::Connection, lane: LaneId) -> Self {
-        let mut secret = [0; 16];
+    /// Those of the lane with this control stream. QUIC uses no stream's number twice, so no two lanes share a key.
+    pub(super) fn new(circuit: &quinn::Connection, stream: u64) -> Self {
+        let mut secret = [0; 32];
         circuit
-            .export_keying_material(&mut secret, KEY_LABEL, &lane.0)
-            .expect("a finished TLS 1.3 handshake exports 16 bytes");
+            .export_keying_material(&mut secret, SECRET_LABEL, &stream.to_be_bytes())
+            .expect("a finished TLS 1.3 handshake exports 32 bytes");
         Self::of_secret(&secret)
     }
 
-    /// The key that 16 secret bytes are.
-    pub fn of_secret(secret: &[u8; 16]) -> Self {
-        Self(Box::new(LessSafeKey::new(UnboundKey::new(&AES_128_GCM, secret).expect("such a key has 16 bytes"))))
+    /// Those that come from a random secret.
+    pub fn of_secret(secret: &[u8; 32]) -> Self {
+        Self { secret: ring::hkdf::Prk::new_less_safe(ring::hkdf::HKDF_SHA256, secret), current: None }
     }
 
-    /// Makes a record of a buffer: behind the room for its prefix is the content that begins at `offset`.
-    pub fn seal(&self, offset: u64, buffer: &mut [u8]) {
-        let (header, rest) = buffer.split_at_mut(HEADER_BYTES);
-        let (tag, content) = rest.split_at_mut(TAG_BYTES);
-        header[..8].copy_from_slice(&offset.to_be_bytes());
-        header[8..].copy_from_slice(&(content.len() as u32).to_be_bytes());
-        let sealed = self.0.seal_in_place_separate_tag(nonce(offset), Aad::from(&*header), content);
+    fn at(&mut self, offset: u64) -> &LessSafeKey {
+        let number = offset >> KEY_OFFSET_BITS;
+        self.current.take_if(|(current, _)| *current != number);
+        let (_, key) = self.current.get_or_insert_with(|| {
+            let info = [&number.to_be_bytes()[..]];
+            let key = self.secret.expand(&info, &AES_128_GCM).expect("a key is shorter than a hash");
+            (number, LessSafeKey::new(UnboundKey::from(key)))
+        });
+        key
+    }
+
+    fn encrypt(&mut self, kind: Kind, offset: u64, content: &mut [u8], tag: &mut [u8]) {
+        let sealed = self.at(offset).seal_in_place_separate_tag(nonce(kind, offset), Aad::empty(), content);
         tag.copy_from_slice(sealed.expect("a record is far below the cipher's limit").as_ref());
     }
 
-    /// The content of a whole record, which is to begin at `offset`.
-    ///
-    /// # Errors
-    /// If it does not, or was changed.
-    pub fn open<'a>(&self, offset: u64, record: &'a mut [u8]) -> Result<&'a mut [u8], Malformed> {
-        let (prefix, content) = record.split_at_mut_checked(PREFIX_BYTES).ok_or(Malformed)?;
-        let (header, tag) = prefix.split_at(HEADER_BYTES);
-        let tag = Tag::try_from(tag).map_err(|_| Malformed)?;
-        if header[..8] != offset.to_be_bytes() {
-            return Err(Malformed);
-        }
-        let opened = self.0.open_in_place_separate_tag(nonce(offset), Aad::from(header), tag, content, 0..);
-        opened.map_err(|_| Malformed)
+    fn decrypt(&mut self, kind: Kind, offset: u64, content: &mut [u8], tag: &[u8]) -> Result<(), Forged> {
+        let tag = Tag::try_from(tag).map_err(|_| Forged)?;
+        let opened = self.at(offset).open_in_place_separate_tag(nonce(kind, offset), Aad::empty(), tag, content, 0..);
+        opened.map(drop).map_err(|_| Forged)
+    }
+
+    /// Makes a record of the content at `offset`, which is behind the room for its header. The tag covers the length.
+    pub fn seal(&mut self, offset: u64, record: &mut [u8]) {
+        let (header, content) = record.split_at_mut(HEADER_BYTES);
+        header[..LENGTH_BYTES].copy_from_slice(&(content.len() as u32).to_be_bytes());
+        self.encrypt(Kind::Record, offset, content, &mut header[LENGTH_BYTES..]);
+    }
+
+    /// The acknowledgement of everything before `offset`.
+    pub fn seal_ack(&mut self, offset: u64) -> [u8; ACK_BYTES] {
+        let mut ack = [0; ACK_BYTES];
+        ack[..8].copy_from_slice(&offset.to_be_bytes());
+        self.encrypt(Kind::Ack, offset, &mut [], &mut ack[8..]);
+        ack
+    }
+
+    /// The offset that an acknowledgement names.
+    pub fn open_ack(&mut self, ack: &[u8; ACK_BYTES]) -> Result<u64, Forged> {
+        let (offset, tag) = ack.split_first_chunk().ok_or(Forged)?;
+        let offset = u64::from_be_bytes(*offset);
+        self.decrypt(Kind::Ack, offset, &mut [], tag).map(|()| offset)
     }
 }
 
-/// Records that were sent and have not arrived as far as known.
-#[derive(Debug)]
-pub struct Unconfirmed {
-    /// Each with the offset at which it begins.
-    records: VecDeque<(u64, Vec<u8>)>,
-    /// What has arrived.
-    from: u64,
-    /// What was sent.
-    to: u64,
-    /// Buffers for the next records: new ones cost as much as what is written into them.
-    spare: Vec<Vec<u8>>,
+/// Makes records of bytes that come in any pieces, and opens them where they are.
+pub struct RecordReader {
+    buffer: Box<[u8]>,
+    /// What is opened and not taken.
+    content: Range<usize>,
+    /// What has come of further records.
+    sealed: Range<usize>,
 }
 
-/// More than these are rarely confirmed at once.
-const SPARE_BUFFERS_MAX: usize = 16;
+impl fmt::Debug for RecordReader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("RecordReader")
+    }
+}
 
-impl Unconfirmed {
-    /// A flow of which everything before `offset` was sent otherwise.
-    #[must_use]
-    pub const fn new(offset: u64) -> Self {
-        Self { records: VecDeque::new(), from: offset, to: offset, spare: Vec::new() }
+impl Default for RecordReader {
+    fn default() -> Self {
+        Self { buffer: vec![0; 2 * RECORD_BYTES_MAX + LENGTH_BYTES].into(), content: 0..0, sealed: 0..0 }
+    }
+}
+
+impl RecordReader {
+    /// Opens the next record, which belongs at `offset`, and returns the length of its content; nothing until all of it
+    /// has come. The content of the last one must have been taken.
+    pub fn open(&mut self, key: &mut LaneKey, offset: u64) -> Result<Option<usize>, Forged> {
+        let sealed = &mut self.buffer[self.sealed.clone()];
+        let Some(record) = record_length(sealed)?.and_then(|length| sealed.get_mut(..length)) else { return Ok(None) };
+        let (header, content) = record.split_at_mut(HEADER_BYTES);
+        key.decrypt(Kind::Record, offset, content, &header[LENGTH_BYTES..])?;
+        self.content = self.sealed.start + HEADER_BYTES..self.sealed.start + record.len();
+        self.sealed.start = self.content.end;
+        Ok(Some(self.content.len()))
     }
 
-    /// How many bytes there are.
-    #[must_use]
-    pub const fn bytes(&self) -> u64 {
-        self.to - self.from
+    /// The length of the next record, once that is known.
+    pub(super) fn next_length(&self) -> Option<usize> {
+        record_length(&self.buffer[self.sealed.clone()]).ok()?
     }
 
-    /// A buffer with nothing behind its prefix yet, and with room for the longest content and no more.
-    pub fn buffer(&mut self) -> Vec<u8> {
-        let mut buffer = self.spare.pop().unwrap_or_else(|| Vec::with_capacity(super::BUFFER_BYTES));
-        buffer.clear();
-        buffer.resize(PREFIX_BYTES, 0);
-        buffer
-    }
-
-    /// Gives back a buffer that was not used.
-    pub fn give_back(&mut self, buffer: Vec<u8>) {
-        if self.spare.len() < SPARE_BUFFERS_MAX {
-            self.spare.push(buffer);
+    /// Where the next bytes go, after [`RecordReader::open`] has found too few. Of a record that would begin in the
+    /// second half only the length is read, so no more than that is ever moved.
+    pub fn room(&mut self) -> &mut [u8] {
+        if self.sealed.len() <= LENGTH_BYTES {
+            self.buffer.copy_within(self.sealed.clone(), 0);
+            self.sealed = 0..self.sealed.len();
         }
+        let record_end = self.sealed.start + self.next_length().unwrap_or(0);
+        &mut self.buffer[self.sealed.end..record_end.max(RECORD_BYTES_MAX) + LENGTH_BYTES]
     }
 
-    /// Seals a buffer with content, and keeps it.
-    pub fn push(&mut self, key: &LaneKey, mut buffer: Vec<u8>) {
-        let offset = self.to;
-        self.to += (buffer.len() - PREFIX_BYTES) as u64;
-        key.seal(offset, &mut buffer);
-        self.records.push_back((offset, buffer));
+    /// So many bytes were put there.
+    pub const fn filled(&mut self, bytes: usize) {
+        self.sealed.end += bytes;
     }
 
-    /// The newest record.
-    #[must_use]
-    pub fn newest(&self) -> &[u8] {
-        self.records.back().map_or(&[], |(_, record)| record)
+    /// What is opened and not taken.
+    pub fn content(&self) -> &[u8] {
+        &self.buffer[self.content.clone()]
     }
 
-    /// Everything before `offset` has arrived.
-    ///
-    /// # Errors
-    /// If that cannot be.
-    pub fn confirm(&mut self, offset: u64) -> Result<(), Malformed> {
-        if !(self.from..=self.to).contains(&offset) {
-            return Err(Malformed);
-        }
-        self.from = offset;
-        // The newest one may still be on its way out.
-        while self.records.len() > 1 && self.records[1].0 <= offset {
-            if let Some((_, record)) = self.records.pop_front() {
-                self.give_back(record);
-            }
-        }
-        Ok(())
+    /// So much of it was taken.
+    pub const fn taken(&mut self, bytes: usize) {
+        self.content.start += bytes;
     }
 
-    /// The content of all that has not arrived, to be sent otherwise.
-    ///
-    /// # Errors
-    /// If the other end claims to have what was never sent.
-    pub fn rest(mut self, key: &LaneKey, arrived: u64) -> Result<Vec<Bytes>, Malformed> {
-        self.confirm(arrived)?;
-        let mut rest = Vec::new();
-        for (offset, mut record) in self.records {
-            let length = key.open(offset, &mut record)?.len();
-            let mut content = Bytes::from(record).slice(PREFIX_BYTES..PREFIX_BYTES + length);
-            content.advance(arrived.saturating_sub(offset).min(length as u64) as usize);
-            if !content.is_empty() {
-                rest.push(content);
-            }
-        }
-        Ok(rest)
+    /// Forgets what has come of further records.
+    pub(super) const fn discard_sealed(&mut self) {
+        self.sealed.end = self.sealed.start;
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
 
     fn key() -> LaneKey {
-        LaneKey::of_secret(&[7; 16])
+        LaneKey::of_secret(&[7; 32])
     }
 
-    fn record(key: &LaneKey, offset: u64, content: &[u8]) -> Vec<u8> {
-        let mut buffer = [&[0; PREFIX_BYTES], content].concat();
-        key.seal(offset, &mut buffer);
-        buffer
+    fn open(mut key: LaneKey, offset: u64, bytes: &[u8]) -> Option<Vec<u8>> {
+        let mut reader = RecordReader::default();
+        reader.room()[..bytes.len()].copy_from_slice(bytes);
+        reader.filled(bytes.len());
+        reader.open(&mut key, offset).ok()?.map(|_| reader.content().to_vec())
     }
 
     #[test]
     fn a_record_opens_only_as_it_was_sealed_and_at_its_place() {
-        let sealed = record(&key(), 300, b"hello");
-        assert_eq!(record_length(sealed.first_chunk().unwrap()), Ok(sealed.len()));
-        assert_eq!(key().open(300, &mut sealed.clone()).unwrap(), b"hello");
-        assert_eq!(key().open(301, &mut sealed.clone()), Err(Malformed));
-        assert_eq!(LaneKey::of_secret(&[8; 16]).open(300, &mut sealed.clone()), Err(Malformed));
-        for at in 0..sealed.len() {
-            let mut changed = sealed.clone();
-            changed[at] ^= 1;
-            assert_eq!(key().open(300, &mut changed), Err(Malformed), "byte {at}");
+        let mut sender = key();
+        for offset in [300, 1 << KEY_OFFSET_BITS] {
+            let mut sealed = [&[0; HEADER_BYTES][..], b"hello"].concat();
+            sender.seal(offset, &mut sealed);
+            assert_eq!(open(key(), offset, &sealed).unwrap(), b"hello");
+            assert_eq!(open(key(), offset + 1, &sealed), None);
+            assert_eq!(open(LaneKey::of_secret(&[8; 32]), offset, &sealed), None);
+            for at in 0..sealed.len() {
+                let mut changed = sealed.clone();
+                changed[at] ^= 1;
+                assert_eq!([open(key(), offset, &changed), open(key(), offset, &sealed[..at])], [None, None]);
+            }
         }
-        for length in 0..sealed.len() {
-            assert_eq!(key().open(300, &mut sealed.clone()[..length]), Err(Malformed));
-        }
-        let mut kept = Unconfirmed::new(0);
-        let mut longest = kept.buffer();
-        longest.resize(longest.capacity(), 7);
-        kept.push(&key(), longest);
-        assert_eq!(record_length(kept.newest().first_chunk().unwrap()), Ok(kept.newest().len()), "a full read fits");
-        assert_eq!(record_length(&[0; HEADER_BYTES]), Err(Malformed));
-        assert_eq!(record_length(&[255; HEADER_BYTES]), Err(Malformed));
     }
 
-    proptest! {
-        // Whatever was confirmed, and wherever the lane ends: the rest is exactly what has not arrived.
-        #[test]
-        fn nothing_is_lost_or_sent_twice(
-            parts in prop::collection::vec(1_usize..50, 1..20),
-            confirmed in prop::collection::vec(0.0..1.0_f64, 0..10),
-            arrived in 0.0..=1.0_f64,
-        ) {
-            let total: usize = parts.iter().sum();
-            let content: Vec<u8> = (0..total).map(|at| at as u8).collect();
-            let (key, begin) = (key(), 1_000);
-            let mut kept = Unconfirmed::new(begin);
-            let mut sent = 0;
-            for part in parts {
-                let mut buffer = kept.buffer();
-                buffer.extend_from_slice(&content[sent..sent + part]);
-                kept.push(&key, buffer);
-                sent += part;
-            }
-            prop_assert_eq!(kept.bytes(), total as u64);
-            let mut from = 0;
-            for share in confirmed {
-                from += ((total - from) as f64 * share) as usize;
-                kept.confirm(begin + from as u64).unwrap();
-            }
-            let arrived = from + ((total - from) as f64 * arrived) as usize;
-            prop_assert_eq!(kept.confirm(begin + total as u64 + 1), Err(Malformed));
-            let rest = kept.rest(&key, begin + arrived as u64).unwrap().concat();
-            prop_assert_eq!(&rest[..], &content[arrived..]);
+    #[test]
+    fn an_acknowledgement_cannot_be_altered() {
+        let ack = key().seal_ack(300);
+        assert_eq!(key().open_ack(&ack), Ok(300));
+        for at in 0..ACK_BYTES {
+            let mut changed = ack;
+            changed[at] ^= 1;
+            assert_eq!(key().open_ack(&changed), Err(Forged));
         }
     }
 }

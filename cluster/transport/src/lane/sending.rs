@@ -1,223 +1,154 @@
-//! The sending end of a lane.
+//! The sending end of a lane: carries out what its [`Sender`] decides.
 
 use std::{
     future::poll_fn,
-    io::{self, ErrorKind, IoSlice},
-    sync::Arc,
-    time::Duration,
+    task::{Context, Poll, ready},
 };
 
-use bytes::Bytes;
-use postroad_cluster::limits::{LANE_IDLE_MAX, LANE_TICK};
-use postroad_core::time::{Clock, MonotonicTime, Timer};
-use quinn::{RecvStream, SendStream};
+use postroad_cluster::relays::lane::{
+    LaneEnd,
+    sender::{Effect, Event, Sender},
+};
 
-use super::{LaneKey, News, read_fixed, record::Unconfirmed, source::LaneWindow};
-use crate::network::{TcpRead, TcpStream};
+use super::{
+    parts::{Lane, LaneError, Partial, Step, end_round, poll_read, poll_write},
+    record::ACK_BYTES,
+    ring::Ring,
+};
+use crate::network::TcpRead;
 
-/// A lane for what this end of a flow sends.
-pub struct OutgoingLane {
-    /// The connection to the relay.
-    pub tcp: TcpStream,
-    /// The stream beside it, on which the other end says what it has.
-    pub control: (SendStream, RecvStream),
-    /// The key.
-    pub key: LaneKey,
-    /// How much may be under way.
-    pub window: LaneWindow,
-    /// How long the other end may say nothing.
-    pub silence_max: Duration,
-    /// The clock port.
-    pub clock: Arc<dyn Clock>,
-    /// Whether the relay takes no new lanes any more, so that this one ends too.
-    pub drains: Box<dyn Fn() -> bool + Send + Sync>,
-    /// Is called when the relay has lost it.
-    pub lost: Box<dyn Fn() + Send + Sync>,
-}
-
-impl std::fmt::Debug for OutgoingLane {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "OutgoingLane({})", self.tcp.peer)
-    }
-}
-
-/// What is left to do once a lane has ended.
-#[derive(Debug)]
-pub(crate) struct LaneResult {
-    /// What has not arrived, and is to be sent on the stream.
-    pub(crate) rest: Vec<Bytes>,
-    /// Whether the application has ended.
-    pub(crate) has_ended: bool,
-}
-
-/// How far a lane is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
-    Open,
-    /// No more is read for it, and its end follows what was written.
-    Ending,
-    /// The end was written, or the connection is lost: the other end says what it has.
-    Ended,
-}
-
-/// Why a flow cannot go on.
-#[derive(Debug)]
-pub(crate) enum SendError {
-    /// The application's connection has failed.
-    Application(io::Error),
-    /// The circuit has ended, or the other end says what cannot be.
-    Circuit(String),
-}
-
-struct Sending {
-    lane: OutgoingLane,
-    kept: Unconfirmed,
-    phase: Phase,
-    /// How much of the newest record was written.
-    written: usize,
-    /// What has come of the next news.
-    held: Vec<u8>,
-    /// When the other end has said something last. First it takes what is still under way on the stream, however long that lasts.
-    heard: Option<MonotonicTime>,
-    /// Whether its application has kept it waiting since it took something.
-    was_busy: bool,
-    read: MonotonicTime,
-    has_ended: bool,
-    timer: Timer,
-}
-
-/// Sends what the application writes from `offset` on, until the lane ends. `count` is told of each part that was read.
-pub(crate) async fn send(
-    mut lane: OutgoingLane,
-    read: &mut dyn TcpRead,
-    offset: u64,
-    count: impl Fn(usize),
-) -> Result<LaneResult, SendError> {
-    let begun = lane.control.0.write_all(&offset.to_be_bytes()).await;
-    begun.map_err(|error| SendError::Circuit(error.to_string()))?;
-    let now = lane.clock.now();
-    let timer = lane.clock.sleep_until(now.saturating_add(LANE_TICK));
-    let mut sending = Sending {
-        kept: Unconfirmed::new(offset),
-        phase: Phase::Open,
-        written: 0,
-        held: Vec::new(),
-        heard: None,
-        was_busy: false,
-        read: now,
-        has_ended: false,
-        timer,
-        lane,
-    };
-    loop {
-        if let Some(arrived) = sending.step(read, &count).await? {
-            let Sending { kept, lane, has_ended, .. } = sending;
-            let rest = kept.rest(&lane.key, arrived);
-            let rest = rest.map_err(|_| SendError::Circuit("the other end has what was never sent".to_owned()))?;
-            return Ok(LaneResult { rest, has_ended });
-        }
-    }
+/// A lane that sends.
+pub(crate) struct Sending {
+    lane: Box<Lane>,
+    sender: Sender,
+    effects: Vec<Effect>,
+    ring: Ring,
+    /// What has come of the next acknowledgement; nothing once no more can come.
+    ack: Option<Partial<ACK_BYTES>>,
+    /// Whether the ring is written to the control stream, which is all that is left to do.
+    resends: bool,
 }
 
 impl Sending {
-    /// Does what can be done next. Returns what has arrived once the lane has ended.
-    async fn step(&mut self, read: &mut dyn TcpRead, count: &impl Fn(usize)) -> Result<Option<u64>, SendError> {
-        let Self { lane, kept, phase, written, held, .. } = self;
-        let record = &kept.newest()[*written..];
-        let (is_writing, has_room) = (!record.is_empty(), kept.bytes() < lane.window.bytes());
-        tokio::select! {
-            biased;
-            news = read_fixed::<{ News::BYTES }>(&mut lane.control.1, held) => {
-                let news = news.map_err(|error| SendError::Circuit(error.to_string()))?;
-                return self.hear(News::decode(&news));
-            }
-            result = poll_fn(|context| if is_writing {
-                lane.tcp.write.poll_write(context, &[IoSlice::new(record)]).map_ok(Some)
-            } else {
-                lane.tcp.write.poll_shutdown(context).map_ok(|()| None)
-            }), if *phase != Phase::Ended && (is_writing || *phase == Phase::Ending) => match result {
-                Ok(Some(part @ 1..)) => *written += part,
-                Ok(None) => *phase = Phase::Ended,
-                _ => self.give_up(),
-            },
-            result = poll_fn(|context| read.poll_readable(context)), if !is_writing && has_room && *phase == Phase::Open => {
-                result.map_err(SendError::Application)?;
-                self.take(read, count)?;
-            }
-            () = &mut self.timer => self.tick(),
-        }
-        Ok(None)
+    /// For what the application writes from `offset` on.
+    pub(crate) fn new(lane: Box<Lane>, offset: u64, after_bytes: u64) -> Box<Self> {
+        let mut effects = Vec::new();
+        let sender = Sender::new(lane.clock.now(), offset, lane.round_trip, after_bytes, &mut effects);
+        Box::new(Self { lane, sender, effects, ring: Ring::new(offset), ack: Some(Partial::new()), resends: false })
     }
 
-    fn hear(&mut self, news: Option<News>) -> Result<Option<u64>, SendError> {
-        let was_full = self.kept.bytes() >= self.lane.window.bytes();
-        self.heard = Some(self.lane.clock.now());
-        match news {
-            Some(News::Taken(offset)) => {
-                let confirmed = self.kept.confirm(offset);
-                confirmed.map_err(|_| SendError::Circuit("the other end has what was never sent".to_owned()))?;
-                // A longer window is for a longer path, and not for a slower application.
-                if was_full && !self.was_busy {
-                    self.lane.window.grow();
-                }
-                self.was_busy = false;
-                Ok(None)
-            }
-            Some(News::Busy) => {
-                self.was_busy = true;
-                Ok(None)
-            }
-            Some(News::Ended(offset)) => {
-                if self.phase == Phase::Open {
-                    (self.lane.lost)();
-                }
-                Ok(Some(offset))
-            }
-            None => Err(SendError::Circuit("the other end says something unknown of a lane".to_owned())),
-        }
+    /// Sends what the application writes, until the flow is to go on on its stream. `count` is told of each part.
+    pub(crate) async fn carry(&mut self, read: &mut dyn TcpRead, count: impl Fn(usize)) -> Result<LaneEnd, LaneError> {
+        self.apply()?;
+        poll_fn(|context| {
+            let has_progressed = self.read_application(context, read, &count)?.is_ready() | self.round(context)?;
+            end_round(context, has_progressed, self.sender.end())
+        })
+        .await
     }
 
-    /// Makes a record of what the application has written.
-    fn take(&mut self, read: &mut dyn TcpRead, count: &impl Fn(usize)) -> Result<(), SendError> {
-        let mut buffer = self.kept.buffer();
-        match read.try_read_behind(&mut buffer) {
-            Ok(0) => (self.has_ended, self.phase) = (true, Phase::Ending),
-            Ok(part) => {
-                count(part);
-                self.kept.push(&self.lane.key, buffer);
-                (self.written, self.read) = (0, self.lane.clock.now());
-                return Ok(());
-            }
-            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-            Err(error) => return Err(SendError::Application(error)),
+    /// Completes once all that it has taken has arrived, or was handed to the circuit.
+    pub(crate) async fn finish(mut self: Box<Self>) -> Result<(), LaneError> {
+        poll_fn(|context| {
+            let has_progressed = self.round(context)?;
+            let is_done = self.resends && self.lane.control.is_flushed() && self.ring.unwritten().is_empty();
+            end_round(context, has_progressed, is_done.then_some(()))
+        })
+        .await
+    }
+
+    fn round(&mut self, context: &mut Context<'_>) -> Result<bool, LaneError> {
+        if self.resends {
+            return Ok(self.lane.control.poll_flush(context).is_ready() | self.resend(context)?.is_ready());
         }
-        self.kept.give_back(buffer);
+        let steps = [
+            self.lane.control.poll_flush(context),
+            self.write_records(context)?,
+            self.read_ack(context)?,
+            self.tick(context)?,
+            self.read_message(context)?,
+        ];
+        Ok(steps.iter().any(Poll::is_ready))
+    }
+
+    fn read_application(&mut self, context: &mut Context<'_>, read: &mut dyn TcpRead, count: impl Fn(usize)) -> Step {
+        // What is read is written at once, while it is in the processor's cache.
+        let bytes_max = self.sender.record_bytes().filter(|_| self.ring.unwritten().is_empty());
+        let Some(room) = bytes_max.and_then(|bytes_max| self.ring.room(bytes_max)) else { return Poll::Pending };
+        let bytes = ready!(poll_read(read, context, room)).map_err(|error| LaneError::Application(error.kind()))?;
+        if bytes == 0 {
+            return self.on(Event::ApplicationEnded);
+        }
+        self.ring.seal(&mut self.lane.key, bytes);
+        self.lane.owner.count(bytes);
+        count(bytes);
+        self.on(Event::Sealed(bytes))
+    }
+
+    fn write_records(&mut self, context: &mut Context<'_>) -> Step {
+        let Some(tcp) = &mut self.lane.tcp else { return Poll::Pending };
+        let Ok(bytes) = ready!(poll_write(&mut *tcp.write, context, self.ring.unwritten())) else {
+            return self.on(Event::Broken);
+        };
+        self.ring.written(bytes);
+        Poll::Ready(Ok(()))
+    }
+
+    fn read_ack(&mut self, context: &mut Context<'_>) -> Step {
+        let (Some(tcp), Some(ack)) = (&mut self.lane.tcp, &mut self.ack) else { return Poll::Pending };
+        let ack = ready!(ack.poll(|room| poll_read(&mut *tcp.read, context, room))).ok().flatten();
+        if let Some(Ok(offset)) = ack.map(|ack| self.lane.key.open_ack(&ack)) {
+            return self.on(Event::Acknowledged(offset));
+        }
+        self.ack = None;
+        // A receiver that has everything resets the connection, which may be quicker than its message.
+        if self.sender.end().is_some() { Poll::Ready(Ok(())) } else { self.on(Event::Broken) }
+    }
+
+    fn read_message(&mut self, context: &mut Context<'_>) -> Step {
+        let message = ready!(self.lane.control.poll_message(context))?;
+        self.on(Event::Message(message))
+    }
+
+    fn tick(&mut self, context: &mut Context<'_>) -> Step {
+        ready!(self.lane.poll_due(context, self.sender.next_due()));
+        self.on(Event::Tick(self.lane.owner.relay_state()))
+    }
+
+    fn resend(&mut self, context: &mut Context<'_>) -> Step {
+        if self.ring.unwritten().is_empty() {
+            return Poll::Pending;
+        }
+        self.lane.control.poll_write(context, self.ring.unwritten()).map_ok(|bytes| self.ring.written(bytes))
+    }
+
+    fn on(&mut self, event: Event) -> Step {
+        let before = self.sender.end();
+        self.sender.on(self.lane.clock.now(), event, &mut self.effects)?;
+        if let Some(reason) = self.sender.end().filter(|reason| Some(*reason) != before) {
+            self.lane.owner.ends(reason);
+        }
+        Poll::Ready(self.apply())
+    }
+
+    fn apply(&mut self) -> Result<(), LaneError> {
+        let Self { lane, ring, .. } = self;
+        for effect in self.effects.drain(..) {
+            match effect {
+                Effect::Send(message) => lane.control.queue(message),
+                Effect::Release(offset) => ring.release(offset),
+                Effect::Resize(bytes) => ring.resize(lane.owner.resize(bytes.max(ring.used_bytes())).min(bytes)),
+                Effect::Probe => lane.owner.probe(),
+                Effect::Disconnect => {
+                    lane.disconnect();
+                    lane.owner.disconnected();
+                }
+                Effect::Resend(offset) => {
+                    ring.rewind(offset)?;
+                    self.resends = true;
+                }
+            }
+        }
         Ok(())
-    }
-
-    /// Ends a lane over which nothing arrives, that nobody needs, or whose relay drains.
-    fn tick(&mut self) {
-        let now = self.lane.clock.now();
-        self.timer = self.lane.clock.sleep_until(now.saturating_add(LANE_TICK));
-        let waits = self.kept.bytes() > 0 || self.phase == Phase::Ended;
-        if !waits {
-            self.heard = self.heard.map(|_| now);
-        }
-        if self.heard.is_some_and(|heard| now.duration_since(heard) >= self.lane.silence_max) {
-            return self.give_up();
-        }
-        let is_idle = now.duration_since(self.read) >= LANE_IDLE_MAX && self.kept.bytes() == 0;
-        if self.phase == Phase::Open && (is_idle || (self.lane.drains)()) {
-            self.phase = Phase::Ending;
-        }
-    }
-
-    /// The connection is lost, or as good as lost: the other end is to say what it has.
-    fn give_up(&mut self) {
-        self.phase = Phase::Ended;
-        (self.lane.lost)();
-        self.lane.tcp.write.reset();
-        // It has ended already, or the circuit has.
-        let _ = self.lane.control.0.finish();
     }
 }

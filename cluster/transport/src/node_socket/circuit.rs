@@ -22,7 +22,7 @@ use quinn::udp::Transmit;
 
 use self::path::Inner;
 use super::{
-    ChannelSpec, CircuitError, CircuitKey, CircuitSpec, CircuitStatus, RelayDoor, batching, common::Common,
+    ChannelSpec, CircuitError, CircuitKey, CircuitSpec, CircuitStatus, UsableChannel, batching, common::Common,
     status::CircuitCounters,
 };
 use crate::{
@@ -157,14 +157,14 @@ impl SocketCircuit {
         self.lock().channels.contains_key(&relay)
     }
 
-    pub(super) fn relay_doors(&self) -> Vec<RelayDoor> {
+    pub(super) fn usable_channels(&self) -> Vec<UsableChannel> {
         let inner = self.lock();
         let known = inner.circuit.channels(self.common.clock.now()).into_iter();
-        let doors = known.filter(|channel| channel.candidate).filter_map(|channel| {
-            let round_trip = channel.round_trip?;
-            Some(inner.channels.get(&channel.relay)?.door(channel.relay, round_trip))
+        let usable = known.filter(|channel| channel.candidate).filter_map(|channel| {
+            let is_current = inner.circuit.path().relay == Some(channel.relay);
+            Some(inner.channels.get(&channel.relay)?.usable(channel.relay, channel.round_trip?, is_current))
         });
-        doors.collect()
+        usable.collect()
     }
 
     pub(super) fn channel_add(&self, spec: ChannelSpec) {

@@ -53,9 +53,9 @@ impl fmt::Debug for ChannelSpec {
     }
 }
 
-/// A relay that carries a circuit, or could. `Debug` leaves out the token.
+/// A channel that carries a circuit, or could. `Debug` leaves out the token.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct RelayDoor {
+pub struct UsableChannel {
     /// The relay.
     pub relay: NodeId,
     /// Its address.
@@ -64,11 +64,13 @@ pub struct RelayDoor {
     pub token: u64,
     /// The round trip to the peer over it.
     pub round_trip: Duration,
+    /// Whether it carries the circuit now.
+    pub is_current: bool,
 }
 
-impl fmt::Debug for RelayDoor {
+impl fmt::Debug for UsableChannel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RelayDoor").field("relay", &self.relay).finish_non_exhaustive()
+        f.debug_struct("UsableChannel").field("relay", &self.relay).finish_non_exhaustive()
     }
 }
 

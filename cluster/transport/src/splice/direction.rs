@@ -86,7 +86,8 @@ impl Direction {
                 Poll::Pending => return Ok(()),
                 Poll::Ready(Err(broken)) => return Err(broken),
                 Poll::Ready(Ok(())) if self.bytes >= enough => {
-                    context.waker().wake_by_ref();
+                    // Unlike a plain wake, this lets the runtime look for other sockets that are ready.
+                    let _ = std::pin::pin!(tokio::task::yield_now()).poll(context);
                     return Ok(());
                 }
                 Poll::Ready(Ok(())) => {}

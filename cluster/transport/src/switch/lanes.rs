@@ -1,154 +1,107 @@
 //! Lanes through this relay: it joins the connections of their two ends, and moves bytes that it cannot read.
-//!
-//! Each end shows the token of a channel between the two nodes, so lanes are allowed exactly where channels are, and end with
-//! them.
 
 use std::{
-    collections::BTreeMap,
     io,
     pin::pin,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    task::{Context, Poll},
+    sync::Arc,
+    task::{Context, Poll, ready},
     time::Duration,
 };
 
-use postroad_cluster::{
-    id::LaneId,
-    limits::{LANE_OPEN_TIMEOUT, LANES_PER_SESSION_MAX, LANES_WAITING_MAX, LANES_WAITING_PER_SESSION_MAX},
-};
-use postroad_core::time::MonotonicTime;
+use postroad_cluster::{id::ChannelToken, relays::lane::pairing::Admission};
+use postroad_core::time::Timer;
 use tokio::{sync::mpsc, task::JoinSet};
 
-use super::{Shared, SwitchSession, add};
+use super::{Shared, add};
 use crate::{
     network::{Network, Pipe, TcpRead, TcpStream},
     splice::{SpliceTimeouts, Splicer},
-    tcp_fallback::stream::ArrivingLane,
+    tcp_fallback::stream::{ArrivingLane, LANE_JOINED},
 };
 
-/// How often it is checked whether the channels of a lane are still open, and what it has carried.
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// How often tokens expire, and silent lanes are checked for whether their channel is still open.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// One end of a lane.
-struct End {
-    token: u64,
-    session: SwitchSession,
-    tcp: TcpStream,
-}
-
-/// One that waits for the other.
-struct Waiting {
-    end: End,
-    until: MonotonicTime,
+fn next_check(shared: &Shared) -> Timer {
+    shared.clock.sleep_until(shared.clock.now().saturating_add(CHECK_INTERVAL))
 }
 
 /// Serves lanes until the switch ends.
 pub(super) async fn serve(mut arriving: mpsc::Receiver<ArrivingLane>, shared: Arc<Shared>, network: Arc<dyn Network>) {
     let splicer = Splicer::new(network, Arc::clone(&shared.clock), SpliceTimeouts::default());
-    let mut waiting = BTreeMap::<(SwitchSession, SwitchSession, LaneId), Waiting>::new();
-    let (mut open, mut joined) = (BTreeMap::<SwitchSession, usize>::new(), JoinSet::new());
+    let (mut joined, mut check) = (JoinSet::new(), next_check(&shared));
     loop {
-        let arrived = tokio::select! {
+        tokio::select! {
             biased;
-            Some(ended) = joined.join_next() => {
-                for session in ended.into_iter().flatten() {
-                    if let Some(count) = open.get_mut(&session) {
-                        *count -= 1;
-                    }
-                }
-                open.retain(|_, count| *count > 0);
-                continue;
+            Some(Ok(admission)) = joined.join_next() => shared.lanes().ended(admission),
+            () = &mut check => {
+                shared.lanes().expire(shared.clock.now());
+                check = next_check(&shared);
             }
-            arrived = arriving.recv() => arrived,
-        };
-        let Some(ArrivingLane { token, lane, tcp }) = arrived else { return };
-        let now = shared.clock.now();
-        waiting.retain(|_, other| other.until > now);
-        // One that is not kept is reset.
-        let Some((session, peer)) = shared.table().ends(token) else { continue };
-        let key = (session.min(peer), session.max(peer), lane);
-        let end = End { token, session, tcp };
-        let own_waiting = waiting.values().filter(|other| other.end.session == session).count();
-        match waiting.remove(&key) {
-            Some(other) if other.end.session == peer => {
-                let is_full = |session| open.get(session).is_some_and(|count| *count >= LANES_PER_SESSION_MAX);
-                if ![session, peer].iter().any(is_full) {
-                    for session in [session, peer] {
-                        *open.entry(session).or_default() += 1;
-                    }
-                    joined.spawn(join(Arc::clone(&shared), splicer.clone(), other.end, end));
+            arrived = arriving.recv() => {
+                let Some(ArrivingLane { token, tcp }) = arrived else { return };
+                if let Some((admission, ends)) = shared.lanes().arrive(token, tcp) {
+                    joined.spawn(join(Arc::clone(&shared), splicer.clone(), admission, ends));
                 }
             }
-            // Tokens can be read on the way to a relay, and whoever has one must not take the room of others.
-            _ if waiting.len() < LANES_WAITING_MAX && own_waiting < LANES_WAITING_PER_SESSION_MAX => {
-                waiting.insert(key, Waiting { end, until: now.saturating_add(LANE_OPEN_TIMEOUT) });
-            }
-            _ => {}
         }
     }
 }
 
 /// Moves bytes between both ends until one has ended, or their channel has.
-async fn join(shared: Arc<Shared>, splicer: Splicer, one: End, other: End) -> [SwitchSession; 2] {
-    let ends = [(one.token, one.session), (other.token, other.session)];
-    let counts = [Arc::<AtomicU64>::default(), Arc::default()];
-    let [tcp, other] = [(one.tcp, &counts[0]), (other.tcp, &counts[1])].map(|(tcp, bytes)| counted(tcp, bytes));
-    // False once a channel is closed.
-    let settle = || {
-        let (mut table, mut are_open) = (shared.table(), true);
-        for ((token, _), bytes) in ends.iter().zip(&counts) {
-            let bytes = bytes.swap(0, Ordering::Relaxed);
-            add(&shared.totals.bytes, bytes as usize);
-            are_open &= table.count_lane(*token, bytes);
-        }
-        are_open
-    };
-    {
-        let mut path = pin!(splicer.splice(tcp, other, Vec::new()));
-        loop {
-            let check = shared.clock.sleep_until(shared.clock.now().saturating_add(CHECK_INTERVAL));
-            tokio::select! {
-                biased;
-                _ = &mut path => break,
-                () = check => if !settle() { break },
-            }
+async fn join(shared: Arc<Shared>, splicer: Splicer, admission: Admission, ends: [TcpStream; 2]) -> Admission {
+    let channel = admission.channel;
+    let [sender, receiver] = ends.map(|tcp| {
+        let read = Box::new(Metered { read: tcp.read, shared: Arc::clone(&shared), channel, pause: None });
+        TcpStream { read, ..tcp }
+    });
+    let mut path = pin!(splicer.splice(sender, receiver, vec![LANE_JOINED]));
+    while shared.table().sender(channel.0, shared.clock.now()).is_some() {
+        tokio::select! {
+            biased;
+            () = next_check(&shared) => {}
+            _ = &mut path => break,
         }
     }
-    settle();
-    ends.map(|(_, session)| session)
+    admission
 }
 
-/// A connection whose bytes are counted as they are read.
-fn counted(tcp: TcpStream, bytes: &Arc<AtomicU64>) -> TcpStream {
-    TcpStream { read: Box::new(Counted { read: tcp.read, bytes: Arc::clone(bytes) }), ..tcp }
-}
-
-struct Counted {
+/// A connection that is counted as its channel, read no faster than that may send, and not at all once that is closed.
+struct Metered {
     read: Box<dyn TcpRead>,
-    bytes: Arc<AtomicU64>,
+    shared: Arc<Shared>,
+    channel: ChannelToken,
+    pause: Option<Timer>,
 }
 
-impl Counted {
-    fn count(&self, read: io::Result<usize>) -> io::Result<usize> {
-        read.inspect(|count| add(&self.bytes, *count))
+impl Metered {
+    fn meter(&mut self, read: impl FnOnce(&mut dyn TcpRead) -> io::Result<usize>) -> io::Result<usize> {
+        if self.pause.is_some() {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
+        let (bytes, now) = (read(&mut *self.read)?, self.shared.clock.now());
+        let next = self.shared.table().count_lane(self.channel.0, bytes as u64, now);
+        let next = next.ok_or(io::ErrorKind::ConnectionAborted)?;
+        self.pause = (next > now).then(|| self.shared.clock.sleep_until(next));
+        add(&self.shared.totals.bytes, bytes);
+        Ok(bytes)
     }
 }
 
-impl TcpRead for Counted {
+impl TcpRead for Metered {
     fn poll_readable(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if let Some(pause) = &mut self.pause {
+            ready!(pause.as_mut().poll(context));
+            self.pause = None;
+        }
         self.read.poll_readable(context)
     }
 
     fn try_read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.read.try_read(buffer);
-        self.count(read)
+        self.meter(|read| read.try_read(buffer))
     }
 
     fn try_fill(&mut self, pipe: &mut Pipe, bytes_max: usize) -> io::Result<usize> {
-        let read = self.read.try_fill(pipe, bytes_max);
-        self.count(read)
+        self.meter(|read| read.try_fill(pipe, bytes_max))
     }
 }

@@ -55,6 +55,8 @@ struct Session {
     unproven: Option<Unproven>,
     ends: MonotonicTime,
     bucket: Bucket,
+    /// When all that its lanes have carried would be through at its rate. Apart from the bucket, or they would cost it packets.
+    lanes_busy_until: MonotonicTime,
     channels: usize,
     counters: SessionCounters,
 }
@@ -119,6 +121,7 @@ impl Table {
                     unproven: None,
                     ends: MonotonicTime::NEVER,
                     bucket: Bucket::new(now),
+                    lanes_busy_until: now,
                     channels: 0,
                     counters: SessionCounters::default(),
                 };
@@ -273,22 +276,21 @@ impl Table {
         Some(Forwarding { destination: receiver.destination, token_out })
     }
 
-    /// The sessions of the channel whose packets arrive with `token`: the sender's, then the receiver's.
-    pub(super) fn ends(&self, token: u64) -> Option<(SwitchSession, SwitchSession)> {
-        let OpenChannel { from, to, .. } = self.routes.get(&token)?.channel;
-        Some((from, to))
+    /// The session that may send with `token`.
+    pub(super) fn sender(&self, token: u64, now: MonotonicTime) -> Option<SwitchSession> {
+        let from = self.routes.get(&token).filter(|route| !route.muted)?.channel.from;
+        (self.sessions.get(&from)?.ends > now).then_some(from)
     }
 
-    /// Counts what a lane has carried by that channel; false if it is closed.
-    pub(super) fn count_lane(&mut self, token: u64, bytes: u64) -> bool {
-        let Some((from, to)) = self.ends(token) else { return false };
-        if let Some(sender) = self.sessions.get_mut(&from) {
-            sender.counters.bytes_in += bytes;
-        }
-        if let Some(receiver) = self.sessions.get_mut(&to) {
-            receiver.counters.bytes_out += bytes;
-        }
-        true
+    /// Counts what a lane beside that channel has carried, and returns when it may go on; nothing if the channel is closed.
+    pub(super) fn count_lane(&mut self, token: u64, bytes: u64, now: MonotonicTime) -> Option<MonotonicTime> {
+        let (from, to) = (self.sender(token, now)?, self.routes.get(&token)?.channel.to);
+        self.sessions.get_mut(&to)?.counters.bytes_out += bytes;
+        let sender = self.sessions.get_mut(&from)?;
+        sender.counters.bytes_in += bytes;
+        let nanos = |bytes: u64| bytes * 1_000_000_000 / CHANNEL_BYTES_PER_SECOND;
+        sender.lanes_busy_until = MonotonicTime(sender.lanes_busy_until.max(now).0 + nanos(bytes));
+        Some(MonotonicTime(sender.lanes_busy_until.0.saturating_sub(nanos(CHANNEL_BURST_BYTES))))
     }
 
     pub(super) fn counters(&self) -> SwitchCounters {
@@ -402,6 +404,17 @@ mod tests {
         assert_eq!(table.open(one_more, at(1)), Err(OpenError::TooManyChannels));
         assert!(table.close(100) && !table.close(100));
         assert_eq!(table.open(one_more, at(1)), Ok(()));
+    }
+
+    #[test]
+    fn lanes_keep_the_rate_of_their_session_and_end_with_their_channel() {
+        let mut table = table();
+        assert_eq!((table.sender(7, at(0)), table.sender(99, at(0))), (Some(A), None));
+        assert_eq!(table.count_lane(7, CHANNEL_BURST_BYTES, at(5)), Some(at(5)));
+        assert_eq!(table.count_lane(7, CHANNEL_BYTES_PER_SECOND / 1_000, at(5)), Some(at(6)));
+        assert!(passes(&mut table, 7, address(1), at(5)), "packets pass all the same");
+        table.close(7);
+        assert_eq!(table.count_lane(7, 1, at(9)), None);
     }
 
     #[test]

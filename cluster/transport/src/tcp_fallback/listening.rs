@@ -14,8 +14,12 @@ use std::{
     time::Duration,
 };
 
-use postroad_cluster::limits::{
-    HANDSHAKE_TIMEOUT, TCP_LISTEN_RETRY, TCP_STREAM_IDLE_MAX, TCP_STREAMS_MAX, TCP_STREAMS_PER_HOST_MAX,
+use postroad_cluster::{
+    id::NodeId,
+    limits::{
+        HANDSHAKE_TIMEOUT, TCP_LISTEN_RETRY, TCP_STRANGER_PACKETS_MAX, TCP_STREAM_IDLE_MAX, TCP_STREAMS_MAX,
+        TCP_STREAMS_PER_HOST_MAX, TCP_STREAMS_PER_NODE_MAX,
+    },
 };
 use postroad_core::time::{Clock, Timer};
 use quinn::udp::{RecvMeta, Transmit};
@@ -62,12 +66,26 @@ struct Streams {
     failure: Option<String>,
 }
 
+impl Streams {
+    /// Makes a connection that of a node, and the node's oldest ones those of strangers.
+    fn prove(&mut self, number: u64, node: NodeId) {
+        let Some(stream) = self.open.get_mut(&number).filter(|stream| stream.member.is_none()) else { return };
+        stream.member = Some(node);
+        let own = self.open.values_mut().rev().filter(|stream| stream.member == Some(node));
+        own.skip(TCP_STREAMS_PER_NODE_MAX).for_each(|stream| stream.member = None);
+    }
+
+    fn is_of_member(&self, number: u64) -> bool {
+        self.open.get(&number).is_some_and(|stream| stream.member.is_some())
+    }
+}
+
 #[derive(Debug)]
 struct Stream {
     host: IpAddr,
     outbox: Arc<Outbox>,
-    /// Whether a node of the cluster has proved itself over it.
-    is_of_member: bool,
+    /// The node of the cluster that has proved itself over it.
+    member: Option<NodeId>,
     /// Is told that another one needs its room.
     evicted: Arc<Notify>,
 }
@@ -126,11 +144,9 @@ impl ListeningSocket {
     }
 
     /// A node of the cluster has proved itself from this address.
-    pub(crate) fn member_at(&self, address: SocketAddr) {
-        if let Some(number) = number_of(TCP_PEERS, address)
-            && let Some(stream) = self.shared.streams().open.get_mut(&number)
-        {
-            stream.is_of_member = true;
+    pub(crate) fn member_at(&self, node: NodeId, address: SocketAddr) {
+        if let Some(number) = number_of(TCP_PEERS, address) {
+            self.shared.streams().prove(number, node);
         }
     }
 
@@ -156,13 +172,13 @@ impl Shared {
         let host_is_full = own >= TCP_STREAMS_PER_HOST_MAX;
         if streams.open.len() >= TCP_STREAMS_MAX || host_is_full {
             let is_stranger =
-                |(_, stream): &(&u64, &Stream)| !stream.is_of_member && (!host_is_full || stream.host == host);
+                |(_, stream): &(&u64, &Stream)| stream.member.is_none() && (!host_is_full || stream.host == host);
             let number = *streams.open.iter().find(is_stranger)?.0;
             streams.open.remove(&number)?.evicted.notify_one();
         }
         streams.last += 1;
         let (number, outbox, evicted) = (streams.last, Arc::<Outbox>::default(), Arc::<Notify>::default());
-        let stream = Stream { host, outbox: Arc::clone(&outbox), is_of_member: false, evicted: Arc::clone(&evicted) };
+        let stream = Stream { host, outbox: Arc::clone(&outbox), member: None, evicted: Arc::clone(&evicted) };
         streams.open.insert(number, stream);
         Some((Listed { shared: Arc::clone(self), number }, outbox, evicted))
     }
@@ -211,15 +227,21 @@ async fn serve(shared: Arc<Shared>, mut tcp: TcpStream) {
     let purpose = tokio::select! {
         biased;
         purpose = stream::purpose(&mut *tcp.read) => purpose,
+        () = evicted.notified() => None,
         () = shared.sleep(HANDSHAKE_TIMEOUT) => None,
     };
-    if let Some(Purpose::Lane(token, lane)) = purpose {
-        // One that finds no room is reset, and its flow stays on its circuit.
-        let _ = shared.lanes.try_send(ArrivingLane { token, lane, tcp });
+    if let Some(Purpose::Lane(token)) = purpose {
+        // An error means that the switch has ended.
+        let _ = shared.lanes.send(ArrivingLane { token, tcp }).await;
     } else if purpose.is_some() {
         let (address, heard) = (numbered(TCP_PEERS, listed.number), AtomicBool::default());
-        tracing::info!(%peer, %address, "packets of a node come over TCP, as if from this address");
+        tracing::debug!(%peer, %address, "packets of a node come over TCP, as if from this address");
+        let mut packets = 0;
         let received = |data: &[u8], stride| {
+            packets += data.len().div_ceil(stride);
+            if packets > TCP_STRANGER_PACKETS_MAX && !shared.streams().is_of_member(listed.number) {
+                return evicted.notify_one();
+            }
             heard.store(true, Ordering::Relaxed);
             shared.received.put(data, &RecvMeta { addr: address, len: data.len(), stride, ..RecvMeta::default() });
             shared.received.wake();
@@ -245,7 +267,7 @@ fn host_of(address: IpAddr) -> IpAddr {
 async fn unneeded(listed: &Listed, heard: &AtomicBool) {
     loop {
         listed.shared.sleep(TCP_STREAM_IDLE_MAX).await;
-        let is_of_member = listed.shared.streams().open.get(&listed.number).is_some_and(|stream| stream.is_of_member);
+        let is_of_member = listed.shared.streams().is_of_member(listed.number);
         if !heard.swap(false, Ordering::Relaxed) || !is_of_member {
             return;
         }
@@ -297,5 +319,21 @@ impl UdpSocket for ListeningSocket {
 
     fn send_segments_max(&self) -> usize {
         self.shared.udp.send_segments_max()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_holds_only_its_newest_connections() {
+        let mut streams = Streams::default();
+        for number in 0..10 {
+            let (outbox, evicted) = Default::default();
+            streams.open.insert(number, Stream { host: [127, 0, 0, 1].into(), outbox, member: None, evicted });
+            streams.prove(number, NodeId(number.min(1)));
+        }
+        assert_eq!((0..10).filter(|number| streams.is_of_member(*number)).collect::<Vec<_>>(), [0, 6, 7, 8, 9]);
     }
 }

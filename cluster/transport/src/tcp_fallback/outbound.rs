@@ -61,6 +61,8 @@ struct Peer {
     task: Option<Connecting>,
     outbox: Option<Arc<Outbox>>,
     probe: VersionProbe,
+    /// What the log has said last: whether packets travel over TCP.
+    is_logged_as_tcp: bool,
     /// What began a connection last, and the length of its packets.
     beginning: (Vec<u8>, usize),
 }
@@ -189,6 +191,13 @@ async fn tick(shared: Arc<Shared>) {
         for (address, peer) in &mut *peers {
             if let Some(effect) = peer.fallback.on(now, Event::Tick) {
                 shared.carry_out(*address, peer, effect);
+            }
+            if !peer.is_logged_as_tcp && peer.fallback.blocked_since().is_some() {
+                peer.is_logged_as_tcp = true;
+                tracing::warn!(%address, "UDP gets no answer, so packets travel over TCP");
+            } else if peer.is_logged_as_tcp && peer.fallback.is_idle() {
+                peer.is_logged_as_tcp = false;
+                tracing::info!(%address, "packets travel over UDP again");
             }
         }
     }

@@ -7,32 +7,38 @@ use std::{
 };
 
 use postroad_cluster::{
-    id::{ChannelToken, LaneId},
+    id::LaneToken,
     limits::{TCP_PACKET_BYTES_MAX, TCP_QUEUE_BYTES},
 };
 use quinn::udp::Transmit;
 use tokio::sync::Notify;
 
-use crate::network::{TcpRead, TcpStream, TcpWrite};
+use crate::{
+    network::{TcpRead, TcpStream, TcpWrite},
+    packet::HEADER_BYTES,
+};
 
 /// What the dialling end of a connection for packets sends first.
 const FOR_PACKETS: [u8; 16] = *b"postroad packets";
 
-/// The same of one for a lane. A channel's token and the lane's id follow.
-const FOR_LANE: [u8; 16] = *b"postroad lane v1";
+/// The same of one for a lane. Its token follows.
+pub const FOR_LANE: [u8; 16] = *b"postroad lane v1";
+
+/// What a relay sends to the receiver of a lane before anything of its sender.
+pub(crate) const LANE_JOINED: u8 = 1;
 
 /// What a connection is for.
-pub(crate) enum Purpose {
+#[derive(Debug, PartialEq, Eq)]
+pub enum Purpose {
     /// Packets to and from the relay.
     Packets,
-    /// One end of a lane, by the token of a channel.
-    Lane(u64, LaneId),
+    /// One end of a lane.
+    Lane(LaneToken),
 }
 
 /// One end of a lane that has connected to its relay.
 pub(crate) struct ArrivingLane {
-    pub(crate) token: u64,
-    pub(crate) lane: LaneId,
+    pub(crate) token: LaneToken,
     pub(crate) tcp: TcpStream,
 }
 
@@ -41,9 +47,6 @@ const LENGTH_BYTES: usize = 2;
 
 /// The buffer of a connection.
 const READ_BYTES: usize = 32 << 10;
-
-/// Reads between two pauses in which other tasks of the thread run.
-const READS_IN_A_ROW: u32 = 16;
 
 /// Bytes that are no packet: the other end speaks something else.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +59,7 @@ pub struct Malformed;
 pub fn first_packet(bytes: &[u8]) -> Result<Option<&[u8]>, Malformed> {
     let Some((length, rest)) = bytes.split_first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
     match usize::from(u16::from_be_bytes(*length)) {
-        length @ 1..=TCP_PACKET_BYTES_MAX => Ok(rest.get(..length)),
+        length @ HEADER_BYTES..=TCP_PACKET_BYTES_MAX => Ok(rest.get(..length)),
         _ => Err(Malformed),
     }
 }
@@ -77,7 +80,11 @@ impl Outbox {
     pub(super) fn put(&self, transmit: &Transmit<'_>) {
         let stride = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
         let mut waiting = self.lock();
-        for packet in transmit.contents.chunks(stride).filter(|packet| packet.len() <= TCP_PACKET_BYTES_MAX) {
+        for packet in transmit
+            .contents
+            .chunks(stride)
+            .filter(|packet| (HEADER_BYTES..=TCP_PACKET_BYTES_MAX).contains(&packet.len()))
+        {
             if waiting.len() + LENGTH_BYTES + packet.len() <= TCP_QUEUE_BYTES {
                 waiting.extend_from_slice(&(packet.len() as u16).to_be_bytes());
                 waiting.extend_from_slice(packet);
@@ -132,22 +139,24 @@ pub(super) async fn greet(write: &mut dyn TcpWrite) -> io::Result<()> {
     write_all(write, &FOR_PACKETS).await
 }
 
-/// Says that a connection is one end of a lane, for which the token of a channel between its two nodes is enough.
+/// Says that a connection is one end of a lane.
 ///
 /// # Errors
 /// Those of the connection.
-pub async fn greet_for_lane(write: &mut dyn TcpWrite, token: ChannelToken, lane: LaneId) -> io::Result<()> {
-    write_all(write, &[&FOR_LANE[..], &token.0.to_be_bytes(), &lane.0].concat()).await
+pub async fn greet_for_lane(write: &mut dyn TcpWrite, token: LaneToken) -> io::Result<()> {
+    write_all(write, &[&FOR_LANE[..], &token.0.to_be_bytes()].concat()).await
+}
+
+/// Whether the relay has joined the receiver of a lane with its sender.
+pub async fn is_joined(read: &mut dyn TcpRead) -> bool {
+    read_exact(read).await == Some([LANE_JOINED])
 }
 
 /// What the other end says that the connection is for; nothing if it says something unknown, or ends.
-pub(super) async fn purpose(read: &mut dyn TcpRead) -> Option<Purpose> {
+pub async fn purpose(read: &mut dyn TcpRead) -> Option<Purpose> {
     match read_exact(read).await? {
         FOR_PACKETS => Some(Purpose::Packets),
-        FOR_LANE => {
-            let token = u64::from_be_bytes(read_exact(read).await?);
-            Some(Purpose::Lane(token, LaneId(read_exact(read).await?)))
-        }
+        FOR_LANE => Some(Purpose::Lane(LaneToken(u64::from_be_bytes(read_exact(read).await?)))),
         _ => None,
     }
 }
@@ -178,7 +187,7 @@ pub(super) async fn carry(mut tcp: TcpStream, outbox: &Outbox, received: impl Fn
 }
 
 async fn read_packets(read: &mut dyn TcpRead, mut received: impl FnMut(&[u8], usize)) {
-    let (mut buffer, mut batch, mut in_a_row) = (Vec::with_capacity(READ_BYTES), Batch::default(), 0);
+    let (mut buffer, mut batch) = (Vec::with_capacity(READ_BYTES), Batch::default());
     loop {
         if poll_fn(|context| read.poll_readable(context)).await.is_err() {
             return;
@@ -202,11 +211,8 @@ async fn read_packets(read: &mut dyn TcpRead, mut received: impl FnMut(&[u8], us
         }
         batch.flush(&mut received);
         buffer.drain(..taken);
-        in_a_row += 1;
-        if in_a_row == READS_IN_A_ROW {
-            in_a_row = 0;
-            tokio::task::yield_now().await;
-        }
+        // All connections share one queue, which is emptied meanwhile.
+        tokio::task::yield_now().await;
     }
 }
 
@@ -255,13 +261,13 @@ mod tests {
     #[test]
     fn packets_arrive_as_they_were_sent() {
         let outbox = Outbox::default();
-        put(&outbox, &[0x40; 25], Some(10));
-        put(&outbox, &[0x41; 10], None);
-        put(&outbox, &[0x42; 3], None);
+        put(&outbox, &[0x40; 250], Some(100));
+        put(&outbox, &[0x41; 100], None);
+        put(&outbox, &[0x42; 30], None);
         let sent = outbox.lock().clone();
-        assert_eq!(received(&sent), [(vec![0x40; 25], 10), ([vec![0x41; 10], vec![0x42; 3]].concat(), 10)]);
+        assert_eq!(received(&sent), [(vec![0x40; 250], 100), ([vec![0x41; 100], vec![0x42; 30]].concat(), 100)]);
         assert_eq!(first_packet(&sent[..5]), Ok(None), "it is not complete");
-        assert_eq!((first_packet(&[0, 0]), first_packet(&[0xff, 0xff, 1])), (Err(Malformed), Err(Malformed)));
+        assert_eq!((first_packet(&[0, 1, 0x40]), first_packet(&[0xff, 0xff, 1])), (Err(Malformed), Err(Malformed)));
     }
 
     #[test]

@@ -15,7 +15,7 @@ use crate::{
     congestion::CongestionFeedback,
     node_socket::{
         common::{Common, RateLimit},
-        status::{ChannelSpec, CircuitCounters, CircuitEvent, CircuitSpec, RelayDoor},
+        status::{ChannelSpec, CircuitCounters, CircuitEvent, CircuitSpec, UsableChannel},
     },
     packet::{FLAG_RESEND, HEADER_BYTES, Header, PROBE_BODY_BYTES, PacketType, PathKey, expand_generation},
     resend_buffer::{Entry, ResendBuffer},
@@ -36,8 +36,8 @@ impl ChannelRoute {
         Self { address: for_family(spec.address, ipv6), token_out: spec.token_out, answers: RateLimit::default() }
     }
 
-    pub(super) fn door(&self, relay: NodeId, round_trip: Duration) -> RelayDoor {
-        RelayDoor { relay, address: canonical(self.address), token: self.token_out, round_trip }
+    pub(super) fn usable(&self, relay: NodeId, round_trip: Duration, is_current: bool) -> UsableChannel {
+        UsableChannel { relay, address: canonical(self.address), token: self.token_out, round_trip, is_current }
     }
 }
 

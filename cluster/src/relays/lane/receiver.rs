@@ -1,0 +1,195 @@
+//! The receiving end of a lane: where the next record comes from, and what is acknowledged when.
+
+use postroad_core::time::MonotonicTime;
+
+use super::{Message, Violation};
+use crate::limits::{LANE_ACK_BYTES, LANE_ACK_DELAY, LANE_IDLE_TICK};
+
+/// What happens to the receiving end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Event {
+    /// A record with so many bytes has arrived, and is authentic.
+    Opened(usize),
+    /// The application has taken all of it.
+    Delivered,
+    /// A message on the control stream.
+    Message(Message),
+    /// The source has ended, has failed, or has something that the sender has not sealed.
+    Broken,
+    /// The time of [`Receiver::next_due`] has come.
+    Tick,
+}
+
+/// What it does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Effect {
+    /// Writes to the control stream.
+    Send(Message),
+    /// Says on the connection that the application has everything before this offset.
+    Acknowledge(u64),
+    /// Resets the connection, and forgets what has come of further records.
+    Disconnect,
+}
+
+/// Where records come from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    /// The connection through the relay.
+    Connection,
+    /// Nowhere: the sender has yet to learn that the connection is gone.
+    None,
+    /// The control stream, which has no more messages.
+    ControlStream,
+}
+
+/// The receiving end.
+#[derive(Debug)]
+pub struct Receiver {
+    opened: u64,
+    delivered: u64,
+    acknowledged: u64,
+    end: Option<u64>,
+    source: Source,
+    due: MonotonicTime,
+}
+
+impl Receiver {
+    /// A lane that begins at `offset`, up to which the application has everything.
+    pub fn new(offset: u64, effects: &mut Vec<Effect>) -> Self {
+        effects.push(Effect::Send(Message::Started));
+        let (source, due) = (Source::Connection, MonotonicTime::NEVER);
+        Self { opened: offset, delivered: offset, acknowledged: offset, end: None, source, due }
+    }
+
+    /// The offset of the next record.
+    #[must_use]
+    pub const fn offset(&self) -> u64 {
+        self.opened
+    }
+
+    /// Where it comes from.
+    #[must_use]
+    pub const fn source(&self) -> Source {
+        self.source
+    }
+
+    /// Whether all records have arrived.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.end == Some(self.opened)
+    }
+
+    /// When the next [`Event::Tick`] is due.
+    #[must_use]
+    pub fn next_due(&self) -> MonotonicTime {
+        if self.source == Source::Connection { self.due } else { MonotonicTime::NEVER }
+    }
+
+    /// Handles one event and appends what is to be done to `effects`.
+    pub fn on(&mut self, now: MonotonicTime, event: Event, effects: &mut Vec<Effect>) -> Result<(), Violation> {
+        match event {
+            Event::Opened(bytes) => {
+                self.opened += bytes as u64;
+                self.due = self.due.min(now.saturating_add(LANE_ACK_DELAY));
+            }
+            Event::Delivered => {
+                self.delivered = self.opened;
+                self.due = self.due.min(now.saturating_add(LANE_ACK_DELAY));
+                self.acknowledge(LANE_ACK_BYTES, effects);
+            }
+            Event::Message(Message::End(offset)) if self.end.is_none() => self.end = Some(offset),
+            Event::Message(Message::Abort) if self.end.is_some() => {
+                self.disconnect(effects);
+                self.source = Source::ControlStream;
+            }
+            Event::Broken if self.source != Source::ControlStream => self.disconnect(effects),
+            Event::Message(_) | Event::Broken => return Err(Violation),
+            Event::Tick => self.tick(now, effects),
+        }
+        if self.is_complete() {
+            self.disconnect(effects);
+        }
+        if self.end.is_some_and(|end| end < self.opened) { Err(Violation) } else { Ok(()) }
+    }
+
+    fn tick(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
+        let has_progressed = self.delivered > self.acknowledged;
+        self.acknowledge(1, effects);
+        self.due = if self.delivered == self.opened {
+            MonotonicTime::NEVER
+        } else if has_progressed {
+            now.saturating_add(LANE_ACK_DELAY)
+        } else {
+            effects.push(Effect::Send(Message::Busy));
+            now.saturating_add(LANE_IDLE_TICK)
+        };
+    }
+
+    /// Acknowledges what the application has taken, if that is at least so much.
+    fn acknowledge(&mut self, bytes_min: u64, effects: &mut Vec<Effect>) {
+        if self.source == Source::Connection && self.delivered - self.acknowledged >= bytes_min {
+            self.acknowledged = self.delivered;
+            effects.push(Effect::Acknowledge(self.delivered));
+        }
+    }
+
+    fn disconnect(&mut self, effects: &mut Vec<Effect>) {
+        if self.source == Source::Connection {
+            self.source = Source::None;
+            effects.extend([Effect::Send(Message::Received(self.opened)), Effect::Disconnect]);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use Effect::{Acknowledge, Disconnect, Send};
+    use Event::{Broken, Delivered, Opened, Tick};
+
+    use super::*;
+
+    const END: Event = Event::Message(Message::End(130));
+    const ABORT: Event = Event::Message(Message::Abort);
+
+    /// The effects of these events on a lane that begins at 100, and whether it is complete then.
+    fn run(events: &[Event]) -> Result<(Vec<Effect>, bool), Violation> {
+        let (mut receiver, mut effects) = (Receiver::new(100, &mut Vec::new()), Vec::new());
+        events.iter().try_for_each(|event| receiver.on(MonotonicTime::ZERO, *event, &mut effects))?;
+        Ok((effects, receiver.is_complete()))
+    }
+
+    #[test]
+    fn only_the_sender_ends_a_lane() {
+        let cases: [(&str, &[Event], u64, bool); 6] = [
+            ("the end comes last", &[Opened(30), END], 130, true),
+            ("it overtakes the records", &[END, Opened(10), Opened(20)], 130, true),
+            ("an end of file is a loss", &[Opened(10), Broken], 110, false),
+            ("also after the end was announced", &[END, Opened(10), Broken], 110, false),
+            ("the sender notices a loss", &[Opened(10), END, ABORT, Opened(20)], 110, true),
+            ("both do at once", &[Opened(10), Broken, END, ABORT, Opened(20)], 110, true),
+        ];
+        for (name, events, received, is_complete) in cases {
+            assert_eq!(run(events), Ok((vec![Send(Message::Received(received)), Disconnect], is_complete)), "{name}");
+        }
+    }
+
+    #[test]
+    fn only_what_the_application_has_taken_is_acknowledged() {
+        let cases: [(&[Event], &[Effect]); 4] = [
+            (&[Opened(10), Delivered], &[]),
+            (&[Opened(10), Delivered, Tick, Tick], &[Acknowledge(110)]),
+            (&[Opened(1 << 20), Delivered], &[Acknowledge(100 + (1 << 20))]),
+            (&[Opened(10), Delivered, Opened(1 << 20), Tick, Tick], &[Acknowledge(110), Send(Message::Busy)]),
+        ];
+        for (events, effects) in cases {
+            assert_eq!(run(events), Ok((effects.to_vec(), false)), "{events:?}");
+        }
+    }
+
+    #[test]
+    fn what_cannot_be_is_refused() {
+        for events in [&[ABORT][..], &[END, END], &[Opened(31), END], &[END, Opened(31)], &[END, ABORT, Broken]] {
+            assert_eq!(run(events), Err(Violation), "{events:?}");
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! The sending end as tables: events in, effects out.
+
+use Effect::{Disconnect, Release, Resend, Send};
+use Event::{Acknowledged, ApplicationEnded, Broken, Sealed, Tick};
+use Message::{Abort, Busy, End, Received, Started};
+
+use super::*;
+use crate::limits::LANE_AFTER_BYTES;
+
+const WELL: RelayState = RelayState { answers: true, drains: false, is_shared: false };
+const MIB: usize = 1 << 20;
+
+const fn at(ms: u64) -> MonotonicTime {
+    MonotonicTime(ms * 1_000_000)
+}
+
+fn new(round_trip_ms: u64) -> Sender {
+    Sender::new(at(0), 0, Duration::from_millis(round_trip_ms), LANE_AFTER_BYTES, &mut Vec::new())
+}
+
+fn on(sender: &mut Sender, ms: u64, event: Event) -> Vec<Effect> {
+    let mut effects = Vec::new();
+    sender.on(at(ms), event, &mut effects).unwrap();
+    effects
+}
+
+/// One that has started, with so much under way.
+fn sending(bytes: usize) -> Sender {
+    let mut sender = new(1);
+    on(&mut sender, 0, Sealed(bytes));
+    on(&mut sender, 0, Event::Message(Started));
+    sender
+}
+
+#[test]
+fn what_has_not_arrived_is_sent_again_however_a_lane_ends() {
+    let received = |offset| Event::Message(Received(offset));
+    let lost = |from| vec![Send(End(90)), Send(Abort), Disconnect, Resend(from)];
+    let whole = vec![Send(End(90)), Resend(90)];
+    let drains = Tick(RelayState { drains: true, ..WELL });
+    let shared = Tick(RelayState { is_shared: true, ..WELL });
+    let cases = [
+        ("the last acknowledgement is lost", vec![ApplicationEnded, received(90)], whole.clone(), LaneEnd::Finished),
+        ("the circuit comes", vec![shared, received(90)], whole.clone(), LaneEnd::Moved),
+        ("the relay drains", vec![drains, received(90)], whole, LaneEnd::Draining),
+        ("the receiver notices a loss", vec![received(40)], lost(40), LaneEnd::Broken),
+        ("both notice it at once", vec![Broken, received(40)], lost(40), LaneEnd::Broken),
+        ("it is cut short at its end", vec![ApplicationEnded, received(40)], lost(40), LaneEnd::Broken),
+        ("nothing was under way", vec![received(90)], lost(90), LaneEnd::Broken),
+    ];
+    for (name, events, expected, end) in cases {
+        let mut sender = sending(90);
+        let effects: Vec<Effect> = events.into_iter().flat_map(|event| on(&mut sender, 1, event)).collect();
+        assert_eq!((effects, sender.end(), sender.record_bytes()), (expected, Some(end), None), "{name}");
+    }
+}
+
+#[test]
+fn the_stream_waits_until_the_receiver_has_started() {
+    let mut sender = new(1);
+    on(&mut sender, 0, Sealed(10));
+    on(&mut sender, 0, ApplicationEnded);
+    assert_eq!((sender.end(), sender.next_due()), (None, MonotonicTime::NEVER));
+    on(&mut sender, 60_000, Event::Message(Started));
+    assert_eq!(on(&mut sender, 60_025, Tick(WELL)), []);
+    assert_eq!(sender.end(), Some(LaneEnd::Finished));
+}
+
+#[test]
+fn what_cannot_be_is_refused() {
+    let messages = [Received(91), Received(39), Abort, End(90)].map(Event::Message);
+    for event in messages.into_iter().chain([Acknowledged(91)]) {
+        let mut sender = sending(90);
+        assert_eq!(on(&mut sender, 1, Acknowledged(40)), [Release(40)]);
+        assert_eq!(on(&mut sender, 1, Acknowledged(30)), [], "a relay may repeat one");
+        assert_eq!(sender.on(at(2), event, &mut Vec::new()), Err(Violation), "{event:?}");
+    }
+}
+
+#[test]
+fn a_lane_that_is_of_no_use_ends_with_the_reason() {
+    let dead = RelayState { answers: false, ..WELL };
+    type Heard = fn(u64) -> Event;
+    let cases: [(&str, usize, RelayState, Heard, _); 7] = [
+        ("a dead relay", MIB, dead, |_| Acknowledged(0), Some((150, LaneEnd::Unreachable))),
+        ("one that swallows", MIB, WELL, |_| Acknowledged(0), Some((1_025, LaneEnd::Stalled))),
+        ("one that trickles", MIB, WELL, Acknowledged, Some((1_025, LaneEnd::Stalled))),
+        ("one that throttles", MIB, WELL, |ms| Acknowledged(ms * 100), Some((1_025, LaneEnd::Slow))),
+        ("an application that reads nothing", MIB, dead, |_| Event::Message(Busy), None),
+        ("one that writes little", 100, WELL, |_| Acknowledged(100), Some((1_025, LaneEnd::Idle))),
+        ("lost probes alone", 8 * MIB, dead, |ms| Acknowledged(ms * 1_000), None),
+    ];
+    for (name, bytes, relay, heard, expected) in cases {
+        let mut sender = sending(bytes);
+        let ended = (25..5_000).step_by(25).find_map(|ms| {
+            on(&mut sender, ms, heard(ms));
+            on(&mut sender, ms, Tick(relay));
+            Some((ms, sender.end?))
+        });
+        assert_eq!(ended, expected, "{name}");
+    }
+}
+
+#[test]
+fn window_and_records_follow_rate_and_round_trip() {
+    for (round_trip_ms, bytes_per_ms, window, record) in [
+        (1, 1_000, 2 * MIB + 2_000, LANE_RECORD_BYTES_MIN),
+        (20, 10_000, 2 * MIB + 400_000, 50_000),
+        (20, 100_000, 2 * MIB + 4_000_000, LANE_RECORD_BYTES_MAX),
+        (100, 1_000_000, LANE_WINDOW_BYTES_MAX, LANE_RECORD_BYTES_MAX),
+    ] {
+        let mut sender = new(round_trip_ms);
+        on(&mut sender, 0, Event::Message(Started));
+        on(&mut sender, 0, Sealed(1 << 30));
+        assert_eq!(on(&mut sender, 200, Acknowledged(200 * bytes_per_ms))[1], Effect::Resize(window));
+        assert_eq!(sender.record_bytes(), Some(record));
+    }
+}
+
+#[test]
+fn only_what_was_sent_lately_earns_a_lane() {
+    let mut burst = Burst::default();
+    burst.pause(at(0));
+    let counted = [500, 1_000, 1_900, 2_100].map(|ms| burst.add(at(ms), 10));
+    assert_eq!(counted, [0, 10, 20, 10]);
+    burst.pause(at(3_000));
+    assert_eq!([4_900, 5_000].map(|ms| burst.add(at(ms), 10)), [0, 10], "the second pause is longer");
+}

@@ -1,0 +1,173 @@
+//! The records that a sender keeps until they have arrived. They stay sealed and are sent again as they were, so no nonce
+//! is used for two contents.
+
+use std::collections::VecDeque;
+
+use postroad_cluster::{
+    limits::{LANE_RECORD_BYTES_MAX, LANE_RECORD_BYTES_MIN, LANE_WINDOW_BYTES_MIN},
+    relays::lane::Violation,
+};
+
+use super::record::{HEADER_BYTES, LaneKey, record_length};
+
+/// The length of a block.
+const BLOCK_BYTES: usize = LANE_RECORD_BYTES_MAX;
+
+/// Records one behind the other, so that small ones take no more memory than they need.
+struct Block {
+    bytes: Box<[u8]>,
+    filled: usize,
+    written: usize,
+    /// The offsets of their content in the flow.
+    begin: u64,
+    end: u64,
+}
+
+pub(super) struct Ring {
+    blocks: VecDeque<Block>,
+    /// Fresh memory costs as much as what is written into it.
+    spare: Vec<Box<[u8]>>,
+    blocks_max: usize,
+    end: u64,
+}
+
+impl Ring {
+    /// The smallest one, for records from `offset` on.
+    pub(super) const fn new(offset: u64) -> Self {
+        let blocks_max = LANE_WINDOW_BYTES_MIN / BLOCK_BYTES;
+        Self { blocks: VecDeque::new(), spare: Vec::new(), blocks_max, end: offset }
+    }
+
+    /// The memory that its records take.
+    pub(super) fn used_bytes(&self) -> usize {
+        self.blocks.len() * BLOCK_BYTES
+    }
+
+    /// Takes no records beyond so much memory.
+    pub(super) fn resize(&mut self, bytes: usize) {
+        self.blocks_max = bytes / BLOCK_BYTES;
+        self.spare.truncate(self.blocks_max.saturating_sub(self.blocks.len()));
+    }
+
+    /// Where the content of the next record goes, up to so many bytes; nothing if the ring is full.
+    pub(super) fn room(&mut self, bytes_max: usize) -> Option<&mut [u8]> {
+        if self.blocks.back().is_none_or(|block| block.filled + LANE_RECORD_BYTES_MIN > BLOCK_BYTES) {
+            if self.blocks.len() >= self.blocks_max {
+                return None;
+            }
+            let bytes = self.spare.pop().unwrap_or_else(|| vec![0; BLOCK_BYTES].into());
+            self.blocks.push_back(Block { bytes, filled: 0, written: 0, begin: self.end, end: self.end });
+        }
+        let block = self.blocks.back_mut()?;
+        let start = block.filled + HEADER_BYTES;
+        Some(&mut block.bytes[start..BLOCK_BYTES.min(start + bytes_max)])
+    }
+
+    /// Makes a record of so many bytes that were put there.
+    pub(super) fn seal(&mut self, key: &mut LaneKey, bytes: usize) {
+        let block = self.blocks.back_mut().expect("the room was in a block");
+        key.seal(self.end, &mut block.bytes[block.filled..][..HEADER_BYTES + bytes]);
+        self.end += bytes as u64;
+        (block.filled, block.end) = (block.filled + HEADER_BYTES + bytes, self.end);
+    }
+
+    /// The next bytes to write.
+    pub(super) fn unwritten(&self) -> &[u8] {
+        let block = self.blocks.iter().find(|block| block.written < block.filled);
+        block.map_or(&[], |block| &block.bytes[block.written..block.filled])
+    }
+
+    /// So many of them were written.
+    pub(super) fn written(&mut self, bytes: usize) {
+        if let Some(block) = self.blocks.iter_mut().find(|block| block.written < block.filled) {
+            block.written += bytes;
+        }
+    }
+
+    /// Everything before `offset` has arrived.
+    pub(super) fn release(&mut self, offset: u64) {
+        while let Some(block) = self.blocks.pop_front_if(|block| block.end <= offset) {
+            self.spare.push(block.bytes);
+        }
+    }
+
+    /// Everything from `offset` on is to be written again. A record must begin there.
+    pub(super) fn rewind(&mut self, offset: u64) -> Result<(), Violation> {
+        self.release(offset);
+        self.blocks.iter_mut().for_each(|block| block.written = 0);
+        let Some(first) = self.blocks.front_mut() else { return Ok(()) };
+        let mut at = first.begin;
+        while at < offset {
+            let length = record_length(&first.bytes[first.written..first.filled]).ok().flatten().ok_or(Violation)?;
+            first.written += length;
+            at += (length - HEADER_BYTES) as u64;
+        }
+        if at == offset { Ok(()) } else { Err(Violation) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::{super::record::RecordReader, *};
+
+    fn key() -> LaneKey {
+        LaneKey::of_secret(&[7; 32])
+    }
+
+    /// Moves up to so many bytes in pieces, and appends the content of whole records to what has `arrived`.
+    fn transfer(ring: &mut Ring, reader: &mut RecordReader, mut bytes: usize, piece: usize, arrived: &mut Vec<u8>) {
+        let mut key = key();
+        while bytes > 0 && !ring.unwritten().is_empty() {
+            let room = reader.room();
+            let count = room.len().min(ring.unwritten().len()).min(piece).min(bytes);
+            assert!(count > 0);
+            room[..count].copy_from_slice(&ring.unwritten()[..count]);
+            reader.filled(count);
+            ring.written(count);
+            bytes -= count;
+            while let Some(length) = reader.open(&mut key, arrived.len() as u64).unwrap() {
+                arrived.extend_from_slice(reader.content());
+                reader.taken(length);
+            }
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_lane_that_is_cut_at_any_byte_loses_and_repeats_nothing(
+            lengths in prop::collection::vec(prop_oneof![1_usize..50, 1..=BLOCK_BYTES], 1..8),
+            cut in 0.0..=1.0_f64,
+            piece in 1_000..2 * BLOCK_BYTES,
+        ) {
+            let (mut ring, mut reader) = (Ring::new(0), RecordReader::default());
+            let (mut sent, mut arrived) = (Vec::new(), Vec::new());
+            for (number, length) in lengths.iter().enumerate() {
+                let room = ring.room(*length).unwrap();
+                room.fill(number as u8);
+                sent.extend_from_slice(room);
+                let length = room.len();
+                ring.seal(&mut key(), length);
+            }
+            let cut = ((sent.len() + lengths.len() * HEADER_BYTES) as f64 * cut) as usize;
+            transfer(&mut ring, &mut reader, cut, piece, &mut arrived);
+            ring.release(arrived.len() as u64 / 2);
+            reader.discard_sealed();
+            ring.rewind(arrived.len() as u64).unwrap();
+            transfer(&mut ring, &mut reader, usize::MAX, piece, &mut arrived);
+            prop_assert!(arrived == sent);
+        }
+    }
+
+    #[test]
+    fn small_records_take_no_more_memory_than_the_window() {
+        let (mut ring, mut key, mut records) = (Ring::new(0), key(), 0);
+        while ring.room(100).is_some() {
+            ring.seal(&mut key, 100);
+            records += 1;
+        }
+        assert!(records > 16_000 && ring.used_bytes() == LANE_WINDOW_BYTES_MIN, "{records}");
+        assert_eq!(ring.rewind(150), Err(Violation), "no record begins there");
+    }
+}

@@ -1,0 +1,201 @@
+//! Whoever sits at a relay and its lanes: reads all of them, and tampers with them while a fault says so.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    future::poll_fn,
+    io::{self, ErrorKind, IoSlice},
+    net::SocketAddr,
+    sync::{Arc, Mutex},
+    task::{Context, Poll},
+};
+
+use postroad_runtime::locks::lock;
+use postroad_transport::{
+    lane::record::{HEADER_BYTES, record_length},
+    network::{Network as _, TcpRead},
+    tcp_fallback::stream::FOR_LANE,
+};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
+use serde::{Deserialize, Serialize};
+
+use crate::network::{Host, SimNetwork, VirtualNetwork};
+
+/// The greeting of a lane with its token.
+const GREETING_BYTES: usize = FOR_LANE.len() + 8;
+
+/// Bytes of a record that identify its key stream, by one bit each.
+const FINGERPRINT_BYTES: usize = 96;
+
+/// A host outside the cluster.
+const STRANGER: Host = Host(60_000);
+
+/// What is done to the connections of lanes, at a random byte of each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Tampering {
+    /// It is reset, which both ends notice at once.
+    Reset,
+    /// It ends as if all had been sent.
+    Truncate,
+    /// Nothing more is passed on.
+    Swallow,
+    /// A bit is flipped.
+    Alter,
+    /// Bytes that came before, on this lane or another, take the place of its own.
+    Mix,
+    /// A stranger shows its token again.
+    Replay,
+}
+
+impl Tampering {
+    /// Every kind.
+    pub const ALL: [Self; 6] = [Self::Reset, Self::Truncate, Self::Swallow, Self::Alter, Self::Mix, Self::Replay];
+}
+
+/// What was seen on lanes. The traffic of a scenario has no byte above 127, so the top bits of a record are those of its
+/// key stream.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Seen {
+    /// Records that were long enough to tell.
+    pub records: u64,
+    /// Those whose key stream was seen before, or that had none.
+    pub readable: u64,
+    /// Connections that were tampered with.
+    pub tampered: u64,
+    /// Tokens that got a stranger something of a lane.
+    pub hijacked: u64,
+}
+
+struct State {
+    rng: StdRng,
+    tampering: BTreeMap<Host, Tampering>,
+    key_streams: BTreeSet<u128>,
+    /// What was read last while lanes are mixed.
+    last: Vec<u8>,
+    seen: Seen,
+}
+
+/// The tap on all lanes of a network; clones are the same.
+#[derive(Clone)]
+pub struct LaneTap(Arc<Mutex<State>>);
+
+impl LaneTap {
+    /// Taps the connections that are accepted on `port` from now on.
+    #[must_use]
+    pub fn new(seed: u64, fabric: &VirtualNetwork, port: u16) -> Self {
+        let (rng, seen) = (StdRng::seed_from_u64(seed), Seen::default());
+        let state = State { rng, tampering: BTreeMap::new(), key_streams: [0].into(), last: Vec::new(), seen };
+        let tap = Self(Arc::new(Mutex::new(state)));
+        let (own, incarnation) = (tap.clone(), fabric.boot(STRANGER).incarnation);
+        fabric.lock().tap = Some(Box::new(move |fabric, relay, read| {
+            if relay.port() != port {
+                return read;
+            }
+            let stranger = SimNetwork { fabric: fabric.clone(), host: STRANGER, incarnation };
+            let (greeting, unparsed) = (Vec::new(), Some(Vec::new()));
+            Box::new(Tapped { read, tap: own.clone(), relay, stranger, greeting, unparsed, suffered: None })
+        }));
+        tap
+    }
+
+    /// Which relays tamper with lanes from now on, and how.
+    pub fn tamper(&self, tampering: BTreeMap<Host, Tampering>) {
+        lock(&self.0).tampering = tampering;
+    }
+
+    /// What was seen so far.
+    #[must_use]
+    pub fn seen(&self) -> Seen {
+        lock(&self.0).seen
+    }
+}
+
+/// What a relay reads of one connection.
+struct Tapped {
+    read: Box<dyn TcpRead>,
+    tap: LaneTap,
+    relay: SocketAddr,
+    stranger: SimNetwork,
+    greeting: Vec<u8>,
+    /// What has come of the next record; nothing where acknowledgements come.
+    unparsed: Option<Vec<u8>>,
+    suffered: Option<Tampering>,
+}
+
+impl Tapped {
+    fn inspect(&mut self, bytes: &[u8]) {
+        let Some(unparsed) = &mut self.unparsed else { return };
+        unparsed.extend_from_slice(bytes);
+        while let Ok(length) = record_length(unparsed) {
+            let Some(length) = length.filter(|length| *length <= unparsed.len()) else { return };
+            if let Some(content) = unparsed[HEADER_BYTES..length].first_chunk::<FINGERPRINT_BYTES>() {
+                let top_bits = content.iter().fold(0, |bits, byte| bits << 1 | u128::from(byte >> 7));
+                let mut state = lock(&self.tap.0);
+                state.seen.records += 1;
+                state.seen.readable += u64::from(!state.key_streams.insert(top_bits));
+            }
+            unparsed.drain(..length);
+        }
+        self.unparsed = None;
+    }
+
+    /// Returns how many of the bytes are passed on.
+    fn tamper(&mut self, bytes: &mut [u8]) -> usize {
+        let mut state = lock(&self.tap.0);
+        let tampering = Host::of(self.relay.ip()).and_then(|host| state.tampering.get(&host).copied());
+        let Some(tampering) = tampering.filter(|_| self.suffered.is_none()) else { return bytes.len() };
+        let before = std::mem::replace(&mut state.last, bytes.to_vec());
+        if before.is_empty() || state.rng.random_bool(0.5) {
+            return bytes.len();
+        }
+        let at = state.rng.random_range(0..bytes.len());
+        state.seen.tampered += 1;
+        self.suffered = Some(tampering);
+        match tampering {
+            Tampering::Reset | Tampering::Truncate | Tampering::Swallow => return at,
+            Tampering::Alter => bytes[at] ^= 1,
+            Tampering::Mix => bytes.iter_mut().zip(before).for_each(|(byte, other)| *byte = other),
+            Tampering::Replay => {
+                tokio::spawn(replay(self.tap.clone(), self.stranger.clone(), self.relay, self.greeting.clone()));
+            }
+        }
+        bytes.len()
+    }
+}
+
+async fn replay(tap: LaneTap, stranger: SimNetwork, relay: SocketAddr, greeting: Vec<u8>) -> io::Result<()> {
+    let mut tcp = stranger.tcp_connect(relay).await?;
+    poll_fn(|context| tcp.write.poll_write(context, &[IoSlice::new(&greeting)])).await?;
+    poll_fn(|context| tcp.read.poll_readable(context)).await?;
+    let bytes = tcp.read.try_read(&mut [0])?;
+    lock(&tap.0).seen.hijacked += bytes as u64;
+    Ok(())
+}
+
+impl TcpRead for Tapped {
+    fn poll_readable(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.suffered {
+            Some(Tampering::Reset | Tampering::Truncate) => Poll::Ready(Ok(())),
+            _ => self.read.poll_readable(context),
+        }
+    }
+
+    fn try_read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = match self.suffered {
+            Some(Tampering::Reset) => return Err(ErrorKind::ConnectionReset.into()),
+            Some(Tampering::Truncate) => 0,
+            _ => self.read.try_read(buffer)?,
+        };
+        // A relay reads the greeting by itself.
+        if self.greeting.len() < GREETING_BYTES {
+            self.greeting.extend_from_slice(&buffer[..count]);
+            return Ok(count);
+        }
+        if count == 0 || !self.greeting.starts_with(&FOR_LANE) {
+            return Ok(count);
+        }
+        self.inspect(&buffer[..count]);
+        let passed = if self.suffered == Some(Tampering::Swallow) { 0 } else { self.tamper(&mut buffer[..count]) };
+        if passed == 0 { Err(ErrorKind::WouldBlock.into()) } else { Ok(passed) }
+    }
+}
