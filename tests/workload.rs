@@ -74,6 +74,10 @@ fn a_workload_runs_on_one_node_whatever_happens() {
     assert!(moved["status"]["copies"][0]["epoch"].as_u64() > added["status"]["copies"][0]["epoch"].as_u64());
     hosts.until(0, "workload show api", |workload| workload["status"]["candidates"][0]["obstacle"] == "it is silent");
     refused(hosts.say(0, "workload move api fra-1"), "AVAILABILITY_NODE_UNFIT");
+    // Case A8: a drain with nowhere to go says why.
+    let drained = hosts.say(0, "node drain par-1");
+    assert!(drained.text.contains("fra-1: it is silent"), "{}", drained.text);
+    refused(drained, "AVAILABILITY_NO_SPARE");
     hosts.start(1);
     let explained = hosts.say(0, "workload explain api").done();
     assert!(explained["nodes"][0]["why"].as_str().unwrap().contains("fra-1 comes first"), "{explained}");
@@ -85,6 +89,11 @@ fn a_workload_runs_on_one_node_whatever_happens() {
     hosts.say(0, "workload logs api --on ams-1").failed(3, "LOGS_ABSENT");
 
     // Whatever is refused says how it is done.
+    hosts.until(0, "workload show api", |workload| workload["status"]["next"] == "fra-1");
+    let hint = refused(hosts.say(2, "leave --yes"), "NODE_HAS_WORKLOADS");
+    assert_eq!(node_of(&hosts.say(0, &advised(&hint, "node drain")).done()["moved"][0]), "fra-1");
+    let hint = refused(hosts.say(0, "workload move api par-1"), "AVAILABILITY_NODE_DRAINED");
+    hosts.say(0, &advised(&hint, "node resume")).done();
     let hint = refused(hosts.say(0, "workload move api ams-1"), "AVAILABILITY_NODE_NOT_LISTED");
     hosts.say(0, &advised(&hint, "workload set")).done();
     assert_eq!(node_of(&hosts.say(0, "workload move api ams-1").done()), "ams-1");

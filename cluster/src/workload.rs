@@ -103,6 +103,13 @@ pub enum WorkloadAction {
         /// The version of it that the proposer changed; nothing if it is new.
         changed: Option<Version>,
     },
+    /// Has all copies leave a node and no new ones come, or ends that.
+    Drain {
+        /// The node.
+        node: NodeId,
+        /// Whether it is to be empty.
+        is_drained: bool,
+    },
 }
 
 impl WorkloadAction {
@@ -129,7 +136,8 @@ impl Capability for Workload {
         action: WorkloadAction,
         cluster: &dyn ClusterInfo,
     ) -> Result<Applied, Refusal> {
-        match action {
+        let applied = match action {
+            WorkloadAction::Drain { node, is_drained } => rules::drain::set(records, node, is_drained, cluster),
             WorkloadAction::Add { name, spec } => rules::add(records, entry, name, *spec, cluster),
             WorkloadAction::Set { name, spec, changed } => rules::set(records, entry, &name, *spec, changed, cluster),
             WorkloadAction::Remove { name, is_vouched } => rules::remove(records, &name, is_vouched),
@@ -142,7 +150,9 @@ impl Capability for Workload {
                     Some(changed) => rules::set(records, entry, &name, spec, changed, cluster),
                 }
             }
-        }
+        }?;
+        rules::drain::divert_starts(records, entry);
+        Ok(applied)
     }
 
     /// The workloads that the node may run, votes on or connects to.
@@ -155,6 +165,6 @@ impl Capability for Workload {
     }
 
     fn check_removal(records: &WorkloadRecords, node: NodeId, name: &Name) -> Result<(), Refusal> {
-        rules::check_removal(records, node, name)
+        rules::drain::check_removal(records, node, name)
     }
 }

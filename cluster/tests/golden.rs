@@ -317,6 +317,7 @@ fn workloads(golden: &mut Golden) {
         ("move", order(CopyOrder::MoveTo(NodeId(300)))),
         ("restart", order(CopyOrder::Restart)),
         ("plan", WorkloadAction::Plan { steps }),
+        ("drain", WorkloadAction::Drain { node: NodeId(3), is_drained: true }),
     ];
     for (text, action) in actions {
         golden.check(&format!("command.workload.{text}"), &command(Action::Capability(action.into())));
@@ -334,7 +335,11 @@ fn workloads(golden: &mut Golden) {
         placements: BTreeMap::new(),
     };
     several_copies(golden, record.clone());
-    golden.check("workload.records", &WorkloadRecords { workloads: BTreeMap::from([(name("api"), record)]) });
+    golden.check(
+        "workload.records",
+        &WorkloadRecords { workloads: BTreeMap::from([(name("api"), record)]), drained: BTreeSet::new() },
+    );
+    golden.check("workload.records.drained", &WorkloadRecords { drained: [NodeId(3)].into(), ..Default::default() });
     let copy = Some(CopyView { version: Version(8), program });
     let item = WorkloadItem { lease: lease_policy(), copy };
     let view = WorkloadView { workloads: BTreeMap::from([(name("api"), item)]), ..WorkloadView::default() };
@@ -391,7 +396,10 @@ fn several_copies(golden: &mut Golden, mut record: WorkloadRecord) {
         port: Some(8_080),
         drain_seconds: 5,
     };
-    golden.check("workload.records.placed", &WorkloadRecords { workloads: [(name("api"), record)].into() });
+    golden.check(
+        "workload.records.placed",
+        &WorkloadRecords { workloads: [(name("api"), record)].into(), drained: BTreeSet::new() },
+    );
     let placements = [(name("api"), Part(placement))].into();
     golden.check("workload.view.placed", &WorkloadView { placements, ..WorkloadView::default() });
     let targets = TargetsView { nodes: [NodeId(3), NodeId(300)].into(), drain_seconds: 5 };

@@ -1,7 +1,10 @@
 //! The handler of `/api/leave`: this node removes itself from the cluster and stops.
 
 use postroad_actors::control::client::propose_own;
-use postroad_cluster::{command::Action, refusal::code};
+use postroad_cluster::{
+    command::Action,
+    refusal::{Refusal, code},
+};
 use serde_json::json;
 
 use super::{
@@ -16,6 +19,7 @@ pub(super) const ROUTES: &[Route] = &[post("leave", &ApiState::leave).open_to(Op
 
 impl ApiState {
     async fn leave(&self, _: &ApiRequest) -> ApiResult {
+        self.check_no_copies()?;
         let context = self.context();
         let left = if self.control().group().is_some() {
             let parameter = context.me.to_string();
@@ -32,6 +36,18 @@ impl ApiState {
         }
         self.stop.left();
         Ok(data(json!({ "cluster": context.cluster, "node": context.name, "id": context.me })))
+    }
+
+    /// A node that has left can hand nothing over, so its copies would be missed for as long as after a crash.
+    fn check_no_copies(&self) -> Result<(), Refusal> {
+        let own = self.node.components().workload.own();
+        let Some((workload, _)) = own.iter().find(|(_, usage)| usage.is_some()) else { return Ok(()) };
+        let name = &self.context().name;
+        Err(Refusal::new(
+            code::NODE_HAS_WORKLOADS,
+            format!("the workload {workload} runs on {name}"),
+            format!("Hand its copies over first, on a control node: postroad node drain {name}"),
+        ))
     }
 
     /// A node asks for its own removal; any control node that it reaches forwards that to the leader.

@@ -1,6 +1,6 @@
 //! The handlers of `/api/workloads`: programs that the cluster keeps running, and where.
 
-use postroad_actors::workload::status::WorkloadStatus;
+use postroad_actors::workload::status::{DRAINED, WorkloadState, WorkloadStatus};
 use postroad_cluster::{
     command::Action,
     id::{Name, Version},
@@ -11,6 +11,7 @@ use postroad_cluster::{
         record::{WorkloadRecord, WorkloadSpec},
     },
 };
+use serde_json::json;
 
 use super::{
     ApiResult, ApiState, node_of,
@@ -29,6 +30,8 @@ pub(super) const ROUTES: &[Route] = &[
     post("workloads/{name}", &ApiState::workload_set),
     delete("workloads/{name}", &ApiState::workload_remove),
     post("workloads/{name}/order", &ApiState::workload_order),
+    post("nodes/{name}/drain", &ApiState::node_drain),
+    post("nodes/{name}/resume", &ApiState::node_resume),
 ];
 
 impl ApiState {
@@ -109,13 +112,43 @@ impl ApiState {
         let workloads = self.status().await.into_inner().workloads;
         let status = workloads.into_iter().find(|status| status.name == *name);
         let known = status.and_then(|status| status.candidates.into_iter().find(|candidate| candidate.node == node));
-        match known.and_then(|candidate| candidate.obstacle) {
+        // The rules refuse a drained one, and say how that ends.
+        match known.and_then(|candidate| candidate.obstacle).filter(|obstacle| obstacle != DRAINED) {
             None => Ok(()),
             Some(obstacle) => {
                 Err(Failure::refused("AVAILABILITY_NODE_UNFIT", format!("{node} cannot run {name} now: {obstacle}"))
                     .hint(format!("See which nodes can: postroad workload show {name}")))
             }
         }
+    }
+
+    /// Drains a node unless a copy has nowhere to go, and returns the workloads that have to leave it.
+    async fn node_drain(&self, call: &ApiRequest) -> ApiResult {
+        let (state, _) = self.state().await?;
+        let (node, record) = node_of(&state, &call.parameter)?;
+        let (now, mut workloads) = (self.context().wall(), self.status().await.into_inner().workloads);
+        workloads.retain(|status| status.copies.iter().any(|copy| copy.node == record.name.as_str()));
+        // Whoever asks a second time waits for copies that are on their way.
+        let is_new = !state.workloads.drained.contains(&node);
+        for status in workloads.iter().filter(|status| is_new && status.state != WorkloadState::Stopping) {
+            if let Some(why) = status.why_immovable(now) {
+                let name = &status.name;
+                let message = format!("workload {name} cannot leave {}; {why}", record.name);
+                let hint = format!(
+                    "See what it lacks: postroad workload check {name}; or do without it: postroad workload stop {name}"
+                );
+                return Err(Failure::refused("AVAILABILITY_NO_SPARE", message).hint(hint));
+            }
+        }
+        self.propose(Action::Capability(WorkloadAction::Drain { node, is_drained: true }.into())).await?;
+        Ok(data(WorkloadPage { now, workloads }))
+    }
+
+    async fn node_resume(&self, call: &ApiRequest) -> ApiResult {
+        let (state, _) = self.state().await?;
+        let (node, record) = node_of(&state, &call.parameter)?;
+        self.propose(Action::Capability(WorkloadAction::Drain { node, is_drained: false }.into())).await?;
+        Ok(data(json!({ "node": record.name })))
     }
 
     /// `vouched=1` removes one of which something may still run.

@@ -14,8 +14,8 @@ use crate::{
 /// Take this node out of its cluster
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad leave --yes\n\n\
-                        The node must run. Its links must be removed first: postroad link list. To return, it must \
-                        join again from an empty data directory.")]
+                        The node must run. Its links must be removed first: postroad link list; and its workloads \
+                        moved: postroad node drain NAME. To return, it must join again from an empty data directory.")]
 pub struct Command {
     /// Do not ask for confirmation
     #[arg(long)]

@@ -1,4 +1,4 @@
-//! `postroad node`: runs this node; `postroad node list|show|remove` manage all of them.
+//! `postroad node`: runs this node; `postroad node list|show|drain|resume|remove` manage all of them.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use serde::Deserialize;
 use serde_json::json;
 
-use super::{Context, confirm, describe_domain, read, segment};
+use super::{Context, confirm, describe_domain, read, segment, workload::drain};
 use crate::{
     api::types,
     boot,
@@ -20,7 +20,7 @@ use crate::{
     system::logging,
 };
 
-/// Run this node; list, show and remove nodes
+/// Run this node; list, show, drain and remove nodes
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad node\n\n\
                         Without a verb it runs this node in the foreground until SIGTERM or Ctrl-C, and then stops it \
@@ -40,6 +40,20 @@ enum Verb {
     /// Show one node
     #[command(after_help = "Example: postroad node show web-1")]
     Show {
+        /// Its name
+        name: String,
+    },
+    /// Move the copies of all workloads to other nodes, and give this one no new ones
+    #[command(after_help = "Example: postroad node drain web-1\n\n\
+                            An only copy ends before the next one starts; one of several ends once another serves. Nothing \
+                            is done if a copy has nowhere to go. Its relay goes on: see postroad relay drain.")]
+    Drain {
+        /// Its name
+        name: String,
+    },
+    /// Let a drained node run workloads again
+    #[command(after_help = "Example: postroad node resume web-1")]
+    Resume {
         /// Its name
         name: String,
     },
@@ -89,6 +103,8 @@ impl Command {
             }
             Some(Verb::List) => list(context),
             Some(Verb::Show { name }) => show(context, name),
+            Some(Verb::Drain { name }) => drain::begin(context, segment(name)?),
+            Some(Verb::Resume { name }) => drain::end(context, segment(name)?),
             Some(Verb::ResetTime) => reset_time(context),
             Some(Verb::Remove { name, yes }) => {
                 confirm(

@@ -1,6 +1,7 @@
 //! `postroad workload`: programs that the cluster keeps running.
 
 mod check;
+pub(super) mod drain;
 mod explain;
 mod file;
 mod flags;

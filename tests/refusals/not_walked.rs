@@ -192,6 +192,8 @@ pub(crate) const NOT_WALKED: &[(&str, &[&str])] = &[
             "AVAILABILITY_STOPPED",
             "AVAILABILITY_NODE_NOT_LISTED",
             "AVAILABILITY_NODE_UNFIT",
+            "AVAILABILITY_NODE_DRAINED",
+            "AVAILABILITY_NO_SPARE",
             "NODE_HAS_WORKLOADS",
             "LOGS_ABSENT",
         ],

@@ -106,8 +106,10 @@ impl EffectHandler<Claimant> for ClaimantHandler {
             // The next node learns of it from the voters.
             Effect::SayEnded { epoch, next: _ } => {
                 let ended = Ended { node: self.workloads.node.me, epoch };
-                let voters = self.workloads.item(&self.workload).map(|item| item.lease.voters).unwrap_or_default();
-                for voter in voters {
+                // A node that may not run the workload any more does not see it either, and still owes its voters this.
+                let voters = self.workloads.item(&self.workload).map(|item| item.lease.voters);
+                let voters = voters.or_else(|| me.published().map(|(state, _)| state.policy.voters.clone()));
+                for voter in voters.unwrap_or_default() {
                     self.tell(voter, LeaseRequestKind::Ended(ended), me);
                 }
             }

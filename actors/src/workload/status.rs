@@ -4,7 +4,6 @@ use std::{collections::BTreeSet, time::Duration};
 
 use postroad_cluster::{
     id::{Name, NodeId},
-    printable::some,
     workload::{
         lease::{VoterId, Wanted},
         planner::{Agreed, Planner},
@@ -17,11 +16,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::component::StatusInput;
 
+mod reason;
+
 /// A copy that is replaced by another one is back within this.
 const REPLACED_WITHIN: Duration = Duration::from_mins(1);
 
 /// Why a removed node can take nothing over.
 const REMOVED: &str = "it was removed; a copy that it had ends within 11 min, if its host is off or hears of that";
+
+/// The same of one that is drained.
+pub const DRAINED: &str = "it is drained";
 
 /// A workload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -196,7 +200,11 @@ impl View<'_> {
     /// The nodes that may run it.
     fn candidates(&self, record: &WorkloadRecord) -> Vec<NodeId> {
         if record.has_lease() {
-            return record.lease.candidates.clone();
+            // Drained ones are shown too, so that nobody forgets them.
+            let (present, on) = (&record.lease.candidates, &record.spec.on);
+            let drained = self.planner.agreed.nodes.keys().filter(|node| self.planner.is_drained(**node));
+            let drained = drained.filter(|node| !present.contains(node) && (on.is_empty() || on.contains(node)));
+            return present.iter().chain(drained).copied().collect();
         }
         if !record.spec.on.is_empty() {
             // One that is out of reach may still have a copy, although it may not run one any more.
@@ -275,7 +283,7 @@ impl View<'_> {
             None if !self.planner.agreed.nodes.contains_key(&node) => Some(REMOVED),
             None => Some("it is silent"),
             Some(false) => Some("it runs no workloads: set run = \"on\" in [workload] of its postroad.toml"),
-            Some(true) => None,
+            Some(true) => self.planner.is_drained(node).then_some(DRAINED),
         };
         CandidateStatus {
             node: self.input.name(node),
@@ -362,116 +370,6 @@ impl WorkloadStatus {
         self.copies.iter().any(|copy| copy.is_old)
             && !self.copies.iter().any(hangs)
             && self.last_failure().is_none_or(|at| now.since(at) > REPLACED_WITHIN)
-    }
-
-    fn why(&self, now: WallTime) -> Option<String> {
-        match self.state {
-            WorkloadState::Running if self.copies.iter().any(|copy| copy.is_old) => {
-                let old = self.copies.iter().filter(|copy| copy.is_old).map(|copy| &copy.node);
-                let failure = self.newest_failure(now).map_or_else(String::new, |failure| format!("; {failure}"));
-                return Some(format!("still to be replaced, one after the other: {}{failure}", some(old)));
-            }
-            WorkloadState::Running if self.needs_lease() && self.voters.is_empty() => {
-                return Some(format!("one copy goes on alone once the others have ended{}", self.doubts()));
-            }
-            WorkloadState::Running | WorkloadState::Stopped => return None,
-            WorkloadState::Unknown => return Some("the leader was not reached".to_owned()),
-            WorkloadState::Degraded | WorkloadState::Down | WorkloadState::Stopping => {}
-        }
-        if self.voting() < self.majority() && !self.voters.is_empty() {
-            let silent = self.voters.iter().filter(|voter| voter.obstacle.is_some()).map(|voter| &voter.relay);
-            return Some(format!(
-                "{} of {} relays vote on it, and {} have to; missing: {}",
-                self.voting(),
-                self.voters.len(),
-                self.majority(),
-                some(silent)
-            ));
-        }
-        if self.state == WorkloadState::Stopping {
-            return Some(self.why_stopping());
-        }
-        let doubts = self.doubts();
-        if self.needs_lease() && self.voters.is_empty() && !doubts.is_empty() {
-            return Some(format!("it starts once nothing else of it can run{doubts}"));
-        }
-        let cause = self.why_missing(now);
-        Some(if self.wanted > 1 {
-            format!("{} of {} copies serve; {cause}", self.serving().count(), self.wanted)
-        } else {
-            cause
-        })
-    }
-
-    fn why_stopping(&self) -> String {
-        if !self.copies.is_empty() {
-            return format!("it ends on {}", some(self.copies.iter().map(|copy| &copy.node)));
-        }
-        let doubts = self.doubts();
-        match doubts.strip_prefix("; ") {
-            Some(doubts) if self.voters.is_empty() => doubts.to_owned(),
-            _ => "the last promises to run it have not ended yet".to_owned(),
-        }
-    }
-
-    /// The nodes that may have a copy that nobody sees, as an addition to a sentence.
-    fn doubts(&self) -> String {
-        let silent =
-            self.candidates.iter().filter_map(|candidate| Some((&candidate.node, candidate.obstacle.as_ref()?)));
-        let silent: Vec<String> = silent.map(|(node, obstacle)| format!("{node} ({obstacle})")).collect();
-        if silent.is_empty() {
-            return String::new();
-        }
-        format!("; nobody knows whether it still runs on {}", some(silent))
-    }
-
-    /// The nodes whose copies do not serve.
-    fn others(&self) -> impl Iterator<Item = &CandidateStatus> {
-        self.candidates.iter().filter(|candidate| self.serving().all(|copy| copy.node != candidate.node))
-    }
-
-    /// Where a copy has ended by itself last, and why, unless one serves there again.
-    fn newest_failure(&self, now: WallTime) -> Option<String> {
-        let failures = self.others().filter_map(|candidate| Some((candidate, candidate.failure.as_ref()?)));
-        let (candidate, (at, failure)) = failures.max_by_key(|(_, (at, _))| *at)?;
-        Some(format!("on {} it ended {} s ago: {failure}", candidate.node, now.since(*at).as_secs()))
-    }
-
-    /// Why a copy is missing.
-    fn why_missing(&self, now: WallTime) -> String {
-        if let Some(failure) = self.newest_failure(now) {
-            return failure;
-        }
-        if let (Some(next), false) = (&self.next, self.needs_lease()) {
-            let silent =
-                self.others().filter(|candidate| candidate.obstacle.is_some()).map(|candidate| &candidate.node);
-            let silent: Vec<&String> = silent.collect();
-            if !silent.is_empty() {
-                return format!("{next} gets the next one unless {} is back soon", some(silent));
-            }
-        }
-        if let Some((copy, obstacle)) = self.copies.iter().find_map(|copy| Some((copy, copy.obstacle.as_ref()?))) {
-            return format!("on {} {obstacle}", copy.node);
-        }
-        if !self.starting.is_empty() {
-            return format!("about to start it: {}", some(&self.starting));
-        }
-        if self.candidates.is_empty() {
-            return "no node runs workloads: set run = \"on\" in [workload] of a node's postroad.toml".to_owned();
-        }
-        if self.spares().next().is_none() {
-            let obstacles = self
-                .others()
-                .filter_map(|candidate| Some(format!("{}: {}", candidate.node, candidate.obstacle.as_ref()?)));
-            let obstacles: Vec<String> = obstacles.collect();
-            let which = if self.copies.is_empty() { "no node" } else { "no other node" };
-            return if obstacles.is_empty() {
-                format!("{which} may run it")
-            } else {
-                format!("{which} can run it; {}", some(obstacles))
-            };
-        }
-        "a node is about to start it".to_owned()
     }
 }
 

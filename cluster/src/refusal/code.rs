@@ -173,6 +173,8 @@ codes! {
     AVAILABILITY_STOPPED: Refused,
     /// The workload may not run on that node.
     AVAILABILITY_NODE_NOT_LISTED: Refused,
+    /// The node is drained of workloads.
+    AVAILABILITY_NODE_DRAINED: Refused,
     /// The workload has several copies, and the command is for a single one.
     AVAILABILITY_SEVERAL_COPIES: Refused,
     /// The workload is about to get a lease, or to lose it.

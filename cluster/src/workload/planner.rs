@@ -18,8 +18,7 @@ use super::{
     change::{Change, Step},
     lease::{Terms, VoterId, Wanted},
     limits::{
-        CANDIDATES_INTERVAL, CANDIDATES_MAX, FAILBACK_INTERVAL, ONLY_NODE_WAITS, PLAN_INTERVAL, REPLACED_AFTER,
-        REPORT_LASTS, REPORT_PAUSE, VOTERS_WAIT,
+        FAILBACK_INTERVAL, ONLY_NODE_WAITS, PLAN_INTERVAL, REPLACED_AFTER, REPORT_LASTS, REPORT_PAUSE, VOTERS_WAIT,
     },
     record::{WorkloadRecord, WorkloadRecords},
     view::{VoteReport, WorkloadReport},
@@ -33,6 +32,7 @@ use crate::{
 
 pub use self::placements::SeenCopies;
 
+mod candidates;
 mod placements;
 
 /// The state of the planning.
@@ -85,8 +85,10 @@ pub struct Agreed {
 pub struct NodeFacts {
     /// What it fails with.
     pub domain: FailureDomain,
-    /// Whether its role lets it run something.
+    /// Whether it may get a copy: its role lets it, and it is not drained.
     pub may_run: bool,
+    /// Whether its copies are to go to other nodes.
+    pub is_drained: bool,
     /// Whether it is a relay that stays in service.
     pub may_vote: bool,
 }
@@ -170,8 +172,9 @@ impl Agreed {
     pub fn of(records: &WorkloadRecords, cluster: &dyn ClusterInfo) -> Self {
         let facts = |(node, domain): (NodeId, &FailureDomain)| {
             let may_vote = cluster.check_role(node, Role::Relay).is_ok() && !cluster.is_draining(node);
-            let may_run = cluster.check_role(node, Role::Node).is_ok();
-            (node, NodeFacts { domain: domain.clone(), may_run, may_vote })
+            let is_drained = records.drained.contains(&node);
+            let may_run = cluster.check_role(node, Role::Node).is_ok() && !is_drained;
+            (node, NodeFacts { domain: domain.clone(), may_run, is_drained, may_vote })
         };
         Self { workloads: records.workloads.clone(), nodes: cluster.domains().into_iter().map(facts).collect() }
     }
@@ -360,37 +363,7 @@ impl Planner {
         };
         let on = &record.spec.on;
         let last = on.iter().rposition(|node| running.contains(node))?;
-        on[..last].iter().copied().find(|node| !running.contains(node) && is_well(node))
-    }
-
-    /// A node that says now that it runs workloads and now that it does not must not change every policy each time.
-    fn may_change_candidates(&self, now: MonotonicTime, name: &Name, record: &WorkloadRecord) -> bool {
-        let since = self.progress.get(name).map_or(now, |known| known.since);
-        record.lease.candidates.len() < 2 || now.duration_since(since) >= CANDIDATES_INTERVAL
-    }
-
-    /// The nodes that may run the workload, if they have to change.
-    fn candidates(&self, now: MonotonicTime, record: &WorkloadRecord) -> Option<Change> {
-        let present = &record.lease.candidates;
-        let mut wanted = record.spec.on.clone();
-        if wanted.is_empty() {
-            let is_host = |node: &NodeId| self.reports.get(node).map(|heard| heard.report.is_host);
-            let may = |node: &NodeId| {
-                self.agreed.nodes.get(node).is_some_and(|facts| facts.may_run) && !self.is_gone(now, *node)
-            };
-            wanted.extend(present.iter().filter(|node| may(node) && is_host(node) != Some(false)));
-            let mut others: Vec<NodeId> = self.agreed.nodes.keys().copied().filter(may).collect();
-            others.retain(|node| is_host(node) == Some(true) && !wanted.contains(node));
-            // Who is the first for fewer workloads comes first, so that not all run on one node.
-            others.sort_by_key(|node| (self.preferred_by(*node), *node));
-            wanted.extend(others);
-            wanted.truncate(CANDIDATES_MAX);
-        }
-        (!wanted.is_empty() && wanted != *present).then_some(Change::Candidates(wanted))
-    }
-
-    fn preferred_by(&self, node: NodeId) -> usize {
-        self.agreed.workloads.values().filter(|record| record.lease.candidates.first() == Some(&node)).count()
+        on[..last].iter().copied().find(|node| !running.contains(node) && !self.is_drained(*node) && is_well(node))
     }
 
     /// The next voter to be added or removed. A majority has to know the last change, and every promise of before has to

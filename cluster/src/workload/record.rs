@@ -18,11 +18,13 @@ use crate::id::{Name, NodeId, Version};
 pub struct WorkloadRecords {
     /// The workloads.
     pub workloads: BTreeMap<Name, WorkloadRecord>,
+    /// The nodes that give their copies to others, and get no new ones.
+    pub drained: BTreeSet<NodeId>,
 }
 
 impl Message for WorkloadRecords {
     const NAME: &'static str = "records of workloads";
-    const ADDED: usize = 1;
+    const ADDED: usize = 2;
 }
 
 /// A workload.

@@ -16,6 +16,7 @@ use crate::{
     refusal::{Refusal, code},
 };
 
+pub(super) mod drain;
 mod spec;
 
 pub(super) fn add(
@@ -231,6 +232,9 @@ pub(super) fn order(
             let last = known.stopped.take().and_then(|stopped| stopped.last);
             let last = last.filter(|last| known.lease.candidates.contains(last));
             known.lease.wanted = last.map_or(Wanted::Running, Wanted::OnlyOn);
+            for (node, placement) in &mut known.placements {
+                placement.is_leaving |= records.drained.contains(node);
+            }
             // Whatever was claimed of earlier epochs, there are higher ones now.
             known.lease.voters_version = voters_version(entry.version);
             format!("workload {name} is to run")
@@ -261,6 +265,7 @@ pub(super) fn order(
                 format!("Say which nodes run them, the preferred one first: postroad workload set {name} --on NODE"),
             ));
         }
+        CopyOrder::MoveTo(node) if records.drained.contains(&node) => return Err(drain::refusal(node, cluster)),
         CopyOrder::MoveTo(node) => {
             admit(name, known, node, cluster)?;
             if !known.has_lease() {
@@ -281,10 +286,10 @@ pub(super) fn order(
 /// Makes sure that a node may run the workload.
 fn admit(name: &Name, known: &mut WorkloadRecord, node: NodeId, cluster: &dyn ClusterInfo) -> Result<(), Refusal> {
     cluster.check_role(node, Role::Node)?;
-    if known.lease.candidates.contains(&node) || !known.has_lease() && known.spec.on.contains(&node) {
+    if known.lease.candidates.contains(&node) {
         return Ok(());
     }
-    if !known.spec.on.is_empty() {
+    if !known.spec.on.is_empty() && !known.spec.on.contains(&node) {
         let node = name_of(node, cluster);
         return Err(Refusal::new(
             code::AVAILABILITY_NODE_NOT_LISTED,
@@ -384,48 +389,6 @@ fn change_voters(known: &mut WorkloadRecord, entry: Entry, change: impl FnOnce(&
     known.former_voters.clone_from(&known.lease.voters);
     change(&mut known.lease.voters);
     known.lease.voters_version = voters_version(entry.version);
-}
-
-/// Refuses to remove a node that a workload needs.
-pub(super) fn check_removal(records: &WorkloadRecords, node: NodeId, name: &Name) -> Result<(), Refusal> {
-    for (workload, record) in &records.workloads {
-        if record.spec.on.contains(&node) {
-            return Err(Refusal::new(
-                code::NODE_HAS_WORKLOADS,
-                format!("the workload {workload} may run on {name}"),
-                take_off(workload, record, name),
-            ));
-        }
-        if record.spec.consumers.contains_key(&node) {
-            return Err(Refusal::new(
-                code::NODE_HAS_WORKLOADS,
-                format!("programs on {name} connect to the workload {workload}"),
-                format!("End that first: postroad workload set {workload} --no-from {name}"),
-            ));
-        }
-        if record.lease.voters.contains(&VoterId::of(node)) {
-            return Err(Refusal::new(
-                code::NODE_VOTES,
-                format!("{name} votes on which node runs the workload {workload}"),
-                format!(
-                    "Where a fourth relay is, drain this one, and the other takes its place within a minute: postroad relay \
-                     drain {name}"
-                ),
-            ));
-        }
-    }
-    Ok(())
-}
-
-/// How a workload no longer needs a node.
-fn take_off(workload: &Name, record: &WorkloadRecord, name: &Name) -> String {
-    let others = record.spec.on.len() - 1;
-    if others == 0 {
-        return format!("Let others run it first: postroad workload set {workload} --on any");
-    }
-    let copies =
-        if record.spec.policy.copies as usize > others { format!(" --copies {others}") } else { String::new() };
-    format!("Take it off first: postroad workload set {workload} --off {name}{copies}")
 }
 
 fn name_of(node: NodeId, cluster: &dyn ClusterInfo) -> String {

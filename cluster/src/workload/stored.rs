@@ -1,7 +1,7 @@
 //! The records of workloads as they are stored. Inside a map they cannot grow, so what the first release did not have is in a
 //! second one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_core::codec::{Message, Part, part};
 use serde::{Deserialize, Serialize};
@@ -17,6 +17,8 @@ pub(super) struct StoredRecords {
     workloads: BTreeMap<Name, WorkloadRecord>,
     #[serde(default)]
     added: BTreeMap<Name, Part<AddedFields>>,
+    #[serde(default)]
+    drained: BTreeSet<NodeId>,
 }
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
@@ -37,7 +39,7 @@ impl From<WorkloadRecords> for StoredRecords {
             (name.clone(), Part(AddedFields { policy, placements }))
         });
         let added = added.filter(|(_, fields)| fields.0 != AddedFields::default()).collect();
-        Self { workloads: records.workloads, added }
+        Self { workloads: records.workloads, added, drained: records.drained }
     }
 }
 
@@ -49,6 +51,6 @@ impl From<StoredRecords> for WorkloadRecords {
                 (record.spec.policy, record.placements) = (policy, placements);
             }
         }
-        Self { workloads }
+        Self { workloads, drained: stored.drained }
     }
 }

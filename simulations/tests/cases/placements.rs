@@ -16,8 +16,8 @@ use tokio::time::Instant;
 use crate::{
     support::{run, seconds, until, within},
     workload::{
-        AMS, DB, ENTRANCE, FRA, PAR, PORT, WEB, answer, api, change, connect, cut, next_byte, order, record, spec,
-        world_with,
+        AMS, DB, ENTRANCE, FRA, PAR, PORT, WEB, answer, api, change, connect, cut, drain, next_byte, order, record,
+        spec, world_with,
     },
 };
 
@@ -237,6 +237,24 @@ fn av20_a_change_leaves_enough_copies() {
         assert_eq!(places(&world), [], "no node starts it by itself");
         order(&world, CopyOrder::Start).await;
         until("both run", seconds(20), || places(&world) == hosts(&[WEB, DB])).await;
+    });
+}
+
+// Case A8: a node is drained in the middle of an update. Both end, and a copy answers all the while.
+#[test]
+fn a8_a_drain_during_an_update_leaves_enough_copies() {
+    run(|| async {
+        let world = running(87, &[WEB, DB, PAR], TWO).await;
+        order(&world, CopyOrder::Restart).await;
+        tokio::time::sleep(seconds(2)).await;
+        drain(&world, DB, true).await;
+        for _ in 0..30 {
+            answers(&world, AMS, 1).await;
+            tokio::time::sleep(seconds(1)).await;
+        }
+        assert_eq!(places(&world), hosts(&[PAR, WEB]));
+        let known = record(&world);
+        assert!(known.placements.values().all(|placed| placed.copy_version == known.copy_version), "{known:?}");
     });
 }
 

@@ -63,6 +63,10 @@ pub(crate) async fn order(world: &World, order: CopyOrder) {
     change(world, WorkloadAction::Order { name: api(), order }).await;
 }
 
+pub(crate) async fn drain(world: &World, index: usize, is_drained: bool) {
+    change(world, WorkloadAction::Drain { node: world.hosts[index].id.unwrap(), is_drained }).await;
+}
+
 pub(crate) fn record(world: &World) -> WorkloadRecord {
     let controls = world.hosts.iter().filter_map(|host| host.node.as_ref()?.control().consensus.clone());
     let state = controls.map(|consensus| consensus.state()).max_by_key(|state| state.version).unwrap();
@@ -163,6 +167,33 @@ fn a2_a_node_that_hears_no_answer_ends_its_copy() {
         }
         let took = until("its copy ends", seconds(8), || place(&world).is_none()).await;
         assert!(took > seconds(2), "a short silence ends nothing: {took:?}");
+        moved(&world, DB, seconds(20)).await;
+        assert_eq!(world.copies.doubles(), Vec::<String>::new());
+    });
+}
+
+// Case A8: a drained node ends its copy and says so, and the next one starts at once. While no other node is there, it keeps it.
+#[test]
+fn a8_a_drained_node_hands_its_copy_over() {
+    run(|| async {
+        let mut world = running(56).await;
+        drain(&world, WEB, true).await;
+        until("its copy ends", seconds(5), || place(&world) != Some(host(WEB))).await;
+        println!("no copy ran for {:?}", moved(&world, DB, seconds(3)).await);
+
+        order(&world, CopyOrder::Restart).await;
+        drain(&world, WEB, false).await;
+        drain(&world, DB, true).await;
+        moved(&world, WEB, seconds(6)).await;
+
+        drain(&world, DB, false).await;
+        world.crash(DB);
+        tokio::time::sleep(seconds(16)).await;
+        let before = world.copies.running(&api());
+        drain(&world, WEB, true).await;
+        tokio::time::sleep(seconds(10)).await;
+        assert_eq!(world.copies.running(&api()), before);
+        world.start(DB).await.unwrap();
         moved(&world, DB, seconds(20)).await;
         assert_eq!(world.copies.doubles(), Vec::<String>::new());
     });

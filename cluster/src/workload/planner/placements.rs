@@ -304,7 +304,7 @@ impl Copies {
         let is_fit = |node: &NodeId| {
             // Where none serves, the program is to blame and not a node.
             let fails_alone = !serving.is_empty() && seen.is_some_and(|seen| seen.failed.contains_key(node));
-            is_listed(record, *node)
+            may_stay(planner, record, *node)
                 && planner.agreed.nodes.contains_key(node)
                 && planner.silence(now, *node) < grace
                 && !fails_alone
@@ -329,7 +329,16 @@ impl Copies {
                 record.spec.policy.failback_delay_seconds.and_then(|_| on.iter().position(|known| known == node));
             let moves_away = matches!(record.lease.wanted, Wanted::OnlyOn(other) if other != *node);
             let is_old = is_old(record, *node);
-            (!self.serving.contains(node), !is_listed(record, *node), moves_away, is_old, rank, is_new, shared, *node)
+            (
+                !self.serving.contains(node),
+                !may_stay(planner, record, *node),
+                moves_away,
+                is_old,
+                rank,
+                is_new,
+                shared,
+                *node,
+            )
         };
         // One that is just coming up is there to take another's place.
         let can_end = |node: &NodeId| {
@@ -355,6 +364,6 @@ fn is_old(record: &WorkloadRecord, node: NodeId) -> bool {
     record.placements[&node].copy_version < record.copy_version
 }
 
-fn is_listed(record: &WorkloadRecord, node: NodeId) -> bool {
-    record.spec.on.is_empty() || record.spec.on.contains(&node)
+fn may_stay(planner: &Planner, record: &WorkloadRecord, node: NodeId) -> bool {
+    (record.spec.on.is_empty() || record.spec.on.contains(&node)) && !planner.is_drained(node)
 }

@@ -1,0 +1,139 @@
+//! Why a workload is not as it was asked to be, in a sentence.
+
+use postroad_cluster::printable::some;
+use postroad_core::time::WallTime;
+
+use super::{CandidateStatus, DRAINED, REPLACED_WITHIN, WorkloadState, WorkloadStatus};
+
+impl WorkloadStatus {
+    /// Why no other node could take one of its copies now, if so. One on which the program has just failed would fail again.
+    #[must_use]
+    pub fn why_immovable(&self, now: WallTime) -> Option<String> {
+        let has_failed = |candidate: &CandidateStatus| {
+            candidate.failure.as_ref().is_some_and(|(at, _)| now.since(*at) <= REPLACED_WITHIN)
+        };
+        let is_spare = |candidate: &CandidateStatus| self.spares().any(|spare| spare == candidate.node);
+        if self.others().any(|candidate| is_spare(candidate) && !has_failed(candidate)) {
+            return None;
+        }
+        let obstacles = self.others().filter_map(|candidate| {
+            let why = candidate.obstacle.as_ref().or_else(|| Some(&candidate.failure.as_ref()?.1))?;
+            Some(format!("{}: {why}", candidate.node))
+        });
+        let obstacles: Vec<String> = obstacles.collect();
+        Some(if obstacles.is_empty() { "no other node is free to run it".to_owned() } else { some(obstacles) })
+    }
+
+    /// The nodes that do not say what runs on them, each with the reason.
+    fn unseen(&self) -> impl Iterator<Item = (&String, &String)> {
+        let unfit =
+            self.candidates.iter().filter_map(|candidate| Some((&candidate.node, candidate.obstacle.as_ref()?)));
+        unfit.filter(|(_, obstacle)| *obstacle != DRAINED)
+    }
+
+    pub(super) fn why(&self, now: WallTime) -> Option<String> {
+        match self.state {
+            WorkloadState::Running if self.copies.iter().any(|copy| copy.is_old) => {
+                let old = self.copies.iter().filter(|copy| copy.is_old).map(|copy| &copy.node);
+                let failure = self.newest_failure(now).map_or_else(String::new, |failure| format!("; {failure}"));
+                return Some(format!("still to be replaced, one after the other: {}{failure}", some(old)));
+            }
+            WorkloadState::Running if self.needs_lease() && self.voters.is_empty() => {
+                return Some(format!("one copy goes on alone once the others have ended{}", self.doubts()));
+            }
+            WorkloadState::Running | WorkloadState::Stopped => return None,
+            WorkloadState::Unknown => return Some("the leader was not reached".to_owned()),
+            WorkloadState::Degraded | WorkloadState::Down | WorkloadState::Stopping => {}
+        }
+        if self.voting() < self.majority() && !self.voters.is_empty() {
+            let silent = self.voters.iter().filter(|voter| voter.obstacle.is_some()).map(|voter| &voter.relay);
+            return Some(format!(
+                "{} of {} relays vote on it, and {} have to; missing: {}",
+                self.voting(),
+                self.voters.len(),
+                self.majority(),
+                some(silent)
+            ));
+        }
+        if self.state == WorkloadState::Stopping {
+            return Some(self.why_stopping());
+        }
+        let doubts = self.doubts();
+        if self.needs_lease() && self.voters.is_empty() && !doubts.is_empty() {
+            return Some(format!("it starts once nothing else of it can run{doubts}"));
+        }
+        let cause = self.why_missing(now);
+        Some(if self.wanted > 1 {
+            format!("{} of {} copies serve; {cause}", self.serving().count(), self.wanted)
+        } else {
+            cause
+        })
+    }
+
+    fn why_stopping(&self) -> String {
+        if !self.copies.is_empty() {
+            return format!("it ends on {}", some(self.copies.iter().map(|copy| &copy.node)));
+        }
+        let doubts = self.doubts();
+        match doubts.strip_prefix("; ") {
+            Some(doubts) if self.voters.is_empty() => doubts.to_owned(),
+            _ => "the last promises to run it have not ended yet".to_owned(),
+        }
+    }
+
+    /// The nodes that may have a copy that nobody sees, as an addition to a sentence.
+    fn doubts(&self) -> String {
+        let silent: Vec<String> = self.unseen().map(|(node, obstacle)| format!("{node} ({obstacle})")).collect();
+        if silent.is_empty() {
+            return String::new();
+        }
+        format!("; nobody knows whether it still runs on {}", some(silent))
+    }
+
+    /// The nodes whose copies do not serve.
+    fn others(&self) -> impl Iterator<Item = &CandidateStatus> {
+        self.candidates.iter().filter(|candidate| self.serving().all(|copy| copy.node != candidate.node))
+    }
+
+    /// Where a copy has ended by itself last, and why, unless one serves there again.
+    fn newest_failure(&self, now: WallTime) -> Option<String> {
+        let failures = self.others().filter_map(|candidate| Some((candidate, candidate.failure.as_ref()?)));
+        let (candidate, (at, failure)) = failures.max_by_key(|(_, (at, _))| *at)?;
+        Some(format!("on {} it ended {} s ago: {failure}", candidate.node, now.since(*at).as_secs()))
+    }
+
+    /// Why a copy is missing.
+    fn why_missing(&self, now: WallTime) -> String {
+        if let Some(failure) = self.newest_failure(now) {
+            return failure;
+        }
+        if let (Some(next), false) = (&self.next, self.needs_lease()) {
+            let silent: Vec<&String> = self.unseen().map(|(node, _)| node).collect();
+            if !silent.is_empty() {
+                return format!("{next} gets the next one unless {} is back soon", some(silent));
+            }
+        }
+        if let Some((copy, obstacle)) = self.copies.iter().find_map(|copy| Some((copy, copy.obstacle.as_ref()?))) {
+            return format!("on {} {obstacle}", copy.node);
+        }
+        if !self.starting.is_empty() {
+            return format!("about to start it: {}", some(&self.starting));
+        }
+        if self.candidates.is_empty() {
+            return "no node runs workloads: set run = \"on\" in [workload] of a node's postroad.toml".to_owned();
+        }
+        if self.spares().next().is_none() {
+            let obstacles = self
+                .others()
+                .filter_map(|candidate| Some(format!("{}: {}", candidate.node, candidate.obstacle.as_ref()?)));
+            let obstacles: Vec<String> = obstacles.collect();
+            let which = if self.copies.is_empty() { "no node" } else { "no other node" };
+            return if obstacles.is_empty() {
+                format!("{which} may run it")
+            } else {
+                format!("{which} can run it; {}", some(obstacles))
+            };
+        }
+        "a node is about to start it".to_owned()
+    }
+}

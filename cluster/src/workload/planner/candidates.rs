@@ -1,0 +1,60 @@
+//! Which nodes may run the only copy of a workload. One that is taken from them ends its copy, and gives its promises back once
+//! that is proved, so that the next one starts at once.
+
+use postroad_core::time::MonotonicTime;
+
+use super::Planner;
+use crate::{
+    id::{Name, NodeId},
+    workload::{
+        change::Change,
+        limits::{CANDIDATES_INTERVAL, CANDIDATES_MAX},
+        record::WorkloadRecord,
+    },
+};
+
+impl Planner {
+    /// Whether the copies of a node are to go to others.
+    #[must_use]
+    pub fn is_drained(&self, node: NodeId) -> bool {
+        self.agreed.nodes.get(&node).is_some_and(|facts| facts.is_drained)
+    }
+
+    /// A node that says now that it runs workloads and now that it does not must not change every policy each time.
+    pub(super) fn may_change_candidates(&self, now: MonotonicTime, name: &Name, record: &WorkloadRecord) -> bool {
+        let since = self.progress.get(name).map_or(now, |known| known.since);
+        let present = &record.lease.candidates;
+        let is_asked_for = !record.spec.on.is_empty() || present.iter().any(|node| self.is_drained(*node));
+        is_asked_for || present.len() < 2 || now.duration_since(since) >= CANDIDATES_INTERVAL
+    }
+
+    /// The nodes that may run the workload, if they have to change.
+    pub(super) fn candidates(&self, now: MonotonicTime, record: &WorkloadRecord) -> Option<Change> {
+        let present = &record.lease.candidates;
+        let is_host = |node: &NodeId| self.reports.get(node).map(|heard| heard.report.is_host);
+        let mut wanted = record.spec.on.clone();
+        if wanted.is_empty() {
+            let may = |node: &NodeId| {
+                self.agreed.nodes.get(node).is_some_and(|facts| facts.may_run) && !self.is_gone(now, *node)
+            };
+            wanted.extend(present.iter().filter(|node| may(node) && is_host(node) != Some(false)));
+            let mut others: Vec<NodeId> = self.agreed.nodes.keys().copied().filter(may).collect();
+            others.retain(|node| is_host(node) == Some(true) && !wanted.contains(node));
+            // Who is the first for fewer workloads comes first, so that not all run on one node.
+            others.sort_by_key(|node| (self.preferred_by(*node), *node));
+            wanted.extend(others);
+            wanted.truncate(CANDIDATES_MAX);
+        }
+        wanted.retain(|node| !self.is_drained(*node));
+        // A drained node keeps its copy until another one could run it.
+        let has_successor = wanted.iter().any(|node| self.is_heard(now, *node) && is_host(node) == Some(true));
+        if !has_successor && present.iter().any(|node| self.is_drained(*node)) {
+            return None;
+        }
+        (!wanted.is_empty() && wanted != *present).then_some(Change::Candidates(wanted))
+    }
+
+    pub(super) fn preferred_by(&self, node: NodeId) -> usize {
+        self.agreed.workloads.values().filter(|record| record.lease.candidates.first() == Some(&node)).count()
+    }
+}

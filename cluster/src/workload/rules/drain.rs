@@ -1,0 +1,94 @@
+//! Nodes that are taken out of service: drained of their copies, or removed.
+
+use super::name_of;
+use crate::{
+    capability::{Applied, ClusterInfo, Entry},
+    id::{Name, NodeId, Role},
+    refusal::{Refusal, code},
+    workload::{
+        lease::{VoterId, Wanted},
+        record::{WorkloadRecord, WorkloadRecords},
+    },
+};
+
+/// Notes whether a node is drained. The leader moves its copies, since only that knows who could take them.
+pub(crate) fn set(
+    records: &mut WorkloadRecords,
+    node: NodeId,
+    is_drained: bool,
+    cluster: &dyn ClusterInfo,
+) -> Result<Applied, Refusal> {
+    cluster.check_role(node, Role::Node)?;
+    let has_changed = if is_drained { records.drained.insert(node) } else { records.drained.remove(&node) };
+    if !has_changed {
+        return Ok(Applied::Unchanged);
+    }
+    records.drained.retain(|node| cluster.node_name(*node).is_some());
+    let what = if is_drained { "is drained of workloads" } else { "may run workloads again" };
+    Ok(Applied::audited(format!("node {} {what}", name_of(node, cluster))))
+}
+
+/// Where this entry has the only copy start on a drained node, another one starts it: it would have to move at once.
+pub(crate) fn divert_starts(records: &mut WorkloadRecords, entry: Entry) {
+    let WorkloadRecords { workloads, drained } = records;
+    for lease in workloads.values_mut().map(|record| &mut record.lease) {
+        if lease.revision == entry.version.0
+            && matches!(lease.wanted, Wanted::OnlyOn(only) if drained.contains(&only))
+            && let Some(other) = lease.candidates.iter().find(|node| !drained.contains(node))
+        {
+            lease.wanted = Wanted::OnlyOn(*other);
+        }
+    }
+}
+
+/// Why no copy moves to a drained node.
+pub(super) fn refusal(node: NodeId, cluster: &dyn ClusterInfo) -> Refusal {
+    let node = name_of(node, cluster);
+    Refusal::new(
+        code::AVAILABILITY_NODE_DRAINED,
+        format!("{node} is drained"),
+        format!("Let it run workloads again: postroad node resume {node}"),
+    )
+}
+
+/// Refuses to remove a node that a workload needs.
+pub(crate) fn check_removal(records: &WorkloadRecords, node: NodeId, name: &Name) -> Result<(), Refusal> {
+    for (workload, record) in &records.workloads {
+        if record.spec.on.contains(&node) {
+            return Err(Refusal::new(
+                code::NODE_HAS_WORKLOADS,
+                format!("the workload {workload} may run on {name}"),
+                take_off(workload, record, name),
+            ));
+        }
+        if record.spec.consumers.contains_key(&node) {
+            return Err(Refusal::new(
+                code::NODE_HAS_WORKLOADS,
+                format!("programs on {name} connect to the workload {workload}"),
+                format!("End that first: postroad workload set {workload} --no-from {name}"),
+            ));
+        }
+        if record.lease.voters.contains(&VoterId::of(node)) {
+            return Err(Refusal::new(
+                code::NODE_VOTES,
+                format!("{name} votes on which node runs the workload {workload}"),
+                format!(
+                    "Where a fourth relay is, drain this one, and the other takes its place within a minute: postroad relay \
+                     drain {name}"
+                ),
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// How a workload no longer needs a node.
+fn take_off(workload: &Name, record: &WorkloadRecord, name: &Name) -> String {
+    let others = record.spec.on.len() - 1;
+    if others == 0 {
+        return format!("Let others run it first: postroad workload set {workload} --on any");
+    }
+    let copies =
+        if record.spec.policy.copies as usize > others { format!(" --copies {others}") } else { String::new() };
+    format!("Take it off first: postroad workload set {workload} --off {name}{copies}")
+}

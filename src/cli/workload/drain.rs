@@ -1,0 +1,44 @@
+//! `postroad node drain|resume`: a node gives its copies to others, and takes some again.
+
+use axum::http::Method;
+use postroad_actors::workload::status::WorkloadState;
+use serde_json::json;
+
+use super::wait;
+use crate::{
+    api::types::WorkloadPage,
+    cli::{Context, read},
+    output::{errors::Failure, progress::ProgressOutput, result::Output},
+};
+
+/// Drains a node, and waits until each of its workloads runs without it.
+pub(in crate::cli) fn begin(context: &Context, node: &str) -> Result<Output, Failure> {
+    let page: WorkloadPage =
+        read(&context.ask(Method::POST, &format!("/api/nodes/{node}/drain"), Some(&json!({})))?)?;
+    let progress = ProgressOutput::new(context.style, context.global.json);
+    let undo = format!("To undo: postroad node resume {node}");
+    let mut moved = Vec::new();
+    for before in &page.workloads {
+        let output = wait(context, &before.name, Some(before), |status| {
+            let is_whole = status.is_settled() || status.state == WorkloadState::Stopped;
+            is_whole && status.copies.iter().all(|copy| copy.node != node)
+        })?;
+        progress.line(&output.human);
+        if output.exit.is_some() {
+            let name = &before.name;
+            let human =
+                format!("{name} has not moved yet, and the drain goes on: postroad workload show {name}\n{undo}");
+            let data = json!({ "node": node, "moved": moved, "waits_for": output.data });
+            return Ok(Output { data, human, ..output });
+        }
+        moved.push(output.data);
+    }
+    Ok(Output::new(json!({ "node": node, "moved": moved }), format!("{node} is drained of workloads\n{undo}")))
+}
+
+/// Lets a node run workloads again.
+pub(in crate::cli) fn end(context: &Context, node: &str) -> Result<Output, Failure> {
+    let output = context.ask(Method::POST, &format!("/api/nodes/{node}/resume"), Some(&json!({})))?;
+    let human = format!("{node} may run workloads again; only those with a failback return to it by themselves");
+    Ok(Output { human, ..output })
+}
