@@ -217,7 +217,8 @@ fn requests_reach_the_copy_wherever_it_runs() {
     join_relays(&mut hosts);
     let ([port, entrance], program) = (free_ports(), hosts.path("api").display().to_string());
     let add = format!("workload add api --run {program} --env PORT={port} --port {port} --on fra-1 --on par-1");
-    hosts.say(0, &add).done();
+    refused(hosts.say(0, &format!("{add} --health up")), "WORKLOAD_INVALID");
+    hosts.say(0, &format!("{add} --health /up")).done();
     let hint = refused(hosts.say(0, &format!("workload set api --from ams-1=127.0.0.1:{port}")), "WORKLOAD_INVALID");
     assert!(hint.contains("--from ams-1=127.0.0.1:"), "{hint}");
     hosts.say(0, &format!("workload set api --from ams-1=127.0.0.1:{entrance}")).done();

@@ -2,7 +2,7 @@
 //!
 //! - `claimant`: the actor that wants the lease of one workload, or holds it, and runs the copy
 //! - `placement`: the actor that runs one of several copies
-//! - `lifecycle`: what both do with a copy
+//! - `lifecycle`: what both do with a copy; `readiness`: how they ask it whether it is well
 //! - `voter`: the actor of a relay that votes on one workload
 //! - `planner`: the actor that has the cluster agree on who may run what, and who votes
 //! - `copies`: the copies of this node
@@ -14,6 +14,7 @@ mod lifecycle;
 mod placement;
 mod planner;
 mod problems;
+mod readiness;
 pub mod status;
 mod voter;
 
@@ -281,6 +282,12 @@ impl Workloads {
         closed.collect()
     }
 
+    /// Whether the only copy has a health check that it does not pass.
+    fn is_unready(&self, workload: &Name) -> bool {
+        let claimant = addresses::claimant(&self.node.registry, workload).and_then(|claimant| claimant.published());
+        self.copies.health_check(workload).is_some() && claimant.is_some_and(|(claimant, _)| !claimant.is_ready())
+    }
+
     fn votes(&self) -> impl Iterator<Item = (Name, VoteReport)> + '_ {
         addresses::workloads(&self.node.registry, VOTERS).into_iter().filter_map(|workload| {
             let (voter, _) = addresses::voter(&self.node.registry, &workload)?.published()?;
@@ -340,6 +347,7 @@ impl Component for Workloads {
         });
         report.workloads.placements = placed.collect();
         report.workloads.closed = self.closed();
+        report.workloads.unready = self.copies.running().into_iter().filter(|name| self.is_unready(name)).collect();
     }
 
     fn heard(&self, from: NodeId, report: &FleetReport) {

@@ -9,6 +9,7 @@
 //! | what a node sees and reports | [`view`] |
 //! | at most one node runs the only copy, whatever fails | [`lease`] |
 //! | a node runs one of several copies | [`placement`] |
+//! | whether a copy is well | [`readiness`] |
 //! | what nodes and relays tell each other about that | [`wire`] |
 //! | how the programs of other nodes reach it | `links` |
 //! | where those connect, or send HTTP requests | [`entrance`] |
@@ -41,6 +42,7 @@ pub(crate) mod links;
 pub mod placement;
 pub mod planner;
 pub mod policy;
+pub mod readiness;
 pub mod record;
 pub mod request;
 mod rules;
@@ -110,12 +112,29 @@ pub enum WorkloadAction {
         /// Whether it is to be empty.
         is_drained: bool,
     },
+    /// Adds or changes a workload that has a health check, which control nodes of earlier releases do not know.
+    DescribeChecked {
+        /// Its name.
+        name: Name,
+        /// What it becomes, as a whole.
+        spec: Box<WorkloadSpec>,
+        /// How many copies it has, and how they are replaced.
+        #[serde(with = "part")]
+        policy: Policy,
+        /// The version of it that the proposer changed; nothing if it is new.
+        changed: Option<Version>,
+        /// The path that its check requests.
+        health: String,
+    },
 }
 
 impl WorkloadAction {
     /// Adds a workload, or changes the version `changed` of it.
     #[must_use]
-    pub fn describe(name: Name, spec: Box<WorkloadSpec>, changed: Option<Version>) -> Self {
+    pub fn describe(name: Name, mut spec: Box<WorkloadSpec>, changed: Option<Version>) -> Self {
+        if let Some(health) = spec.health.take() {
+            return Self::DescribeChecked { name, policy: spec.policy, spec, changed, health };
+        }
         match (spec.policy, changed) {
             (policy, _) if policy != Policy::default() => Self::Describe { name, spec, policy, changed },
             (_, None) => Self::Add { name, spec },
@@ -144,11 +163,11 @@ impl Capability for Workload {
             WorkloadAction::Order { name, order } => rules::order(records, entry, &name, order, cluster),
             WorkloadAction::Plan { steps } => Ok(rules::plan(records, entry, steps, cluster)),
             WorkloadAction::Describe { name, spec, policy, changed } => {
-                let spec = WorkloadSpec { policy, ..*spec };
-                match changed {
-                    None => rules::add(records, entry, name, spec, cluster),
-                    Some(changed) => rules::set(records, entry, &name, spec, changed, cluster),
-                }
+                rules::add_or_set(records, entry, name, WorkloadSpec { policy, ..*spec }, changed, cluster)
+            }
+            WorkloadAction::DescribeChecked { name, spec, policy, changed, health } => {
+                let spec = WorkloadSpec { policy, health: Some(health), ..*spec };
+                rules::add_or_set(records, entry, name, spec, changed, cluster)
             }
         }?;
         rules::drain::divert_starts(records, entry);

@@ -297,6 +297,7 @@ fn workloads(golden: &mut Golden) {
         port: Some(8_080),
         consumers: BTreeMap::from([(NodeId(300), "127.0.0.1:9000".to_owned())]),
         policy: Policy::default(),
+        health: None,
     };
     let order = |order| WorkloadAction::Order { name: name("api"), order };
     let steps = [
@@ -334,6 +335,7 @@ fn workloads(golden: &mut Golden) {
         stopped: Some(Stopped { at, last: Some(NodeId(3)) }),
         placements: BTreeMap::new(),
     };
+    checked_copies(golden, record.clone());
     several_copies(golden, record.clone());
     golden.check(
         "workload.records",
@@ -414,6 +416,18 @@ fn several_copies(golden: &mut Golden, mut record: WorkloadRecord) {
     let closed = ClosedEntrance { reason: "the port is in use".to_owned() };
     let closed = [(name("api"), Part(closed))].into();
     golden.check("workload.report.closed", &WorkloadReport { closed, ..WorkloadReport::default() });
+}
+
+/// A workload that has a health check, from one that has none.
+fn checked_copies(golden: &mut Golden, mut record: WorkloadRecord) {
+    record.spec.health = Some("/up".to_owned());
+    let action = WorkloadAction::describe(name("api"), Box::new(record.spec.clone()), None);
+    golden.check("command.workload.describe.checked", &command(Action::Capability(action.into())));
+    let checks = record.spec.health_check().map(|check| (name("api"), Part(check))).into_iter().collect();
+    golden.check("workload.view.checks", &WorkloadView { checks, ..WorkloadView::default() });
+    golden.check("workload.report.unready", &WorkloadReport { unready: [name("api")].into(), ..Default::default() });
+    let workloads = [(name("api"), record)].into();
+    golden.check("workload.records.checked", &WorkloadRecords { workloads, drained: BTreeSet::new() });
 }
 
 fn leases(golden: &mut Golden) {

@@ -28,6 +28,8 @@ mod lanes;
 mod packet_size;
 #[path = "cases/placements.rs"]
 mod placements;
+#[path = "cases/readiness.rs"]
+mod readiness;
 #[path = "cases/recovery.rs"]
 mod recovery;
 #[path = "cases/relays.rs"]

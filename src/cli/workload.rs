@@ -297,7 +297,7 @@ fn set(context: &Context, name: &Name, flags: &Flags, removals: &Removals<'_>) -
 }
 
 fn set_to(context: &Context, name: &Name, before: &Workload, spec: WorkloadSpec) -> Result<Output, Failure> {
-    let runs_other = spec.program != before.spec.program;
+    let runs_other = spec.program != before.spec.program || spec.health != before.spec.health;
     let kind = |spec: &WorkloadSpec| (spec.policy.copies, spec.policy.available_mode);
     let moves = spec.on != before.spec.on || kind(&spec) != kind(&before.spec);
     let undo = undo::command(name, &before.spec, &spec);
@@ -387,7 +387,7 @@ fn order(context: &Context, name: &Name, order: &WorkloadOrder) -> Result<Output
         WorkloadOrder::Start => runs(status),
         WorkloadOrder::Stop => status.state == WorkloadState::Stopped,
         WorkloadOrder::Restart => is_replaced(before, status),
-        WorkloadOrder::Move { to } => !status.copies.is_empty() && status.copies.iter().all(|copy| copy.node == *to),
+        WorkloadOrder::Move { to } => runs(status) && status.copies.iter().all(|copy| copy.node == *to),
     })?;
     match (order, output.exit) {
         (WorkloadOrder::Move { to }, Some(_)) => {

@@ -11,13 +11,15 @@ use postroad_cluster::{
             claimant::{Cause, Claimant, Effect, Event},
             keeper::{Deadline, Order},
         },
+        readiness::{HealthCheck, Readiness},
         wire::{LeaseRequest, LeaseRequestKind, LeaseResponse},
     },
 };
 use postroad_core::codec;
 use postroad_runtime::{actor::EffectHandler, handle::Handle};
 
-use super::{Workloads, copies::Asked};
+use super::{Workloads, copies::Asked, readiness};
+use crate::ports::sleep;
 
 type Me = Handle<Claimant>;
 
@@ -75,6 +77,7 @@ impl ClaimantHandler {
             Some(copy) => {
                 self.workloads.copies.start(&self.workload, epoch, copy, deadline);
                 self.watch(me);
+                self.watch_health(false, me);
             }
             // The node may not run it any more.
             None => _ = me.send(Event::Gone { epoch, cause: Cause::Kept }),
@@ -85,8 +88,41 @@ impl ClaimantHandler {
         self.workloads.watch(&self.workload, me, |epoch, cause| Event::Gone { epoch, cause })
     }
 
+    /// Checks the present copy until it ends, if it has a health check. `serves` says whether it counts as having passed one.
+    fn watch_health(&self, serves: bool, me: &Me) {
+        let (workloads, workload, back) = (Arc::clone(&self.workloads), self.workload.clone(), me.clone());
+        let Some(check) = workloads.copies.health_check(&workload) else { return };
+        let Some((epoch, ended)) = workloads.copies.end_of(&workload) else { return };
+        me.spawn(async move {
+            tokio::select! {
+                biased;
+                _ = ended => {}
+                () = until_unhealthy(&workloads, &check, epoch, serves, &back) => {
+                    workloads.copies.replace_unhealthy(&workload, epoch);
+                }
+            }
+        });
+    }
+
     fn order(&self, order: Order) {
         self.workloads.copies.order(&self.workload, order);
+    }
+}
+
+/// Tells the claimant whether its copy may get connections, until that has to start anew.
+async fn until_unhealthy(workloads: &Workloads, check: &HealthCheck, epoch: Epoch, serves: bool, me: &Me) {
+    let (mut found, mut told) = (Readiness { serves, misses: 0 }, false);
+    let mut note = |is_passed| {
+        let next = found.note(is_passed);
+        if found.serves != told {
+            told = found.serves;
+            let _ = me.send(Event::Checked { epoch, serves: told });
+            workloads.report_soon.notify_waiters();
+        }
+        next
+    };
+    while let Some(after) = readiness::check(&workloads.node, check.port, Some(check), &mut note).await {
+        sleep(&*workloads.node.clock, after).await;
     }
 }
 
@@ -119,6 +155,7 @@ impl EffectHandler<Claimant> for ClaimantHandler {
 
     fn on_start(&mut self, me: &Me) -> Option<Event> {
         // The copy may be of an earlier incarnation of this actor, or of the node.
+        self.watch_health(true, me);
         Some(self.watch(me).map_or(Event::Timer { number: 0 }, |epoch| Event::Found { epoch }))
     }
 }

@@ -21,6 +21,7 @@ use postroad_cluster::{
             keeper::{Deadline, Order},
         },
         limits::END_BYTES_MAX,
+        readiness::HealthCheck,
         view::{CopyReport, CopyUsage, CopyView, RunningReport, WorkloadItem, WorkloadView},
     },
 };
@@ -70,6 +71,8 @@ struct RunningCopy {
     since: WallTime,
     /// Whether it was told to end so that another one takes its place.
     is_replaced: bool,
+    /// The health check that it began with.
+    check: Option<HealthCheck>,
     handle: Arc<dyn CopyHandle>,
 }
 
@@ -91,6 +94,10 @@ impl Message for Asked {
 
 fn key(workload: &Name) -> Vec<u8> {
     format!("asked/{workload}").into_bytes()
+}
+
+fn wanted_check(node: &NodeContext, workload: &Name) -> Option<HealthCheck> {
+    node.snapshot()?.content.workloads.checks.get(workload).map(|check| check.0.clone())
 }
 
 impl Asked {
@@ -122,7 +129,8 @@ impl Copies {
             let asked =
                 Asked::load(&node.store, &workload).ok().filter(|asked| asked.epoch == epoch).unwrap_or_default();
             let (version, since) = (asked.version, asked.at);
-            (workload, RunningCopy { epoch, version, since, is_replaced: false, handle })
+            let check = wanted_check(node, &workload);
+            (workload, RunningCopy { epoch, version, since, is_replaced: false, check, handle })
         };
         let running = Mutex::new(found.into_iter().map(adopt).collect());
         let is_stopping = AtomicBool::default();
@@ -158,7 +166,8 @@ impl Copies {
         let start = CopyStart { workload: workload.clone(), epoch, program: copy.program, deadline };
         let (version, since) = (copy.version, self.node.wall());
         tracing::info!(%workload, epoch = epoch.0, "starting a copy of the workload");
-        let running = RunningCopy { epoch, version, since, is_replaced: false, handle: runner.start(start) };
+        let check = wanted_check(&self.node, workload);
+        let running = RunningCopy { epoch, version, since, is_replaced: false, check, handle: runner.start(start) };
         lock(&self.usage).entry(workload.clone()).or_default().starts += 1;
         lock(&self.running).insert(workload.clone(), running);
     }
@@ -194,6 +203,24 @@ impl Copies {
         if let Some(copy) = outdated {
             copy.is_replaced = true;
             copy.handle.order(Order::Stop);
+        }
+    }
+
+    /// The health check of the present copy.
+    pub(super) fn health_check(&self, workload: &Name) -> Option<HealthCheck> {
+        self.get(workload)?.check
+    }
+
+    /// Ends a copy that has failed its health check, so that another one starts in its place.
+    pub(super) fn replace_unhealthy(&self, workload: &Name, epoch: Epoch) {
+        let version = lock(&self.running).get_mut(workload).filter(|copy| copy.epoch == epoch).map(|copy| {
+            copy.is_replaced = true;
+            copy.handle.order(Order::Stop);
+            copy.version
+        });
+        if let Some(version) = version {
+            let failure = (version, self.node.wall(), "it failed its health check".to_owned());
+            lock(&self.failures).insert(workload.clone(), failure);
         }
     }
 

@@ -1,6 +1,6 @@
 //! The actor that runs one of several copies of a workload.
 
-use std::{future::poll_fn, io, net::Ipv4Addr, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use postroad_cluster::{
     id::Name,
@@ -13,15 +13,11 @@ use postroad_cluster::{
 };
 use postroad_core::time::MonotonicTime;
 use postroad_runtime::{actor::EffectHandler, handle::Handle};
-use postroad_transport::network::TcpStream;
 
-use super::{Workloads, copies::Asked};
+use super::{Workloads, copies::Asked, readiness};
 use crate::ports::sleep;
 
 type Me = Handle<Placement>;
-
-/// A program on the same host that takes longer to accept a connection does not serve anybody well.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long killing a copy may take.
 const KILL_WITHIN: Duration = Duration::from_secs(2);
@@ -62,36 +58,10 @@ impl PlacementHandler {
 
     fn check(&self, port: u16, me: &Me, answer: impl FnOnce(bool) -> Event + Send + 'static) {
         let (node, back) = (Arc::clone(&self.workloads.node), me.clone());
+        let own = self.workloads.copies.health_check(&self.workload);
         me.spawn(async move {
-            let connected = tokio::select! {
-                biased;
-                connected = node.network.tcp_connect((Ipv4Addr::LOCALHOST, port).into()) => connected.ok(),
-                () = sleep(&*node.clock, CHECK_TIMEOUT) => None,
-            };
-            let _ = back.send(answer(connected.is_some()));
-            if let Some(tcp) = connected {
-                tokio::select! {
-                    biased;
-                    () = leave(tcp) => {}
-                    () = sleep(&*node.clock, CHECK_TIMEOUT) => {}
-                }
-            }
+            readiness::check(&node, port, own.as_ref(), move |is_passed| _ = back.send(answer(is_passed))).await;
         });
-    }
-}
-
-/// Ends a connection as a client does that has nothing to say. Many programs log one that is reset.
-async fn leave(mut tcp: TcpStream) {
-    let _ = poll_fn(|waker| tcp.write.poll_shutdown(waker)).await;
-    let mut answer = [0; 256];
-    loop {
-        let is_over = match tcp.read.try_read(&mut answer) {
-            Ok(count) => count == 0,
-            Err(error) => error.kind() != io::ErrorKind::WouldBlock,
-        };
-        if is_over || poll_fn(|waker| tcp.read.poll_readable(waker)).await.is_err() {
-            return;
-        }
     }
 }
 

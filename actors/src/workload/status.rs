@@ -27,6 +27,9 @@ const REMOVED: &str = "it was removed; a copy that it had ends within 11 min, if
 /// The same of one that is drained.
 pub const DRAINED: &str = "it is drained";
 
+/// Why a copy that runs gets no connections.
+const UNREADY: &str = "it has not passed its health check";
+
 /// A workload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkloadStatus {
@@ -228,7 +231,8 @@ impl View<'_> {
             Some((*node, running))
         });
         let (node, running) = running.max_by_key(|(_, running)| running.epoch)?;
-        Some(self.running(name, node, running))
+        let obstacle = self.input.reports[&node].workloads.unready.contains(name).then(|| UNREADY.to_owned());
+        Some(CopyStatus { obstacle, ..self.running(name, node, running) })
     }
 
     fn running(&self, name: &Name, node: NodeId, running: &RunningReport) -> CopyStatus {
@@ -249,6 +253,7 @@ impl View<'_> {
             let obstacle = match record.spec.port {
                 _ if report.serves => None,
                 _ if report.drains || placement.is_leaving => Some("it is about to end".to_owned()),
+                _ if record.spec.health.is_some() => Some(UNREADY.to_owned()),
                 Some(port) => Some(format!("it accepts no connections on port {port} yet")),
                 None => Some("it is about to start".to_owned()),
             };

@@ -74,6 +74,9 @@ pub const HTTP_ADDRESSES_MAX: usize = 8;
 /// One of them: a name has 253 signs at most.
 pub const HTTP_ADDRESS_BYTES_MAX: usize = 400;
 
+/// The path of a health check, which every node that may run the workload is told.
+pub const HEALTH_PATH_BYTES_MAX: usize = 200;
+
 /// How many copies a request is sent to, at most, and for how long (AV-42): its client does not wait for ever.
 pub const REQUEST_TRIES_MAX: u32 = 5;
 /// See [`REQUEST_TRIES_MAX`].

@@ -12,18 +12,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     lease::Epoch,
+    readiness::Readiness,
     view::{CopyView, PlacementReport, PlacementView},
 };
 use crate::id::Version;
-
-/// How often the port of a copy that has just started is tried; less often after some time.
-const START_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-
-/// The same of one that has accepted connections (AV-31).
-const CHECK_INTERVAL: Duration = Duration::from_secs(30);
-
-/// So many checks fail in a row until the copy is started anew (AV-31).
-const MISSES_MAX: u32 = 2;
 
 /// The wait before a copy that has failed is started anew grows up to this, so that a program that cannot run costs little.
 const RESTART_AFTER_MAX: Duration = Duration::from_mins(1);
@@ -84,9 +76,7 @@ pub struct Running {
     /// Since when this node's process knows it.
     pub since: MonotonicTime,
     /// Whether it gets connections.
-    pub serves: bool,
-    /// How many checks have failed in a row.
-    pub misses: u32,
+    pub readiness: Readiness,
 }
 
 /// What happens.
@@ -118,7 +108,7 @@ pub enum Event {
     Checked {
         /// The copy.
         epoch: Epoch,
-        /// Whether it has accepted the connection.
+        /// Whether it has accepted the connection, and passed its own check if it has one.
         accepts: bool,
     },
     /// Nothing of a copy is left.
@@ -195,7 +185,7 @@ impl Placement {
     /// Whether its copy gets connections.
     #[must_use]
     pub const fn serves(&self) -> bool {
-        matches!(self.phase, Phase::Running(Running { serves: true, .. }))
+        matches!(self.phase, Phase::Running(running) if running.readiness.serves)
     }
 
     /// What the node reports of it.
@@ -259,7 +249,7 @@ impl Placement {
     }
 
     fn run(&mut self, now: MonotonicTime, epoch: Epoch, version: Version, serves: bool, effects: &mut Vec<Effect>) {
-        self.phase = Phase::Running(Running { epoch, version, since: now, serves, misses: 0 });
+        self.phase = Phase::Running(Running { epoch, version, since: now, readiness: Readiness { serves, misses: 0 } });
         effects.push(Effect::Report);
         if let Some(port) = self.view.port {
             effects.push(Effect::Check { epoch, port });
@@ -268,24 +258,20 @@ impl Placement {
 
     fn checked(&mut self, accepts: bool, effects: &mut Vec<Effect>) {
         let Phase::Running(running) = &mut self.phase else { return };
-        let served = running.serves;
-        running.misses = if accepts { 0 } else { running.misses + 1 };
-        // One that has not come up yet is left alone, however long it takes.
-        running.serves = accepts || served && running.misses < MISSES_MAX;
-        let (running, has_changed) = (*running, running.serves != served);
-        if has_changed {
+        let (epoch, served) = (running.epoch, running.readiness.serves);
+        let next = running.readiness.note(accepts);
+        if running.readiness.serves != served {
             effects.push(Effect::Report);
         }
-        if has_changed && served {
-            return self.end(running.epoch, effects);
+        match next {
+            Some(after) => self.wake_after(after, effects),
+            None => self.end(epoch, effects),
         }
-        let slower = (1 + running.misses / 40).min(20);
-        self.wake_after(if running.serves { CHECK_INTERVAL } else { START_CHECK_INTERVAL * slower }, effects);
     }
 
     /// Lets open connections go on for a while, without new ones.
     fn drain(&mut self, running: Running, effects: &mut Vec<Effect>) {
-        if !running.serves || self.view.port.is_none() || self.view.drain_seconds == 0 {
+        if !running.readiness.serves || self.view.port.is_none() || self.view.drain_seconds == 0 {
             return self.end(running.epoch, effects);
         }
         self.phase = Phase::Draining { epoch: running.epoch };

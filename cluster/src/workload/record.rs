@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     lease::{LeasePolicy, Terms, VoterId, Wanted},
     policy::Policy,
+    readiness::HealthCheck,
     stored::StoredRecords,
 };
 use crate::id::{Name, NodeId, Version};
@@ -87,6 +88,17 @@ pub struct WorkloadSpec {
     /// How many copies it has, and how they are replaced.
     #[serde(skip)]
     pub policy: Policy,
+    /// The path at which a copy says over HTTP whether it is well, if it does.
+    #[serde(skip)]
+    pub health: Option<String>,
+}
+
+impl WorkloadSpec {
+    /// Its own check, if it has one.
+    #[must_use]
+    pub fn health_check(&self) -> Option<HealthCheck> {
+        Some(HealthCheck { port: self.port?, path: self.health.clone()? })
+    }
 }
 
 /// What a copy runs.

@@ -19,6 +19,20 @@ use crate::{
 pub(super) mod drain;
 mod spec;
 
+pub(super) fn add_or_set(
+    records: &mut WorkloadRecords,
+    entry: Entry,
+    name: Name,
+    spec: WorkloadSpec,
+    changed: Option<Version>,
+    cluster: &dyn ClusterInfo,
+) -> Result<Applied, Refusal> {
+    match changed {
+        None => add(records, entry, name, spec, cluster),
+        Some(changed) => set(records, entry, &name, spec, changed, cluster),
+    }
+}
+
 pub(super) fn add(
     records: &mut WorkloadRecords,
     entry: Entry,
@@ -127,7 +141,8 @@ pub(super) fn set(
         change_kind(entry, known, &spec, cluster)?;
     }
     let audit = format!("workload {name} changed: {}", describe(&spec, cluster));
-    if known.spec.program != spec.program {
+    // A copy keeps the check that it began with, so that a wrong one does not end all of them at once.
+    if known.spec.program != spec.program || known.spec.health_check() != spec.health_check() {
         known.copy_version = entry.version;
     }
     let keeps = |consumer| spec.consumers.contains_key(consumer);

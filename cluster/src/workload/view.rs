@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     lease::{Epoch, LeasePolicy, VoterId},
+    readiness::HealthCheck,
     record::{ProgramSpec, WorkloadRecord, WorkloadRecords},
 };
 use crate::id::{Name, NodeId, Version};
@@ -26,11 +27,14 @@ pub struct WorkloadView {
     /// Those with several copies to which programs on the node connect.
     #[serde(default)]
     pub targets: BTreeMap<Name, Part<TargetsView>>,
+    /// The health checks of those that the node may run.
+    #[serde(default)]
+    pub checks: BTreeMap<Name, Part<HealthCheck>>,
 }
 
 impl Message for WorkloadView {
     const NAME: &'static str = "view of workloads";
-    const ADDED: usize = 2;
+    const ADDED: usize = 3;
 }
 
 /// The copies of a workload, as those see it who connect to them.
@@ -97,7 +101,14 @@ pub(super) fn view(records: &WorkloadRecords, node: NodeId) -> WorkloadView {
     let workloads = records.workloads.iter().filter_map(|(name, record)| Some((name.clone(), item(record, node)?)));
     let placements = records.workloads.iter().filter_map(|(name, record)| Some((name.clone(), placed(record, node)?)));
     let targets = records.workloads.iter().filter_map(|(name, record)| Some((name.clone(), targets(record, node)?)));
-    WorkloadView { workloads: workloads.collect(), placements: placements.collect(), targets: targets.collect() }
+    let own = records.workloads.iter().filter(|(_, record)| record.targets().any(|target| target == node));
+    let checks = own.filter_map(|(name, record)| Some((name.clone(), Part(record.spec.health_check()?)))).collect();
+    WorkloadView {
+        workloads: workloads.collect(),
+        placements: placements.collect(),
+        targets: targets.collect(),
+        checks,
+    }
 }
 
 fn targets(record: &WorkloadRecord, consumer: NodeId) -> Option<Part<TargetsView>> {
@@ -151,11 +162,14 @@ pub struct WorkloadReport {
     /// The workloads for which it accepts nothing although it should.
     #[serde(default)]
     pub closed: BTreeMap<Name, Part<ClosedEntrance>>,
+    /// The workloads whose only copy runs there, and has not passed its health check.
+    #[serde(default)]
+    pub unready: BTreeSet<Name>,
 }
 
 impl Message for WorkloadReport {
     const NAME: &'static str = "report of workloads";
-    const ADDED: usize = 3;
+    const ADDED: usize = 4;
 }
 
 /// Why a node accepts nothing for a workload.

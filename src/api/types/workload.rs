@@ -29,6 +29,9 @@ pub struct WorkloadSpec {
     pub from: BTreeMap<String, String>,
     /// How many copies it has, and how they are replaced.
     pub policy: Policy,
+    /// The path at which a copy says over HTTP whether it is well, if it does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub health: Option<String>,
 }
 
 impl WorkloadSpec {

@@ -99,6 +99,13 @@ const KEYS: &[Key] = &[
     ),
     key("port", number(1, u16::MAX as u32), "8080", "The port on which it accepts connections.", "[from] leads to it"),
     key(
+        "health",
+        Kind::Text,
+        "/healthz",
+        "A path on that port at which a copy answers with a status from 200 to 399 while it is well.",
+        "a program that hangs still accepts connections",
+    ),
+    key(
         "failover",
         Kind::Choice(&["fast", "normal", "calm"]),
         "calm",
@@ -189,6 +196,7 @@ fn parse(path: &Path, content: &str) -> Result<(Name, Flags), Failure> {
         FailoverSpeed::ALL.into_iter().find(|speed| speed.as_str() == text).ok_or_else(String::new)
     });
     let mode = reader.parsed("mode", |text| Ok(text == text::MODES[1]));
+    let health = reader.parsed("health", |text| Ok(text.to_owned()));
     let usual = |number| text::OrUsual(Some(number));
     let flags = Flags {
         run,
@@ -198,6 +206,7 @@ fn parse(path: &Path, content: &str) -> Result<(Name, Flags), Failure> {
         cpu: reader.number("cpu_percent"),
         tasks: reader.number("tasks"),
         port: reader.number("port").map(|port| port as u16),
+        health,
         from: reader.list("from").map(|(node, address)| End { node, address }).collect(),
         failover,
         copies: reader.number("copies"),

@@ -44,6 +44,10 @@ pub(super) struct Flags {
     /// The port on which the program accepts connections of other nodes, at 127.0.0.1
     #[arg(long, value_name = "PORT", value_parser = text::port)]
     pub(super) port: Option<u16>,
+    /// A path that is requested on that port every 30 s. A copy gets connections once it answers with a status from 200 to 399,
+    /// and starts anew when it fails to twice in a row
+    #[arg(long, value_name = "PATH")]
+    pub(super) health: Option<String>,
     /// A node whose programs connect to it, and the address at which they do; may be given for several nodes. With an address
     /// such as <https://example.org/shop> the node passes HTTP requests on, as [http] of its postroad.toml says
     #[arg(long, value_name = "NODE=ADDRESS", value_parser = entrance)]
@@ -115,6 +119,7 @@ impl Flags {
         spec.failover = self.failover.unwrap_or(spec.failover);
         self.apply_policy(&mut spec.policy);
         spec.port = self.port.or(spec.port).filter(|port| *port > 0);
+        spec.health = self.health.clone().or_else(|| spec.health.take()).filter(|path| !path.is_empty());
         let mut from = BTreeMap::<String, Vec<&str>>::new();
         self.from.iter().for_each(|end| from.entry(end.node.clone()).or_default().push(&end.address));
         // A node accepts requests at several addresses, and connections at one: the cluster refuses more.

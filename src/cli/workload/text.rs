@@ -188,6 +188,9 @@ pub(super) fn show(workload: &Workload, style: Style) -> String {
     if let Some(port) = spec.port {
         line("port", port.to_string());
     }
+    if let Some(path) = &spec.health {
+        line("health", format!("GET {path}"));
+    }
     let kind: Vec<String> = policy(&spec.policy)
         .into_iter()
         .filter(|(name, value, usual)| *name != "failback" && value != usual)
@@ -308,6 +311,7 @@ pub(super) fn flags(spec: &WorkloadSpec) -> Vec<(&'static str, String)> {
     let limits = [("memory", memory_bytes), ("cpu", cpu_percent.map(u64::from)), ("tasks", tasks.map(u64::from))];
     flags.extend(limits.into_iter().filter_map(|(name, limit)| Some((name, limit?.to_string()))));
     flags.extend(spec.port.map(|port| ("port", port.to_string())));
+    flags.extend(spec.health.clone().map(|path| ("health", path)));
     flags.extend(spec.from.iter().map(|(node, listen)| ("from", format!("{node}={listen}"))));
     if spec.failover != FailoverSpeed::default() {
         flags.push(("failover", spec.failover.as_str().to_owned()));

@@ -59,7 +59,8 @@ pub(super) fn runs_here(context: &RelaysContext, workload: &Name) -> bool {
     let registry = &context.node.registry;
     let claimant = addresses::claimant(registry, workload).and_then(|claimant| claimant.published());
     let placement = addresses::placement(registry, workload).and_then(|placement| placement.published());
-    claimant.is_some_and(|(claimant, _)| claimant.may_serve(context.node.now()))
+    let has_check = context.node.snapshot().is_some_and(|known| known.content.workloads.checks.contains_key(workload));
+    claimant.is_some_and(|(claimant, _)| claimant.may_serve(context.node.now()) && (!has_check || claimant.is_ready()))
         || placement.is_some_and(|(placement, _)| placement.serves())
 }
 

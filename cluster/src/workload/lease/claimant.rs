@@ -64,6 +64,8 @@ pub struct Claimant {
     pub waits_until: MonotonicTime,
     /// The number of the last timer; earlier ones mean nothing.
     pub timer: u64,
+    /// The copy that passes its health check. The lease does not depend on that.
+    pub ready: Option<Epoch>,
 }
 
 /// What a node does for a workload.
@@ -116,6 +118,7 @@ impl Claimant {
             failures: VecDeque::new(),
             waits_until: MonotonicTime::ZERO,
             timer: 0,
+            ready: None,
         }
     }
 
@@ -127,6 +130,12 @@ impl Claimant {
             Phase::Released { .. } => true,
             _ => false,
         }
+    }
+
+    /// Whether its present copy passes the workload's health check.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        matches!(self.phase, Phase::Holding { epoch } | Phase::Released { epoch } if self.ready == Some(epoch))
     }
 
     fn wake_after(&mut self, after: Duration, effects: &mut Vec<Effect>) {
@@ -413,6 +422,7 @@ impl Behavior for Claimant {
                     self.give_away(effects);
                 }
             }
+            Event::Checked { epoch, serves } => self.ready = serves.then_some(epoch),
             Event::Gone { epoch, cause } => self.gone(turn, epoch, cause, effects),
         }
     }

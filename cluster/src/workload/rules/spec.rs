@@ -11,8 +11,8 @@ use crate::{
     workload::{
         entrance::{Entrance, HttpAddress},
         limits::{
-            CANDIDATES_MAX, CONSUMERS_MAX, COPIES_OF_ALL_MAX, MEMORY_BYTES_MIN, NODES_MAX, SPEC_BYTES_MAX,
-            SPEC_TEXTS_MAX,
+            CANDIDATES_MAX, CONSUMERS_MAX, COPIES_OF_ALL_MAX, HEALTH_PATH_BYTES_MAX, MEMORY_BYTES_MIN, NODES_MAX,
+            SPEC_BYTES_MAX, SPEC_TEXTS_MAX,
         },
         record::{ProgramSpec, WorkloadRecords, WorkloadSpec},
     },
@@ -34,7 +34,22 @@ pub(super) fn check(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo)
     }
     spec.policy.check(spec.on.len())?;
     check_consumers(name, spec, cluster)?;
+    check_health(name, spec)?;
     check_program(name, &spec.program)
+}
+
+fn check_health(name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
+    let Some(path) = &spec.health else { return Ok(()) };
+    if spec.port.is_none() {
+        let hint = "Say on which port the program accepts connections: --port PORT";
+        return Err(Refusal::new(code::WORKLOAD_INVALID, format!("{name} has a health check and no port"), hint));
+    }
+    if !path.starts_with('/') || path.len() > HEALTH_PATH_BYTES_MAX || !path.bytes().all(|byte| byte.is_ascii_graphic())
+    {
+        let hint = format!("Write it without spaces, in {HEALTH_PATH_BYTES_MAX} characters at most: --health /healthz");
+        return Err(Refusal::new(code::WORKLOAD_INVALID, format!("the health check of {name} is no path"), hint));
+    }
+    Ok(())
 }
 
 fn check_consumers(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo) -> Result<(), Refusal> {

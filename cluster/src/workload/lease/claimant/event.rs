@@ -75,6 +75,13 @@ pub enum Event {
         /// Why.
         cause: Cause,
     },
+    /// The health checks of a copy have come to another result.
+    Checked {
+        /// The copy.
+        epoch: Epoch,
+        /// Whether it may get connections.
+        serves: bool,
+    },
 }
 
 /// What the actor is to do.
@@ -144,6 +151,7 @@ impl postroad_core::behavior::Event for Event {
             Self::HandOver { .. } => "hand-over",
             Self::HandedOver { .. } => "handed-over",
             Self::Found { .. } => "found",
+            Self::Checked { .. } => "checked",
             Self::Gone { .. } => "gone",
         }
     }

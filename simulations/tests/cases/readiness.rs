@@ -1,0 +1,95 @@
+//! Workloads with a health check of their own: only copies that pass it get connections, and others start anew.
+
+use std::{
+    future::poll_fn,
+    io::IoSlice,
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use postroad_cluster::workload::{WorkloadAction, policy::Policy, record::WorkloadSpec};
+use postroad_simulations::world::{World, host};
+use postroad_transport::network::Network as _;
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    support::{run, seconds, until},
+    workload::{AMS, DB, ENTRANCE, PORT, WEB, api, change, connect, next_byte, spec, world_with},
+};
+
+/// A program that answers a request with how it is, and tells a silent client its host. Returns the switch for its health.
+fn program(world: &World, index: usize) -> Arc<AtomicBool> {
+    let listener = world.hosts[index].applications.tcp_listen(SocketAddr::new(host(index).ip(), PORT)).unwrap();
+    let is_well = Arc::new(AtomicBool::new(true));
+    let switch = Arc::clone(&is_well);
+    tokio::spawn(async move {
+        let mut open = Vec::new();
+        while let Ok(mut tcp) = listener.accept().await {
+            let answer = match timeout(Duration::from_millis(50), next_byte(&mut tcp)).await {
+                Ok(_) if is_well.load(Ordering::Relaxed) => b"HTTP/1.1 200 OK\r\n\r\n".to_vec(),
+                Ok(_) => b"HTTP/1.1 503 Busy\r\n\r\n".to_vec(),
+                Err(_) => vec![index as u8],
+            };
+            let _ = poll_fn(|waker| tcp.write.poll_write(waker, &[IoSlice::new(&answer)])).await;
+            open.push(tcp);
+        }
+    });
+    switch
+}
+
+/// Adds a workload that `web` prefers to run, and to which `from` connects.
+async fn add(world: &World, policy: Policy, from: usize) {
+    let consumers = [(world.hosts[from].id.unwrap(), format!("0.0.0.0:{ENTRANCE}"))].into();
+    let health = Some("/up".to_owned());
+    let spec = WorkloadSpec { port: Some(PORT), consumers, policy, health, ..spec(world, &[WEB, DB], "one") };
+    change(world, WorkloadAction::describe(api(), Box::new(spec), None)).await;
+    until("all copies run", seconds(20), || world.copies.started() == policy.copies as usize).await;
+    sleep(seconds(5)).await;
+}
+
+/// The host that answers a connection soon, if one does.
+async fn served_by(world: &World, from: usize) -> Option<usize> {
+    Some(timeout(seconds(10), connect(world, from)).await.ok()??.1)
+}
+
+// AV-30, AV-31 and case A5: the only copy takes 90 s to get ready. It keeps its lease, and gets no connection until then. When it
+// is ill later, it starts anew.
+#[test]
+fn a5_a_copy_keeps_its_lease_while_it_gets_ready() {
+    run(|| async {
+        let world = world_with(90, &[WEB, DB]).await;
+        let is_well = program(&world, WEB);
+        is_well.store(false, Ordering::Relaxed);
+        add(&world, Policy::STRICT, AMS).await;
+        assert_eq!(served_by(&world, AMS).await, None, "although its port is open");
+        sleep(seconds(75)).await;
+        is_well.store(true, Ordering::Relaxed);
+        assert_eq!((served_by(&world, AMS).await, world.copies.started()), (Some(WEB), 1));
+
+        is_well.store(false, Ordering::Relaxed);
+        let took = until("it starts anew", seconds(75), || world.copies.started() == 2).await;
+        assert!(took > seconds(45), "one miss proves nothing: {took:?}");
+        assert_eq!((served_by(&world, AMS).await, world.copies.doubles()), (None, vec![]));
+    });
+}
+
+// AV-31, AV-41, AV-46: connections avoid a copy that is ill, even on their own host, and return once it passes its check.
+#[test]
+fn av46_connections_follow_the_copies_that_are_well() {
+    run(|| async {
+        let world = world_with(91, &[WEB, DB]).await;
+        let [is_well, _] = [WEB, DB].map(|index| program(&world, index));
+        add(&world, Policy { copies: 2, ..Policy::STRICT }, WEB).await;
+        assert_eq!(served_by(&world, WEB).await, Some(WEB));
+        is_well.store(false, Ordering::Relaxed);
+        until("it starts anew", seconds(75), || world.copies.started() == 3).await;
+        assert_eq!(served_by(&world, WEB).await, Some(DB));
+        is_well.store(true, Ordering::Relaxed);
+        sleep(seconds(10)).await;
+        assert_eq!(served_by(&world, WEB).await, Some(WEB));
+    });
+}
