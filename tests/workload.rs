@@ -116,6 +116,7 @@ fn a_workload_runs_on_one_node_whatever_happens() {
         "it starts where it ran last"
     );
     hosts.say(0, "workload restart api").done();
+    assert!(hosts.say(0, "workload retry api").done()["changed"].as_u64() > changed["changed"].as_u64());
     hosts.say(0, "workload stop api").done();
     hosts.say(0, "workload remove api --yes").done();
 

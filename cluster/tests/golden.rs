@@ -317,6 +317,7 @@ fn workloads(golden: &mut Golden) {
         ("stop", order(CopyOrder::Stop)),
         ("move", order(CopyOrder::MoveTo(NodeId(300)))),
         ("restart", order(CopyOrder::Restart)),
+        ("retry", order(CopyOrder::Retry)),
         ("plan", WorkloadAction::Plan { steps }),
         ("drain", WorkloadAction::Drain { node: NodeId(3), is_drained: true }),
     ];

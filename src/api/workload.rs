@@ -98,6 +98,7 @@ impl ApiState {
             WorkloadOrder::Start => CopyOrder::Start,
             WorkloadOrder::Stop => CopyOrder::Stop,
             WorkloadOrder::Restart => CopyOrder::Restart,
+            WorkloadOrder::Retry => CopyOrder::Retry,
             WorkloadOrder::Move { to } => {
                 let (node, record) = node_of(&state, &to)?;
                 self.check_candidate(name, record.name.as_str()).await?;

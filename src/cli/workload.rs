@@ -126,6 +126,14 @@ enum Verb {
         /// The workload's name
         workload: Name,
     },
+    /// Try again what has failed: a return to a preferred node, or a node on which a copy did not come up
+    #[command(after_help = "Example: postroad workload retry api\n\n\
+                            By itself a workload returns twice an hour at most, and avoids such a node for an hour. The \
+                            time of --failback still has to pass.")]
+    Retry {
+        /// The workload's name
+        workload: Name,
+    },
     /// Move the only copy of a workload to another node; unless its mode is available, it does not run for a moment
     #[command(after_help = "Example: postroad workload move api web-2")]
     Move {
@@ -188,6 +196,7 @@ impl Command {
             Verb::Start { workload } => order(context, workload, &WorkloadOrder::Start),
             Verb::Stop { workload } => order(context, workload, &WorkloadOrder::Stop),
             Verb::Restart { workload } => order(context, workload, &WorkloadOrder::Restart),
+            Verb::Retry { workload } => order(context, workload, &WorkloadOrder::Retry),
             Verb::Move { workload, to } => order(context, workload, &WorkloadOrder::Move { to: to.clone() }),
             Verb::Disable { workload, on, yes } => disable(context, workload, on.as_deref(), *yes),
             Verb::Logs(logs) => logs.run(context),
@@ -384,7 +393,7 @@ fn order(context: &Context, name: &Name, order: &WorkloadOrder) -> Result<Output
     context.ask(Method::POST, &format!("{}/order", at(name)), Some(&json!(order)))?;
     let before = before.status.as_ref();
     let mut output = wait(context, name, before, |status| match order {
-        WorkloadOrder::Start => runs(status),
+        WorkloadOrder::Start | WorkloadOrder::Retry => runs(status),
         WorkloadOrder::Stop => status.state == WorkloadState::Stopped,
         WorkloadOrder::Restart => is_replaced(before, status),
         WorkloadOrder::Move { to } => runs(status) && status.copies.iter().all(|copy| copy.node == *to),

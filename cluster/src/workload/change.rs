@@ -16,6 +16,8 @@ pub enum CopyOrder {
     MoveTo(NodeId),
     /// It ends, and starts anew on the same node.
     Restart,
+    /// What has failed is tried again without the usual wait.
+    Retry,
 }
 
 /// A change that a workload needs, planned for one revision of its policy.

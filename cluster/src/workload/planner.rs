@@ -226,6 +226,18 @@ impl Planner {
         }
     }
 
+    /// What an operator has just asked for does not wait because of what has failed or moved before (AV-23, AV-27).
+    fn follow_agreed(&mut self, agreed: Agreed) {
+        let before = core::mem::replace(&mut self.agreed, agreed);
+        let changed = |agreed: &Agreed, name: &Name| agreed.workloads.get(name).map(|record| record.changed);
+        let is_same = |name: &Name| changed(&before, name) == changed(&self.agreed, name);
+        self.returned.retain(|name, _| is_same(name));
+        for (_, seen) in self.copies.iter_mut().filter(|(name, _)| !is_same(name)) {
+            seen.failed.clear();
+        }
+        self.reports.retain(|node, _| self.agreed.nodes.contains_key(node));
+    }
+
     fn follow_progress(&mut self, now: MonotonicTime) {
         let mut progress = core::mem::take(&mut self.progress);
         progress.retain(|name, _| self.agreed.workloads.contains_key(name));
@@ -402,10 +414,7 @@ impl Behavior for Planner {
     fn on(&mut self, turn: Turn, event: Event, effects: &mut Vec<Effect>) {
         match event {
             Event::LeadershipChanged { term } => self.lead(turn.now, term, effects),
-            Event::StateChanged { agreed } => {
-                self.agreed = *agreed;
-                self.reports.retain(|node, _| self.agreed.nodes.contains_key(node));
-            }
+            Event::StateChanged { agreed } => self.follow_agreed(*agreed),
             Event::Reported { from, report } if self.term.is_some() => {
                 let before = self.reports.get(&from);
                 let before = before.filter(|heard| turn.now.duration_since(heard.last) < REPORT_PAUSE);

@@ -37,7 +37,7 @@ pub struct WorkloadRecord {
     pub made: WallTime,
     /// The entry that added it.
     pub added: Version,
-    /// The entry that last changed its specification.
+    /// The entry that last changed its specification, or asked for it once more.
     pub changed: Version,
     /// The entry since which a copy runs the present program; one that began before is replaced.
     pub copy_version: Version,

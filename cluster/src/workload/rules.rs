@@ -259,7 +259,7 @@ pub(super) fn order(
             known.lease.wanted = Wanted::Stopped;
             format!("workload {name} is to stop")
         }
-        CopyOrder::MoveTo(_) | CopyOrder::Restart if !known.is_wanted() => {
+        CopyOrder::MoveTo(_) | CopyOrder::Restart | CopyOrder::Retry if !known.is_wanted() => {
             return Err(Refusal::new(
                 code::AVAILABILITY_STOPPED,
                 format!("the workload {name} is stopped"),
@@ -288,6 +288,10 @@ pub(super) fn order(
             }
             known.lease.wanted = Wanted::OnlyOn(node);
             format!("workload {name} is to move to {}", name_of(node, cluster))
+        }
+        CopyOrder::Retry => {
+            known.changed = entry.version;
+            format!("workload {name} is tried again where it has failed")
         }
         CopyOrder::Restart => {
             known.copy_version = entry.version;

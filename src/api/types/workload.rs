@@ -97,7 +97,7 @@ pub struct WorkloadSet {
     pub changed: u64,
 }
 
-/// What `workload start|stop|restart|move` ask for.
+/// What `workload start|stop|restart|retry|move` ask for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum WorkloadOrder {
@@ -107,6 +107,8 @@ pub enum WorkloadOrder {
     Stop,
     /// It starts anew on its node.
     Restart,
+    /// What has failed is tried again without the usual wait.
+    Retry,
     /// It runs on another node.
     Move {
         /// The node's name.

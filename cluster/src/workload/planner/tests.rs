@@ -177,6 +177,23 @@ fn av22_a_workload_returns_to_the_node_that_is_preferred() {
     }
 }
 
+// AV-23: a new leader waits anew, and a return that has failed is tried again as soon as the operator says so.
+#[test]
+fn av23_a_failed_return_is_retried() {
+    let mut fleet = Fleet::new(3, 3, workload(1..=3));
+    fleet.record().spec.policy.failback_delay_seconds = Some(60);
+    assert_eq!(fleet.after(50, &[], 2, HELD), None);
+    fleet.on(Event::LeadershipChanged { term: Some(2) });
+    assert_eq!(fleet.after(60, &[], 2, HELD), None);
+    assert_eq!(fleet.after(2, &[], 2, HELD), Some(Change::Returned(NodeId(1))));
+    let mut agreed = Box::new(fleet.planner.agreed.clone());
+    fleet.on(Event::StateChanged { agreed: agreed.clone() });
+    assert_eq!(fleet.after(100, &[], 2, HELD), None);
+    agreed.workloads.get_mut(&api()).unwrap().changed = Version(2);
+    fleet.on(Event::StateChanged { agreed });
+    assert_eq!(fleet.after(1, &[], 2, HELD), Some(Change::Returned(NodeId(1))));
+}
+
 #[test]
 fn any_node_may_run_what_names_none() {
     let mut record = workload(1..=3);
