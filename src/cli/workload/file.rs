@@ -46,10 +46,10 @@ const ENVIRONMENT: List = List {
 
 const FROM: List = List {
     section: "from",
-    kind: Kind::SocketAddress,
+    kind: Kind::Text,
     name: |name| name.parse::<Name>().map(|_| ()).map_err(|_| Kind::Name.expected()),
     example: "#ams-1 = \"127.0.0.1:9000\"\n",
-    says: "Nodes whose programs connect to it, and the address at which they do.",
+    says: "Nodes whose programs connect to it, and the address at which they do; or HTTP addresses, with spaces between them.",
     why: "each of these nodes listens there, and leads connections to where the workload runs",
 };
 
@@ -297,6 +297,13 @@ mod tests {
             "postroad workload add api --run '/srv/api --port 8080' --on web-1 --on web-2 --env 'GREETING=hello' --memory \
              536870912 --port 8080 --from 'ams-1=127.0.0.1:9000' --copies 2"
         );
+    }
+
+    #[test]
+    fn a_file_has_http_addresses_too() {
+        let text =
+            "[workload]\nname = \"api\"\nrun = \"/srv/api\"\non = \"any\"\n[from]\nams-1 = \"https://example.org\"\n";
+        assert_eq!(parsed(text).unwrap().1.from["ams-1"], "https://example.org");
     }
 
     #[test]
