@@ -132,6 +132,9 @@ pub struct VoterStatus {
     pub relay: String,
     /// The name of the node that has its promise.
     pub supports: Option<String>,
+    /// How long that promise still lasted when it was reported.
+    #[serde(default)]
+    pub left_ms: u64,
     /// Why it does not vote now, if so.
     pub obstacle: Option<String>,
 }
@@ -309,7 +312,20 @@ impl View<'_> {
         VoterStatus {
             relay: self.input.name(voter.relay()),
             supports: holder.map(|holder| self.input.name(holder)),
+            left_ms: vote.flatten().map_or(0, |vote| vote.left.as_millis() as u64),
             obstacle: obstacle.map(str::to_owned),
+        }
+    }
+}
+
+impl VoterStatus {
+    /// Whom it supports and for how long, or why it does not vote.
+    #[must_use]
+    pub fn vote(&self) -> String {
+        match (&self.obstacle, &self.supports) {
+            (Some(obstacle), _) => obstacle.clone(),
+            (None, Some(node)) => format!("supports {node} for {} s more", self.left_ms.div_ceil(1_000)),
+            (None, None) => "supports nobody".to_owned(),
         }
     }
 }

@@ -83,5 +83,6 @@ fn next(workload: &Workload, status: &WorkloadStatus) -> Vec<String> {
     } else {
         format!("next would be {}", some(spares))
     };
-    promises(workload).into_iter().chain([who]).collect()
+    let lost = status.copies.iter().map(|copy| format!("if {} died now, {}", copy.node, status.without(&copy.node)));
+    promises(workload).into_iter().chain([who]).chain(lost).collect()
 }

@@ -201,6 +201,13 @@ pub(super) fn show(workload: &Workload, style: Style) -> String {
     }
     if let Some(delay) = spec.policy.failback_delay_seconds {
         line("failback", format!("to an earlier one of its nodes, once that has been well for {delay} s"));
+        if let (Some(primary), Some(status)) = (spec.on.first(), status) {
+            let is_on_backup = status.serving().count() > 0 && status.serving().all(|copy| copy.node != *primary);
+            line(
+                "primary",
+                if is_on_backup { format!("{primary}; on backup {}", nodes(status)) } else { primary.clone() },
+            );
+        }
     }
     for (node, listen) in &spec.from {
         let how = if Entrance::is_http(listen) { "HTTP requests" } else { "programs" };
@@ -257,10 +264,7 @@ fn describe(spec: &WorkloadSpec, status: &WorkloadStatus, style: Style, line: &m
         line("node", format!("{}: {obstacle}{failed}", candidate.node));
     }
     for voter in &status.voters {
-        let found = voter.obstacle.clone().unwrap_or_else(|| {
-            voter.supports.as_ref().map_or_else(|| "supports nobody".to_owned(), |node| format!("supports {node}"))
-        });
-        line("relay", format!("{}: {found}", voter.relay));
+        line("relay", format!("{}: {}", voter.relay, voter.vote()));
     }
 }
 

@@ -32,7 +32,7 @@ fn render(page: &WorkloadPage) -> Markup {
             section {
                 h2 { "Workloads" small { "programs that move when their node dies" } }
                 div.scroll { table {
-                    thead { tr { th { "workload" } th { "state" } th { "copies" } th { "nodes" } th { "could take over" } th { "relays that vote" } th { "why" } } }
+                    thead { tr { th { "workload" } th { "state" } th { "copies" } th { "nodes" } th { "could take over" } th { "if its node died now" } th { "relays that vote" } th { "why" } } }
                     tbody { @for workload in &page.workloads { (row(workload, page.now)) } }
                 } }
             }
@@ -65,10 +65,11 @@ fn row(workload: &WorkloadStatus, now: WallTime) -> Markup {
                 }
             }
             td { @if spares.is_empty() { span.warn { "no other node" } } @else { (spares.join(", ")) } }
+            td { @for copy in &workload.copies { div { (copy.node) ": " (workload.without(&copy.node)) } } }
             td {
                 @if workload.voters.is_empty() { span.muted { "none, since it has no lease" } } @else {
                     (workload.voting()) " of " (workload.voters.len())
-                    span.muted { " " (workload.voters.iter().map(|voter| voter.relay.as_str()).collect::<Vec<_>>().join(", ")) }
+                    @for voter in &workload.voters { div.muted { (voter.relay) ": " (voter.vote()) } }
                 }
             }
             td { @if let Some(reason) = &workload.reason { (reason) } }

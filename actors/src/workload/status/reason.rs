@@ -1,4 +1,4 @@
-//! Why a workload is not as it was asked to be, in a sentence.
+//! Why a workload is not as it was asked to be, and what would become of it, in sentences.
 
 use postroad_cluster::printable::some;
 use postroad_core::time::WallTime;
@@ -6,6 +6,20 @@ use postroad_core::time::WallTime;
 use super::{CandidateStatus, DRAINED, REPLACED_WITHIN, WorkloadState, WorkloadStatus};
 
 impl WorkloadStatus {
+    /// What would become of the copy on a node that died now, together with its relay.
+    #[must_use]
+    pub fn without(&self, node: &str) -> String {
+        let others = self.voters.iter().filter(|voter| voter.obstacle.is_none() && voter.relay != node);
+        let mut promises: Vec<u64> = others.map(|voter| voter.left_ms).collect();
+        promises.sort_unstable();
+        match (&self.next, promises.get(self.majority() - 1)) {
+            (None, _) => "no other node could run it".to_owned(),
+            (Some(next), _) if self.voters.is_empty() => format!("{next} would get its copy"),
+            (Some(next), Some(left)) => format!("{next} would take over after {} s", left.div_ceil(1_000)),
+            (Some(_), None) => "too few relays would be left to vote for another node".to_owned(),
+        }
+    }
+
     /// Why no other node could take one of its copies now, if so. One on which the program has just failed would fail again.
     #[must_use]
     pub fn why_immovable(&self, now: WallTime) -> Option<String> {

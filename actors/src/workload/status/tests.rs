@@ -93,6 +93,15 @@ fn a_workload_that_does_not_run_says_why() {
     assert_eq!(reason, "1 of 3 relays vote on it, and 2 have to; missing: n2, n3");
 }
 
+#[test]
+fn a_node_that_dies_takes_its_vote_along() {
+    let mut reports: BTreeMap<_, _> =
+        (1..=3).map(|node| (NodeId(node), report((node == 1).then_some(7), None))).collect();
+    assert_eq!(status(Wanted::Running, reports.clone()).without("n1"), "n2 would take over after 8 s");
+    reports.remove(&NodeId(3));
+    assert!(status(Wanted::Running, reports).without("n1").starts_with("too few relays"));
+}
+
 // AV-32, AV-36: fewer copies than asked for are said, with what keeps the others.
 #[test]
 fn av36_missing_copies_are_said() {
