@@ -68,7 +68,8 @@ impl World {
         })
     }
 
-    /// Only its own holder may shorten a promise. A defect has to show by what it does, so there this is not looked at.
+    /// Only its own holder may shorten a promise, and no other node gets one while it lasts: so no two nodes have a majority. A
+    /// defect has to show by what it does, so there this is not looked at.
     pub(super) fn check_promise(&mut self, at: usize, before: &Voter, event: &voter::Event) {
         let ended = match event {
             voter::Event::Ended { ended } => Some(*ended),
@@ -77,9 +78,12 @@ impl World {
         };
         let by_holder =
             ended.is_some_and(|ended| (Some(ended.node), ended.epoch) == (before.record.holder, before.record.epoch));
-        let is_shorter = self.voters[at].running.as_ref().is_some_and(|(voter, _)| voter.until < before.until);
-        if is_shorter && !by_holder && self.plan.defect.is_none() {
-            self.broken(format!("{:?} shortened its promise by {event:?}", self.voters[at].id));
+        let lasts = self.machines[self.voters[at].machine].clock.now(self.now) < before.until;
+        let is_broken = self.voters[at].running.as_ref().is_some_and(|(voter, _)| {
+            voter.until < before.until || lasts && voter.record.holder != before.record.holder
+        });
+        if is_broken && !by_holder && self.plan.defect.is_none() {
+            self.broken(format!("{:?} broke its promise by {event:?}", self.voters[at].id));
         }
     }
 }

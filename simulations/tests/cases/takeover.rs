@@ -83,6 +83,21 @@ fn a4_the_leader_dies_with_the_copy() {
     });
 }
 
+// Case A7: the only node that may run the only copy is cut off, and starts it again once it has dialled the relays. After a
+// minute it does that as seldom as it ever will.
+#[test]
+fn a7_the_only_node_starts_its_copy_when_it_is_back() {
+    run(|| async {
+        let world = world_with(86, &[WEB]).await;
+        add(&world, spec(&world, &[WEB], "one")).await;
+        cut(&world, WEB, &[AMS, FRA, PAR, DB], true);
+        tokio::time::sleep(Duration::from_mins(1)).await;
+        assert_eq!(world.copies.places(&api()), []);
+        cut(&world, WEB, &[AMS, FRA, PAR, DB], false);
+        println!("back after {:?}", until("it runs again", seconds(30), || runs_on(&world, WEB)).await);
+    });
+}
+
 // Case A11, AV-13, AV-22, AV-23: a preferred node that fails every 50 s gets its workload back only once it has been well for a
 // minute, and until then nothing moves.
 #[test]

@@ -143,14 +143,17 @@ fn av50_a_copy_moves_though_every_control_node_is_down() {
     });
 }
 
-// AV-51: a node that reaches no majority ends its copy before another one starts it.
+// AV-51, AV-54 and case A1: a node that is cut off ends its copy before its promises end, and another one starts it within the 9 s
+// that `workload check` shows.
 #[test]
 fn av51_a_cut_off_node_ends_its_copy_first() {
     run(|| async {
         let world = running(51).await;
-        cut(&world, WEB, &[AMS, FRA, PAR], true);
-        moved(&world, DB, MOVED_WITHIN).await;
-        cut(&world, WEB, &[AMS, FRA, PAR], false);
+        cut(&world, WEB, &[AMS, FRA, PAR, DB], true);
+        let ended = until("its copy ends", seconds(7), || place(&world).is_none()).await;
+        let took = ended + moved(&world, DB, MOVED_WITHIN).await;
+        assert!((seconds(7)..=seconds(9)).contains(&took), "{took:?}");
+        cut(&world, WEB, &[AMS, FRA, PAR, DB], false);
         tokio::time::sleep(seconds(30)).await;
         assert_eq!((place(&world), world.copies.doubles()), (Some(host(DB)), vec![]));
     });
@@ -241,7 +244,7 @@ fn a_restarted_node_keeps_its_copy() {
     });
 }
 
-// AV-22, AV-60, AV-64: moved, started anew, stopped and started by hand, each with a higher epoch (AV-52).
+// AV-12, AV-60, AV-64: moved, started anew, stopped and started by hand, never twice and each time with a higher epoch (AV-52).
 #[test]
 fn av60_a_stopped_workload_runs_nowhere_and_starts_where_it_ran() {
     run(|| async {

@@ -21,11 +21,16 @@ struct Finding {
     hint: String,
 }
 
+/// What no policy helps with (AV-55).
+const NOT_COVERED: &str =
+    "not covered: its data, the databases that it uses, and the nodes through which it is reached";
+
 /// Every obstacle, and how long a takeover lasts (AV-4, AV-54). With an obstacle the exit status is not 0.
 pub(super) fn output(workload: &Workload, style: Style) -> Output {
     let found = workload.status.as_ref().map(|status| findings(workload, status)).unwrap_or_default();
     let mut lines = vec![style.heading(&workload.name)];
     lines.extend(promises(workload).into_iter().map(|promise| format!("  {promise}")));
+    lines.push(format!("  {NOT_COVERED}"));
     for Finding { code, message, hint } in &found {
         lines.push(format!("  {} {message} ({code})\n    {hint}", style.warning("!")));
     }
@@ -47,7 +52,10 @@ pub(super) fn promises(workload: &Workload) -> Vec<String> {
     }
     if policy.available_mode {
         return vec![
-            format!("if its node dies, another one starts it after {} s", policy.replacement_grace_seconds),
+            format!(
+                "if its node dies, a control node has another one start it after {} s",
+                policy.replacement_grace_seconds
+            ),
             "a change starts the next copy before it ends the last, where another node is free".to_owned(),
             "a node that is cut off goes on with its copy, beside the next one: nothing keeps both from writing"
                 .to_owned(),
@@ -55,7 +63,7 @@ pub(super) fn promises(workload: &Workload) -> Vec<String> {
     }
     if !policy.has_lease() {
         return vec![format!(
-            "if a node dies, the other copies serve, and another node gets its copy after {} s",
+            "if a node dies, the other copies serve, and another node gets its copy after {} s, from a control node",
             policy.replacement_grace_seconds
         )];
     }
@@ -119,7 +127,23 @@ mod tests {
     use super::*;
     use crate::api::types::WorkloadSpec;
 
-    // AV-4, AV-15, AV-53, AV-54
+    // AV-3, AV-4: every obstacle is listed with its code, among them that no second node is there.
+    #[test]
+    fn av4_every_obstacle_has_a_code() {
+        let status = json!({
+            "name": "api", "state": "down", "wanted": 1, "failover": "fast", "copies": [],
+            "candidates": [{ "node": "web-1", "obstacle": "it is silent" }],
+            "voters": [{ "relay": "fra-1", "obstacle": "it is silent" }],
+        });
+        let workload = json!({ "name": "api", "spec": {}, "made": WallTime(0), "changed": 1, "status": status });
+        let checked = output(&serde_json::from_value(workload).unwrap(), Style::default());
+        assert_eq!(checked.exit, Some(Kind::Failed));
+        for code in ["_NOT_REACHED", "_NODE_UNFIT", "_FEW_RELAYS", "_NO_SPARE"] {
+            assert!(checked.human.contains(&format!("(AVAILABILITY{code})")), "{}", checked.human);
+        }
+    }
+
+    // AV-15, AV-53, AV-54, AV-55: it says what is promised, and what is not.
     #[test]
     fn av54_the_bounds_follow_from_the_terms() {
         let mut workload = Workload {
@@ -137,6 +161,7 @@ mod tests {
         workload.spec.policy = Policy::AVAILABLE;
         let text = output(&workload, Style::default()).human;
         assert!(text.contains("nothing keeps both from writing"), "{text}");
+        assert!(text.contains("a control node has") && text.contains(NOT_COVERED), "{text}");
         workload.spec.on = vec!["web-1".to_owned()];
         let text = output(&workload, Style::default()).human;
         assert!(text.contains("runs on web-1 whatever happens"), "{text}");

@@ -226,3 +226,24 @@ fn a_stop_is_proved_by_voters_and_a_start_waits_for_one_node_alone() {
     fleet.record().lease.wanted = Wanted::OnlyOn(NodeId(2));
     assert_eq!(fleet.after(1, &[], 2, HELD), Some(Change::AnyNode));
 }
+
+// Case A11: however often the preferred node fails, its workload moves four times an hour at most.
+#[test]
+fn a11_moves_are_few_whatever_the_period_of_a_fault() {
+    for period in [30, 50, 130, 600, 1_000] {
+        let mut fleet = Fleet::new(3, 3, workload(1..=3));
+        fleet.record().spec.policy.failback_delay_seconds = Some(0);
+        let (mut holder, mut moves) = (2, 0);
+        for second in 0..3_600 {
+            let before = holder;
+            if second % period < 10 {
+                holder = 2;
+                fleet.after(1, &[1], holder, HELD);
+            } else if fleet.after(1, &[], holder, HELD) == Some(Change::Returned(NodeId(1))) {
+                holder = 1;
+            }
+            moves += u32::from(holder != before);
+        }
+        assert!((1..=4).contains(&moves), "{moves} moves with a fault every {period} s");
+    }
+}

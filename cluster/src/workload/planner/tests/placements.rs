@@ -117,7 +117,7 @@ fn av20_a_new_program_reaches_one_copy_after_the_other() {
     assert_eq!(fleet.serve(100, &[], &[]), None);
 }
 
-// AV-11, AV-12, AV-15: in the mode available the next copy serves before the last one ends. Where it does not come up, the last
+// AV-11, AV-15: in the mode available the next copy serves before the last one ends. Where it does not come up, the last
 // one stays.
 #[test]
 fn av15_the_next_copy_serves_before_the_last_one_ends() {
@@ -239,6 +239,41 @@ fn av27_copies_return_to_preferred_nodes() {
     fleet.place(&[5]);
     assert_eq!(fleet.serve(10, &[], &[5]), None);
     assert_eq!(fleet.serve(1, &[], &[]), Some(Change::Leaving(NodeId(3))));
+}
+
+// AV-2: copies that are well stay although better nodes are free, and no node gets a second one although some are missing.
+#[test]
+fn av2_nothing_moves_or_grows_by_itself() {
+    let mut fleet = fleet(Policy::default());
+    fleet.record().spec.on = nodes([5, 4, 3, 2, 1]);
+    assert_eq!(fleet.serve(1_000, &[], &[]), None);
+    assert_eq!(fleet.serve(20, &[4, 5], &[]), None);
+    fleet.record().spec.policy.copies = 5;
+    assert_eq!(fleet.serve(100, &[4, 5], &[]), None);
+}
+
+// AV-37: a return waits for the workload's own replacements, updates and further copies, and not for those of others.
+#[test]
+fn av37_a_return_comes_after_the_own_changes_only() {
+    let due = |silent: &[u64]| {
+        let mut fleet = fleet(Policy { failback_delay_seconds: Some(60), ..Policy::default() });
+        assert_eq!((fleet.serve(100, &[], &[]), fleet.serve(14, silent, &[])), (None, None));
+        fleet.record().spec.on = nodes([5, 1, 2, 3]);
+        fleet
+    };
+    assert_eq!(due(&[2]).serve(1, &[2], &[]), Some(Change::Placed(nodes([5]))));
+    let mut fleet = due(&[]);
+    fleet.record().copy_version = Version(9);
+    assert_eq!(fleet.serve(1, &[], &[]), Some(Change::Renewed(NodeId(1))));
+    let mut fleet = due(&[]);
+    fleet.record().spec.policy.copies = 4;
+    assert_eq!(fleet.serve(1, &[], &[]), Some(Change::Placed(nodes([5]))));
+
+    let mut fleet = due(&[]);
+    let unplaced = WorkloadRecord { placements: BTreeMap::new(), ..fleet.record().clone() };
+    let earlier = (0..6).map(|number| (format!("agent-{number}").parse().unwrap(), unplaced.clone()));
+    fleet.planner.agreed.workloads.extend(earlier);
+    assert_eq!(fleet.serve(1, &[], &[]), Some(Change::Returned(NodeId(5))));
 }
 
 // AV-60: a stop is proved by every node that may have a copy.
