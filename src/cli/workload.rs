@@ -6,6 +6,7 @@ mod explain;
 mod file;
 mod flags;
 mod logs;
+mod mcp;
 mod text;
 mod undo;
 
@@ -172,6 +173,11 @@ enum Verb {
         #[arg(long)]
         force: bool,
     },
+    /// Offer these commands as a tool of the Model Context Protocol, on standard input and output
+    #[command(after_help = "Example: postroad workload mcp\n\n\
+                            Its client may do all that you may: on a control node, run any program on every node that runs \
+                            workloads.")]
+    Mcp,
 }
 
 impl Command {
@@ -189,6 +195,7 @@ impl Command {
             Verb::Example => {
                 Ok(Output::new(json!({ "example": file::SCHEMA.example() }), file::SCHEMA.example().trim_end()))
             }
+            Verb::Mcp => mcp::serve(context),
             Verb::List => list(context),
             Verb::Show { workload } => show(context, workload),
             Verb::Explain { workload } => Ok(explain::output(&read(&present(context, workload)?)?, context.style)),

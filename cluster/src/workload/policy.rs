@@ -13,17 +13,23 @@ pub struct Policy {
     /// Copies that run at a time, each on another node. A single one has a lease, so that no second one ever runs.
     pub copies: u32,
     /// How many seconds a preferred node has to be well until the workload returns to it. Without that it stays where it is.
+    #[serde(alias = "failbackDelaySeconds")]
     pub failback_delay_seconds: Option<u32>,
     /// After how many seconds of a node's silence another one gets its copy; a lease has its own time for that.
+    #[serde(alias = "replacementGraceSeconds")]
     pub replacement_grace_seconds: u32,
     /// How many copies a planned change may take out of service at once.
+    #[serde(alias = "maxUnavailable")]
     pub max_unavailable: u32,
     /// For how many seconds a copy that gets no new connections any more still serves the open ones.
+    #[serde(alias = "drainSeconds")]
     pub drain_seconds: u32,
     /// Whether the only copy goes without a lease: the next one starts before it ends, and where nobody can reach it, it goes on
     /// beside the one that replaces it.
+    #[serde(alias = "availableMode")]
     pub available_mode: bool,
     /// Of several copies: how many a planned change may start beside them before it ends the old ones.
+    #[serde(alias = "maxSurge")]
     pub max_surge: u32,
 }
 

@@ -20,6 +20,7 @@ pub struct WorkloadSpec {
     /// What a copy runs.
     pub program: ProgramSpec,
     /// The names of the nodes that may run it, the preferred one first; without any, all that run workloads.
+    #[serde(alias = "nodePriority")]
     pub on: Vec<String>,
     /// How soon another node takes over.
     pub failover: FailoverSpeed,
@@ -114,4 +115,27 @@ pub enum WorkloadOrder {
         /// The node's name.
         to: String,
     },
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    // AV-26: these names are read too. Answers spell them as the whole API does, and a failback delay is the priority mode.
+    #[test]
+    fn av26_the_fields_of_a_policy_keep_their_names() {
+        let policy = json!({
+            "failbackDelaySeconds": 60, "replacementGraceSeconds": 20, "maxUnavailable": 2, "maxSurge": 3,
+            "drainSeconds": 9, "availableMode": true,
+        });
+        let spec: WorkloadSpec =
+            serde_json::from_value(json!({ "nodePriority": ["b", "a"], "policy": policy })).unwrap();
+        let answered = json!({
+            "failback_delay_seconds": 60, "replacement_grace_seconds": 20, "max_unavailable": 2, "max_surge": 3,
+            "drain_seconds": 9, "available_mode": true, "copies": 1,
+        });
+        assert_eq!((json!(spec.on), json!(spec.policy)), (json!(["b", "a"]), answered));
+    }
 }

@@ -32,7 +32,7 @@ pub(super) struct Logs {
     on: Vec<String>,
     /// Show new lines as they are written
     #[arg(short, long)]
-    follow: bool,
+    pub(super) follow: bool,
     /// How many lines of each node
     #[arg(long, value_name = "COUNT", default_value_t = 100)]
     lines: usize,
