@@ -42,10 +42,10 @@ class Copy(http.server.BaseHTTPRequestHandler):
         body = self.content()
         with open('DIR/arrived', 'a') as arrived:
             arrived.write(f'{self.command} {self.path} {WHO}\\n')
-        if self.headers.get('Upgrade'):
+        if self.headers.get('Upgrade') or self.path == '/switches':
             self.send_response(101)
             self.send_header('Connection', 'upgrade')
-            self.send_header('Upgrade', self.headers['Upgrade'])
+            self.send_header('Upgrade', self.headers.get('Upgrade', 'websocket'))
             self.end_headers()
             self.wfile.write(self.rfile.readline().upper())
             self.close_connection = True
@@ -125,6 +125,7 @@ fn av42_requests_reach_a_copy_that_answers() {
     assert_eq!((&headers["x-forwarded-for"], &headers["host"]), (&"127.0.0.1".into(), &"example.org:8000".into()));
     assert!(headers["x-secret"].is_null() && headers["x-request-id"].as_str().unwrap().len() == 16, "{headers}");
     assert_eq!(curl(&["http://127.0.0.1:8000/"]).0, 404, "that name is no workload's");
+    assert_eq!(curl(&[&at("/switches")]).0, 502, "nobody has asked for another protocol");
 
     for path in ["/busy", "/hangs-up"] {
         for _ in 0..6 {

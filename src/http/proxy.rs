@@ -125,7 +125,7 @@ impl Proxy {
                 }
             }
         };
-        let Outcome { mut response, node, tries, reason } = outcome;
+        let Outcome { mut response, node, tries, reason } = outcome.for_client(upgrade.is_some());
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             join(client, upgrade, &mut response);
         } else {
@@ -249,6 +249,15 @@ fn join(client: Client, upgrade: Option<OnUpgrade>, response: &mut Response<Cont
 }
 
 impl Outcome {
+    /// A client that has asked for no other protocol would wait for the real answer after a 101, and none comes.
+    fn for_client(self, wants_upgrade: bool) -> Self {
+        if wants_upgrade || self.response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            return self;
+        }
+        let refused = Self::refused(StatusCode::BAD_GATEWAY, "the copy has switched protocols unasked");
+        Self { node: self.node, tries: self.tries, ..refused }
+    }
+
     /// An answer of this host itself. Only its log has the reason: clients may be anybody.
     fn refused(status: StatusCode, reason: &str) -> Self {
         let mut response = Response::new(full_body(Bytes::from(format!("{status}\n"))));
