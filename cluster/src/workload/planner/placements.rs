@@ -113,7 +113,7 @@ impl Planner {
         if let (true, last, None) = (gets_lease, placed.next(), placed.next()) {
             let last = last.map(|(node, placement)| (*node, placement.is_leaving));
             match last {
-                Some((node, false)) if self.serves(now, name, record, node) => return Some(Change::Leaving(node)),
+                Some((node, false)) if is_proved || self.is_heard(now, node) => return Some(Change::Leaving(node)),
                 Some((node, true)) if !is_proved && self.is_heard(now, node) => return None,
                 None | Some((_, true)) if is_proved => return Some(Change::Leased(last.map(|(node, _)| node))),
                 // Without a proof it goes on as one of several would.
@@ -135,7 +135,10 @@ impl Planner {
             return Some(Change::AnyNode);
         }
         // One that is to have a lease waits until nothing else of it can run.
-        let missing = if gets_lease { 0 } else { wanted.saturating_sub(copies.fit.len()) };
+        if record.spec.policy.has_lease() {
+            return copies.next_renewed(self, name, record).map(Change::Renewed);
+        }
+        let missing = wanted.saturating_sub(copies.fit.len());
         let found = self.free_nodes(now, name, record, &copies.fit, missing);
         if !found.is_empty() {
             return Some(Change::Placed(found));

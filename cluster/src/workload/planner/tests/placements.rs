@@ -189,6 +189,22 @@ fn av51_a_copy_that_nobody_sees_keeps_the_next_one_away() {
     assert_eq!(fleet.serve(1, &[], &[]), Some(Change::Leased(Some(NodeId(2)))));
 }
 
+// AV-51: on its way to a lease a workload gets no second copy, also while relays are missing, and does not wait for one that
+// never serves.
+#[test]
+fn av51_a_workload_that_becomes_strict_neither_doubles_nor_hangs() {
+    let becoming_strict = |relays| {
+        let mut record = workload([]);
+        record.spec.on.clear();
+        record.lease.candidates.clear();
+        let mut fleet = Fleet::new(relays, 5, record);
+        fleet.place(&[2]);
+        fleet
+    };
+    assert_eq!(becoming_strict(2).serve(1_000, &[2], &[]), None);
+    assert_eq!(becoming_strict(3).serve(5, &[], &[2]), Some(Change::Leaving(NodeId(2))));
+}
+
 // AV-20: with a surge, a change starts a further copy before it ends one.
 #[test]
 fn av20_a_surge_keeps_all_copies_serving() {
