@@ -35,6 +35,7 @@ fn row(state: &ClusterState, id: NodeId, record: &NodeRecord, facts: Option<&Lea
         joined: record.joined,
         alive: facts.map(|facts| facts.hears(id)),
         heard_ms: facts.and_then(|facts| facts.silent_ms.get(&id).copied()),
+        drained: state.workloads.drained.contains(&id),
         consumes: links().filter(|link| link.spec.consumers.contains_key(&id)).map(named).collect(),
         serves: links().filter(|link| link.spec.target == id).map(named).collect(),
     }

@@ -40,6 +40,9 @@ pub struct Node {
     /// How long ago it reported last, in milliseconds; nothing if it did not since the present leader leads.
     #[serde(default)]
     pub heard_ms: Option<u64>,
+    /// Whether it is drained of workloads.
+    #[serde(default)]
+    pub drained: bool,
     /// Links that it consumes.
     pub consumes: Vec<String>,
     /// Links that it serves.

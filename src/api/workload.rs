@@ -67,8 +67,10 @@ impl ApiState {
         let node = self.context().name.to_string();
         match self.node.components().workload.output(&name, call.filters().number("after")).await {
             Ok(Some(part)) => Ok(data(WorkloadOutput { node, position: part.position, lines: part.lines })),
-            Ok(None) => Err(Failure::not_found("LOGS_ABSENT", format!("no copy of {name} has run on {node}"))
-                .hint(format!("See where it runs: postroad workload show {name}"))),
+            Ok(None) => {
+                Err(Failure::not_found("LOGS_ABSENT", format!("no copy of {name} has written anything on {node}"))
+                    .hint(format!("See where it runs: postroad workload show {name}")))
+            }
             Err(error) => Err(Failure::failed("LOGS_UNREADABLE", format!("{node} could not read them: {error}"))
                 .hint("Check the disk of its data directory")),
         }

@@ -136,6 +136,7 @@ fn roles(node: &types::Node) -> String {
 
 const fn state(node: &types::Node) -> &'static str {
     match node.alive {
+        Some(true) if node.drained => "drained",
         Some(true) => "alive",
         Some(false) => "silent",
         None => "unknown",

@@ -27,9 +27,6 @@ const REMOVED: &str = "it was removed; a copy that it had ends within 11 min, if
 /// The same of one that is drained.
 pub const DRAINED: &str = "it is drained";
 
-/// Why a copy that runs gets no connections.
-const UNREADY: &str = "it has not passed its health check";
-
 /// A workload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkloadStatus {
@@ -234,8 +231,15 @@ impl View<'_> {
             Some((*node, running))
         });
         let (node, running) = running.max_by_key(|(_, running)| running.epoch)?;
-        let obstacle = self.input.reports[&node].workloads.unready.contains(name).then(|| UNREADY.to_owned());
+        let obstacle = self.input.reports[&node].workloads.unready.contains(name).then(|| self.why_unready(name));
         Some(CopyStatus { obstacle, ..self.running(name, node, running) })
+    }
+
+    /// Why a copy that runs gets no connections. The path may have a typo, so it is named.
+    fn why_unready(&self, name: &Name) -> String {
+        let check = self.planner.agreed.workloads.get(name).and_then(|record| record.spec.health_check());
+        let request = check.map(|check| format!(", a GET of {} on port {}", check.path, check.port));
+        format!("it has not passed its health check{}", request.unwrap_or_default())
     }
 
     fn running(&self, name: &Name, node: NodeId, running: &RunningReport) -> CopyStatus {
@@ -256,7 +260,7 @@ impl View<'_> {
             let obstacle = match record.spec.port {
                 _ if report.serves => None,
                 _ if report.drains || placement.is_leaving => Some("it is about to end".to_owned()),
-                _ if record.spec.health.is_some() => Some(UNREADY.to_owned()),
+                _ if record.spec.health.is_some() => Some(self.why_unready(name)),
                 Some(port) => Some(format!("it accepts no connections on port {port} yet")),
                 None => Some("it is about to start".to_owned()),
             };

@@ -119,8 +119,11 @@ impl Logs {
         let (name, path) = (&self.workload, output_file(&context.load_config()?.config.node.data, &self.workload));
         let mut part = output_log::read(&path, None).map_err(|error| {
             if error.kind() == io::ErrorKind::NotFound {
-                return Failure::not_found("LOGS_ABSENT", format!("no copy of {name} has run on this host"))
-                    .hint("Start its node, which can ask the others: postroad node");
+                return Failure::not_found(
+                    "LOGS_ABSENT",
+                    format!("no copy of {name} has written anything on this host"),
+                )
+                .hint("Start its node, which can ask the others: postroad node");
             }
             Failure::failed("LOGS_UNREADABLE", format!("could not read {}: {error}", path.display()))
                 .hint("Run it as the user that runs the node")

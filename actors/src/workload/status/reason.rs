@@ -35,7 +35,11 @@ impl WorkloadStatus {
             Some(format!("{}: {why}", candidate.node))
         });
         let obstacles: Vec<String> = obstacles.collect();
-        Some(if obstacles.is_empty() { "no other node is free to run it".to_owned() } else { some(obstacles) })
+        Some(match (obstacles.len(), self.candidates.len()) {
+            (0, 1) => "it may run on no other node".to_owned(),
+            (0, _) => "no other node is free to run it".to_owned(),
+            _ => some(obstacles),
+        })
     }
 
     /// The nodes that do not say what runs on them, each with the reason.
