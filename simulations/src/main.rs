@@ -214,6 +214,10 @@ fn many(first: u64, count: u64, options: Options) -> Result<bool, String> {
     let speed = lasted / f64::max(took, 1e-9);
     println!("{seeds} seeds, {lasted:.0} virtual seconds, {speed:.1} a second of each processor");
     let Some(report) = bad else { return Ok(true) };
+    // The cause of a planted defect is known.
+    if options.mutation.is_some() {
+        return Ok(false);
+    }
     println!("shrinking seed {}", report.scenario.seed);
     let min = shrink(&report, |scenario| println!("  still fails with {} faults", scenario.faults.len()));
     println!("the smallest scenario that fails, for `simulations replay FILE`:\n{}", min.text());
