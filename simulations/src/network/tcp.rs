@@ -236,8 +236,9 @@ impl TcpWrite for WriteHalf {
     }
 
     fn poll_shutdown(&mut self, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.shut = true;
-        self.end.outgoing.end();
+        if !std::mem::replace(&mut self.shut, true) {
+            self.end.outgoing.end();
+        }
         Poll::Ready(Ok(()))
     }
 
