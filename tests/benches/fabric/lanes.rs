@@ -3,7 +3,11 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
-use postroad::demo::{fleet::Fleet, setup::CONSUMER, status::NodeStatus};
+use postroad::demo::{
+    fleet::Fleet,
+    setup::{CONSUMER, TARGET},
+    status::NodeStatus,
+};
 use serde_json::json;
 use tokio::{runtime::Runtime, time::sleep};
 
@@ -47,7 +51,7 @@ pub(crate) fn measure(runtime: &Runtime, mut tool: Tool, count: u32, report: &mu
             format!("{p99:.1}"),
             format!("{max:.1}"),
         ]);
-        json.insert(name.replace(' ', "_"), json!({ "p50_ms": p50, "p99_ms": p99, "max_ms": max }));
+        json.insert(name.replace(' ', "_"), json!({ "p50_ms": p50, "p99_ms": p99, "max_ms": max, "all_ms": all }));
     }
     report.part("lanes", "Beside a lane, and when its relay goes", &table, json.into());
     report.goal("pings beside a transfer, p50", quantile(&pings, 0.5), 5.0, " ms");
@@ -83,14 +87,27 @@ async fn samples(tool: &mut Tool, count: u32) -> Result<Samples, String> {
         fleet.kill(&relay).map_err(|error| said(&error))?;
         sleep(AROUND).await;
         samples.killed.push(gap().await);
-        fleet.start(&relay).map_err(|error| said(&error))?;
+        restart(fleet, &relay).await?;
     }
     transfer.try_join_next().map_or(Ok(samples), |ended| Err(format!("the transfer has ended: {ended:?}")))
+}
+
+/// Starts a killed relay once both ends miss it. Until their next probe they list it as usable, which [`lane_relay`] would
+/// take for its return: the next kill would leave two relays dead.
+async fn restart(fleet: &mut Fleet, relay: &str) -> Result<(), String> {
+    both_ends(fleet, "the killed relay is missed", |seen| !seen.can_use_all_relays()).await?;
+    fleet.start(relay).map_err(|error| said(&error))
 }
 
 /// The relay of the lane, once all relays are back.
 async fn lane_relay(fleet: &mut Fleet) -> Result<String, String> {
     let ready = |seen: &NodeStatus| seen.lane_relay().is_some() && seen.can_use_all_relays();
-    let seen = fleet.wait_until(CONSUMER, "a lane carries the transfer", READY_WITHIN, ready).await;
-    Ok(seen.map_err(|error| said(&error))?.lane_relay().unwrap_or_default().to_owned())
+    let seen = both_ends(fleet, "a lane carries the transfer", ready).await?;
+    Ok(seen.lane_relay().unwrap_or_default().to_owned())
+}
+
+/// Waits for the receiving node and then for the sending one, and returns the status of that.
+async fn both_ends(fleet: &mut Fleet, what: &str, wanted: fn(&NodeStatus) -> bool) -> Result<NodeStatus, String> {
+    fleet.wait_until(CONSUMER, what, READY_WITHIN, wanted).await.map_err(|error| said(&error))?;
+    fleet.wait_until(TARGET, what, READY_WITHIN, wanted).await.map_err(|error| said(&error))
 }
