@@ -163,12 +163,7 @@ impl Circuit {
                     self.probe_due(now, effects);
                 }
             }
-            Event::RelayDown { relay } => {
-                // It may only be a firewall that refuses, so the last relay is not given up for that.
-                if self.path.relay == Some(relay) && self.best(now, Some(relay)).is_some() {
-                    self.fail_over(now, MoveReason::Down, effects);
-                }
-            }
+            Event::RelayDown { relay } => self.relay_down(now, relay, effects),
             Event::DrainChanged { relay, avoided } => {
                 if let Some(channel) = self.channels.get_mut(&relay) {
                     channel.avoided = avoided;
@@ -201,6 +196,19 @@ impl Circuit {
             self.take(now, relay, MoveReason::First, effects);
         }
         self.probe_due(now, effects);
+    }
+
+    /// `relay` refuses connections. That may only be a firewall, so the last relay is not given up for it.
+    fn relay_down(&mut self, now: MonotonicTime, relay: NodeId, effects: &mut Vec<Effect>) {
+        if self.path.relay == Some(relay) {
+            if self.best(now, Some(relay)).is_some() {
+                self.fail_over(now, MoveReason::Down, effects);
+            }
+        } else if let Some(channel) = self.channels.get_mut(&relay) {
+            // Or it would stay a candidate until the next round of probes, and a failover could choose it.
+            channel.invalidate_proofs(now);
+            self.probe_due(now, effects);
+        }
     }
 
     /// The channel of `relay` is gone, or its session is: leaves it at once.

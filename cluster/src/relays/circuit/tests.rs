@@ -351,6 +351,21 @@ fn a_killed_relay_stalls_for_50_ms_and_both_ends_follow() {
     }
 }
 
+#[test]
+fn a_spare_relay_that_refuses_connections_is_taken_only_if_it_answers_again() {
+    for (is_dead, next) in [(true, 9), (false, 8)] {
+        let mut world = World::new(&[(7, 1), (8, 2), (9, 3)]);
+        // Both deaths lie between two rounds of probes.
+        world.run(ms(2_200));
+        world.relay(8).dead = [is_dead; 2];
+        world.event(A, Event::RelayDown { relay: NodeId(8) });
+        world.run(ms(20));
+        world.kill(7);
+        world.event(A, Event::RelayDown { relay: NodeId(7) });
+        assert_eq!((world.on(A), world.moves(A)), (next, 1), "dead: {is_dead}");
+    }
+}
+
 // RP-12: lost and late packets move no circuit, idle or busy: an hour of 1 % on each of two hops there and two back,
 // with a round trip between 8 and 24 ms.
 #[test]
