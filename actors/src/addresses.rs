@@ -5,6 +5,7 @@ use postroad_cluster::{
     control::{connections::ControlConnections, leader::Leader},
     health::{judge::Judge, witness::Witness},
     id::{LinkId, Name, NodeId},
+    media::{agent::Agent, balancer::MediaBalancer},
     node::Node,
     relays::{link::Link, peer::Peer, service::Relay, session::Session, wire::session::NodeResponse},
     workload::{
@@ -86,6 +87,16 @@ pub(crate) fn notifier(registry: &ActorRegistry) -> Option<Handle<Notifier>> {
 /// The actor that plans for workloads, on control nodes.
 pub(crate) fn planner(registry: &ActorRegistry) -> Option<Handle<Planner>> {
     registry.find("node/planner")
+}
+
+/// The configuration agent, on control nodes.
+pub(crate) fn agent(registry: &ActorRegistry) -> Option<Handle<Agent>> {
+    registry.find("node/agent")
+}
+
+/// The media balancer.
+pub(crate) fn media(registry: &ActorRegistry) -> Option<Handle<MediaBalancer>> {
+    registry.find("node/media")
 }
 
 /// The vote on a workload.

@@ -20,6 +20,7 @@ use crate::{
     context::NodeContext,
     control::{ControlContext, client::ControlClient},
     health::Health,
+    media::Media,
     ports::{
         alert::AlertSender,
         copy::{CopyRunner, FoundCopy},
@@ -45,7 +46,7 @@ pub(crate) struct Opened {
     pub(crate) client: Arc<ControlClient>,
     /// How servers are knocked on.
     pub(crate) knocker: Arc<dyn Knocker>,
-    /// The member of the Raft group again, for the vote, the alarms and the planning of workloads.
+    /// The member of the Raft group again, for the vote, the alarms, the agent and the planning of workloads.
     pub(crate) judging: Option<Consensus>,
     /// Notifies people of problems.
     pub(crate) alert_sender: Arc<dyn AlertSender>,
@@ -145,6 +146,8 @@ components! { |node, opened|
     health: Health = Health::new(node, opened.knocker, opened.judging.clone()),
     // People are notified of problems.
     alert: Alerts = Alerts::new(node, opened.alert_sender, opened.judging.clone()),
+    // The media balancer, and the configuration agent.
+    media: Media = Media::new(node, opened.judging.clone(), Arc::clone(&opened.report_soon)),
     // Copies of workloads, and the votes on which node runs each.
     workload: Workloads = Workloads::new(
         node,

@@ -66,10 +66,24 @@ pub struct NodeContext {
     pub registry: ActorRegistry,
     /// Trace spans of work outside of actors.
     pub trace_spans: TraceSpans,
-    pub(crate) snapshot: RwLock<Option<Arc<ActiveSnapshot>>>,
-    pub(crate) snapshot_changed: Notify,
+    pub(crate) snapshot: CurrentSnapshot,
     /// Answers what nodes ask this relay on behalf of a capability.
     pub(crate) relay_answerer: OnceLock<Weak<dyn RelayAnswerer>>,
+}
+
+/// The snapshot of a node.
+#[derive(Debug, Default)]
+pub(crate) struct CurrentSnapshot {
+    active: RwLock<Option<Arc<ActiveSnapshot>>>,
+    changed: Notify,
+    /// Why a later one was refused.
+    refused: Mutex<Option<String>>,
+}
+
+impl CurrentSnapshot {
+    pub(crate) fn new(stored: Option<Arc<ActiveSnapshot>>) -> Self {
+        Self { active: RwLock::new(stored), ..Self::default() }
+    }
 }
 
 impl fmt::Debug for NodeContext {
@@ -94,22 +108,33 @@ impl NodeContext {
 
     /// The current snapshot.
     pub fn snapshot(&self) -> Option<Arc<ActiveSnapshot>> {
-        read(&self.snapshot).clone()
+        read(&self.snapshot.active).clone()
     }
 
     /// Sets the snapshot if the present one yields to it.
     pub(crate) fn set_snapshot_if_newer(&self, accepted: &ActiveSnapshot) {
-        let mut present = write(&self.snapshot);
+        let mut present = write(&self.snapshot.active);
         if present.as_ref().is_none_or(|present| present.yields_to(accepted)) {
             *present = Some(Arc::new(accepted.clone()));
             drop(present);
-            self.snapshot_changed.notify_waiters();
+            *lock(&self.snapshot.refused) = None;
+            self.snapshot.changed.notify_waiters();
         }
+    }
+
+    /// Why the last snapshot was refused, unless one was accepted since.
+    pub(crate) fn refused_snapshot(&self) -> Option<String> {
+        lock(&self.snapshot.refused).clone()
+    }
+
+    /// Notes why a snapshot was refused, and returns whether that is the first since one was accepted.
+    pub(crate) fn set_refused_snapshot(&self, reason: String) -> bool {
+        lock(&self.snapshot.refused).replace(reason).is_none()
     }
 
     /// Waits for the first snapshot that is accepted after this call.
     pub fn next_snapshot(&self) -> Notified<'_> {
-        self.snapshot_changed.notified()
+        self.snapshot.changed.notified()
     }
 
     /// The trust anchors of a snapshot: its revocations, and the authorities that this node has trusted since it joined.

@@ -15,6 +15,8 @@
 //! ├─ witness          knocks on servers
 //! ├─ notifier         control nodes only: people are notified of problems
 //! ├─ balancers        ─ NAME-N      one for each database balancer assigned to this node
+//! ├─ agent            control nodes only: health and loads of media relays
+//! ├─ media            where the media balancer places namespaces
 //! ├─ planner          control nodes only: who may run which workload, and who votes on it
 //! ├─ voters           ─ NAME        relays only: one for each workload that the relay votes on
 //! ├─ claimants        ─ NAME        one for each workload that this node may run, with its copy
@@ -35,6 +37,7 @@ pub mod control;
 mod dial;
 pub mod health;
 pub mod identity;
+pub mod media;
 mod node;
 pub mod ports;
 pub mod problem;

@@ -139,6 +139,11 @@ impl FlooredClock {
         Ok(Self { inner: clock, boot_id: ports.boot_id, floor, host_ahead_ms: AtomicI64::new(0) })
     }
 
+    /// Differs for each boot of the host.
+    pub(crate) const fn boot_id(&self) -> u64 {
+        self.boot_id
+    }
+
     /// Raises the floor to the issue time of something signed and verified.
     pub fn accept_issue_time(&self, issued: WallTime) {
         lock(&self.floor).accept_issue_time(issued);

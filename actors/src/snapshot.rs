@@ -30,15 +30,20 @@ pub(crate) fn load(store: &NodeStore) -> Result<Option<ActiveSnapshot>, StoreErr
 /// Stores a snapshot for the next start. It takes effect at once: a crash before it is on disk only means that it is
 /// fetched again.
 pub(crate) fn store(store: &NodeStore, accepted: &ActiveSnapshot) {
+    store_then(store, accepted, || {});
+}
+
+/// The same, and calls `then` once it is on disk, or cannot be: a full disk must not hold back what is newer.
+pub(crate) fn store_then(store: &NodeStore, accepted: &ActiveSnapshot, then: impl FnOnce() + Send + 'static) {
     let put = KeyWrite { table: Table::Snapshot, key: KEY.to_vec(), value: Some(codec::encode(accepted)) };
-    let done = Box::new(|result: Result<(), StoreError>| {
+    let done = move |result: Result<(), StoreError>| {
         if let Err(error) = result {
             tracing::error!(%error, "cannot store the snapshot");
         }
-    });
-    if let Err(error) = store.write_then(vec![put], done) {
-        tracing::error!(%error, "cannot store the snapshot");
-    }
+        then();
+    };
+    // `done` gets the error too.
+    let _ = store.write_then(vec![put], Box::new(done));
 }
 
 /// Why a snapshot was rejected.
@@ -55,6 +60,22 @@ pub(crate) enum SnapshotError {
     Refused(SnapshotRefusal),
 }
 
+impl SnapshotError {
+    /// Whether another control node was merely quicker.
+    pub(crate) const fn is_overtaken(&self) -> bool {
+        matches!(
+            self,
+            Self::Refused(SnapshotRefusal::NotNewer { .. })
+                | Self::Untrusted { error: TrustError::ContentMismatch, .. }
+        )
+    }
+
+    /// Whether the same snapshot would be refused again; not so once a wrong clock is set.
+    pub(crate) const fn is_final(&self) -> bool {
+        !self.is_overtaken() && !matches!(self, Self::Refused(SnapshotRefusal::Expired | SnapshotRefusal::Early { .. }))
+    }
+}
+
 impl fmt::Display for SnapshotError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -65,7 +86,7 @@ impl fmt::Display for SnapshotError {
 }
 
 /// Checks a snapshot for this node: the authority's signature for the signer's key, the signature, the content's hash,
-/// then recipient, version and lease. It has just arrived, at most `age_max` after the leader has issued it.
+/// then recipient, version, lease and media table. It has just arrived, at most `age_max` after the leader has issued it.
 ///
 /// # Errors
 /// See [`SnapshotError`]; nothing was changed.
@@ -84,6 +105,7 @@ pub(crate) fn verify(
     let stays = present.filter(|present| !present.yields_to(&accepted));
     let active = stays.map_or(Version(0), |present| present.header.version);
     check_version(&accepted.header, &context.cluster, context.me, active, context.clock.wall())
+        .and_then(|()| accepted.content.media.check().map_err(SnapshotRefusal::Invalid))
         .map_err(SnapshotError::Refused)?;
     context.clock.accept_issue_time(accepted.header.issued);
     Ok(accepted)

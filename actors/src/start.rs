@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     fmt,
-    sync::{Arc, Mutex, OnceLock, RwLock},
+    sync::{Arc, Mutex, OnceLock},
     time::Duration,
 };
 
@@ -28,14 +28,14 @@ use postroad_transport::{
     node_socket::CircuitEvent,
     tls::Protocol,
 };
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::mpsc;
 
 use self::sockets::Sockets;
 use crate::{
     balancer::BalancerConfig,
     component::Reporter,
     components::{Components, Opened},
-    context::{Connections, NodeContext, STOPPING_REASON},
+    context::{Connections, CurrentSnapshot, NodeContext, STOPPING_REASON},
     control::{
         ControlContext, certificate,
         client::{ControlClient, ControlTransport},
@@ -190,8 +190,7 @@ pub async fn start(
         connections: Connections::default(),
         registry: runtime.registry.clone(),
         trace_spans: TraceSpans::default(),
-        snapshot: RwLock::new(stored),
-        snapshot_changed: Notify::new(),
+        snapshot: CurrentSnapshot::new(stored),
         relay_answerer: OnceLock::new(),
     });
     if let Some(accepted) = node.snapshot() {

@@ -12,6 +12,7 @@ use std::{
 
 use postroad_cluster::{
     id::{Name, NodeId, Role, Version},
+    media::view::BalancerReport,
     node::Certificate,
     report::FleetReport,
     state::ClusterState,
@@ -144,6 +145,9 @@ pub struct Status {
     /// The workloads; on control nodes.
     #[serde(default)]
     pub workloads: Vec<WorkloadStatus>,
+    /// This node's media balancer.
+    #[serde(default)]
+    pub media: Option<BalancerReport>,
     /// Flows.
     pub flows: Flows,
     /// The circuits of this node, each with the relay that carries it and why.
@@ -207,7 +211,7 @@ pub fn status(components: &Components, facts: Option<LeaderFacts>, rows: &[Actor
     problems::configuration(&mut collector, node);
     let problems = collector.finish();
     seen.forget(now);
-    let Statuses { relays, control, balancer, health, workload, .. } = parts;
+    let Statuses { relays, control, balancer, health, workload, media, .. } = parts;
     let identity = node.stored_identity();
     Status {
         cluster: node.cluster.clone(),
@@ -228,6 +232,7 @@ pub fn status(components: &Components, facts: Option<LeaderFacts>, rows: &[Actor
         balancers: balancer,
         health,
         workloads: workload,
+        media,
         flows: relays.flows,
         circuits: relays.circuits,
         sessions: relays.sessions,

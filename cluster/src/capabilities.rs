@@ -30,6 +30,7 @@ macro_rules! capabilities {
             health: health::Health,
             alerts: alert::Alert,
             workloads: workload::Workload,
+            media: media::Media,
         }
     };
 }

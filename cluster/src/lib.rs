@@ -13,6 +13,7 @@ pub mod histogram;
 pub mod id;
 pub mod invariant;
 pub mod limits;
+pub mod media;
 #[cfg(feature = "mutations")]
 pub mod mutation;
 pub mod node;

@@ -217,6 +217,8 @@ pub enum SnapshotRefusal {
         /// How far ahead it is.
         by: Duration,
     },
+    /// Its media table is wrong, in this way.
+    Invalid(String),
 }
 
 impl core::fmt::Display for SnapshotRefusal {
@@ -225,6 +227,7 @@ impl core::fmt::Display for SnapshotRefusal {
             Self::WrongRecipient => f.write_str("the snapshot is for another cluster or node"),
             Self::NotNewer { active, came } => write!(f, "the snapshot is {came}, the active one {active}"),
             Self::VersionJump { came } => write!(f, "the snapshot's version {came} is too far ahead to be true"),
+            Self::Invalid(reason) => write!(f, "the snapshot's media table is wrong: {reason}"),
             Self::Expired => f.write_str("the snapshot's lease has ended"),
             Self::Early { by } => {
                 write!(f, "the snapshot is {} min ahead of this node's clock: check both clocks", by.as_secs() / 60)

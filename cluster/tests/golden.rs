@@ -35,6 +35,14 @@ use postroad_cluster::{
         Challenge, ChannelToken, CircuitId, Generation, LaneToken, LinkId, Name, NodeId, Role, TokenId, TunnelId,
         Version,
     },
+    media::{
+        self,
+        namespace::Namespace,
+        placement::{Findings, RelayHealth, RelayState},
+        record::{Arrival, Confirmation, MediaAction, MediaRecords, Published},
+        table::{Mode, RelaySpec, Table},
+        view::{MediaReport, MediaView, NamespaceLoad, Timestamp, Totals},
+    },
     refusal::{Refusal, code},
     relays::{
         drain::{Drain, RelayLoad},
@@ -504,6 +512,82 @@ fn alerts(golden: &mut Golden) {
     golden.check("alert.report", &AlertReport { integrations: BTreeSet::from([Integration::Webhook]) });
 }
 
+const REPORT_MADE: Timestamp = Timestamp { boot: 7, at: MonotonicTime(300) };
+
+fn namespace() -> Namespace {
+    "live/a%2Fb".parse().expect("it is a namespace")
+}
+
+fn media_table(mode: Mode) -> Table {
+    let relay = RelaySpec {
+        address: "192.0.2.7:443".to_owned(),
+        server_name: Some("a.example".to_owned()),
+        fingerprint: Some("ab".to_owned()),
+        public_address: Some("a.example:443".to_owned()),
+        drain: true,
+    };
+    Table {
+        balancers: [name("fra-1")].into(),
+        mode,
+        drafts: vec![22, 18],
+        hash_fields: 2,
+        max_age_seconds: 30,
+        load_max_percent: 125,
+        relays: [(name("a"), relay)].into(),
+        pins: [(namespace(), name("a"))].into(),
+        prefix_pins: [(namespace().prefix(1), name("a"))].into(),
+    }
+}
+
+fn media_health() -> BTreeMap<Name, RelayHealth> {
+    let states = [RelayState::Up, RelayState::Returning, RelayState::Draining, RelayState::Down];
+    let health = |state| RelayHealth { state, reason: "why".to_owned(), successor: Some(name("a")) };
+    ["a", "b", "c", "d"].map(name).into_iter().zip(states.map(health)).collect()
+}
+
+fn media_records(golden: &mut Golden) {
+    let (version, table, reason) = (Version(9), media_table(Mode::Proxy), "a typo".to_owned());
+    let lost_by = [(name("a"), [name("fra-1")].into())].into();
+    let findings = Findings { health: media_health(), lost_by, overflow: [(namespace(), name("b"))].into() };
+    let confirmed = BTreeMap::from([(name("fra-1"), REPORT_MADE)]);
+    let slowest = Arrival { balancer: name("fra-1"), after_ms: 120 };
+    let (reports, arrived) = (confirmed.clone(), [(version, slowest.clone())].into());
+    let confirmation = Confirmation { based_on: version, findings: findings.clone(), reports, arrived };
+    for (text, action) in [
+        ("publish", MediaAction::Publish { table: Box::new(media_table(Mode::Redirect)), reason: reason.clone() }),
+        ("restore", MediaAction::Restore { version, reason: reason.clone() }),
+        ("confirm", MediaAction::Confirm(Box::new(confirmation))),
+    ] {
+        golden.check(&format!("command.media.{text}"), &command(Action::Capability(action.into())));
+    }
+    let view = media::view::BalancerView {
+        version,
+        table: table.clone(),
+        findings: findings.clone(),
+        confirmed: Some(REPORT_MADE),
+    };
+    golden.check("media.view", &MediaView { balancer: Some(Box::new(view)) });
+    let published = Published { version, at: WallTime(1), table: Version(8), findings, reason, slowest: Some(slowest) };
+    let records = MediaRecords { tables: [(Version(8), table)].into(), history: vec![published], confirmed };
+    golden.check("media.records", &records);
+}
+
+fn media_report(golden: &mut Golden) {
+    let (namespace, relay, reason) = (namespace(), name("a"), "by its pin".to_owned());
+    let load = NamespaceLoad { namespace, relay, reason, viewers: 2, subscriptions: 4, publishers: 1, bytes: 300 };
+    let report = media::view::BalancerReport {
+        made: REPORT_MADE,
+        version: Some(Version(9)),
+        age_ms: Some(31_000),
+        unavailable: Some("stale".to_owned()),
+        refused_snapshot: Some("wrong".to_owned()),
+        relays: media_health(),
+        namespaces: vec![load],
+        totals: Totals { clients: 1, subscriptions: 2, bytes: 3, moves: 4, refusals: 5, redirects: 6 },
+    };
+    golden.check("media.report", &MediaReport { balancer: Some(Box::new(report)) });
+}
+
 fn commands(golden: &mut Golden) {
     let node = NodeId(3);
     let link = LinkId(1);
@@ -813,6 +897,8 @@ fn every_message_keeps_its_bytes() {
     health(&mut golden);
     alerts(&mut golden);
     workloads(&mut golden);
+    media_records(&mut golden);
+    media_report(&mut golden);
     state(&mut golden);
     snapshots_and_grants(&mut golden);
     control(&mut golden);

@@ -24,6 +24,8 @@ mod hostile_load;
 mod hostile_relay;
 #[path = "cases/lanes.rs"]
 mod lanes;
+#[path = "cases/media.rs"]
+mod media;
 #[path = "cases/packet_size.rs"]
 mod packet_size;
 #[path = "cases/placements.rs"]

@@ -2,6 +2,7 @@
 
 /// Each reason with its codes. Where another test does it, that is the reason: its name and its file.
 pub(crate) const NOT_WALKED: &[(&str, &[&str])] = &[
+    ("a_table_is_published_compared_and_restored in tests/agent.rs", &["MEDIA_VERSION_UNKNOWN"]),
     (
         "it ends a connection between machines, and is no answer to a command",
         &[
@@ -163,6 +164,8 @@ pub(crate) const NOT_WALKED: &[(&str, &[&str])] = &[
             "HEALTH_DNS_INCOMPLETE",
             "HTTP_CERTIFICATE",
             "HTTP_KEY_EXPOSED",
+            "MEDIA_CERTIFICATE",
+            "MEDIA_KEY_EXPOSED",
             "SOCKET_FOREIGN",
             "SOCKET_IN_USE",
             "CONTROL_NO_QUORUM",

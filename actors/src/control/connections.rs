@@ -14,9 +14,10 @@ use postroad_cluster::{
         SNAPSHOT_POLL,
     },
     node,
-    snapshot::SignedSnapshot,
+    snapshot::{SignedSnapshot, SnapshotHeader},
 };
 use postroad_core::{
+    codec,
     context::{ContextGuard, TraceContext},
     time::Clock,
     trace::TraceId,
@@ -110,10 +111,13 @@ const SNAPSHOT_AWAITED: Duration = Duration::from_secs(1);
 
 /// Fetches one snapshot after the other. Returns why that ended.
 async fn fetch(context: &Arc<ControlContext>, connection: &Connection) -> String {
+    // This control node is not asked for that one again (CA-7).
+    let mut refused = Version(0);
     loop {
         let present = context.node.snapshot();
+        let held = present.as_ref().map_or(Version(0), |accepted| accepted.header.version);
         let request = ControlRequest::SnapshotAfter {
-            have: present.as_ref().map_or(Version(0), |accepted| accepted.header.version),
+            have: held.max(refused),
             content_hash: present.as_ref().map(|accepted| accepted.header.content_hash),
         };
         let asked = context.node.now();
@@ -122,9 +126,11 @@ async fn fetch(context: &Arc<ControlContext>, connection: &Connection) -> String
         let awaited = context.node.now().duration_since(asked) >= SNAPSHOT_AWAITED;
         let age_max = if awaited { Duration::ZERO } else { POLICY_LEASE_RENEW_INTERVAL * 2 };
         match answer {
-            Ok(ControlResponse::Snapshot(signed)) => take(context, connection, &signed, age_max, None).await,
+            Ok(ControlResponse::Snapshot(signed)) => {
+                refused = take(context, connection, &signed, held, age_max, None).await.unwrap_or_default();
+            }
             Ok(ControlResponse::SnapshotTraced { trace, signed }) => {
-                take(context, connection, &signed, age_max, Some(trace)).await;
+                refused = take(context, connection, &signed, held, age_max, Some(trace)).await.unwrap_or_default();
             }
             Ok(ControlResponse::Unchanged) => {}
             Ok(ControlResponse::Refused(refusal)) => {
@@ -137,14 +143,16 @@ async fn fetch(context: &Arc<ControlContext>, connection: &Connection) -> String
     }
 }
 
-/// Verifies a snapshot and passes it to the node's actor, as part of the trace of its changes.
+/// Verifies a snapshot and passes it to the node's actor, as part of the trace of its changes. Returns its version if it
+/// is refused for good.
 async fn take(
     context: &Arc<ControlContext>,
     connection: &Connection,
     signed: &SignedSnapshot,
+    held: Version,
     age_max: Duration,
     trace: Option<TraceId>,
-) {
+) -> Option<Version> {
     let refused = {
         let _during = ContextGuard::new(TraceContext { trace, by: Some(connection.node().to_string().into()) });
         match snapshot::verify(&context.node, signed, age_max) {
@@ -155,13 +163,18 @@ async fn take(
                 if let Some(node) = node {
                     let _ = node.send(node::Event::Snapshot { accepted: Box::new(accepted) });
                 }
-                return;
+                return None;
             }
             Err(error) => error,
         }
     };
-    tracing::debug!(reason = %refused, "snapshot rejected");
+    // Another control node can only have been quicker if the node holds another version than when it asked.
+    let is_overtaken = refused.is_overtaken() && context.node.snapshot().is_some_and(|it| it.header.version != held);
+    if !is_overtaken && context.node.set_refused_snapshot(refused.to_string()) {
+        tracing::warn!(reason = %refused, "snapshot refused, the last good one stays in use");
+    }
     sleep(&*context.node.clock, CALL_TIMEOUT / 10).await;
+    codec::decode::<SnapshotHeader>(&signed.header).ok().filter(|_| refused.is_final()).map(|header| header.version)
 }
 
 /// Sends the node's reports periodically. Returns why that ended.

@@ -151,6 +151,8 @@ codes! {
     BALANCER_CHANGED: Refused,
     /// The node runs database balancers.
     NODE_HAS_BALANCERS: Refused,
+    /// There is no such version of the media table.
+    MEDIA_VERSION_UNKNOWN: NotFound,
     /// There is no such server.
     SERVER_UNKNOWN: NotFound,
     /// A server that nobody could knock on, or with contradicting properties.

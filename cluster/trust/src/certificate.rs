@@ -159,6 +159,18 @@ impl CertificateTemplate<'_> {
     }
 }
 
+/// A self-signed certificate for `localhost` and its key, both as DER, for demonstrations. Browsers accept one by its
+/// hash only if it has a P-256 key and lasts less than 14 days.
+pub fn browser_certificate(wall: WallTime) -> Result<(Vec<u8>, Vec<u8>), TrustError> {
+    let validity = ValidityPeriod::issued(wall, Duration::from_hours(13 * 24));
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|error| unwritable(&error))?;
+    let mut params = CertificateParams::new(["localhost".to_owned()]).map_err(|error| unwritable(&error))?;
+    params.not_before = date(validity.starts)?;
+    params.not_after = date(validity.expires)?;
+    let certificate = params.self_signed(&key).map_err(|error| unwritable(&error))?;
+    Ok((certificate.der().to_vec(), key.serialize_der()))
+}
+
 /// The beginning of a key, which distinguishes the names of two authorities, or of two issuers of one node.
 fn short(public: &PublicKey) -> String {
     public.to_string()[..16].to_owned()

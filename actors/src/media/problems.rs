@@ -1,0 +1,75 @@
+//! What needs attention about media relays and balancers.
+
+use postroad_cluster::{
+    id::Name,
+    media::{
+        placement::{Findings, RelayState},
+        table::Table,
+        view::BalancerReport,
+    },
+    printable::some,
+};
+
+use crate::{
+    component::StatusInput,
+    problem::{Kind, ProblemCollector, Severity, at_once, lasting},
+};
+
+const SEE_ALL: &str = "See relays and balancers: postroad agent status";
+
+/// Those of the fleet where that is known, else those of this node's balancer.
+pub(super) fn find(own: Option<&BalancerReport>, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
+    let agreed = input.agreed.as_ref().filter(|_| input.knows_fleet());
+    let Some((published, table)) = agreed.and_then(|state| state.media.current()) else {
+        let name = input.name(input.me);
+        if let Some((kind, message, hint)) = own.and_then(|report| of_balancer(&name, report)) {
+            collector.add_own(kind, format!("media balancer on {name}"), message, hint);
+        }
+        return;
+    };
+    if !table.balancers.is_empty() {
+        of_relays(table, &published.findings, collector);
+    }
+    // A node with an open port that the table does not name refuses everybody.
+    let has_port = |node| input.reports.get(node).is_some_and(|report| report.media.balancer.is_some());
+    for (node, name) in input.names.iter().filter(|(node, name)| table.balancers.contains(name) || has_port(*node)) {
+        let subject = format!("media balancer on {name}");
+        let Some(mut report) = input.reports.get(node).and_then(|report| report.media.balancer.clone()) else {
+            let limit = table.max_age_seconds;
+            let message =
+                format!("media balancer {name} does not report; if it runs, it refuses new requests after {limit} s");
+            collector.add(lasting(Severity::Degraded, "MEDIA_BALANCER_SILENT"), subject, message, SEE_ALL);
+            continue;
+        };
+        report.clean();
+        if let Some((kind, message, hint)) = of_balancer(name.as_str(), &report) {
+            collector.add(kind, subject, message, hint);
+        }
+    }
+}
+
+fn of_relays(table: &Table, findings: &Findings, collector: &mut ProblemCollector<'_>) {
+    let severity = if findings.active(table).is_empty() { Severity::Failing } else { Severity::AtRisk };
+    for (relay, _) in table.relays.iter().filter(|(_, spec)| !spec.drain) {
+        let subject = format!("media relay {relay}");
+        if let Some(health) = findings.health.get(relay).filter(|health| health.state == RelayState::Down) {
+            let message = format!("{subject} is down: {}", health.reason);
+            collector.add(at_once(severity, "MEDIA_RELAY_DOWN"), subject, message, SEE_ALL);
+        } else if let Some(balancers) = findings.lost_by.get(relay) {
+            let message = format!("{subject} is up, but not for {}", some(balancers.iter().map(Name::as_str)));
+            collector.add(lasting(Severity::Degraded, "MEDIA_RELAY_LOST"), subject, message, SEE_ALL);
+        }
+    }
+}
+
+fn of_balancer(name: &str, report: &BalancerReport) -> Option<(Kind, String, &'static str)> {
+    if let Some(reason) = &report.refused_snapshot {
+        let message = format!("media balancer {name} has refused a snapshot: {reason}");
+        return Some((lasting(Severity::Degraded, "MEDIA_SNAPSHOT_REFUSED"), message, SEE_ALL));
+    }
+    let message = format!("media balancer {name} refuses new requests: {}", report.unavailable.as_ref()?);
+    // After a start it waits a moment for its first confirmation.
+    let kind = if report.age_ms.is_some() { at_once } else { lasting };
+    let hint = if report.version.is_some() { SEE_ALL } else { "Name it in the table: postroad agent publish FILE" };
+    Some((kind(Severity::Degraded, "MEDIA_BALANCER_REFUSES"), message, hint))
+}

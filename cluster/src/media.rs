@@ -1,0 +1,80 @@
+//! Live media over QUIC: which relay each track namespace is placed on, by a table that all balancers share.
+//!
+//! | what | where |
+//! |---|---|
+//! | the name of an event | [`namespace`] |
+//! | what the operator has decided | [`table`] |
+//! | the relay of a namespace, and why | [`placement`] |
+//! | what the cluster agrees on, and how that changes | [`record`] |
+//! | what balancers see of that, and report | [`view`] |
+//! | the configuration agent, which publishes the relays' health and loads | [`agent`] |
+//! | a balancer: its snapshot, its own view of relays, its age | [`balancer`] |
+//! | when a subscription moves: whose objects the viewer gets | [`handover`] |
+//! | how often something may happen | [`budget`] |
+//! | every bound and its reason | [`limits`] |
+
+use self::{
+    record::{MediaAction, MediaRecords},
+    view::{MediaReport, MediaView},
+};
+use crate::{
+    capability::{Applied, Capability, ClusterInfo, Entry, holds},
+    id::{Name, NodeId},
+    refusal::{Refusal, code},
+};
+
+pub mod agent;
+pub mod balancer;
+pub mod budget;
+pub mod handover;
+pub mod limits;
+pub mod namespace;
+pub mod placement;
+pub mod record;
+pub mod table;
+#[cfg(test)]
+mod tests;
+pub mod view;
+
+/// Media balancers as a capability of the cluster.
+#[derive(Clone, Copy, Debug)]
+pub struct Media;
+
+impl Capability for Media {
+    type Records = MediaRecords;
+    type View = MediaView;
+    type Report = MediaReport;
+    type Action = MediaAction;
+
+    fn apply(
+        records: &mut MediaRecords,
+        entry: Entry,
+        action: MediaAction,
+        cluster: &dyn ClusterInfo,
+    ) -> Result<Applied, Refusal> {
+        match action {
+            MediaAction::Publish { table, reason } => records.publish(entry, *table, &reason, cluster),
+            MediaAction::Restore { version, reason } => records.restore(entry, version, &reason, cluster),
+            MediaAction::Confirm(confirmation) => Ok(records.confirm(entry, *confirmation)),
+        }
+    }
+
+    fn view(records: &MediaRecords, node: NodeId, cluster: &dyn ClusterInfo) -> MediaView {
+        MediaView { balancer: cluster.node_name(node).and_then(|name| records.view(name)).map(Box::new) }
+    }
+
+    fn check(records: &MediaRecords, _cluster: &dyn ClusterInfo) -> Result<(), String> {
+        for it in &records.history {
+            holds(records.tables.contains_key(&it.table), || format!("{} has no media table", it.version))?;
+        }
+        records.current().map_or(Ok(()), |(published, table)| view::check(table, &published.findings))
+    }
+
+    fn check_removal(records: &MediaRecords, _node: NodeId, name: &Name) -> Result<(), Refusal> {
+        if records.current().is_none_or(|(_, table)| !table.balancers.contains(name)) {
+            return Ok(());
+        }
+        let hint = "Publish a table without it first: postroad agent publish FILE";
+        Err(Refusal::new(code::NODE_HAS_BALANCERS, format!("{name} is a media balancer"), hint))
+    }
+}

@@ -1,0 +1,53 @@
+//! The health of relays, from what the balancers' own sessions find.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{
+    id::Name,
+    media::{
+        placement::{Findings, RelayHealth, RelayState},
+        table::Table,
+        view::BalancerReport,
+    },
+};
+
+type Reports<'a> = BTreeMap<&'a Name, &'a BalancerReport>;
+
+/// A relay is as bad as half of the balancers find it, since all have to use the same. A balancer that reaches no relay has
+/// lost its own network, and counts only if all have. Where that leaves no relay, one balancer is enough to keep one.
+pub(super) fn judge(table: &Table, before: &Findings, reports: &Reports<'_>) -> Findings {
+    let mut connected = reports.clone();
+    connected
+        .retain(|_, it| table.relays.keys().any(|relay| state(it, relay).is_some_and(|it| it != RelayState::Down)));
+    let voters = if connected.is_empty() { reports } else { &connected };
+    let mut findings = vote(table, before, voters, |count| count / 2);
+    if findings.active(table).is_empty() {
+        findings = vote(table, before, voters, |_| 0);
+    }
+    for relay in table.relays.keys().filter(|relay| !findings.health.contains_key(relay)) {
+        let lost = reports.iter().filter(|(_, report)| state(report, relay) > Some(RelayState::Returning));
+        let lost: BTreeSet<Name> = lost.map(|(balancer, _)| (*balancer).clone()).collect();
+        if !lost.is_empty() {
+            findings.lost_by.insert(relay.clone(), lost);
+        }
+    }
+    findings
+}
+
+fn state(report: &BalancerReport, relay: &Name) -> Option<RelayState> {
+    report.relays.get(relay).map(|health| health.state)
+}
+
+/// `deciding` says which of so many opinions counts, where the best is the first.
+fn vote(table: &Table, before: &Findings, voters: &Reports<'_>, deciding: fn(usize) -> usize) -> Findings {
+    let health = table.relays.keys().filter_map(|relay| {
+        let mut opinions: Vec<&RelayHealth> = voters.values().filter_map(|report| report.relays.get(relay)).collect();
+        opinions.sort_by_key(|it| (it.state, &it.successor));
+        let known = before.health.get(relay);
+        let found = opinions.get(deciding(opinions.len())).copied().or(known)?;
+        // Other words for the same state make no new version.
+        let same = known.filter(|known| (known.state, &known.successor) == (found.state, &found.successor));
+        (found.state != RelayState::Up).then(|| (relay.clone(), same.unwrap_or(found).clone()))
+    });
+    Findings { health: health.collect(), lost_by: BTreeMap::new(), overflow: before.overflow.clone() }
+}

@@ -1,0 +1,68 @@
+//! The bound on the load of relays (CA-10).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{
+    id::Name,
+    media::{
+        limits::{LOAD_MIN, OVERFLOW_MAX, OVERFLOW_MOVES_MAX},
+        namespace::Namespace,
+        placement::{Findings, Rule, hash_order},
+        table::Table,
+        view::NamespaceLoad,
+    },
+};
+
+/// The subscriptions of the active relays.
+struct Loads {
+    relays: BTreeMap<Name, u64>,
+    /// By hash key, the relay and the subscriptions of namespaces that no pin holds.
+    movable: BTreeMap<Namespace, (Name, u64)>,
+    capacity: u64,
+}
+
+/// Moves namespaces from relays that are full to the next in their order with room. They stay there for as long as they
+/// are in use, so that none goes back and forth.
+pub(super) fn bound<'a>(table: &Table, findings: &mut Findings, reported: impl Iterator<Item = &'a NamespaceLoad>) {
+    let mut subscriptions: BTreeMap<&Namespace, u64> = BTreeMap::new();
+    for load in reported {
+        *subscriptions.entry(&load.namespace).or_default() += u64::from(load.subscriptions);
+    }
+    let in_use: BTreeSet<_> = subscriptions.keys().map(|namespace| table.hash_key(namespace)).collect();
+    let active = findings.active(table);
+    findings.overflow.retain(|key, relay| in_use.contains(key) && active.contains(&*relay));
+    let mut loads = Loads::new(table, findings, &subscriptions);
+    let room = OVERFLOW_MAX.saturating_sub(findings.overflow.len()).min(OVERFLOW_MOVES_MAX);
+    findings.overflow.extend(core::iter::from_fn(|| loads.move_one(table)).take(room));
+}
+
+impl Loads {
+    fn new(table: &Table, findings: &Findings, subscriptions: &BTreeMap<&Namespace, u64>) -> Self {
+        let mut relays: BTreeMap<_, _> = findings.active(table).into_iter().map(|relay| (relay.clone(), 0)).collect();
+        let mut movable = BTreeMap::new();
+        for (namespace, count) in subscriptions.iter().filter(|(_, count)| **count > 0) {
+            let Some(placed) = findings.place(table, namespace) else { continue };
+            *relays.entry(placed.relay.clone()).or_default() += count;
+            if !matches!(placed.rule, Rule::Pin | Rule::PrefixPin(_)) {
+                movable.entry(table.hash_key(namespace)).or_insert((placed.relay, 0)).1 += count;
+            }
+        }
+        let allowed = relays.values().sum::<u64>() * u64::from(table.load_max_percent);
+        let capacity = allowed.div_ceil(100 * relays.len().max(1) as u64).max(LOAD_MIN);
+        Self { relays, movable, capacity }
+    }
+
+    /// Moves the namespace whose size is closest to its relay's excess.
+    fn move_one(&mut self, table: &Table) -> Option<(Namespace, Name)> {
+        let moves = self.movable.iter().filter_map(|(key, (from, count))| {
+            let excess = self.relays.get(from)?.checked_sub(self.capacity).filter(|excess| *excess > 0)?;
+            let has_room = |to: &&Name| self.relays.get(to).is_some_and(|load| load + count <= self.capacity);
+            Some((count.abs_diff(excess), key, hash_order(table, key).into_iter().find(has_room)?))
+        });
+        let (key, to) = moves.min().map(|(_, key, to)| (key.clone(), to.clone()))?;
+        let (from, count) = self.movable.remove(&key)?;
+        *self.relays.get_mut(&from)? -= count;
+        *self.relays.get_mut(&to)? += count;
+        Some((key, to))
+    }
+}

@@ -1,0 +1,360 @@
+//! A media balancer: its snapshot and its own sessions with relays make the routing that requests are placed by.
+
+use core::{fmt, time::Duration};
+use std::collections::{BTreeMap, BTreeSet};
+
+use postroad_core::{
+    behavior::{Behavior, DeliveryClass, Turn},
+    time::MonotonicTime,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    limits::{REPORTS_PER_MAX_AGE, RETURN_AFTER},
+    namespace::Namespace,
+    placement::{Findings, Placement, RelayHealth, RelayState},
+    table::{Mode, Table},
+    view::{BalancerView, Timestamp},
+};
+use crate::{
+    id::{Name, Version},
+    limits::{REASON_BYTES_MAX, REPORT_INTERVAL},
+    printable::cleaned,
+};
+
+/// Where a balancer has its table from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Source {
+    /// From the agent, in this boot of the host.
+    Agent {
+        /// See [`Timestamp::boot`].
+        boot: u64,
+    },
+    /// From a file. Health is what the balancer finds itself, so that nothing gets old.
+    File,
+}
+
+/// Why a balancer places no request. Clients are told so (CA-13).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Unplaced {
+    /// No table names this node.
+    NoTable,
+    /// The snapshot is too old (CA-5).
+    Stale {
+        /// Its version.
+        version: Version,
+        /// Its age; nothing if the host has started since.
+        age: Option<Duration>,
+        /// The maximum age.
+        limit: Duration,
+    },
+    /// Every relay is down.
+    NoRelay,
+}
+
+impl fmt::Display for Unplaced {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoTable => f.write_str("no configuration: no media table names this balancer"),
+            Self::Stale { version, age: Some(age), limit } => {
+                let (age, limit) = (age.as_millis().div_ceil(1_000), limit.as_secs());
+                write!(f, "stale configuration: {version} was last confirmed {age} s ago, and the limit is {limit} s")
+            }
+            Self::Stale { version, age: None, .. } => {
+                write!(f, "stale configuration: the control plane has not confirmed {version} to this balancer yet")
+            }
+            Self::NoRelay => f.write_str("no relay: all relays are down"),
+        }
+    }
+}
+
+/// What requests are placed by. It is replaced as a whole (CA-2).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Routing {
+    source: Source,
+    view: Option<Box<BalancerView>>,
+    /// The relays as this balancer's own sessions find them.
+    local: BTreeMap<Name, RelayHealth>,
+    /// The snapshot's findings, and the local health where that is worse (CA-11).
+    merged: Findings,
+}
+
+impl Routing {
+    /// Without a table.
+    #[must_use]
+    pub fn new(source: Source) -> Self {
+        Self { source, view: None, local: BTreeMap::new(), merged: Findings::default() }
+    }
+
+    /// What the snapshot says.
+    #[must_use]
+    pub fn view(&self) -> Option<&BalancerView> {
+        self.view.as_deref()
+    }
+
+    /// The table.
+    #[must_use]
+    pub fn table(&self) -> Option<&Table> {
+        self.view().map(|view| &view.table)
+    }
+
+    /// The relays as this balancer's own sessions find them.
+    #[must_use]
+    pub const fn local(&self) -> &BTreeMap<Name, RelayHealth> {
+        &self.local
+    }
+
+    /// Whether this balancer itself gets no answer from a relay.
+    #[must_use]
+    pub fn has_lost(&self, relay: &Name) -> bool {
+        self.local.get(relay).is_some_and(|health| health.state == RelayState::Down)
+    }
+
+    /// A moment as the agent is told it.
+    #[must_use]
+    pub const fn timestamp(&self, at: MonotonicTime) -> Timestamp {
+        match self.source {
+            Source::Agent { boot } => Timestamp { boot, at },
+            Source::File => Timestamp { boot: 0, at },
+        }
+    }
+
+    /// How old the snapshot's health is at most.
+    #[must_use]
+    pub fn age(&self, now: MonotonicTime) -> Option<Duration> {
+        self.timestamp(now).since(self.view()?.confirmed?)
+    }
+
+    /// The table, while new requests may be placed by it.
+    fn fresh_table(&self, now: MonotonicTime) -> Result<&Table, Unplaced> {
+        let view = self.view().ok_or(Unplaced::NoTable)?;
+        let (age, limit) = (self.age(now), view.table.max_age());
+        if self.source == Source::File || age.is_some_and(|age| age <= limit) {
+            return Ok(&view.table);
+        }
+        Err(Unplaced::Stale { version: view.version, age, limit })
+    }
+
+    /// Whether every request has the same place as by another routing: a mere confirmation need wake none (CA-8).
+    #[must_use]
+    pub fn places_like(&self, other: &Self, now: MonotonicTime) -> bool {
+        let summary = |it: &Self| (it.view().map(|view| view.version), it.fresh_table(now).is_ok());
+        summary(self) == summary(other) && self.local == other.local && self.table() == other.table()
+    }
+
+    /// Places a new request.
+    ///
+    /// # Errors
+    /// Why it is refused.
+    pub fn place(&self, now: MonotonicTime, namespace: &Namespace) -> Result<Placement, Unplaced> {
+        self.merged.place(self.fresh_table(now)?, namespace).ok_or(Unplaced::NoRelay)
+    }
+
+    /// Where a request belongs that is open at `current`; nothing if it stays there. Past the maximum age it leaves only a
+    /// relay that goes, and only for one with which this balancer has a session (CA-5).
+    ///
+    /// # Errors
+    /// Why it has no relay any more.
+    pub fn place_open(
+        &self,
+        now: MonotonicTime,
+        namespace: &Namespace,
+        current: &Name,
+    ) -> Result<Option<Placement>, Unplaced> {
+        let table = self.table().ok_or(Unplaced::NoTable)?;
+        let placed = match self.place(now, namespace) {
+            Err(Unplaced::Stale { .. }) if self.merged.state(table, current) == RelayState::Up => return Ok(None),
+            Err(stale @ Unplaced::Stale { .. }) => self.connected(table).place(table, namespace).ok_or(stale)?,
+            placed => placed?,
+        };
+        Ok(Some(placed).filter(|placed| placed.relay != *current))
+    }
+
+    /// Where a namespace would go if `current` died, unless that is a last resort.
+    #[must_use]
+    pub fn standby(&self, namespace: &Namespace, current: &Name) -> Option<Name> {
+        let (table, mut findings) = (self.table()?, self.merged.clone());
+        findings.health.entry(current.clone()).or_default().state = RelayState::Down;
+        let next = findings.place(table, namespace)?.relay;
+        (findings.state(table, &next) < RelayState::Draining).then_some(next)
+    }
+
+    /// The relays of a request that concerns all of them; past the maximum age, those with a session.
+    #[must_use]
+    pub fn active(&self, now: MonotonicTime) -> BTreeSet<&Name> {
+        match self.fresh_table(now) {
+            Ok(table) => self.merged.active(table),
+            Err(_) => self.table().map(|table| self.connected(table).active(table)).unwrap_or_default(),
+        }
+    }
+
+    /// The findings, with every relay down that has not answered this balancer.
+    fn connected(&self, table: &Table) -> Findings {
+        let mut findings = self.merged.clone();
+        for relay in table.relays.keys().filter(|relay| !self.local.contains_key(relay)) {
+            findings.health.entry(relay.clone()).or_default().state = RelayState::Down;
+        }
+        findings
+    }
+
+    fn merge(&mut self) {
+        self.merged = self.view().map(|view| view.findings.clone()).unwrap_or_default();
+        // A client that is redirected does not take this balancer's path to the relay (CA-12).
+        if self.source != Source::File && self.table().is_some_and(|table| table.mode == Mode::Redirect) {
+            return;
+        }
+        for (relay, local) in &self.local {
+            if local.state > self.merged.health.get(relay).map_or(RelayState::Up, |agreed| agreed.state) {
+                let agreed = self.merged.health.remove(relay).and_then(|agreed| agreed.successor);
+                let successor = agreed.or_else(|| local.successor.clone());
+                self.merged.health.insert(relay.clone(), RelayHealth { successor, ..local.clone() });
+            }
+        }
+    }
+}
+
+/// What the balancer's own session with a relay finds.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Observation {
+    /// The relay answers.
+    Answers,
+    /// It has sent GOAWAY, perhaps with the `host:port` of a successor.
+    GoAway(Option<String>),
+    /// It does not answer, for this reason.
+    Lost(String),
+}
+
+/// The balancer's state.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct MediaBalancer {
+    routing: Routing,
+    /// When relays that answer again count as up.
+    returns: BTreeMap<Name, MonotonicTime>,
+}
+
+/// What happens to the balancer.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Event {
+    /// The node has accepted and stored a snapshot, or the file was read.
+    View(Option<Box<BalancerView>>),
+    /// What the session with each relay has found last.
+    Observed(BTreeMap<Name, Observation>),
+    /// A relay may have answered for long enough.
+    ReturnTimer,
+    /// A report is due.
+    ReportTimer,
+}
+
+/// What its actor is to do.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Effect {
+    /// Place requests by this from now on.
+    Route(Box<Routing>),
+    /// Log what this balancer finds of a relay.
+    LogRelay(Name, RelayHealth),
+    /// Report now, and send [`Event::ReportTimer`] after this time, if the node's usual reports are too rare.
+    Report(Option<Duration>),
+    /// Send [`Event::ReturnTimer`].
+    ReturnAt(MonotonicTime),
+}
+
+impl postroad_core::behavior::Event for Event {
+    fn kind(&self) -> &'static str {
+        match self {
+            Self::View(_) => "view",
+            Self::Observed(_) => "observed",
+            Self::ReturnTimer => "return-timer",
+            Self::ReportTimer => "report-timer",
+        }
+    }
+
+    fn class(&self) -> DeliveryClass {
+        match self {
+            Self::View(_) => DeliveryClass::Latest { key: 0 },
+            Self::Observed(_) => DeliveryClass::Latest { key: 1 },
+            Self::ReturnTimer | Self::ReportTimer => DeliveryClass::Internal,
+        }
+    }
+}
+
+impl MediaBalancer {
+    /// Goes on with a routing.
+    #[must_use]
+    pub const fn new(routing: Routing) -> Self {
+        Self { routing, returns: BTreeMap::new() }
+    }
+
+    fn activate(&mut self, now: MonotonicTime, mut view: Option<Box<BalancerView>>) {
+        if let Some(view) = &mut view {
+            // No true report is from the future, and a forged one would look fresh once its time has come.
+            let now = self.routing.timestamp(now);
+            view.confirmed.take_if(|confirmed| confirmed.boot == now.boot && confirmed.at > now.at);
+        }
+        let tables = self.routing.view.as_ref().zip(view.as_ref());
+        self.routing
+            .local
+            .retain(|relay, _| tables.is_some_and(|(old, new)| old.table.shares_relay(&new.table, relay)));
+        self.routing.view = view;
+    }
+
+    fn observe(&mut self, relay: Name, observation: Observation) {
+        let Some(table) = self.routing.table().filter(|table| table.relays.contains_key(&relay)) else { return };
+        let known = self.routing.local.get(&relay);
+        let health = |state, reason: &str, successor| RelayHealth {
+            state,
+            reason: cleaned(reason, REASON_BYTES_MAX),
+            successor,
+        };
+        let health = match observation {
+            Observation::Answers if known.is_none_or(|known| known.state == RelayState::Up) => RelayHealth::default(),
+            Observation::Answers => health(RelayState::Returning, "it answers again", None),
+            Observation::GoAway(to) => {
+                health(RelayState::Draining, "it has sent GOAWAY", to.and_then(|to| table.relay_at(&to).cloned()))
+            }
+            // Its namespaces stay where its GOAWAY has sent them.
+            Observation::Lost(reason) => health(RelayState::Down, &reason, known.and_then(|it| it.successor.clone())),
+        };
+        self.routing.local.insert(relay, health);
+    }
+
+    fn time_returns(&mut self, now: MonotonicTime) {
+        let before = core::mem::take(&mut self.returns);
+        for (relay, health) in self.routing.local.iter_mut().filter(|(_, it)| it.state == RelayState::Returning) {
+            let due = before.get(relay).copied().unwrap_or(now.saturating_add(RETURN_AFTER));
+            if due <= now {
+                *health = RelayHealth::default();
+            } else {
+                self.returns.insert(relay.clone(), due);
+            }
+        }
+    }
+}
+
+impl Behavior for MediaBalancer {
+    const NAME: &'static str = "media balancer";
+    type Event = Event;
+    type Effect = Effect;
+
+    fn on(&mut self, turn: Turn, event: Event, effects: &mut Vec<Effect>) {
+        let (before, is_report_due) = (self.routing.clone(), event == Event::ReportTimer);
+        match event {
+            Event::View(view) => self.activate(turn.now, view),
+            Event::Observed(all) => all.into_iter().for_each(|(relay, observation)| self.observe(relay, observation)),
+            Event::ReturnTimer | Event::ReportTimer => {}
+        }
+        self.time_returns(turn.now);
+        self.routing.merge();
+        let after = &self.routing;
+        if *after != before {
+            effects.push(Effect::Route(Box::new(after.clone())));
+        }
+        let changed = after.local.iter().filter(|(relay, health)| before.local.get(relay) != Some(health));
+        effects.extend(changed.map(|(relay, health)| Effect::LogRelay(relay.clone(), health.clone())));
+        effects.extend(self.returns.values().min().copied().map(Effect::ReturnAt));
+        let has_news = is_report_due || !after.places_like(&before, turn.now);
+        if let Some(table) = after.table().filter(|_| has_news && after.source != Source::File) {
+            let interval = table.max_age() / REPORTS_PER_MAX_AGE;
+            effects.push(Effect::Report(Some(interval).filter(|interval| *interval < REPORT_INTERVAL)));
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! While a subscription moves, two relays send its objects. This decides by the headers of their streams which ones the
+//! viewer gets, so that none is missing and next to none comes twice.
+//!
+//! The new relay may begin in the middle of a group. So the old one delivers up to and with that group, and the new one all
+//! later ones.
+
+use std::collections::BTreeMap;
+
+use super::limits::SUBGROUPS_REMEMBERED;
+
+/// The objects of one stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Subgroup {
+    /// Their group.
+    pub group: u64,
+    /// Which part of it.
+    pub id: u64,
+}
+
+/// What becomes of a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// The viewer gets it.
+    Forward,
+    /// An earlier relay is delivering the same, and may yet fail.
+    Wait,
+    /// The viewer gets the same from another relay.
+    Discard,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Delivery {
+    generation: u32,
+    is_complete: bool,
+}
+
+/// The streams of a subscription. Each relay that it is made at is its next generation.
+#[derive(Debug, Default)]
+pub struct Handover {
+    /// The newest generation that has sent something, and its first group.
+    newest: Option<(u32, u64)>,
+    /// Whether the generation before it has got beyond that group.
+    has_caught_up: bool,
+    deliveries: BTreeMap<Subgroup, Delivery>,
+}
+
+impl Handover {
+    /// Whether a group is this generation's to deliver. For datagrams that is all there is to decide.
+    pub fn is_responsible(&mut self, generation: u32, group: u64) -> bool {
+        match self.newest {
+            Some((newest, first_group)) if generation < newest && group > first_group => {
+                self.has_caught_up = true;
+                return false;
+            }
+            Some((newest, _)) if generation <= newest => {}
+            _ => (self.newest, self.has_caught_up) = (Some((generation, group)), false),
+        }
+        true
+    }
+
+    /// A stream has begun, or is still waiting.
+    pub fn begin(&mut self, generation: u32, subgroup: Subgroup) -> Verdict {
+        if !self.is_responsible(generation, subgroup.group) {
+            return Verdict::Discard;
+        }
+        if let Some(earlier) = self.deliveries.get(&subgroup).filter(|it| it.generation < generation) {
+            return if earlier.is_complete { Verdict::Discard } else { Verdict::Wait };
+        }
+        self.deliveries.insert(subgroup, Delivery { generation, is_complete: false });
+        if self.deliveries.len() > SUBGROUPS_REMEMBERED {
+            self.deliveries.pop_first();
+        }
+        Verdict::Forward
+    }
+
+    /// A forwarded stream has ended, with its last object or before.
+    pub fn end(&mut self, generation: u32, subgroup: Subgroup, is_complete: bool) {
+        match self.deliveries.get_mut(&subgroup).filter(|it| it.generation == generation) {
+            Some(delivery) if is_complete => delivery.is_complete = true,
+            Some(_) => _ = self.deliveries.remove(&subgroup),
+            None => {}
+        }
+    }
+
+    /// A generation was let go. What it has sent ahead must keep nothing of the next one from the viewer.
+    pub fn forget(&mut self, generation: u32) {
+        self.deliveries.retain(|_, delivery| delivery.generation != generation);
+    }
+
+    /// Whether a generation has delivered all that the next one does not.
+    #[must_use]
+    pub fn is_done(&self, generation: u32) -> bool {
+        self.has_caught_up
+            && self.newest.is_some_and(|(newest, _)| newest > generation)
+            && self.deliveries.values().all(|it| it.generation != generation || it.is_complete)
+    }
+}

@@ -1,0 +1,73 @@
+//! Two relays send the same track while a subscription moves.
+
+use std::collections::VecDeque;
+
+use proptest::{collection::vec, prelude::*};
+
+use crate::media::handover::{Handover, Subgroup, Verdict};
+
+const OLD: u32 = 0;
+const NEW: u32 = 1;
+
+/// Eight groups of two subgroups.
+fn track() -> impl Iterator<Item = Subgroup> {
+    (0..16).map(|number| Subgroup { group: number / 2, id: number % 2 })
+}
+
+/// Streams begin in order, and end in any.
+#[derive(Default)]
+struct Relay {
+    unsent: VecDeque<Subgroup>,
+    open: Vec<(Subgroup, Verdict)>,
+    delivered: Vec<Subgroup>,
+}
+
+impl Relay {
+    /// Goes on with an open stream, or begins the next if there is no such one.
+    fn step(&mut self, handover: &mut Handover, generation: u32, stream: usize) {
+        let open = (stream < self.open.len()).then(|| self.open.remove(stream));
+        match open.or_else(|| Some((self.unsent.pop_front()?, Verdict::Wait))) {
+            Some((subgroup, Verdict::Wait)) => self.open.push((subgroup, handover.begin(generation, subgroup))),
+            Some((subgroup, Verdict::Forward)) => {
+                handover.end(generation, subgroup, true);
+                self.delivered.push(subgroup);
+            }
+            _ => {}
+        }
+    }
+}
+
+proptest! {
+    // CA-11: whichever relay is ahead. The new one's first group may lack its beginning, so it counts for nothing.
+    #[test]
+    fn a_move_loses_no_subgroup(skipped in 0..12_usize, steps in vec((any::<bool>(), 0..4_usize), 0..60)) {
+        let mut handover = Handover::default();
+        let [mut old, mut new] = [0, skipped].map(|it| Relay { unsent: track().skip(it).collect(), ..Relay::default() });
+        let first_group = new.unsent[0].group;
+        for (is_new, stream) in steps.into_iter().chain([(true, 0), (false, 0)].repeat(100)) {
+            if is_new {
+                new.step(&mut handover, NEW, stream);
+            } else if !handover.is_done(OLD) {
+                old.step(&mut handover, OLD, stream);
+            }
+        }
+        for subgroup in track() {
+            let is_from_new = subgroup.group > first_group && new.delivered.contains(&subgroup);
+            prop_assert_ne!(old.delivered.contains(&subgroup), is_from_new, "{:?} comes once", subgroup);
+        }
+    }
+}
+
+// CA-11
+#[test]
+fn the_new_relay_repeats_only_what_the_old_one_breaks_off() {
+    let [first, next] = [5, 6].map(|group| Subgroup { group, id: 0 });
+    for (is_complete, verdict) in [(true, Verdict::Discard), (false, Verdict::Forward)] {
+        let mut handover = Handover::default();
+        let begun = [(OLD, first), (NEW, first), (OLD, next), (NEW, next)].map(|(by, it)| handover.begin(by, it));
+        assert_eq!(begun, [Verdict::Forward, Verdict::Wait, Verdict::Discard, Verdict::Forward]);
+        assert!(!handover.is_done(OLD));
+        handover.end(OLD, first, is_complete);
+        assert_eq!((handover.begin(NEW, first), handover.is_done(OLD), handover.is_done(NEW)), (verdict, true, false));
+    }
+}

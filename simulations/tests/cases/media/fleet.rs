@@ -1,0 +1,244 @@
+//! Three control nodes and some balancers, which are checked against what really happened whenever time passes.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    sync::Arc,
+    time::Duration,
+};
+
+use postroad_actors::{
+    control::status::leader_facts,
+    media::{balancer::MediaHandle, status::AgentStatus},
+    problem::ProblemAges,
+    start::NodeHandle,
+    status::{Status, status},
+};
+use postroad_cluster::{
+    command::Action,
+    id::{Name, Role, Version},
+    media::{
+        balancer::{Observation, Unplaced},
+        placement::{Findings, RelayState},
+        record::MediaAction,
+        table::{Mode, RelaySpec, Table},
+        view::BalancerView,
+    },
+};
+use postroad_simulations::{
+    network::PathCondition,
+    world::{CONTROLS, HostPlan, World, host},
+};
+use tokio::time::Instant;
+
+use crate::support::{ms, seconds};
+
+/// The host of the first balancer.
+pub(super) const FIRST: usize = CONTROLS;
+
+/// How often balancers look at their relays, and are checked.
+const STEP: Duration = ms(50);
+
+pub(super) fn name(text: &str) -> Name {
+    text.parse().unwrap()
+}
+
+pub(super) struct MediaFleet {
+    pub(super) world: World,
+    /// The first table, with the relays `a` to `d`.
+    pub(super) table: Table,
+    /// Relays that are lost to one host.
+    pub(super) lost: BTreeSet<(usize, Name)>,
+    /// A host whose disk is losing power: what it does from then on does not count.
+    pub(super) powerless: Option<usize>,
+    dead_since: BTreeMap<Name, Instant>,
+    /// Since when hosts reach no control node.
+    isolated_since: BTreeMap<usize, Instant>,
+    /// Every version, with the moment at which a control node first had it.
+    published: BTreeMap<Version, (Instant, Table, Findings)>,
+    /// By host, over all of its starts.
+    highest: BTreeMap<usize, Option<Version>>,
+    /// Where the first balancer with each version has placed.
+    placed: BTreeMap<Version, Name>,
+}
+
+impl MediaFleet {
+    /// Returns once all balancers place.
+    pub(super) async fn new(seed: u64, balancers: usize, mut table: Table) -> Self {
+        let mut world = World::new(seed, PathCondition::default(), None);
+        for name in ["ams", "ber", "cph"] {
+            world.add(HostPlan { name, role: Role::Control });
+        }
+        world.init_cluster(0).await.unwrap();
+        for index in 1..CONTROLS {
+            world.join(index).await.unwrap();
+            world.promote(index).await.unwrap();
+        }
+        for number in 0..balancers {
+            let index = world.add(HostPlan { name: format!("lb-{number}").leak(), role: Role::Node });
+            table.balancers.insert(world.hosts[index].name.clone());
+            let token = world.token(Role::Node, seconds(60)).await.unwrap();
+            let node = world.enrolment(index, token).unwrap().await.unwrap();
+            world.enrolled(index, node);
+        }
+        // Only now, since each join costs every running node two snapshots.
+        for index in FIRST..world.hosts.len() {
+            world.start(index).await.unwrap();
+        }
+        let spec = |relay| RelaySpec { address: format!("{relay}.example:443"), ..RelaySpec::default() };
+        table.relays = ["a", "b", "c", "d"].map(|relay| (name(relay), spec(relay))).into();
+        let (lost, powerless, dead_since, isolated_since, published, highest, placed) = Default::default();
+        let mut fleet = Self { world, table, lost, powerless, dead_since, isolated_since, published, highest, placed };
+        fleet.publish(0, fleet.table.clone());
+        fleet.settle().await;
+        fleet
+    }
+
+    pub(super) fn balancers(&self) -> Range<usize> {
+        FIRST..self.world.hosts.len()
+    }
+
+    pub(super) fn node(&self, index: usize) -> &NodeHandle {
+        self.world.hosts[index].node.as_ref().expect("the node runs")
+    }
+
+    fn balancer(&self, index: usize) -> &MediaHandle {
+        &self.node(index).components().media.balancer
+    }
+
+    pub(super) fn view(&self, index: usize) -> BalancerView {
+        self.balancer(index).routing().view().expect("it has a table").clone()
+    }
+
+    pub(super) fn leader(&self) -> usize {
+        self.world.leader().expect("a node leads")
+    }
+
+    pub(super) fn agent(&self) -> AgentStatus {
+        self.node(self.leader()).components().media.agent_status().expect("the leader has an agent")
+    }
+
+    pub(super) fn status(&self, index: usize) -> Status {
+        let (node, seen) = (self.node(index), ProblemAges::default());
+        status(node.components(), leader_facts(node.control(), &seen), &[], &seen)
+    }
+
+    /// The relay that a new viewer of the same event gets.
+    pub(super) fn place(&self, index: usize) -> Result<Name, Unplaced> {
+        let balancer = self.balancer(index);
+        balancer.routing().place(balancer.now(), &"live/final/north/hd".parse().unwrap()).map(|placed| placed.relay)
+    }
+
+    /// How many balancers take new viewers.
+    pub(super) fn placing(&self) -> usize {
+        self.balancers().filter(|index| self.place(*index).is_ok()).count()
+    }
+
+    /// Proposes a table at a control node, if that runs, and does not wait for the outcome.
+    pub(super) fn publish(&self, control: usize, table: Table) {
+        let Some(node) = &self.world.hosts[control].node else { return };
+        let service = Arc::clone(node.service().expect("it is a control node"));
+        let action = MediaAction::Publish { table: Box::new(table), reason: "a case".to_owned() };
+        tokio::spawn(async move { service.propose(Action::Capability(action.into()), None).await });
+    }
+
+    pub(super) fn set_dead(&mut self, relays: &[&str]) {
+        let since = |relay| self.dead_since.get(&name(relay)).copied().unwrap_or_else(Instant::now);
+        self.dead_since = relays.iter().map(|relay| (name(relay), since(relay))).collect();
+    }
+
+    /// Cuts a host off from these control nodes.
+    pub(super) fn cut(&mut self, index: usize, controls: impl Iterator<Item = usize>) {
+        let fabric = &self.world.fabric;
+        for (from, to) in controls.flat_map(|control| [(index, control), (control, index)]) {
+            fabric.set(host(from), host(to), PathCondition { cut: true, ..PathCondition::default() });
+        }
+        if (0..CONTROLS).all(|control| fabric.condition(host(index), host(control)).cut) {
+            self.isolated_since.insert(index, Instant::now());
+        }
+    }
+
+    pub(super) fn heal(&mut self) {
+        self.world.fabric.heal();
+        self.isolated_since.clear();
+    }
+
+    /// What the host has not synced is lost.
+    pub(super) async fn reboot(&mut self, index: usize) {
+        self.world.crash(index);
+        self.powerless = None;
+        self.world.start(index).await.unwrap();
+        self.step().await;
+    }
+
+    pub(super) async fn pass(&mut self, duration: Duration) {
+        let end = Instant::now() + duration;
+        self.until("time passes", Duration::MAX, |_| Instant::now() >= end).await;
+    }
+
+    pub(super) async fn until(&mut self, what: &str, limit: Duration, is: impl Fn(&Self) -> bool) {
+        let began = Instant::now();
+        while !is(self) {
+            assert!(began.elapsed() < limit, "seed {}: not within {limit:?}: {what}", self.world.seed);
+            self.step().await;
+        }
+    }
+
+    /// Waits until all balancers place by the newest version, in which all relays are up.
+    pub(super) async fn settle(&mut self) {
+        let is_settled = |fleet: &Self| {
+            let Some((newest, (_, _, findings))) = fleet.published.last_key_value() else { return false };
+            let mut reports = fleet.balancers().map(|index| fleet.balancer(index).report());
+            *findings == Findings::default()
+                && reports.all(|it| it.version == Some(*newest) && it.unavailable.is_none())
+        };
+        self.until("all balancers place by the newest version", seconds(40), is_settled).await;
+    }
+
+    async fn step(&mut self) {
+        self.balancers().for_each(|index| self.observe(index));
+        tokio::time::sleep(STEP).await;
+        for consensus in self.world.hosts.iter().filter_map(|host| host.node.as_ref()?.control().consensus.as_ref()) {
+            let state = consensus.state();
+            for it in &state.media.history {
+                let first = || (Instant::now(), state.media.tables[&it.table].clone(), it.findings.clone());
+                self.published.entry(it.version).or_insert_with(first);
+            }
+        }
+        let powerless = self.powerless;
+        self.balancers().filter(|index| Some(*index) != powerless).for_each(|index| self.check(index));
+    }
+
+    fn observe(&self, index: usize) {
+        self.balancer(index).set_listening(Ok(()));
+        for (relay, spec) in &self.table.relays {
+            let is_lost = self.dead_since.contains_key(relay) || self.lost.contains(&(index, relay.clone()));
+            let observation = if is_lost { Observation::Lost("silent".to_owned()) } else { Observation::Answers };
+            self.balancer(index).observe(relay, spec, observation);
+        }
+    }
+
+    fn check(&mut self, index: usize) {
+        let (routing, at) = (self.balancer(index).routing(), (self.world.seed, index, self.world.age()));
+        let version = routing.view().map(|view| view.version);
+        assert!(self.highest.insert(index, version).flatten() <= version, "{at:?}: it went back to {version:?}");
+        let (Some(view), Ok(relay)) = (routing.view(), self.place(index)) else { return };
+        let (_, table, findings) = &self.published[&view.version];
+        assert_eq!((&view.table, &view.findings), (table, findings), "{at:?}");
+
+        let replaced = self.published.range(view.version..).nth(1).map(|(_, (since, ..))| since);
+        let missed = self.dead_since.iter().filter(|(dead, _)| findings.state(table, dead) != RelayState::Down);
+        for (what, since) in [
+            ("its version was replaced", replaced),
+            ("it was cut off", self.isolated_since.get(&index)),
+            ("a relay that it counts on died", missed.map(|(_, since)| since).min()),
+        ] {
+            let ago = since.map(Instant::elapsed).unwrap_or_default();
+            assert!(ago <= table.max_age() + STEP, "{at:?}: it places, although {what} {ago:?} ago");
+        }
+        let knows_no_more = routing.local().iter().all(|(relay, own)| own.state <= findings.state(table, relay));
+        if knows_no_more || table.mode == Mode::Redirect {
+            assert_eq!(*self.placed.entry(view.version).or_insert_with(|| relay.clone()), relay, "{at:?}");
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! A control node in bad hands signs snapshots for a balancer that reaches no other.
+
+use std::sync::{Arc, Mutex};
+
+use postroad_actors::context::NodeContext;
+use postroad_cluster::{
+    control::wire::control::{ControlRequest, ControlResponse},
+    id::Version,
+    media::table::Table,
+    snapshot::{ActiveSnapshot, SignedSnapshot, VERSION_JUMP_MAX},
+};
+use postroad_core::codec;
+use postroad_simulations::world::{CONTROLS, host};
+use postroad_transport::{
+    endpoint::{Endpoint, EndpointOptions, InboundPeer, transport},
+    network::Network,
+    switch::Switch,
+    tls::Protocol,
+};
+use postroad_trust::{content_hash, sign_snapshot};
+
+use super::fleet::{FIRST, MediaFleet};
+use crate::support::{ms, run, seconds};
+
+/// The host of that control node.
+const THIEF: usize = 1;
+
+/// What the thief is to send, and what he has heard last.
+#[derive(Default)]
+struct Exchange {
+    next: Option<SignedSnapshot>,
+    asked_after: Version,
+    reported: Option<String>,
+}
+
+async fn answer(exchange: Arc<Mutex<Exchange>>, request: ControlRequest) -> ControlResponse {
+    tokio::time::sleep(ms(100)).await;
+    let mut exchange = exchange.lock().unwrap();
+    match request {
+        ControlRequest::SnapshotAfter { have, .. } => {
+            exchange.asked_after = have;
+            return exchange.next.take().map(Box::new).map_or(ControlResponse::Unchanged, ControlResponse::Snapshot);
+        }
+        ControlRequest::Report(report) => exchange.reported = report.media.balancer.and_then(|it| it.refused_snapshot),
+        _ => {}
+    }
+    ControlResponse::Done
+}
+
+/// Answers in place of a control node.
+async fn impersonate(stolen: Arc<NodeContext>, network: Arc<dyn Network>, exchange: Arc<Mutex<Exchange>>) {
+    let udp = network.udp_bind(stolen.settings.listen).unwrap();
+    let (_switch, socket) = Switch::start_with_tcp(udp, network, stolen.clock.clone());
+    let options = EndpointOptions {
+        clock: stolen.clock.clone(),
+        entropy: Arc::clone(&stolen.entropy),
+        identity: stolen.credentials.identity.clone(),
+        trust: stolen.credentials.trust.clone(),
+        protocols: vec![Protocol::Control],
+        transport: transport::listener(),
+        transport_of: None,
+        secret: [7; 32],
+    };
+    let endpoint = Endpoint::new(socket, options).unwrap();
+    while let Some(InboundPeer::Peer(connection)) = endpoint.accept().await {
+        let exchange = Arc::clone(&exchange);
+        tokio::spawn(async move { connection.serve(move |request| answer(Arc::clone(&exchange), request)).await });
+    }
+}
+
+struct Case {
+    fleet: MediaFleet,
+    stolen: Arc<NodeContext>,
+    exchange: Arc<Mutex<Exchange>>,
+    /// The last snapshot of the true control nodes.
+    good: Arc<ActiveSnapshot>,
+}
+
+impl Case {
+    async fn new() -> Self {
+        let mut fleet = MediaFleet::new(7, 1, Table::default()).await;
+        let (stolen, exchange) = (Arc::clone(fleet.node(THIEF).context()), Arc::default());
+        fleet.world.crash(THIEF);
+        for index in [FIRST, THIEF] {
+            fleet.cut(index, (0..CONTROLS).filter(|control| *control != THIEF));
+        }
+        let network = Arc::new(fleet.world.fabric.boot(host(THIEF)));
+        tokio::spawn(impersonate(Arc::clone(&stolen), network, Arc::clone(&exchange)));
+        fleet.pass(seconds(1)).await;
+        let good = fleet.node(FIRST).context().snapshot().unwrap();
+        Self { fleet, stolen, exchange, good }
+    }
+
+    /// The good snapshot with another version, and changes in the table and outside of it.
+    fn sign(&self, version: u64, hash_fields: u32) -> SignedSnapshot {
+        let ActiveSnapshot { mut header, mut content, .. } = ActiveSnapshot::clone(&self.good);
+        content.flow_wait_seconds += 1;
+        content.media.balancer.as_mut().unwrap().table.hash_fields = hash_fields;
+        let content = codec::encode(&content);
+        (header.version, header.content_hash) = (Version(version), content_hash(&content));
+        let keys = self.stolen.stored_identity().issuing().unwrap();
+        sign_snapshot(&keys.snapshot, self.stolen.me, keys.snapshot_key_signature.unwrap(), &header, Some(content))
+    }
+
+    /// Sends a snapshot that has to change nothing, and returns the reason in the next report.
+    async fn refused(&mut self, signed: SignedSnapshot) -> String {
+        self.exchange.lock().unwrap().next = Some(signed);
+        self.fleet.until("it is fetched", seconds(40), |_| self.exchange.lock().unwrap().next.is_none()).await;
+        self.fleet.pass(seconds(6)).await;
+        assert_eq!(self.fleet.node(FIRST).context().snapshot().as_ref(), Some(&self.good));
+        assert_eq!(Some(&self.fleet.view(FIRST)), self.good.content.media.balancer.as_deref());
+        self.exchange.lock().unwrap().reported.clone().unwrap_or_default()
+    }
+}
+
+// CA-2, CA-3, CA-7
+#[test]
+fn bad_snapshots_are_refused_whole_and_move_no_floor() {
+    run(|| async {
+        let mut case = Case::new().await;
+        let floor = case.good.header.version.0;
+        for (version, hash_fields, reason) in [
+            (floor + 1_000, 0, "hash_fields"),
+            (floor + VERSION_JUMP_MAX + 1, 1, "too far ahead"),
+            (floor + 1, 0, "hash_fields"),
+            (u64::MAX, 1, "too far ahead"),
+        ] {
+            let reported = case.refused(case.sign(version, hash_fields)).await;
+            assert!(reported.contains(reason), "{version}: {reported}");
+            assert_eq!(case.exchange.lock().unwrap().asked_after, Version(version), "it is not asked for again");
+        }
+        case.fleet.reboot(FIRST).await;
+        for version in [floor, floor - 1] {
+            case.refused(case.sign(version, 1)).await;
+            assert_eq!(case.exchange.lock().unwrap().asked_after, Version(floor));
+        }
+        let forged = SignedSnapshot { signature: vec![0; 64], ..case.sign(floor + 1_000, 1) };
+        assert!(case.refused(forged).await.contains("is invalid"));
+
+        case.fleet.heal();
+        case.fleet.settle().await;
+        assert_eq!(case.fleet.status(FIRST).media.unwrap().refused_snapshot, None);
+    });
+}
+
+// CA-2, CA-3: no race between two control nodes explains these.
+#[test]
+fn repeated_older_and_altered_snapshots_are_reported() {
+    run(|| async {
+        let mut case = Case::new().await;
+        let floor = case.good.header.version.0;
+        let altered = SignedSnapshot { content: case.sign(floor, 3).content, ..case.sign(floor + 1, 1) };
+        let mut reasons = Vec::new();
+        for signed in [case.sign(floor, 1), altered, case.sign(floor - 1, 1)] {
+            reasons.push(case.refused(signed).await);
+        }
+        let expected = ["the active one", "is invalid", "the active one"];
+        assert!(reasons.iter().zip(expected).all(|(reason, part)| reason.contains(part)), "{reasons:?}");
+    });
+}
