@@ -4,6 +4,7 @@
 //! - [`server`]: how requests come in, and their time and trace
 //! - [`socket`]: the Unix socket, its permissions, and paths that are too long for one
 //! - [`client`]: how a command asks
+//! - [`admin`]: the port of a balancer for its status and metrics
 //! - `route`: the list of routes, and the one that a request is for
 //! - `request`: a request, and what a route is made of
 //! - `conditional`: answers that a client knows already, and waiting for others
@@ -17,6 +18,7 @@
 
 mod actions;
 mod actors;
+pub mod admin;
 mod alert;
 mod balancer;
 pub mod client;
@@ -26,6 +28,7 @@ mod control;
 mod health;
 mod leave;
 mod links;
+mod media;
 mod nodes;
 mod relays;
 mod request;

@@ -1,14 +1,13 @@
 //! The database balancer as a program: its configuration, the real probes, the admin port, its run from start to stop.
 //! [`configs`] has what it takes as a role of a node.
 
-pub mod admin;
+mod admin;
 pub mod config;
 pub mod configs;
 mod keys;
 pub mod probe;
 
 use std::{
-    io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -16,17 +15,23 @@ use std::{
 use postroad_actors::balancer::{self, BalancerConfig, BalancerHandle, Options};
 use postroad_store::{NodeStore, WriteMode};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use self::{
     config::{Config, NodeSource, PASSWORD_VARIABLE},
     probe::SystemProbes,
 };
 use crate::{
+    api::admin::AdminListener,
     config::{Log, LogFormat, state_directory},
     output::errors::Failure,
     system::{
-        clock::BootClock, disk::DataDirectory, entropy::SystemEntropy, logging, net::SystemNetwork, runtimes, systemd,
+        clock::{BootClock, no_clock},
+        disk::DataDirectory,
+        entropy::SystemEntropy,
+        logging,
+        net::SystemNetwork,
+        runtimes,
+        signals::BalancerSignals,
     },
 };
 
@@ -87,11 +92,7 @@ pub fn run(path: &Path, log: Option<&PathBuf>) -> Result<(), Failure> {
     for warning in &config.warnings {
         tracing::warn!("{warning}");
     }
-    let runtime = runtimes::for_balancer()?;
-    let result = runtime.block_on(live(path, config));
-    // At most a name lookup still runs, whose answer nobody needs.
-    runtime.shutdown_background();
-    result
+    runtimes::run_balancer(live(path, config))
 }
 
 /// The maximum number of connections: the descriptors that this process may have, without those of probes, the admin
@@ -130,11 +131,10 @@ fn open_store(path: &Path, config: &Config) -> Result<Option<(DataDirectory, Nod
 }
 
 async fn live(path: &Path, config: Config) -> Result<(), Failure> {
-    let mut signals = Signals::new()?;
+    let signals = BalancerSignals::new()?;
     let capacity = capacity(config.nodes.len());
-    let admin = admin::AdminListener::bind(config.admin).await?;
-    let clock = BootClock::start()
-        .map_err(|error| Failure::failed("NO_CLOCK", format!("the system provides no timer: {error}")))?;
+    let admin = AdminListener::bind(config.admin, "proxy.admin").await?;
+    let clock = BootClock::start().map_err(no_clock)?;
     let store = open_store(path, &config)?;
     let probes = SystemProbes::new(config.probe.clone());
     let options = Options {
@@ -156,46 +156,17 @@ async fn live(path: &Path, config: Config) -> Result<(), Failure> {
         version = env!("CARGO_PKG_VERSION"), "database balancer started"
     );
     let served = Arc::clone(&balancer);
-    let serving = tokio::spawn(admin.serve(Arc::new(move || Ok(Arc::clone(&served)))));
-    systemd::ready();
-    let watchdog = tokio::spawn(systemd::watchdog());
-    let why = wait(path, &config, &balancer, &probes, &mut signals).await;
-    systemd::stopping();
-    watchdog.abort();
+    let serving = tokio::spawn(admin::serve(admin, move || Ok(Arc::clone(&served))));
+    let result = signals.until_stopped(|| reload(path, &config, &balancer, &probes), balancer.ended()).await;
     tracing::info!("database balancer stopping");
     balancer.stop().await;
     serving.abort();
-    match why {
-        None => Ok(()),
-        Some(how) => Err(Failure::failed("BALANCER_FAILED", format!("the balancer's actors have stopped: {how}"))
-            .hint("The log has the cause; start it again")),
-    }
-}
-
-/// Waits for a signal to stop, or for the balancer to stop by itself, and returns which. SIGHUP reloads the list of
-/// nodes and the password.
-async fn wait(
-    path: &Path,
-    config: &Config,
-    balancer: &BalancerHandle,
-    probes: &SystemProbes,
-    signals: &mut Signals,
-) -> Option<String> {
-    loop {
-        tokio::select! {
-            biased;
-            _ = signals.terminate.recv() => return None,
-            _ = signals.interrupt.recv() => return None,
-            _ = signals.reload.recv() => reload(path, config, balancer, probes),
-            exit = balancer.ended() => return Some(format!("{exit:?}")),
-        }
-    }
+    result
 }
 
 /// Reloads the list of nodes from the file (DB-44), and the monitoring account's password. Other keys that have changed
 /// are logged, since they need a restart.
 fn reload(path: &Path, started: &Config, balancer: &BalancerHandle, probes: &SystemProbes) {
-    systemd::reloading();
     match load(path) {
         Ok(config) => {
             let mut differing = started.changed_keys(&config);
@@ -215,25 +186,5 @@ fn reload(path: &Path, started: &Config, balancer: &BalancerHandle, probes: &Sys
             }
         }
         Err(failure) => tracing::warn!("configuration not reloaded, nothing changed: {failure}"),
-    }
-    systemd::ready();
-}
-
-/// The signals that a balancer handles.
-struct Signals {
-    terminate: Signal,
-    interrupt: Signal,
-    reload: Signal,
-}
-
-impl Signals {
-    fn new() -> Result<Self, Failure> {
-        let failed =
-            |error: io::Error| Failure::failed("NO_SIGNALS", format!("the system delivers no signals: {error}"));
-        Ok(Self {
-            terminate: signal(SignalKind::terminate()).map_err(failed)?,
-            interrupt: signal(SignalKind::interrupt()).map_err(failed)?,
-            reload: signal(SignalKind::hangup()).map_err(failed)?,
-        })
     }
 }

@@ -1,6 +1,6 @@
 //! Connects the ports to the real system and runs a node: start, serve the API, wait for a signal, stop in order.
 
-use std::{io, path::PathBuf, sync::Arc};
+use std::{path::PathBuf, sync::Arc};
 
 use postroad_actors::{
     identity::{IdentityError, NodeIdentity},
@@ -15,10 +15,7 @@ use postroad_cluster::{
 use postroad_store::{Databases, KeyWrite, StoreError, Table, WriteMode};
 use postroad_transport::join::JoinError;
 use serde::{Deserialize, Serialize};
-use tokio::{
-    runtime::Handle,
-    signal::unix::{Signal, SignalKind, signal},
-};
+use tokio::runtime::Handle;
 
 use crate::{
     alert::SystemAlertSender,
@@ -31,14 +28,16 @@ use crate::{
     },
     health::{dns, knock::SystemKnocker},
     http::HttpServer,
+    media::port::MediaPort,
     output::errors::Failure,
     system::{
         certificate::{CertificateFiles, ServerCertificate},
-        clock::BootClock,
+        clock::{BootClock, no_clock},
         disk::DataDirectory,
         entropy::SystemEntropy,
         net::SystemNetwork,
         runtimes::Runtimes,
+        signals::Signals,
         systemd,
     },
     workload::{copies, runner::SystemCopyRunner},
@@ -78,8 +77,7 @@ pub fn open(config: &Config, carriage: &Handle) -> Result<OpenedNode, Failure> {
     refuse_left(&databases, config)?;
     // Flows have more timers than actors do.
     let there = carriage.enter();
-    let clock = BootClock::start()
-        .map_err(|error| Failure::failed("NO_CLOCK", format!("the system provides no timer: {error}")))?;
+    let clock = BootClock::start().map_err(no_clock)?;
     drop(there);
     let ports = Ports {
         clock: Arc::new(clock),
@@ -259,6 +257,7 @@ pub(crate) async fn run_until_stopped(config: &Config, opened: OpenedNode) -> Re
     };
     let admin = roles.serve(&node).await;
     let requests = HttpServer::start(&config.http, &node);
+    let media = MediaPort::start(&config.media, &node);
     systemd::ready();
     let watchdog = tokio::spawn(systemd::watchdog());
     let why = wait(&node, &mut signals, stopping).await;
@@ -273,6 +272,7 @@ pub(crate) async fn run_until_stopped(config: &Config, opened: OpenedNode) -> Re
         console.stop();
     }
     let stopped = async {
+        media.stop().await;
         requests.stop().await;
         stop_in_order(&node, serving).await;
     };
@@ -374,29 +374,6 @@ async fn wait(node: &NodeHandle, signals: &mut Signals, stopping: tokio::sync::o
         () = node.control().removed() => Why::Removed,
         () = crate::system::parent_watch::parent_exited() => Why::Signal("the end of the process that started it"),
         exit = node.ended() => Why::Ended(format!("{exit:?}")),
-    }
-}
-
-/// The signals that stop a node.
-struct Signals {
-    terminate: Signal,
-    interrupt: Signal,
-}
-
-impl Signals {
-    fn new() -> Result<Self, Failure> {
-        let failed =
-            |error: io::Error| Failure::failed("NO_SIGNALS", format!("the system delivers no signals: {error}"));
-        let terminate = signal(SignalKind::terminate()).map_err(failed)?;
-        Ok(Self { terminate, interrupt: signal(SignalKind::interrupt()).map_err(failed)? })
-    }
-
-    async fn next(&mut self) -> &'static str {
-        tokio::select! {
-            biased;
-            _ = self.terminate.recv() => "SIGTERM",
-            _ = self.interrupt.recv() => "SIGINT",
-        }
     }
 }
 

@@ -4,6 +4,7 @@
 //! commands never print themselves, so that people and `--json` see the same facts.
 
 pub mod actor;
+pub mod agent;
 pub mod alert;
 pub mod audit;
 pub mod balancer;
@@ -115,6 +116,7 @@ commands! {
     Alert => alert,
     Service => service,
     Balancer => balancer,
+    Agent => agent,
     Config => config,
     Completions => completions,
     Man => man,

@@ -8,11 +8,11 @@ mod error;
 pub(crate) mod file;
 pub mod http;
 pub mod keys;
+pub mod media;
 
 use std::{
     collections::BTreeMap,
     fmt,
-    io::Read,
     net::SocketAddr,
     path::{Path, PathBuf},
     time::Duration,
@@ -22,7 +22,7 @@ use postroad_cluster::{
     balancer::proxy_header::TrustedSources,
     failure_domain::FailureDomain,
     id::Name,
-    limits::{CIRCUIT_PACKET_BYTES, CONFIG_BYTES_MAX, CONFIG_ERRORS_MAX},
+    limits::{CIRCUIT_PACKET_BYTES, CONFIG_ERRORS_MAX},
 };
 use serde_json::json;
 
@@ -58,6 +58,8 @@ pub struct Config {
     pub workload: Workload,
     /// `[http]`
     pub http: http::Http,
+    /// `[media]`
+    pub media: media::Media,
     /// `[alert]`
     pub alert: alert::Alert,
     /// `[balancers]`: the file of each, by its name.
@@ -303,13 +305,8 @@ fn read_file(sources: &Sources) -> Result<(PathBuf, Option<String>), Failure> {
         Failure::failed("CONFIG_UNREADABLE", format!("could not read configuration {}: {what}", path.display()))
             .hint("Make one: postroad config example > postroad.toml")
     };
-    let mut text = String::new();
-    let read = std::fs::File::open(&path).and_then(|file| file.take(CONFIG_BYTES_MAX + 1).read_to_string(&mut text));
-    match read {
-        Ok(length) if length as u64 > CONFIG_BYTES_MAX => {
-            Err(unreadable(format!("it has more than {CONFIG_BYTES_MAX} bytes, so it is another file")))
-        }
-        Ok(_) => Ok((path, Some(text))),
+    match file::read_text(&path) {
+        Ok(text) => Ok((path, Some(text))),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound && sources.file.is_none() => Ok((path, None)),
         Err(error) => Err(unreadable(error.to_string())),
     }
@@ -471,6 +468,7 @@ fn config(settings: &[Setting]) -> Config {
         },
         workload: Workload { run: text(settings, "workload", "run") == Some("on") },
         http: http::read(settings),
+        media: media::read(settings),
         alert: alert::read(settings),
         balancers: BTreeMap::new(),
     }

@@ -5,7 +5,8 @@
 //! the commands that create the cluster, [`traffic`] and [`target`] the applications at both ends ([`test_data`] their
 //! data, [`stall_meter`] their stalls), [`scenario`] the killed relays, [`drain`] the drain, `block` the server that a zone
 //! does not reach, [`takeover`] the node of a workload that dies, [`interactive`] the time
-//! afterwards, [`status`] the nodes' status, and [`report`] the results.
+//! afterwards, [`status`] the nodes' status, and [`report`] the results. [`media`] is a demonstration of its own;
+//! `lifetime` begins and ends both.
 
 mod block;
 pub mod child;
@@ -13,6 +14,8 @@ pub(crate) mod delay_proxy;
 pub mod drain;
 pub mod fleet;
 pub mod interactive;
+mod lifetime;
+pub mod media;
 pub mod member;
 pub mod ports;
 pub mod report;
@@ -32,10 +35,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use tokio::{
-    net::TcpListener,
-    signal::unix::{SignalKind, signal},
-};
+use tokio::net::TcpListener;
 
 use crate::output::{errors::Failure, format, progress::ProgressOutput, result::Output};
 use fleet::Fleet;
@@ -72,40 +72,23 @@ pub struct Options {
 /// What stopped it, or what was wrong: `DEMO_BYTES_WRONG`, `DEMO_ENDINGS_WRONG`,
 /// `DEMO_STALLED`. All its processes have ended then.
 pub fn run(options: &Options, progress: &ProgressOutput) -> Result<Output, Failure> {
-    // Two threads: checking nodes must not delay the flows whose stalls are measured.
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    let runtime = runtime.map_err(|error| {
-        Failure::failed("NO_RUNTIME", format!("could not start the demonstration's runtime: {error}"))
-    })?;
-    runtime.block_on(async {
-        let mut fleet = Fleet::make(options.keep)?;
+    lifetime::run(Fleet::make(options.keep)?, progress, async |fleet| {
         if options.act {
             fleet.enable_console_actions()?;
         }
         if !options.round_trip.is_zero() {
             fleet.delay(options.round_trip)?;
         }
-        let outcome = until_signal(&mut fleet, options, progress).await;
-        fleet.stop().await;
-        // A failure may name a log in it.
-        let interrupted = outcome.as_ref().is_err_and(|failure| failure.code == "DEMO_INTERRUPTED");
-        fleet.keep |= outcome.is_err() && !interrupted;
-        if fleet.keep {
-            progress.line(format!("All files are in {}", fleet.directory.display()));
-        }
-        outcome
+        until_signal(fleet, options, progress).await
     })
 }
 
 async fn until_signal(fleet: &mut Fleet, options: &Options, progress: &ProgressOutput) -> Result<Output, Failure> {
-    let asked_to_end = signals()?;
+    let asked_to_end = lifetime::signals()?;
     tokio::pin!(asked_to_end);
     let shown = tokio::select! {
         biased;
-        name = &mut asked_to_end => {
-            let message = format!("the demonstration was stopped by {name} before its end");
-            return Err(Failure::failed("DEMO_INTERRUPTED", message));
-        }
+        name = &mut asked_to_end => return Err(lifetime::interrupted(name)),
         shown = tell(fleet, options, progress) => shown?,
     };
     let (listener, report) = shown;
@@ -123,27 +106,7 @@ async fn until_signal(fleet: &mut Fleet, options: &Options, progress: &ProgressO
         _ = &mut asked_to_end => {}
         ended = interactive::stay(fleet, progress, &listener, options.flows) => ended?,
     }
-    progress.line("");
-    progress.line("Stopped; nothing is left running.");
-    Ok(Output::new(data, ""))
-}
-
-/// Completes on a signal to stop, with its name.
-fn signals() -> Result<impl Future<Output = &'static str>, Failure> {
-    let listen = |kind| {
-        signal(kind).map_err(|error| Failure::failed("NO_SIGNALS", format!("could not wait for Ctrl-C: {error}")))
-    };
-    let mut interrupt = listen(SignalKind::interrupt())?;
-    let mut terminate = listen(SignalKind::terminate())?;
-    let mut hang_up = listen(SignalKind::hangup())?;
-    Ok(async move {
-        tokio::select! {
-            biased;
-            _ = interrupt.recv() => "Ctrl-C",
-            _ = terminate.recv() => "SIGTERM",
-            _ = hang_up.recv() => "SIGHUP",
-        }
-    })
+    Ok(lifetime::stopped(data, progress))
 }
 
 /// All steps of the demonstration.

@@ -1,7 +1,6 @@
 //! HTTP requests that this node passes on to the copies of workloads (AV-40 to AV-45).
 //!
 //! - `listener`: connections of clients, with and without TLS
-//! - `limiter`: how many clients and requests there may be
 //! - `proxy`: a request, from the client to a copy that answers it; `exchange`: with one copy
 //! - `upload`: its content
 //! - `routes`: which workload gets it
@@ -14,7 +13,6 @@
 mod access;
 mod exchange;
 mod headers;
-mod limiter;
 mod listener;
 mod proxy;
 mod routes;

@@ -10,6 +10,7 @@
 //! | the HTTP API, for commands and other control nodes | [`api`] |
 //! | the console: pages for a browser, metrics for Prometheus | [`console`] |
 //! | the database balancer | [`balancer`] |
+//! | the media balancer | [`media`] |
 //! | knocks on servers, and their routes over DNS | [`health`] |
 //! | copies of workloads, and the keeper beside each | [`workload`] |
 //! | HTTP requests that go to copies of workloads | [`http`] |
@@ -33,6 +34,7 @@ pub mod console;
 pub mod demo;
 pub mod health;
 pub mod http;
+pub mod media;
 pub mod model;
 pub mod output;
 pub mod system;

@@ -8,6 +8,7 @@ pub mod explain;
 pub mod fleet_checks;
 pub mod health;
 pub mod lanes;
+pub mod media;
 pub mod node_stats;
 pub mod overview;
 pub mod query;

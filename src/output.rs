@@ -4,10 +4,12 @@
 //! - [`errors`]: the failure of a command, and its exit status
 //! - [`format`]: times, durations, bytes and counts
 //! - [`table`]: tables of at most 100 columns
+//! - `metrics`: Prometheus' text format
 //! - [`progress`]: lines and a progress bar while something takes long
 
 pub mod errors;
 pub mod format;
+pub(crate) mod metrics;
 pub mod progress;
 pub mod result;
 pub mod table;

@@ -3,8 +3,10 @@
 //! - [`clock`], [`entropy`], [`disk`], [`net`]: the ports
 //! - [`certificate`]: what this host shows to clients over TLS
 //! - [`dial`]: connections to servers outside of the cluster
+//! - `limiter`: how many clients and requests there may be
 //! - [`logging`]: lines for people or JSON on standard error
 //! - `runtimes`: the threads of a process
+//! - `signals`: what stops a process, or makes it read its file again
 //! - `systemd`: notifications to the service manager
 //! - [`parent_watch`]: the end of the process that started this one
 
@@ -13,8 +15,10 @@ pub mod clock;
 pub mod dial;
 pub mod disk;
 pub mod entropy;
+pub(crate) mod limiter;
 pub mod logging;
 pub mod net;
 pub mod parent_watch;
 pub(crate) mod runtimes;
+pub(crate) mod signals;
 pub(crate) mod systemd;

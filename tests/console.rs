@@ -21,12 +21,13 @@ use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 
 /// Every page, as people open it; also that of a trace.
-const PAGES: [(&str, &str); 12] = [
+const PAGES: [(&str, &str); 13] = [
     ("overview", "/"),
     ("topology", "/topology"),
     ("control", "/control"),
     ("health", "/health"),
     ("workloads", "/workloads"),
+    ("media", "/media"),
     ("explain", "/explain"),
     ("explain-relay", "/explain?relay=fra"),
     ("tree", "/tree?node=fra"),

@@ -13,6 +13,8 @@ mod dns;
 mod identity;
 #[path = "fuzz/targets/lane.rs"]
 mod lane;
+#[path = "fuzz/targets/media.rs"]
+mod media;
 #[path = "fuzz/targets/mutation.rs"]
 mod mutation;
 #[path = "fuzz/targets/packet.rs"]
@@ -168,6 +170,11 @@ fn configuration_and_stored_identities() {
 #[test]
 fn requests_over_dns() {
     fuzz(dns::run, &dns::requests(), 20_000);
+}
+
+#[test]
+fn messages_and_streams_of_media() {
+    fuzz(media::run, &media::seeds(), 20_000);
 }
 
 #[test]

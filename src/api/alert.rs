@@ -1,13 +1,10 @@
 //! The handlers of `/api/alert` and `/api/console/alerts`: the open alarms, and a test of the integrations.
 
 use postroad_actors::alert::status::Alerts;
-use postroad_cluster::control::wire::control::{ControlRequest, ControlResponse};
-use postroad_raft::Consensus;
 
 use super::{
-    ApiResult, ApiState, client,
+    ApiResult, ApiState,
     request::{ApiRequest, OpenTo, Route, data, get, post},
-    status::FACTS_TIMEOUT,
 };
 use crate::{model::alarms::alarms_of_each, output::errors::Failure};
 
@@ -36,14 +33,14 @@ impl ApiState {
 
     /// The alarms, from any node.
     async fn alerts_page(&self, call: &ApiRequest) -> ApiResult {
-        let Ok(consensus) = self.consensus() else {
+        if self.consensus().is_err() {
             let page = if call.forwarded { None } else { self.of_control("/api/console/alerts").await };
             return page.unwrap_or_else(|| {
                 Err(Failure::unreachable("no control node answers, and only those know the alarms")
                     .hint("This node's own problems are there: postroad status"))
             });
-        };
-        if let Some(Ok(page)) = self.alerts_by_leader(consensus).await {
+        }
+        if let Some(Ok(page)) = self.get_from_leader("/api/leader/alerts").await {
             return Ok(page);
         }
         let alerts = self.alerts()?;
@@ -63,16 +60,6 @@ impl ApiState {
             return Err(Failure::unreachable("this node does not lead"));
         }
         Ok(data(alerts))
-    }
-
-    async fn alerts_by_leader(&self, consensus: &Consensus) -> Option<ApiResult> {
-        let leader = consensus.leader().filter(|leader| *leader != self.context().me)?;
-        let path = "/api/leader/alerts".to_owned();
-        let request = ControlRequest::Api { method: "GET".to_owned(), path, body: Vec::new() };
-        match self.control().client.ask(leader, &request, FACTS_TIMEOUT).await {
-            Ok(ControlResponse::Api { status, body }) => Some(client::parse(status, &body)),
-            _ => None,
-        }
     }
 
     /// Sends a test message through every integration of this node.

@@ -7,7 +7,6 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use postroad_actors::health::status::servers;
 use postroad_cluster::{
-    control::wire::control::{ControlRequest, ControlResponse},
     health::{judge::Agreed, server::ServerRecord, witness::Witness},
     id::Name,
     vote::Verdict,
@@ -15,9 +14,8 @@ use postroad_cluster::{
 use postroad_raft::Consensus;
 
 use super::{
-    ApiResult, ApiState, client,
+    ApiResult, ApiState,
     request::{ApiRequest, OpenTo, Route, data, delete, get, post},
-    status::FACTS_TIMEOUT,
 };
 use crate::{
     model::health::{Mesh, past::bounded},
@@ -52,7 +50,8 @@ impl ApiState {
         if let Some(mesh) = self.judged(with_past) {
             return Ok(data(mesh));
         }
-        if let Some(Ok(page)) = self.health_of_leader(consensus, with_past).await {
+        if let Some(Ok(page)) = self.get_from_leader(&format!("/api/leader/health?past={}", u8::from(with_past))).await
+        {
             return Ok(page);
         }
         let warning = "the leader did not answer: this is what the cluster has agreed on, and nobody's newest knocks";
@@ -94,15 +93,5 @@ impl ApiState {
     /// This node's own knocks.
     pub(super) fn knocks(&self) -> Option<Arc<Witness>> {
         self.node.components().health.knocks()
-    }
-
-    async fn health_of_leader(&self, consensus: &Consensus, with_past: bool) -> Option<ApiResult> {
-        let leader = consensus.leader().filter(|leader| *leader != self.context().me)?;
-        let path = format!("/api/leader/health?past={}", u8::from(with_past));
-        let request = ControlRequest::Api { method: "GET".to_owned(), path, body: Vec::new() };
-        match self.control().client.ask(leader, &request, FACTS_TIMEOUT).await {
-            Ok(ControlResponse::Api { status, body }) => Some(client::parse(status, &body)),
-            _ => None,
-        }
     }
 }

@@ -18,6 +18,7 @@ const ROUTES: &[&[Route]] = &[
     super::workload::ROUTES,
     super::leave::ROUTES,
     super::links::ROUTES,
+    super::media::ROUTES,
     super::nodes::ROUTES,
     super::relays::ROUTES,
     super::settings::ROUTES,

@@ -19,7 +19,9 @@ use axum::{
 use postroad_actors::{
     control::service, problem::ProblemAges, relays::flow::requests::RequestCounts, start::NodeHandle, trace::TraceSpan,
 };
-use postroad_cluster::{health::witness::Witness, id::Name, vote::Verdict, workload::view::CopyUsage};
+use postroad_cluster::{
+    health::witness::Witness, id::Name, media::view::BalancerReport, vote::Verdict, workload::view::CopyUsage,
+};
 use postroad_core::{
     context::{self, TraceContext, in_context},
     trace::TraceId,
@@ -251,6 +253,11 @@ impl ConsoleApi {
     /// The HTTP requests that this node has passed on to workloads.
     pub(crate) fn requests(&self) -> RequestCounts {
         self.0.node.components().relays.flows.requests.counts()
+    }
+
+    /// This node's media balancer, if it has one.
+    pub(crate) fn media(&self) -> Option<BalancerReport> {
+        self.0.node.components().media.balancer_report()
     }
 
     /// The workloads that this node may run, each with what its copy uses, if it runs one.

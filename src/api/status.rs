@@ -95,21 +95,16 @@ impl ApiState {
     pub(super) async fn facts(&self) -> Option<LeaderFacts> {
         match leader_facts(self.control(), &self.seen) {
             Some(facts) => Some(facts),
-            None => self.facts_of_leader().await,
+            None => serde_json::from_value(self.get_from_leader("/api/leader").await?.ok()?.data).ok(),
         }
     }
 
-    async fn facts_of_leader(&self) -> Option<LeaderFacts> {
-        let leader = self.control().consensus.as_ref()?.leader()?;
-        if leader == self.context().me {
-            return None;
-        }
-        let request =
-            ControlRequest::Api { method: "GET".to_owned(), path: "/api/leader".to_owned(), body: Vec::new() };
+    /// What the leader answers at a path; nothing if it does not, or if this node leads or is no control node.
+    pub(super) async fn get_from_leader(&self, path: &str) -> Option<ApiResult> {
+        let leader = self.control().consensus.as_ref()?.leader().filter(|leader| *leader != self.context().me)?;
+        let request = ControlRequest::Api { method: "GET".to_owned(), path: path.to_owned(), body: Vec::new() };
         match self.control().client.ask(leader, &request, FACTS_TIMEOUT).await {
-            Ok(ControlResponse::Api { status, body }) => {
-                serde_json::from_value(client::parse(status, &body).ok()?.data).ok()
-            }
+            Ok(ControlResponse::Api { status, body }) => Some(client::parse(status, &body)),
             _ => None,
         }
     }

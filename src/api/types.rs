@@ -13,10 +13,12 @@ use postroad_core::time::WallTime;
 use postroad_trust::ControlKeys;
 use serde::{Deserialize, Serialize};
 
+pub use self::media::{MediaChange, MediaContent, MediaPublish, MediaVersion};
 pub use self::workload::{
     Workload, WorkloadAdd, WorkloadOrder, WorkloadOutput, WorkloadPage, WorkloadSet, WorkloadSpec,
 };
 
+mod media;
 mod workload;
 
 /// A node.

@@ -1,88 +1,25 @@
-//! The admin port: status as JSON and metrics. It has no authentication, so it listens on loopback only (DB-41, DB-46).
+//! What the admin port of a database balancer answers: its status and its metrics (DB-41, DB-46).
 
-use std::{fmt::Write, net::SocketAddr, sync::Arc, time::Duration};
+use std::{fmt::Write, sync::Arc};
 
-use axum::{
-    Router,
-    extract::State,
-    http::{Method, StatusCode, header},
-    response::{IntoResponse, Response},
-    routing::get,
-};
 use postroad_actors::balancer::{
     BalancerHandle,
     status::{BalancerStatus, NodeStatus},
 };
 use postroad_cluster::refusal::Kind;
-use tokio::net::{TcpListener, TcpStream};
 
-use crate::{
-    api::{client, status_of},
-    output::{errors::Failure, result::Output},
-};
+use crate::{api::admin::AdminListener, output::errors::Failure};
 
-/// How long `status` waits for the admin port.
-const TIMEOUT: Duration = Duration::from_secs(5);
+/// The balancer, or why there is none: as a role of a node it may start and stop.
+type Found = Result<Arc<BalancerHandle>, Failure>;
 
-/// The open port.
-pub struct AdminListener {
-    listener: TcpListener,
-    address: SocketAddr,
+/// Answers for the balancer that `find` returns, until it is dropped.
+pub(super) async fn serve(listener: AdminListener, find: impl Fn() -> Found + Clone + Send + Sync + 'static) {
+    listener.serve(move || status(find()), exposition).await;
 }
 
-impl AdminListener {
-    /// Opens the port at `address`, which is on loopback.
-    ///
-    /// # Errors
-    /// When the address is in use or the system refuses.
-    pub async fn bind(address: SocketAddr) -> Result<Self, Failure> {
-        let failed = |error: std::io::Error| {
-            Failure::failed("SOCKET", format!("could not listen on {address} for status and metrics: {error}"))
-                .hint("The key is proxy.admin")
-        };
-        let listener = TcpListener::bind(address).await.map_err(failed)?;
-        let address = listener.local_addr().map_err(failed)?;
-        Ok(Self { listener, address })
-    }
-
-    /// Its address.
-    pub const fn address(&self) -> SocketAddr {
-        self.address
-    }
-
-    /// Answers for the balancer that `find` returns, until it is dropped.
-    pub async fn serve(self, find: BalancerLookup) {
-        let routes = Router::new().route("/status", get(status)).route("/metrics", get(metrics)).with_state(find);
-        if let Err(error) = axum::serve(self.listener, routes).await {
-            tracing::error!(%error, "admin port stopped");
-        }
-    }
-}
-
-/// Returns the balancer, or why there is none: as a role of a node it may start and stop.
-pub type BalancerLookup = Arc<dyn Fn() -> Result<Arc<BalancerHandle>, Failure> + Send + Sync>;
-
-async fn found(find: &BalancerLookup) -> Result<BalancerStatus, Failure> {
-    let status = find()?.status().await;
-    status.map_err(|error| Failure::new(Kind::Unreachable, error.code(), error.to_string()))
-}
-
-async fn status(State(find): State<BalancerLookup>) -> Response {
-    match found(&find).await {
-        Ok(status) => json(StatusCode::OK, &Output::new(serde_json::json!(status), "").envelope()),
-        Err(failure) => json(status_of(&failure), &failure.envelope()),
-    }
-}
-
-fn json(status: StatusCode, body: &serde_json::Value) -> Response {
-    (status, [(header::CONTENT_TYPE, "application/json")], body.to_string()).into_response()
-}
-
-async fn metrics(State(find): State<BalancerLookup>) -> Response {
-    match found(&find).await {
-        Ok(status) => ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], exposition(&status)).into_response(),
-        Err(failure) => (status_of(&failure), failure.to_string()).into_response(),
-    }
+async fn status(found: Found) -> Result<BalancerStatus, Failure> {
+    found?.status().await.map_err(|error| Failure::new(Kind::Unreachable, error.code(), error.to_string()))
 }
 
 /// A metric of a node, if it has a value.
@@ -137,28 +74,6 @@ fn exposition(status: &BalancerStatus) -> String {
     });
     figure("open_connections", "gauge", "Connections open through this balancer.", &open.collect::<Vec<_>>());
     text
-}
-
-/// Asks the balancer behind the admin port at `address`.
-///
-/// # Errors
-/// That no balancer listens there or answers.
-pub async fn ask(address: SocketAddr) -> Result<Output, Failure> {
-    let absent = |error: std::io::Error| {
-        Failure::unreachable(format!("no balancer answers on {address}: {error}"))
-            .hint("Start it: postroad balancer database --config proxy.toml; or name another port by --admin")
-    };
-    let exchange = async {
-        let stream = TcpStream::connect(address).await.map_err(absent)?;
-        let request = client::request(Method::GET, "/status", None, "")?;
-        let response = client::exchange(stream, request)
-            .await
-            .map_err(|error| Failure::unreachable(format!("the balancer on {address} stopped answering: {error}")))?;
-        client::parse(response.status().as_u16(), response.body())
-    };
-    let expired =
-        |_| Failure::timed_out(format!("the balancer on {address} did not answer in {} s", TIMEOUT.as_secs()));
-    tokio::time::timeout(TIMEOUT, exchange).await.map_err(expired)?
 }
 
 #[cfg(test)]

@@ -8,13 +8,13 @@ use postroad_cluster::{balancer::limits::BALANCERS_PER_NODE_MAX, id::Name};
 use rustix::process::{Resource, getrlimit};
 
 use super::{
-    admin::AdminListener,
+    admin,
     config::{self, Config, NodeSource},
     password,
     probe::{SystemProbes, settings::Password},
     setup,
 };
-use crate::output::errors::Failure;
+use crate::{api::admin::AdminListener, output::errors::Failure};
 
 /// The share of a node's descriptors that its balancers may use together; the rest is for flows and everything else.
 const DESCRIPTORS_SHARE: u64 = 2;
@@ -80,7 +80,7 @@ impl BalancerConfigs {
     pub async fn serve(&self, node: &Arc<NodeHandle>) -> Vec<tokio::task::JoinHandle<()>> {
         let mut serving = Vec::new();
         for (name, config) in &self.0 {
-            match AdminListener::bind(config.admin).await {
+            match AdminListener::bind(config.admin, "proxy.admin").await {
                 Ok(listener) => {
                     let (node, name) = (Arc::clone(node), name.clone());
                     let find = move || {
@@ -94,7 +94,7 @@ impl BalancerConfigs {
                             ))
                         })
                     };
-                    serving.push(tokio::spawn(listener.serve(Arc::new(find))));
+                    serving.push(tokio::spawn(admin::serve(listener, find)));
                 }
                 Err(failure) => tracing::warn!(balancer = %name, code = %failure.code, "{failure}"),
             }

@@ -1,7 +1,8 @@
-//! `postroad balancer`: `database` runs a balancer without a cluster; `add`, `set`, `list`, `show` and `remove`
+//! `postroad balancer`: `database` and `media` run a balancer without a cluster; `add`, `set`, `list`, `show` and `remove`
 //! manage those that nodes run for the cluster; `status`, `check` and `example` are for both.
 
 mod cluster;
+mod media;
 
 use std::{net::SocketAddr, path::PathBuf};
 
@@ -12,7 +13,10 @@ use serde_json::json;
 
 use super::{Context, read};
 use crate::{
-    balancer::{self, admin, config::NodeSource},
+    api::admin,
+    balancer::{self, config::NodeSource},
+    config::media::table,
+    console::grid,
     output::{
         errors::Failure,
         format,
@@ -21,12 +25,13 @@ use crate::{
     },
 };
 
-/// Run and manage database balancers, with or without a cluster
+/// Run and manage database and media balancers, with or without a cluster
 #[derive(Debug, Args)]
 #[command(alias = "balance")]
 #[command(after_help = "Example: postroad balancer database --config proxy.toml\n\n\
-                        The command database runs a balancer without a cluster, from a configuration file of its own. \
-                        Balancers of a cluster run on its nodes: add, set, list, show, remove.")]
+                        The commands database and media run a balancer without a cluster, from a file of its own. \
+                        Database balancers of a cluster run on its nodes: add, set, list, show, remove. For its media \
+                        balancers: postroad agent status")]
 pub struct Command {
     #[command(subcommand)]
     verb: Verb,
@@ -48,6 +53,14 @@ enum Verb {
         #[arg(long, value_name = "FILE")]
         log: Option<PathBuf>,
     },
+    /// Bring viewers and publishers of Media over QUIC to the relay of their namespace
+    #[command(after_help = "Example: postroad balancer media --table media.toml --listen 0.0.0.0:443 \
+                            --certificate media.pem --key media.key\n\n\
+                            It runs in the foreground until SIGTERM or Ctrl-C, and notifies systemd when it is ready. \
+                            SIGHUP reloads the table; a wrong one changes nothing.\n\n\
+                            Without a cluster it finds the relays' health itself, and the table's balancers, \
+                            max_age_seconds and load_max_percent have no effect.")]
+    Media(media::Media),
     /// Run a balancer on nodes of the cluster, which keeps its list of database nodes
     #[command(
         after_help = "Example: postroad balancer add orders --to db-1=10.0.0.1:5432 --to db-2=10.0.0.2:5432 --on web-1\n\n\
@@ -84,7 +97,7 @@ enum Verb {
         #[arg(long, value_name = "ADDRESS")]
         admin: Option<SocketAddr>,
     },
-    /// Report every error in a balancer's configuration
+    /// Report every error in a balancer's configuration, or in a media table
     #[command(after_help = "Example: postroad balancer check proxy.toml")]
     Check {
         /// The file
@@ -92,10 +105,17 @@ enum Verb {
         /// The file is of a balancer of the cluster, which has the list of database nodes
         #[arg(long)]
         role: bool,
+        /// The file is a media table, even if its keys do not show that
+        #[arg(long, conflicts_with = "role")]
+        media: bool,
     },
     /// Print every key of a balancer's configuration with its default and its reason
     #[command(after_help = "Example: postroad balancer example > proxy.toml")]
-    Example,
+    Example {
+        /// Print a media table instead
+        #[arg(long)]
+        media: bool,
+    },
 }
 
 impl Command {
@@ -121,24 +141,28 @@ impl Command {
                     (None, None) => default_admin(),
                 };
                 let mut output = context.block_on(admin::ask(address))?;
-                let status: BalancerStatus = read(&output)?;
-                output.human = text(&status, context.style);
+                output.human = match read(&output) {
+                    Ok(report) => grid::text(&grid::media::standalone(&report), context.style),
+                    Err(_) => text(&read(&output)?, context.style),
+                };
                 Ok(output)
             }
+            Verb::Media(media) => media.run(),
             Verb::Add(add) => add.run(context),
             Verb::Set(set) => set.run(context),
             Verb::List => cluster::list(context),
             Verb::Show { name } => cluster::show(context, name),
             Verb::Remove { name, yes } => cluster::remove(context, name, *yes),
-            Verb::Check { file, role } => {
+            Verb::Check { file, role: false, media } if *media || table::is_table(file) => media::check(file),
+            Verb::Check { file, role, .. } => {
                 let config = balancer::load_with(file, if *role { NodeSource::Cluster } else { NodeSource::Own })?;
                 let nodes: Vec<&String> = config.nodes.keys().collect();
                 let has = if *role { "the cluster has its nodes".to_owned() } else { format!("{} nodes", nodes.len()) };
                 let human = format!("{}: nothing is wrong; {has}", file.display());
                 Ok(Output::new(json!({ "file": file, "nodes": nodes }), human).warn(config.warnings))
             }
-            Verb::Example => {
-                let example = balancer::SCHEMA.example();
+            Verb::Example { media } => {
+                let example = if *media { table::EXAMPLE.to_owned() } else { balancer::SCHEMA.example() };
                 Ok(Output::new(json!({ "example": example }), example))
             }
         }

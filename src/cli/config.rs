@@ -13,7 +13,7 @@ use crate::{
         self, Loaded, Location, Origin, Sources,
         keys::{self, Value},
     },
-    http,
+    http, media,
     output::{errors::Failure, result::Output, table::Table},
 };
 
@@ -54,6 +54,7 @@ impl Command {
                 let loaded = config::load(&Sources::of_process(file, context.global.data.clone()))?;
                 SystemAlertSender::new(&loaded.config.alert)?;
                 http::check(&loaded.config.http)?;
+                media::port::check(&loaded.config.media)?;
                 let roles = BalancerConfigs::load(&loaded.config.balancers)?;
                 Ok(check(&loaded).warn(roles.warnings().cloned()))
             }

@@ -1,8 +1,8 @@
 //! `postroad demo`.
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
-use clap::Args;
+use clap::{Args, Subcommand};
 
 use super::Context;
 use crate::{
@@ -20,7 +20,10 @@ use crate::{
     at the end unless something failed. The processes end with this one, even if it is killed.\n\n\
     With --once the exit status is 0 only if every byte and every end of a flow was right and no flow stalled for \
     more than 5 s.")]
+#[command(args_conflicts_with_subcommands = true)]
 pub struct Command {
+    #[command(subcommand)]
+    other: Option<Other>,
     /// End after these steps instead of running until Ctrl-C
     #[arg(long)]
     once: bool,
@@ -56,12 +59,43 @@ pub struct Command {
     round_trip_ms: u64,
 }
 
+#[derive(Debug, Subcommand)]
+enum Other {
+    /// Play a live picture in a browser, and kill its media relay
+    #[command(after_help = "Example: postroad demo media\n\n\
+        Starts a cluster of one node with a media balancer, two small media relays and a publisher of a test card on \
+        127.0.0.1, and prints the address of a page that plays the card over WebTransport. A button there kills the \
+        relay in use; it is started again, and is killed every 30 s if nobody does it. The page needs a recent Chrome, \
+        Chromium or Edge on this machine.")]
+    Media {
+        /// Without a browser: kill the relay once, print how long a viewer's picture stood still, and end
+        #[arg(long)]
+        once: bool,
+        /// Keep the directory with its logs
+        #[arg(long)]
+        keep: bool,
+        /// Only be one of the demonstration's relays, on this port
+        #[arg(long, hide = true, value_name = "PORT", requires = "directory")]
+        relay: Option<u16>,
+        /// Where that relay's certificate is
+        #[arg(long, hide = true, value_name = "DIRECTORY", requires = "relay")]
+        directory: Option<PathBuf>,
+    },
+}
+
 impl Command {
     /// Runs the demonstration.
     ///
     /// # Errors
     /// What went wrong.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
+        let progress = ProgressOutput::new(context.style, context.global.json);
+        if let Some(Other::Media { once, keep, relay, directory }) = &self.other {
+            return match relay.zip(directory.as_ref()) {
+                Some((port, directory)) => demo::media::run_relay(port, directory),
+                None => demo::media::run(*once, *keep, &progress),
+            };
+        }
         if let Some(port) = self.web_server {
             let ended = demo::takeover::serve(port);
             let failed =
@@ -80,6 +114,6 @@ impl Command {
             takeovers: self.takeovers,
             round_trip: Duration::from_millis(self.round_trip_ms),
         };
-        demo::run(&options, &ProgressOutput::new(context.style, context.global.json))
+        demo::run(&options, &progress)
     }
 }

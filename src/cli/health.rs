@@ -10,11 +10,12 @@ use clap::{Args, Subcommand};
 use postroad_actors::health::status::{ServerHealth, ServerState};
 use postroad_cluster::{health::server::VerdictEvent, id::Name, printable::some, vote::Opinion};
 
-use super::{Context, read, status::plural};
+use super::{Context, read};
 use crate::{
     model::health::Mesh,
     output::{
         errors::Failure,
+        format::plural,
         format::{count, relative_time, time_of_day},
         result::{Output, Style},
         table::Table,

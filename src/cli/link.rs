@@ -11,11 +11,12 @@ use postroad_cluster::{id::Name, limits::SPREAD_DEFAULT};
 use serde::Deserialize;
 use serde_json::json;
 
-use super::{Context, read, segment, status::plural};
+use super::{Context, read, segment};
 use crate::{
     api::types,
     output::{
         errors::Failure,
+        format::plural,
         format::{self, now},
         result::Output,
         table::Table,

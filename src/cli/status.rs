@@ -15,10 +15,10 @@ use postroad_core::time::WallTime;
 
 use super::{Context, milliseconds, read};
 use crate::{
-    model::lanes,
+    model::{lanes, media},
     output::{
         errors::Failure,
-        format,
+        format::{self, plural},
         result::{Output, Style},
     },
 };
@@ -86,6 +86,9 @@ fn text(status: &Status, style: Style) -> String {
     for balancer in &status.balancers {
         line("balancer", balancer_line(balancer));
     }
+    if let Some(report) = &status.media {
+        line("media", media::summary(report));
+    }
     if status.control.is_none() {
         line("sessions", sessions_line(status));
         line("control", connections_line(status));
@@ -116,10 +119,6 @@ fn paint(severity: Severity, style: Style) -> String {
         Severity::AtRisk => style.warning(word),
         Severity::Degraded | Severity::Failing => style.bad(word),
     }
-}
-
-pub(super) fn plural(count: u64, one: &str) -> String {
-    format!("{} {one}{}", format::count(count), if count == 1 { "" } else { "s" })
 }
 
 fn first_line(status: &Status, style: Style) -> String {

@@ -2,11 +2,14 @@
 
 use std::{
     collections::BTreeMap,
+    fs::File,
+    io::{self, Read as _},
     ops::Range,
     panic::{AssertUnwindSafe, catch_unwind},
     path::Path,
 };
 
+use postroad_cluster::limits::CONFIG_BYTES_MAX;
 use toml_edit::{Document, Item, TableLike};
 
 use super::{
@@ -27,18 +30,35 @@ pub(crate) struct Content {
     pub(crate) errors: Vec<ConfigError>,
 }
 
+/// The text of a file that is small enough to be a configuration.
+pub(crate) fn read_text(path: &Path) -> io::Result<String> {
+    let mut text = String::new();
+    if File::open(path)?.take(CONFIG_BYTES_MAX + 1).read_to_string(&mut text)? as u64 > CONFIG_BYTES_MAX {
+        return Err(io::Error::other(format!("it has more than {CONFIG_BYTES_MAX} bytes, so it is another file")));
+    }
+    Ok(text)
+}
+
+/// Parses `text`, the content of the file at `path`.
+pub(super) fn parse<'a>(path: &Path, text: &'a str) -> Result<Document<&'a str>, ConfigError> {
+    // The parser panics on some invalid texts, such as `==)` before two carriage returns and `..=`.
+    let (span, message) = match catch_unwind(AssertUnwindSafe(|| Document::parse(text))) {
+        Ok(Ok(document)) => return Ok(document),
+        Ok(Err(error)) => {
+            (error.span(), format!("this is no valid TOML: {}", error.message().trim().replace('\n', "; ")))
+        }
+        Err(_) => (None, "this is no valid TOML, and the parser cannot say where".to_owned()),
+    };
+    Err(ConfigError { location: Location::in_file(path, text, &span.unwrap_or(0..0)), message, reason: String::new() })
+}
+
 /// Reads `text`, the content of the file at `path`.
 pub(crate) fn read(schema: &'static Schema, path: &Path, text: &str) -> Content {
     let content = Content { values: Values::new(), lists: Lists::new(), errors: Vec::new() };
     let mut reader = Reader { schema, path, text, content };
-    // The parser panics on some invalid texts, such as `==)` before two carriage returns and `..=`.
-    match catch_unwind(AssertUnwindSafe(|| Document::parse(text))) {
-        Ok(Ok(document)) => reader.sections(document.as_table()),
-        Ok(Err(error)) => {
-            let sentence = format!("this is no valid TOML: {}", error.message().trim().replace('\n', "; "));
-            reader.complain(&error.span().unwrap_or(0..0), sentence, "");
-        }
-        Err(_) => reader.complain(&(0..0), "this is no valid TOML, and the parser cannot say where".to_owned(), ""),
+    match parse(path, text) {
+        Ok(document) => reader.sections(document.as_table()),
+        Err(error) => reader.content.errors.push(error),
     }
     reader.content.errors.sort_by_key(|complaint| match complaint.location {
         Location::File { line, column, .. } => (line, column),
@@ -144,7 +164,7 @@ impl Reader<'_> {
 }
 
 /// The value of `item`; an error says what it is and what it must be.
-fn check(kind: Kind, item: &Item) -> Result<Value, String> {
+pub(super) fn check(kind: Kind, item: &Item) -> Result<Value, String> {
     match (item.as_str(), item.as_integer(), item.as_bool()) {
         (Some(text), ..) if kind.is_secret() => kind.check_text(text).map_err(|wrong| format!("not shown, {wrong}")),
         _ if kind.is_secret() => Err(format!("not shown, {}", kind.expected())),
@@ -160,11 +180,11 @@ fn check(kind: Kind, item: &Item) -> Result<Value, String> {
 }
 
 /// Where a key was written.
-fn key_span(table: &dyn TableLike, name: &str, item: &Item) -> Range<usize> {
+pub(super) fn key_span(table: &dyn TableLike, name: &str, item: &Item) -> Range<usize> {
     table.key(name).and_then(toml_edit::Key::span).or_else(|| item.span()).unwrap_or(0..0)
 }
 
-fn found(item: &Item) -> &'static str {
+pub(super) fn found(item: &Item) -> &'static str {
     match item.type_name() {
         "string" => "a text",
         "integer" => "a whole number",

@@ -3,6 +3,7 @@
 mod alert;
 mod http;
 mod kind;
+mod media;
 
 use postroad_cluster::{
     id::Name,
@@ -278,6 +279,9 @@ pub const KEYS: &[Key] = &[
     http::TRUSTED_PROXIES,
     http::REPEAT_WRITES,
     http::ACCESS_LOG,
+    media::LISTEN,
+    media::CERTIFICATE,
+    media::KEY,
     alert::WEBHOOK,
     alert::FORMAT,
     alert::SECRET_FILE,

@@ -2,6 +2,7 @@
 //!
 //! - `fleet`: the overview, the control group, explain
 //! - `health`: who reaches which server
+//! - [`media`]: media relays, balancers, namespaces and versions
 //! - `topology`: relays, circuits and sessions
 //! - `actors`: the list of actors, the tree, one actor
 //! - `trace`: one request across nodes
@@ -10,6 +11,7 @@
 mod actors;
 mod fleet;
 mod health;
+pub mod media;
 mod topology;
 mod trace;
 mod workload;
@@ -37,6 +39,19 @@ pub enum CellStyle {
     Warn,
     /// It is wrong.
     Bad,
+}
+
+impl CellStyle {
+    /// Its class in the style sheet.
+    pub const fn class(self) -> &'static str {
+        match self {
+            Self::Plain => "",
+            Self::Dim => "muted",
+            Self::Good => "good",
+            Self::Warn => "warn",
+            Self::Bad => "bad",
+        }
+    }
 }
 
 /// The page that a row opens.

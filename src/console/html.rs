@@ -7,6 +7,7 @@ pub mod control;
 pub mod explain;
 mod frame;
 pub mod health;
+pub mod media;
 pub mod overview;
 mod parts;
 pub mod topology;
@@ -25,6 +26,7 @@ pub const PAGES: &[Page] = &[
     control::PAGE,
     health::PAGE,
     workload::PAGE,
+    media::PAGE,
     explain::PAGE,
     tree::PAGE,
     actors::PAGE,

@@ -1,9 +1,6 @@
 //! Metrics in Prometheus' text format: names by its conventions, base units, few labels.
 
-use std::{
-    collections::BTreeMap,
-    fmt::{Display, Write as _},
-};
+use std::collections::BTreeMap;
 
 use postroad_actors::relays::flow::requests::{REQUEST_BOUNDS_MS, RequestCounts};
 use postroad_cluster::{
@@ -14,60 +11,7 @@ use postroad_cluster::{
 };
 use postroad_runtime::inspect::{ActorRow, Status};
 
-use crate::model::node_stats::NodeStats;
-
-/// One family of metrics.
-struct Family<'a> {
-    text: &'a mut String,
-    name: &'static str,
-}
-
-impl Family<'_> {
-    fn value(&mut self, labels: &[(&str, &str)], value: impl Display) {
-        self.part("", labels, value);
-    }
-
-    /// A sample of a family with parts, such as a histogram's buckets.
-    fn part(&mut self, part: &str, labels: &[(&str, &str)], value: impl Display) {
-        let labels: Vec<String> = labels.iter().map(|(name, value)| format!("{name}=\"{}\"", escaped(value))).collect();
-        let labels = if labels.is_empty() { String::new() } else { format!("{{{}}}", labels.join(",")) };
-        // Writing into a string does not fail.
-        let _ = writeln!(self.text, "{}{part}{labels} {value}", self.name);
-    }
-
-    /// Durations that were counted within bounds.
-    fn histogram(&mut self, labels: &[(&str, &str)], within_ms: &BTreeMap<u64, u64>, count: u64, sum_seconds: f64) {
-        for (ms, count) in within_ms {
-            let le = (*ms as f64 / 1e3).to_string();
-            self.part("_bucket", &[labels, &[("le", &le)]].concat(), count);
-        }
-        self.part("_bucket", &[labels, &[("le", "+Inf")]].concat(), count);
-        self.part("_sum", labels, sum_seconds);
-        self.part("_count", labels, count);
-    }
-}
-
-/// A label's value, escaped.
-fn escaped(value: &str) -> String {
-    value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
-}
-
-struct Text(String);
-
-impl Text {
-    fn family(&mut self, name: &'static str, kind: &str, help: &str) -> Family<'_> {
-        let _ = writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}");
-        Family { text: &mut self.0, name }
-    }
-
-    fn gauge(&mut self, name: &'static str, help: &str, value: impl Display) {
-        self.family(name, "gauge", help).value(&[], value);
-    }
-
-    fn counter(&mut self, name: &'static str, help: &str, value: impl Display) {
-        self.family(name, "counter", help).value(&[], value);
-    }
-}
+use crate::{model::node_stats::NodeStats, output::metrics::Text};
 
 /// What a node knows of servers.
 #[derive(Debug, Default)]
@@ -299,6 +243,7 @@ mod tests {
             witness::{Event, KnockSuccess},
         },
         id::Version,
+        media::view::BalancerReport,
     };
     use postroad_core::{
         behavior::{Behavior as _, Turn},
@@ -314,7 +259,8 @@ mod tests {
         let mut stats = card.heard.stats.unwrap();
         stats.flows = counted();
         let witness = witness();
-        let text = text(&stats, &[], &known(&witness), &of_workloads());
+        let media = BalancerReport { version: Some(Version(1)), age_ms: Some(1), ..BalancerReport::default() };
+        let text = text(&stats, &[], &known(&witness), &of_workloads()) + &crate::model::media::metrics(&media);
         let mut families = std::collections::BTreeSet::new();
         let lines: Vec<&str> = text.lines().collect();
         for (at, line) in lines.iter().enumerate().filter(|(_, line)| line.starts_with("# HELP ")) {
@@ -442,12 +388,5 @@ mod tests {
         ] {
             assert!(text.lines().any(|it| it == line), "{line} is not in\n{text}");
         }
-    }
-
-    #[test]
-    fn labels_cannot_break_a_line() {
-        let mut text = Text(String::new());
-        text.family("x", "gauge", "An x.").value(&[("a", "b\"c\\d\ne")], 1);
-        assert_eq!(text.0, "# HELP x An x.\n# TYPE x gauge\nx{a=\"b\\\"c\\\\d\\ne\"} 1\n");
     }
 }

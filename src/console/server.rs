@@ -57,9 +57,9 @@ const FOLLOW_EVERY_MAX: Duration = Duration::from_secs(3);
 /// The maximum number of concurrent requests; more wait, so that many browsers do not slow the node down.
 const ANSWERED_MAX: usize = 8;
 
-const STYLE: &str = include_str!("style.css");
+pub(crate) const STYLE: &str = include_str!("style.css");
 const SCRIPT: &str = include_str!("script.js");
-const ICON: &str = include_str!("icon.svg");
+pub(crate) const ICON: &str = include_str!("icon.svg");
 
 /// The largest form that is read.
 const FORM_BYTES_MAX: usize = 16 << 10;
@@ -132,7 +132,7 @@ pub async fn serve(
 }
 
 /// Whether a request is addressed to this host by a name that nobody else can define.
-fn is_ours(host: &str) -> bool {
+pub(crate) fn is_ours(host: &str) -> bool {
     let name = match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
         _ => host,
@@ -212,7 +212,7 @@ fn stranger(from: SocketAddr, failure: &Failure) -> Response {
     response
 }
 
-fn plain(status: StatusCode, kind: &'static str, body: impl Into<Body>) -> Response {
+pub(crate) fn plain(status: StatusCode, kind: &'static str, body: impl Into<Body>) -> Response {
     (status, [(header::CONTENT_TYPE, HeaderValue::from_static(kind))], body.into()).into_response()
 }
 
@@ -393,7 +393,8 @@ impl Console {
         let (verdicts, knocks) = self.api.servers();
         let servers = metrics::Servers { verdicts, knocks: knocks.as_deref() };
         let workloads = metrics::Workloads { copies: self.api.copies(), requests: self.api.requests() };
-        metrics::text(&stats, &rows, &servers, &workloads)
+        let media = self.api.media().as_ref().map(crate::model::media::metrics).unwrap_or_default();
+        metrics::text(&stats, &rows, &servers, &workloads) + &media
     }
 
     /// Sends the content of a page whenever it has changed, until the browser disconnects.

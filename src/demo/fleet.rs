@@ -91,10 +91,7 @@ impl Fleet {
     /// # Errors
     /// If the system provides no directory or no ports.
     pub fn make(keep: bool) -> Result<Self, Failure> {
-        let executable = std::env::current_exe().map_err(|error| {
-            Failure::failed("DEMO_NO_PROGRAM", format!("could not find this program's own file: {error}"))
-        })?;
-        Self::of(executable, &NODES, keep)
+        Self::of(this_program()?, &NODES, keep)
     }
 
     /// Creates the directory, finds ports, and writes each node's configuration, without starting any node.
@@ -103,7 +100,7 @@ impl Fleet {
     /// # Errors
     /// If the system provides no directory or no ports.
     pub fn of(executable: PathBuf, nodes: &[Planned], keep: bool) -> Result<Self, Failure> {
-        let ports = ports::free(2 * nodes.len(), std::process::id()).map_err(|error| {
+        let ports = ports::free(1 + 2 * nodes.len(), std::process::id()).map_err(|error| {
             Failure::failed("DEMO_NO_PORTS", format!("could not find ports for the nodes: {error}"))
                 .hint("Stop what uses them, or try where sockets on 127.0.0.1 are allowed")
         })?;
@@ -119,7 +116,7 @@ impl Fleet {
             let (data, log, config) = (fleet.directory.join(name), file("log"), file("toml"));
             let console = ports.next().unwrap_or_default();
             let member = Member { name, role, port, delay: None, console, data, log, config, process: None };
-            fleet.write(&member.config.clone(), &member.config_text(domain))?;
+            write_private(&member.config, &member.config_text(domain))?;
             fleet.members.push(member);
         }
         Ok(fleet)
@@ -135,9 +132,9 @@ impl Fleet {
     }
 
     /// Adds lines to every node's configuration, for its next start.
-    fn append(&self, lines: &str) -> Result<(), Failure> {
+    pub(super) fn append(&self, lines: &str) -> Result<(), Failure> {
         for member in &self.members {
-            self.write(&member.config, &format!("{}{lines}", member.configured()?))?;
+            write_private(&member.config, &format!("{}{lines}", member.configured()?))?;
         }
         Ok(())
     }
@@ -162,19 +159,9 @@ impl Fleet {
             let text = member.configured()?;
             let advertised = |address: &str| format!("advertised = \"{address}\"");
             let text = text.replace(&advertised(&member.listens().to_string()), &advertised(&member.address()));
-            self.write(&member.config, &text)?;
+            write_private(&member.config, &text)?;
         }
         Ok(())
-    }
-
-    /// Writes a file that only this user can read.
-    ///
-    /// # Errors
-    /// If it cannot be written.
-    pub fn write(&self, path: &Path, text: &str) -> Result<(), Failure> {
-        let file = OpenOptions::new().create(true).write(true).truncate(true).mode(0o600).open(path);
-        file.and_then(|mut file| file.write_all(text.as_bytes()))
-            .map_err(|error| Failure::failed("DEMO_DIRECTORY", format!("could not write {}: {error}", path.display())))
     }
 
     /// The program that the nodes run.
@@ -391,6 +378,22 @@ impl Step {
         };
         Err(failed(said))
     }
+}
+
+/// The file of this program.
+pub(super) fn this_program() -> Result<PathBuf, Failure> {
+    std::env::current_exe()
+        .map_err(|error| Failure::failed("DEMO_NO_PROGRAM", format!("could not find this program's own file: {error}")))
+}
+
+/// Writes a file that only this user can read.
+///
+/// # Errors
+/// If it cannot be written.
+pub fn write_private(path: &Path, text: &str) -> Result<(), Failure> {
+    let file = OpenOptions::new().create(true).write(true).truncate(true).mode(0o600).open(path);
+    file.and_then(|mut file| file.write_all(text.as_bytes()))
+        .map_err(|error| Failure::failed("DEMO_DIRECTORY", format!("could not write {}: {error}", path.display())))
 }
 
 fn unknown(name: &str) -> Failure {

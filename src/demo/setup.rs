@@ -6,7 +6,7 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 
 use super::{
-    fleet::{Fleet, Role, Step},
+    fleet::{Fleet, Role, Step, write_private},
     traffic,
 };
 use crate::output::{errors::Failure, progress::ProgressOutput};
@@ -29,12 +29,9 @@ const STEP_WITHIN: Duration = Duration::from_secs(40);
 /// # Errors
 /// The step that failed, with the log to read.
 pub async fn set_up(fleet: &mut Fleet, progress: &ProgressOutput, target_port: u16) -> Result<(), Failure> {
-    let authority = fleet.directory.join("authority").display().to_string();
-    let passphrase = fleet.directory.join("passphrase").display().to_string();
-    let keys = ["--authority", authority.as_str(), "--passphrase-file", passphrase.as_str()];
-    let fingerprint = found(fleet, &keys).await?;
+    let fingerprint = found(fleet).await?;
     progress.line(format!("  {} creates the cluster {}", FIRST, progress.style().heading(CLUSTER)));
-    let others = control_nodes(fleet, &keys, &fingerprint).await?;
+    let others = control_nodes(fleet, &fingerprint).await?;
     if !others.is_empty() {
         let count = others.len() + 1;
         progress.line(format!(
@@ -73,17 +70,24 @@ fn passphrase() -> String {
     format!("{:032x}", u128::from_be_bytes(bytes))
 }
 
-async fn found(fleet: &mut Fleet, keys: &[&str]) -> Result<String, Failure> {
-    fleet.write(&fleet.directory.join("passphrase"), &passphrase())?;
+fn step_with_authority(fleet: &Fleet, name: &str, words: &[&str]) -> Result<Step, Failure> {
+    let [authority, passphrase] =
+        ["authority", "passphrase"].map(|file| fleet.directory.join(file).display().to_string());
+    fleet.step(name, &[words, &["--authority", &authority, "--passphrase-file", &passphrase]].concat(), None)
+}
+
+/// Creates the cluster on its first node, and returns its fingerprint.
+pub(super) async fn found(fleet: &mut Fleet) -> Result<String, Failure> {
+    write_private(&fleet.directory.join("passphrase"), &passphrase())?;
     let address = fleet.member(FIRST)?.address();
     let words = ["init", CLUSTER, "--name", FIRST, "--advertise", &address];
-    let created = fleet.step(FIRST, &[&words[..], keys].concat(), None)?.run().await?;
+    let created = step_with_authority(fleet, FIRST, &words)?.run().await?;
     fleet.start(FIRST)?;
     fleet.wait_until(FIRST, "the first control node leads", STEP_WITHIN, |seen| seen.agrees_with(1)).await?;
     text(&created, "fingerprint", FIRST)
 }
 
-async fn control_nodes(fleet: &mut Fleet, keys: &[&str], fingerprint: &str) -> Result<Vec<&'static str>, Failure> {
+async fn control_nodes(fleet: &mut Fleet, fingerprint: &str) -> Result<Vec<&'static str>, Failure> {
     let others: Vec<&'static str> = fleet.names(Role::Control).into_iter().filter(|name| *name != FIRST).collect();
     let seeds = [fleet.member(FIRST)?.address()];
     join(fleet, &others, &seeds, fingerprint).await?;
@@ -93,7 +97,7 @@ async fn control_nodes(fleet: &mut Fleet, keys: &[&str], fingerprint: &str) -> R
     for name in &others {
         fleet.wait_until(name, &format!("{name} runs"), STEP_WITHIN, |_| true).await?;
         let words = ["control", "promote", name];
-        fleet.step(name, &[&words[..], keys].concat(), None)?.run().await?;
+        step_with_authority(fleet, name, &words)?.run().await?;
     }
     let count = fleet.names(Role::Control).len();
     let agree = |seen: &super::status::NodeStatus| seen.agrees_with(count);

@@ -15,9 +15,9 @@ use postroad_cluster::{id::Name, printable::cleaned};
 
 use super::{
     headers::Origin,
-    limiter::Permit,
     upload::{Content, ContentError},
 };
+use crate::system::limiter::Permit;
 
 /// The part of a path that the log shows. A query may have secrets, so it shows none.
 const PATH_BYTES_MAX: usize = 200;

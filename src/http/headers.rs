@@ -13,7 +13,7 @@ use hyper::{
 };
 use postroad_cluster::balancer::proxy_header::TrustedSources;
 
-use super::limiter::Permit;
+use crate::system::limiter::Permit;
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
@@ -203,7 +203,8 @@ fn remove_claims(headers: &mut HeaderMap) {
 mod tests {
     use hyper::Request;
 
-    use super::{super::limiter::Limiter, *};
+    use super::*;
+    use crate::system::limiter::Limiter;
 
     fn passed(peer: &str, trusted: &[&str], headers: &[(&str, &str)]) -> (Origin, HeaderMap) {
         let mut request = Request::get("/").header("host", "Example.org:8080");

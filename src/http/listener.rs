@@ -29,11 +29,11 @@ use tokio_io_timeout::TimeoutStream;
 
 use super::{
     headers::Client,
-    limiter::Limiter,
     proxy::{Answer, Proxy},
 };
 use crate::system::{
     certificate::{CertificateFiles, ServerCertificate, TlsAcceptor},
+    limiter::Limiter,
     net::keep_alive,
 };
 

@@ -31,11 +31,10 @@ use super::{
     access::{AccessEntry, LoggedBody},
     exchange::{Unanswered, exchange},
     headers::{self, Client, Origin},
-    limiter::Limiter,
     routes::{HttpRoute, HttpRoutes},
     upload::{Content, Payload, full_body},
 };
-use crate::config::http::Http;
+use crate::{config::http::Http, system::limiter::Limiter};
 
 /// Where certificate authorities look for the proof of a name, always without TLS (RFC 8555, 8.3).
 const ACME: &str = "/.well-known/acme-challenge/";

@@ -48,6 +48,11 @@ pub fn count(number: u64) -> String {
     groups.join(",")
 }
 
+/// A number of things: `1 relay`, `2 relays`.
+pub fn plural(number: u64, one: &str) -> String {
+    format!("{} {one}{}", count(number), if number == 1 { "" } else { "s" })
+}
+
 /// Bytes in binary units.
 pub fn bytes(bytes: u64) -> String {
     const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];

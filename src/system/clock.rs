@@ -16,6 +16,8 @@ use rustix::time::{
 };
 use tokio::{io::unix::AsyncFd, task::JoinHandle};
 
+use crate::output::errors::Failure;
+
 /// The clock of this host. It runs while the host is suspended, which `std::time::Instant` and tokio's timers do
 /// not: leases are measured with it.
 #[derive(Clone)]
@@ -175,4 +177,9 @@ impl Drop for Sleep {
             drop(removed);
         }
     }
+}
+
+/// Why the clock did not start, for people.
+pub(crate) fn no_clock(error: impl std::fmt::Display) -> Failure {
+    Failure::failed("NO_CLOCK", format!("the system provides no timer: {error}"))
 }

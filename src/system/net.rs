@@ -8,30 +8,28 @@ mod udp;
 use std::{
     fmt, io,
     net::{IpAddr, SocketAddr},
-    sync::{Arc, Once},
+    sync::Arc,
 };
 
-pub(crate) use self::tcp::keep_alive;
+pub(crate) use self::{tcp::keep_alive, udp::bind_udp};
 use postroad_transport::network::{Network, Pending, Pipe, PipePool, TcpListener, TcpStream, UdpSocket};
 
 /// The network of this host. Its methods must be called within a tokio runtime whose I/O is enabled.
 #[derive(Debug)]
 pub struct SystemNetwork {
-    /// So that all sockets together warn once.
-    small_buffers: Once,
     pipes: PipePool,
 }
 
 impl Default for SystemNetwork {
     fn default() -> Self {
-        Self { small_buffers: Once::new(), pipes: splice::pipe_pool() }
+        Self { pipes: splice::pipe_pool() }
     }
 }
 
 impl Network for SystemNetwork {
     fn udp_bind(&self, address: SocketAddr) -> io::Result<Arc<dyn UdpSocket>> {
-        let socket = udp::SystemUdp::bind(address, &self.small_buffers)
-            .map_err(|error| tried(&error, format_args!("bind UDP {address}")))?;
+        let socket =
+            udp::SystemUdp::bind(address).map_err(|error| tried(&error, format_args!("bind UDP {address}")))?;
         Ok(Arc::new(socket))
     }
 

@@ -32,13 +32,17 @@ impl Runtimes {
     }
 }
 
-/// The runtime of a balancer without a cluster: a thread for each core, as in the proxies that it replaces; at least
+/// Runs a balancer without a cluster: a thread for each core, as in the proxies that it replaces; at least
 /// two, so that a probe does not wait for a busy connection.
 ///
 /// # Errors
-/// When the system provides no threads.
-pub(crate) fn for_balancer() -> Result<Runtime, Failure> {
-    runtime("balancer", cores().max(2))
+/// When the system provides no threads, or the balancer fails.
+pub(crate) fn run_balancer(balancer: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    let runtime = runtime("balancer", cores().max(2))?;
+    let result = runtime.block_on(balancer);
+    // At most a name lookup still runs, whose answer nobody needs.
+    runtime.shutdown_background();
+    result
 }
 
 fn cores() -> usize {

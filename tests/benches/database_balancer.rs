@@ -42,26 +42,12 @@ const STEPS: [&str; 6] = ["connections", "transactions", "bulk", "idle", "failov
 const OWN_STEPS: [&str; 2] = ["failover", "retries"];
 
 fn main() -> ExitCode {
-    // `cargo bench` adds a flag of its own.
-    let words: Vec<String> = std::env::args().skip(1).filter(|word| !word.starts_with("--")).collect();
-    if let Some(unknown) = words.iter().find(|word| *word != "quick" && !STEPS.contains(&word.as_str())) {
-        eprintln!("there is no step {unknown}; there are {} and quick", STEPS.join(", "));
-        return ExitCode::from(2);
-    }
-    let size = if words.iter().any(|word| word == "quick") { Size::QUICK } else { Size::FULL };
-    let chosen: Vec<&str> = STEPS.into_iter().filter(|step| words.iter().any(|word| word == step)).collect();
-    let chosen = if chosen.is_empty() { STEPS.to_vec() } else { chosen };
-    let mut report = Report::default();
-    match measure(&chosen, size, &mut report) {
-        Ok(()) => {
-            report.finish();
-            ExitCode::SUCCESS
-        }
-        Err(reason) => {
-            eprintln!("{reason}");
-            ExitCode::FAILURE
-        }
-    }
+    support::arguments::run(&STEPS, |chosen, is_quick| {
+        let mut report = Report::default();
+        measure(chosen, if is_quick { Size::QUICK } else { Size::FULL }, &mut report)?;
+        report.finish();
+        Ok(())
+    })
 }
 
 fn measure(chosen: &[&str], size: Size, report: &mut Report) -> Result<(), String> {

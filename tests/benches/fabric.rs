@@ -32,23 +32,7 @@ use tools::{Starter, Tool};
 const STEPS: [&str; 7] = ["bulk", "exchange", "connections", "idle", "stall", "moves", "lanes"];
 
 fn main() -> ExitCode {
-    // `cargo bench` adds a flag of its own.
-    let words: Vec<String> = std::env::args().skip(1).filter(|word| !word.starts_with("--")).collect();
-    if let Some(unknown) = words.iter().find(|word| *word != "quick" && !STEPS.contains(&word.as_str())) {
-        eprintln!("there is no step {unknown}; there are {} and quick", STEPS.join(", "));
-        return ExitCode::from(2);
-    }
-    let size = if words.iter().any(|word| word == "quick") { Size::QUICK } else { Size::FULL };
-    let named = |step: &&str| words.iter().any(|word| word == step);
-    let chosen: Vec<&str> = STEPS.into_iter().filter(named).collect();
-    let chosen = if chosen.is_empty() { STEPS.to_vec() } else { chosen };
-    match run(&chosen, size) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(reason) => {
-            eprintln!("{reason}");
-            ExitCode::FAILURE
-        }
-    }
+    support::arguments::run(&STEPS, |chosen, is_quick| run(chosen, if is_quick { Size::QUICK } else { Size::FULL }))
 }
 
 fn run(chosen: &[&str], size: Size) -> Result<(), String> {

@@ -98,8 +98,14 @@ pub(crate) const IMPORTS: &[Import] = &[
     Import {
         library: "quinn",
         // Its traits are how a relay's and a node's sockets deliver what hostile buffers held.
-        // Web servers are knocked on as browsers would, which is no matter between nodes.
-        allowed: &["cluster/transport/", "tests/fuzz/", "src/health/knock/quic.rs"],
+        // Web servers are knocked on as browsers would, and media has its own clients and relays: both are no matter between nodes.
+        allowed: &[
+            "cluster/transport/",
+            "tests/fuzz/",
+            "src/health/knock/quic.rs",
+            "src/media/",
+            "src/system/dial/tls.rs",
+        ],
         why: "QUIC lives in the transport crate",
     },
     Import { library: "quinn-proto", allowed: &["cluster/transport/"], why: "QUIC lives in the transport crate" },
@@ -292,7 +298,8 @@ pub(crate) const ORDER: &[Order] = &[
             "output",
             "config model",
             "api system",
-            "alert balancer console demo health http workload",
+            "alert balancer console health http media workload",
+            "demo",
             "boot",
             "cli",
         ],

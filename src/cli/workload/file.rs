@@ -1,10 +1,9 @@
 //! `postroad workload apply`: a workload as a file describes it.
 
-use std::{fs::File, io::Read as _, path::Path};
+use std::path::Path;
 
 use postroad_cluster::{
     id::Name,
-    limits::CONFIG_BYTES_MAX,
     workload::{
         limits::{COPIES_MAX, DRAIN_SECONDS_MAX, FAILBACK_SECONDS_MAX, GRACE_SECONDS, GRACE_SECONDS_MAX},
         record::FailoverSpeed,
@@ -176,13 +175,7 @@ pub(super) fn read(path: &Path) -> Result<(Name, Flags), Failure> {
         Failure::failed("CONFIG_UNREADABLE", format!("could not read the workload {}: {what}", path.display()))
             .hint(format!("Make one: {EXAMPLE} > api.toml"))
     };
-    let mut content = String::new();
-    let file = File::open(path).map_err(|error| unreadable(error.to_string()))?;
-    let length = file.take(CONFIG_BYTES_MAX + 1).read_to_string(&mut content);
-    if length.map_err(|error| unreadable(error.to_string()))? as u64 > CONFIG_BYTES_MAX {
-        return Err(unreadable(format!("it has more than {CONFIG_BYTES_MAX} bytes, so it is another file")));
-    }
-    parse(path, &content)
+    parse(path, &file::read_text(path).map_err(|error| unreadable(error.to_string()))?)
 }
 
 fn parse(path: &Path, content: &str) -> Result<(Name, Flags), Failure> {

@@ -6,16 +6,13 @@ use std::{
     time::Duration,
 };
 
-use quinn::{ClientConfig, ConnectionError, Endpoint, VarInt, crypto::rustls::QuicClientConfig};
+use quinn::{ClientConfig, Endpoint, VarInt, crypto::rustls::QuicClientConfig};
 
 use crate::system::dial::{self, tls::TlsClient};
 
 /// The application protocol that is asked for where the operator has named none. QUIC has no handshake without one: a
 /// server that does not know it declines before it shows its certificate.
 pub(super) const HTTP_3: &str = "h3";
-
-/// QUIC's error for TLS's alert "no application protocol".
-const NO_PROTOCOL: u64 = 0x178;
 
 /// Shakes hands with the server `name` at the first of the addresses that answers.
 pub(super) async fn connect(
@@ -32,20 +29,12 @@ pub(super) async fn connect(
         async move {
             let endpoint = Endpoint::client(dial::local_end(source, address)).map_err(|error| dial::plain(&error))?;
             let connecting = endpoint.connect_with(config, address, name).map_err(|error| error.to_string())?;
-            let connection = connecting.await.map_err(|error| tls.refusal().unwrap_or_else(|| plain(&error)))?;
+            let unspoken = || "the server does not speak this application protocol (--alpn)".to_owned();
+            let connection = connecting.await.map_err(|error| tls.quic_failure(&error, unspoken))?;
             // Tasks of the endpoint send this, and end with it.
             connection.close(VarInt::from_u32(0), b"");
             Ok(())
         }
     })
     .await
-}
-
-fn plain(error: &ConnectionError) -> String {
-    match error {
-        ConnectionError::ConnectionClosed(close) if u64::from(close.error_code) == NO_PROTOCOL => {
-            "the server does not speak this application protocol (--alpn)".to_owned()
-        }
-        other => other.to_string(),
-    }
 }

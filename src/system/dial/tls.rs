@@ -5,9 +5,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use data_encoding::HEXLOWER;
 use postroad_cluster::printable::some;
 use postroad_core::time::WallTime;
 use postroad_runtime::locks::lock;
+use quinn::ConnectionError;
 use tokio::{net::TcpStream, task::spawn_blocking};
 use tokio_rustls::rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
@@ -15,7 +17,7 @@ use tokio_rustls::rustls::{
         Resumption, WebPkiServerVerifier,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     },
-    crypto::ring::default_provider,
+    crypto::{self, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature},
     pki_types::{CertificateDer, ServerName, UnixTime},
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
@@ -37,15 +39,7 @@ impl TrustStore {
     /// # Errors
     /// When this host trusts nobody, or no certificate could have that name.
     pub async fn client(&self, host: &str, protocol: Option<&str>) -> Result<TlsClient, String> {
-        let name = ServerName::try_from(host.to_owned()).map_err(|_| format!("{host:?} is no name of a server"))?;
-        let seen = Arc::new(Mutex::new(None));
-        let verifier = Verifier { authorities: self.authorities().await?, seen: Arc::clone(&seen) };
-        let config = ClientConfig::builder_with_provider(Arc::new(default_provider()));
-        let config = config.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
-        let mut config = config.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth();
-        config.alpn_protocols = protocol.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
-        config.resumption = Resumption::in_memory_sessions(1);
-        Ok(TlsClient { config: Arc::new(config), name, seen })
+        TlsClient::new(host, protocol, Trusted::Authorities(self.authorities().await?))
     }
 
     async fn authorities(&self) -> Result<Arc<WebPkiServerVerifier>, String> {
@@ -77,7 +71,8 @@ fn read_authorities() -> Result<Arc<WebPkiServerVerifier>, String> {
         let why = found.errors.first().map(|error| format!(" ({error})")).unwrap_or_default();
         return Err(format!("this host trusts no authority{why}: install ca-certificates, or set SSL_CERT_FILE"));
     }
-    let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::new(default_provider()));
+    let verifier =
+        WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::new(crypto::ring::default_provider()));
     verifier.build().map_err(|error| error.to_string())
 }
 
@@ -96,6 +91,30 @@ pub struct TlsClient {
 }
 
 impl TlsClient {
+    /// One that accepts the certificate with this SHA-256, in hexadecimal digits, and no other.
+    ///
+    /// # Errors
+    /// When no server could have that name.
+    pub fn pinned(host: &str, protocol: Option<&str>, fingerprint: &str) -> Result<Self, String> {
+        Self::new(host, protocol, Trusted::Fingerprint(fingerprint.to_owned()))
+    }
+
+    fn new(host: &str, protocol: Option<&str>, trusted: Trusted) -> Result<Self, String> {
+        let name = ServerName::try_from(host.to_owned()).map_err(|_| format!("{host:?} is no name of a server"))?;
+        let seen = Arc::new(Mutex::new(None));
+        let verifier = Verifier {
+            trusted,
+            algorithms: crypto::ring::default_provider().signature_verification_algorithms,
+            seen: Arc::clone(&seen),
+        };
+        let config = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()));
+        let config = config.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
+        let mut config = config.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth();
+        config.alpn_protocols = protocol.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
+        config.resumption = Resumption::in_memory_sessions(1);
+        Ok(Self { config: Arc::new(config), name, seen })
+    }
+
     /// Encrypts a connection.
     ///
     /// # Errors
@@ -108,6 +127,16 @@ impl TlsClient {
     /// The configuration, for QUIC.
     pub fn config(&self) -> Arc<ClientConfig> {
         Arc::clone(&self.config)
+    }
+
+    /// Why a handshake over QUIC has failed. `unspoken` says that the server does not know the application protocol.
+    pub fn quic_failure(&self, error: &ConnectionError, unspoken: impl FnOnce() -> String) -> String {
+        /// QUIC's error for TLS's alert "no application protocol".
+        const NO_PROTOCOL: u64 = 0x178;
+        self.refusal().unwrap_or_else(|| match error {
+            ConnectionError::ConnectionClosed(close) if u64::from(close.error_code) == NO_PROTOCOL => unspoken(),
+            other => other.to_string(),
+        })
     }
 
     /// Why the server's certificate was refused, if it was.
@@ -125,8 +154,15 @@ impl TlsClient {
 /// refused, and of the reason only a text.
 #[derive(Debug)]
 struct Verifier {
-    authorities: Arc<WebPkiServerVerifier>,
+    trusted: Trusted,
+    algorithms: WebPkiSupportedAlgorithms,
     seen: Seen,
+}
+
+#[derive(Debug)]
+enum Trusted {
+    Authorities(Arc<WebPkiServerVerifier>),
+    Fingerprint(String),
 }
 
 impl ServerCertVerifier for Verifier {
@@ -138,7 +174,15 @@ impl ServerCertVerifier for Verifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verified = self.authorities.verify_server_cert(certificate, intermediates, name, ocsp, now);
+        let verified = match &self.trusted {
+            Trusted::Authorities(authorities) => {
+                authorities.verify_server_cert(certificate, intermediates, name, ocsp, now)
+            }
+            Trusted::Fingerprint(pinned) => match HEXLOWER.encode(&postroad_trust::sha256(&[certificate])) {
+                found if found.eq_ignore_ascii_case(pinned) => Ok(ServerCertVerified::assertion()),
+                found => Err(Error::General(format!("its certificate has another fingerprint: {found}"))),
+            },
+        };
         *lock(&self.seen) = Some(match &verified {
             Ok(_) => Ok(postroad_trust::certificate_ends(certificate)),
             Err(error) => Err(refused(error)),
@@ -152,7 +196,7 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.authorities.verify_tls12_signature(message, certificate, signed)
+        verify_tls12_signature(message, certificate, signed, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -161,16 +205,20 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.authorities.verify_tls13_signature(message, certificate, signed)
+        verify_tls13_signature(message, certificate, signed, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.authorities.supported_verify_schemes()
+        self.algorithms.supported_schemes()
     }
 }
 
 fn refused(error: &Error) -> String {
-    let Error::InvalidCertificate(why) = error else { return error.to_string() };
+    let why = match error {
+        Error::InvalidCertificate(why) => why,
+        Error::General(why) => return why.clone(),
+        other => return other.to_string(),
+    };
     match why {
         CertificateError::ExpiredContext { time, not_after } => {
             format!("certificate expired {} ago", span(time.as_secs().saturating_sub(not_after.as_secs())))

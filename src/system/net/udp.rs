@@ -23,16 +23,20 @@ pub(super) struct SystemUdp {
     writers: Arc<Writers>,
 }
 
+/// Binds a socket with large buffers. An unspecified IPv6 address takes IPv4 too.
+pub(crate) fn bind_udp(address: SocketAddr) -> io::Result<std::net::UdpSocket> {
+    let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
+    if address.is_ipv6() {
+        socket.set_only_v6(!address.ip().is_unspecified())?;
+    }
+    grow_buffers(&socket);
+    socket.bind(&address.into())?;
+    Ok(socket.into())
+}
+
 impl SystemUdp {
-    /// Binds. An unspecified IPv6 address takes IPv4 too. Sockets that share `small_buffers` warn once together.
-    pub(super) fn bind(address: SocketAddr, small_buffers: &Once) -> io::Result<Self> {
-        let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
-        if address.is_ipv6() {
-            socket.set_only_v6(!address.ip().is_unspecified())?;
-        }
-        grow_buffers(&socket, small_buffers);
-        socket.bind(&address.into())?;
-        let socket = std::net::UdpSocket::from(socket);
+    pub(super) fn bind(address: SocketAddr) -> io::Result<Self> {
+        let socket = bind_udp(address)?;
         let state = UdpSocketState::new(UdpSockRef::from(&socket))?;
         let socket = tokio::net::UdpSocket::from_std(socket)?;
         Ok(Self { socket, state, writers: Arc::default() })
@@ -161,7 +165,8 @@ impl Wake for Writers {
 }
 
 /// Sets both buffers to [`UDP_BUFFER_BYTES`]: beyond the system's limit if this process may, else up to it.
-fn grow_buffers(socket: &Socket, small_buffers: &Once) {
+fn grow_buffers(socket: &Socket) {
+    static WARNED: Once = Once::new();
     let fd = socket.as_fd();
     // The sizes read back show what could not be set.
     let _ = sockopt::set_socket_recv_buffer_size_force(fd, UDP_BUFFER_BYTES)
@@ -172,7 +177,7 @@ fn grow_buffers(socket: &Socket, small_buffers: &Once) {
     let receive = sockopt::socket_recv_buffer_size(fd).unwrap_or(0) / 2;
     let send = sockopt::socket_send_buffer_size(fd).unwrap_or(0) / 2;
     if receive < UDP_BUFFER_BYTES || send < UDP_BUFFER_BYTES {
-        small_buffers.call_once(|| {
+        WARNED.call_once(|| {
             tracing::warn!(
                 receive_bytes = receive,
                 send_bytes = send,

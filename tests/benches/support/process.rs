@@ -66,7 +66,13 @@ impl Process {
         }
     }
 
-    fn said(&self) -> String {
+    /// Sends it SIGKILL.
+    pub(crate) fn kill(&mut self) {
+        let _ = self.child.kill();
+    }
+
+    /// Its output so far.
+    pub(crate) fn said(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 }

@@ -6,6 +6,10 @@ use std::fmt::Debug;
 use postroad_cluster::{
     command::{Command, Outcome},
     control::wire::{control, join, raft},
+    media::{
+        record::MediaRecords,
+        view::{MediaReport, MediaView},
+    },
     relays::{
         grant::{Grant, SignedGrant},
         wire::{flow, session},
@@ -73,6 +77,9 @@ pub(crate) const READERS: &[Reader] = &[
     read::<session::NodeResponse>,
     read::<session::RelayRequest>,
     read::<session::RelayResponse>,
+    read::<MediaRecords>,
+    read::<MediaReport>,
+    read::<MediaView>,
 ];
 
 /// The first byte selects the type of the rest.

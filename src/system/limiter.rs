@@ -11,7 +11,7 @@ use postroad_runtime::locks::lock;
 
 /// Hands out so many permits, and to one address so many.
 #[derive(Debug)]
-pub(super) struct Limiter {
+pub(crate) struct Limiter {
     max: usize,
     max_per_address: usize,
     taken: Mutex<BTreeMap<IpAddr, usize>>,
@@ -19,18 +19,18 @@ pub(super) struct Limiter {
 
 /// Counts a client or a request until it is dropped.
 #[derive(Debug)]
-pub(super) struct Permit {
+pub(crate) struct Permit {
     limiter: Arc<Limiter>,
     address: IpAddr,
 }
 
 impl Limiter {
-    pub(super) fn new(max: usize, max_per_address: usize) -> Arc<Self> {
+    pub(crate) fn new(max: usize, max_per_address: usize) -> Arc<Self> {
         Arc::new(Self { max, max_per_address, taken: Mutex::default() })
     }
 
     /// Gives a permit, if there is one. An `is_shared` address is a proxy's, whose clients are many.
-    pub(super) fn acquire(self: &Arc<Self>, address: IpAddr, is_shared: bool) -> Option<Permit> {
+    pub(crate) fn acquire(self: &Arc<Self>, address: IpAddr, is_shared: bool) -> Option<Permit> {
         let address = network(address);
         let mut taken = lock(&self.taken);
         let all: usize = taken.values().sum();

@@ -1,0 +1,153 @@
+//! `postroad agent publish|status|history|show|diff|restore`: the media table of a cluster, and its versions.
+
+mod diff;
+mod publish;
+
+use std::path::PathBuf;
+
+use axum::http::Method;
+use clap::{Args, Subcommand};
+use postroad_actors::media::status::AgentStatus;
+use postroad_cluster::{id::Version, limits::REASON_BYTES_MAX, printable::cleaned};
+use serde_json::json;
+
+use super::{Context, read};
+use crate::{
+    api::types::{MediaContent, MediaPublish, MediaVersion},
+    config::media::table,
+    console::grid,
+    model::media::is_own_status,
+    output::{errors::Failure, result::Output},
+};
+
+/// Publish the table of the media balancers, and see which version each has
+#[derive(Debug, Args)]
+#[command(after_help = "Example: postroad agent status\n\n\
+                        The configuration agent runs on the leader. It makes a version of each table that you publish, \
+                        and of each change in the relays' health and load. Versions grow, but not by one.")]
+pub struct Command {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, Subcommand)]
+enum Verb {
+    /// Put a table into force on all balancers that it names
+    #[command(after_help = "Example: postroad agent publish media.toml --reason \"a third relay\"\n\n\
+                            A file to begin with: postroad balancer example --media")]
+    Publish {
+        /// The table
+        file: PathBuf,
+        /// Why, for the history and the audit [default: the file's name]
+        #[arg(long, value_name = "TEXT")]
+        reason: Option<String>,
+        /// Only show what would change, and which namespaces in use would move
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Show the relays, each balancer's version and its age, and where each namespace is and why
+    #[command(after_help = "Example: postroad agent status")]
+    Status,
+    /// List the last versions: when and why each was published, who uses it, and who took it last
+    #[command(after_help = "Example: postroad agent history")]
+    History,
+    /// Print a table as a file, to edit and publish it
+    #[command(after_help = "Example: postroad agent show > media.toml")]
+    Show {
+        /// Its version [default: the current one]
+        #[arg(value_parser = version)]
+        version: Option<Version>,
+    },
+    /// Show what differs between two versions, in the table and in the relays' health and load
+    #[command(after_help = "Example: postroad agent diff v12 v40")]
+    Diff {
+        /// The one
+        #[arg(value_parser = version)]
+        from: Version,
+        /// The other [default: the current one]
+        #[arg(value_parser = version)]
+        to: Option<Version>,
+    },
+    /// Publish the table of an earlier version again, as a new version
+    #[command(after_help = "Example: postroad agent restore v12 --reason \"the pin was wrong\"\n\n\
+                            The relays' health is not restored: one that is down stays down.")]
+    Restore {
+        /// The version
+        #[arg(value_parser = version)]
+        version: Version,
+        /// Why, for the history and the audit
+        #[arg(long, value_name = "TEXT")]
+        reason: String,
+        /// Only show what would change, and which namespaces in use would move
+        #[arg(long)]
+        dry_run: bool,
+    },
+}
+
+fn version(text: &str) -> Result<Version, &'static str> {
+    text.strip_prefix('v').unwrap_or(text).parse().map(Version).map_err(|_| "must be a version, as 12 or v12")
+}
+
+impl Command {
+    /// Runs the verb.
+    ///
+    /// # Errors
+    /// When the node does not answer, the table is wrong, or there is no such version.
+    pub fn run(&self, context: &Context) -> Result<Output, Failure> {
+        match &self.verb {
+            Verb::Publish { file, reason, dry_run } => {
+                let content = MediaContent::Table(Box::new(table::load(file)?));
+                let name = || cleaned(&file.file_name().unwrap_or_default().to_string_lossy(), REASON_BYTES_MAX / 4);
+                let reason = reason.clone().unwrap_or_else(name);
+                publish::run(context, &MediaPublish { content, reason, dry_run: *dry_run })
+            }
+            Verb::Restore { version, reason, dry_run } => {
+                let content = MediaContent::Version(*version);
+                publish::run(context, &MediaPublish { content, reason: reason.clone(), dry_run: *dry_run })
+            }
+            Verb::Status => {
+                let (status, output) = status(context)?;
+                Ok(Output { human: grid::text(&grid::media::status(&status), context.style), ..output })
+            }
+            Verb::History => history(context),
+            Verb::Show { version } => {
+                let (shown, output) = fetch(context, *version)?;
+                let human = format!("# {}, {}\n{}", shown.version, shown.reason, table::write(&shown.table));
+                Ok(Output { human, ..output })
+            }
+            Verb::Diff { from, to } => compare(context, *from, *to),
+        }
+    }
+}
+
+fn status(context: &Context) -> Result<(AgentStatus, Output), Failure> {
+    let output = context.ask(Method::GET, "/api/console/media", None)?;
+    Ok((read(&output)?, output))
+}
+
+fn fetch(context: &Context, version: Option<Version>) -> Result<(MediaVersion, Output), Failure> {
+    let path = version.map_or_else(|| "/api/media/current".to_owned(), |it| format!("/api/media/versions/{}", it.0));
+    let output = context.ask(Method::GET, &path, None)?;
+    Ok((read(&output)?, output))
+}
+
+fn history(context: &Context) -> Result<Output, Failure> {
+    let (status, _) = status(context)?;
+    if is_own_status(&status) {
+        return Err(Failure::unreachable("no leader answers, and only the leader knows who has which version")
+            .hint("See this node's own balancer: postroad agent status"));
+    }
+    let human = grid::media::history(&status).text(context.style);
+    Ok(Output::new(json!({ "now": status.now, "versions": status.versions }), human))
+}
+
+fn compare(context: &Context, from: Version, to: Option<Version>) -> Result<Output, Failure> {
+    let ((before, _), (after, output)) = (fetch(context, Some(from))?, fetch(context, to)?);
+    let (changes, to) = (diff::changes(&before, &after), after.version);
+    let human = if changes.is_empty() {
+        format!("{from} and {to} have the same content")
+    } else {
+        format!("From {from} to {to}:\n  {}", changes.join("\n  "))
+    };
+    Ok(Output { data: json!({ "from": from, "to": to, "changes": changes }), human, ..output })
+}

@@ -1,0 +1,159 @@
+//! What differs between two versions, in words, and which namespaces move for it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use postroad_cluster::{
+    id::Name,
+    media::{
+        namespace::Namespace,
+        placement::Findings,
+        table::{RelaySpec, Table},
+        view::NamespaceLoad,
+    },
+};
+use serde::Serialize;
+
+use crate::{
+    api::types::MediaVersion,
+    config::media::table::{relay_settings, settings},
+};
+
+/// A line for each difference between two tables.
+pub(super) fn table_changes(old: &Table, new: &Table) -> Vec<String> {
+    let keys = settings(old).into_iter().zip(settings(new));
+    let mut lines: Vec<_> =
+        keys.filter_map(|((key, old), (_, new))| changed(key, &old.to_string(), &new.to_string())).collect();
+    lines.extend(pairs(&old.relays, &new.relays).flat_map(|(name, old, new)| relay(name, old, new)));
+    lines.extend(placed("the pin of", &old.pins, &new.pins));
+    lines.extend(placed("the pin of the prefix", &old.prefix_pins, &new.prefix_pins));
+    lines
+}
+
+/// The same, and then for each in the findings.
+pub(super) fn changes(before: &MediaVersion, after: &MediaVersion) -> Vec<String> {
+    let mut lines = table_changes(&before.table, &after.table);
+    let (old, new) = (&before.findings, &after.findings);
+    for name in after.table.relays.keys() {
+        lines.extend(changed(&format!("relay {name}"), &health(old, name), &health(new, name)));
+    }
+    lines.extend(placed("the relay that the bound on load gives", &old.overflow, &new.overflow));
+    lines
+}
+
+fn changed(what: &str, old: &str, new: &str) -> Option<String> {
+    (old != new).then(|| format!("{what} is {new}, was {old}"))
+}
+
+/// Every key of two maps, with its value in each.
+fn pairs<'a, K: Ord, V>(
+    old: &'a BTreeMap<K, V>,
+    new: &'a BTreeMap<K, V>,
+) -> impl Iterator<Item = (&'a K, Option<&'a V>, Option<&'a V>)> {
+    let keys: BTreeSet<_> = old.keys().chain(new.keys()).collect();
+    keys.into_iter().map(|key| (key, old.get(key), new.get(key)))
+}
+
+fn or_unset(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "not set".to_owned(), |value| value.to_string())
+}
+
+fn relay(name: &Name, old: Option<&RelaySpec>, new: Option<&RelaySpec>) -> Vec<String> {
+    let Some(new) = new else { return vec![format!("relay {name} is removed")] };
+    let Some(old) = old else {
+        let set = relay_settings(new).into_iter().filter_map(|(key, value)| Some(format!("{key} {}", value?)));
+        return vec![format!("relay {name} is new: {}", set.collect::<Vec<_>>().join(", "))];
+    };
+    let keys = relay_settings(old).into_iter().zip(relay_settings(new));
+    keys.filter_map(|((key, old), (_, new))| changed(&format!("relay {name}: {key}"), &or_unset(old), &or_unset(new)))
+        .collect()
+}
+
+fn placed(what: &str, old: &BTreeMap<Namespace, Name>, new: &BTreeMap<Namespace, Name>) -> Vec<String> {
+    let line = |(namespace, old, new)| changed(&format!("{what} {namespace}"), &or_unset(old), &or_unset(new));
+    pairs(old, new).filter_map(line).collect()
+}
+
+fn health(findings: &Findings, relay: &Name) -> String {
+    match (findings.health.get(relay), findings.lost_by.get(relay)) {
+        (Some(health), _) => {
+            let successor = health.successor.as_ref().map(|it| format!(" in favour of {it}")).unwrap_or_default();
+            format!("{}{successor} ({})", health.state, health.reason)
+        }
+        (None, Some(by)) => format!("up (not for {})", by.iter().map(Name::as_str).collect::<Vec<_>>().join(", ")),
+        (None, None) => "up".to_owned(),
+    }
+}
+
+/// A namespace in use that gets another relay.
+#[derive(Debug, Serialize)]
+pub(super) struct Move {
+    pub(super) namespace: Namespace,
+    pub(super) from: Name,
+    /// Nothing if all relays are down.
+    pub(super) to: Option<Name>,
+    pub(super) viewers: u32,
+    pub(super) reason: String,
+}
+
+/// Those of the namespaces in use that the versions place differently.
+pub(super) fn moves(before: &MediaVersion, after: &MediaVersion, in_use: &[NamespaceLoad]) -> Vec<Move> {
+    // A prefix that is announced at all relays has none to leave.
+    let placed = in_use.iter().filter(|load| load.viewers > 0 || !after.table.splits(&load.namespace));
+    let moved = placed.filter_map(|load| {
+        let [old, new] = [before, after].map(|it| it.findings.place(&it.table, &load.namespace));
+        let reason = new.as_ref().map_or_else(|| "all relays are down".to_owned(), ToString::to_string);
+        let [old, to] = [old, new].map(|placement| placement.map(|it| it.relay));
+        let (namespace, from) = (load.namespace.clone(), load.relay.clone());
+        (to != old && to.as_ref() != Some(&from)).then_some(Move { namespace, from, to, viewers: load.viewers, reason })
+    });
+    moved.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use postroad_cluster::media::placement::{RelayHealth, RelayState};
+
+    use super::*;
+    use crate::config::media::table::parse;
+
+    fn version(rest: &str) -> MediaVersion {
+        let text = format!("relays.a.address = 'a:1'\nrelays.b.address = 'b:1'\nprefix_pins.live = 'a'\n{rest}");
+        MediaVersion { table: parse("media.toml".as_ref(), &text).unwrap(), ..MediaVersion::default() }
+    }
+
+    #[test]
+    fn table_and_findings_are_compared() {
+        let before = version("relays.c.address = 'c:1'");
+        let mut after = version("hash_fields = 1\nrelays.a.drain = true\nrelays.d.address = 'd:1'\npins.news = 'b'");
+        let down = RelayHealth { state: RelayState::Down, reason: "no answer".to_owned(), successor: None };
+        after.findings.health.insert("b".parse().unwrap(), down);
+        let expected = [
+            "hash_fields is 1, was 2",
+            "relay a: drain is true, was not set",
+            "relay c is removed",
+            "relay d is new: address \"d:1\"",
+            "the pin of news is b, was not set",
+            "relay b is down (no answer), was up",
+        ];
+        assert_eq!(changes(&before, &after), expected);
+        assert_eq!(changes(&after, &after), [""; 0]);
+    }
+
+    #[test]
+    fn only_what_gets_another_relay_moves() {
+        let in_use = ["live/final", "live/heat"].map(|namespace| NamespaceLoad {
+            namespace: namespace.parse().unwrap(),
+            relay: "a".parse().unwrap(),
+            reason: String::new(),
+            viewers: 3,
+            subscriptions: 6,
+            publishers: 1,
+            bytes: 0,
+        });
+        let moved = moves(&version(""), &version("pins.'live/final' = 'b'"), &in_use);
+        let expected = serde_json::json!([
+            { "namespace": "live/final", "from": "a", "to": "b", "viewers": 3, "reason": "by its pin" }
+        ]);
+        assert_eq!(serde_json::json!(moved), expected);
+    }
+}

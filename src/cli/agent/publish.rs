@@ -1,0 +1,160 @@
+//! `postroad agent publish|restore`: what changes, what moves for it, and which balancers have it.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use axum::http::Method;
+use postroad_actors::media::status::AgentStatus;
+use postroad_cluster::{
+    id::Name,
+    media::{namespace::Namespace, placement::RelayState, view::BalancerReport},
+    printable::some,
+};
+use serde_json::json;
+
+use super::{
+    diff::{self, Move},
+    status,
+};
+use crate::{
+    api::types::{MediaChange, MediaPublish, MediaVersion},
+    cli::{Context, read},
+    console::grid::media::refusals,
+    model::media::is_own_status,
+    output::{errors::Failure, result::Output, table::Table},
+};
+
+/// How long balancers are waited for. One that is connected takes a fraction of a second.
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(4);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(super) fn run(context: &Context, request: &MediaPublish) -> Result<Output, Failure> {
+    // Afterwards they have moved already.
+    let in_use = of_leader(context).map(|status| status.namespaces);
+    let mut output = context.ask(Method::POST, "/api/media/versions", Some(&json!(request)))?;
+    let MediaChange { before, after } = read(&output)?;
+    let (previous, before) = (before.as_ref().map(|it| it.version), before.unwrap_or_default());
+    let Some(after) = after else {
+        let human = format!("Nothing changes: {} has this table already", before.version);
+        return Ok(Output { data: json!({ "changed": false, "version": previous }), human, ..output });
+    };
+    let changes = match previous {
+        Some(_) => diff::table_changes(&before.table, &after.table),
+        None => vec![format!("the first table, with the relays {}", some(after.table.relays.keys().map(Name::as_str)))],
+    };
+    let moves = in_use.map(|in_use| diff::moves(&before, &after, &in_use));
+    output.data = json!({ "changed": !request.dry_run, "before": previous, "changes": changes, "moves": moves });
+    let heading = if request.dry_run {
+        "Nothing is published. This would be new".to_owned()
+    } else {
+        format!("Published {}", after.version)
+    };
+    let mut lines = vec![format!("{heading}:\n  {}", changes.join("\n  "))];
+    lines.extend(previous.map(|_| describe_moves(context, moves.as_deref(), request.dry_run)));
+    output.warnings.extend(warnings(&before, &after, request.dry_run));
+    if !request.dry_run {
+        let Rollout { arrived, missing, problems } = Rollout::wait(context, &after);
+        lines.extend((!arrived.is_empty()).then(|| format!("In force on {}", some(arrived.iter().map(Name::as_str)))));
+        if !missing.is_empty() {
+            let missing = some(missing.iter().map(Name::as_str));
+            output.warnings.push(format!("not reported by {missing} yet: postroad agent status"));
+        }
+        lines.extend(previous.map(|version| format!("To undo: postroad agent restore {version} --reason TEXT")));
+        output.warnings.extend(problems);
+        output.data["version"] = json!(after.version);
+        output.data["balancers"] = json!({ "arrived": arrived, "missing": missing });
+    }
+    Ok(Output { human: lines.join("\n"), ..output })
+}
+
+/// What is allowed, and seldom meant.
+fn warnings(before: &MediaVersion, after: &MediaVersion, is_dry_run: bool) -> impl Iterator<Item = String> {
+    let (old, new) = (&before.table, &after.table);
+    let dropped = some(old.balancers.difference(&new.balancers).map(Name::as_str));
+    let untried = some(new.relays.keys().filter(|relay| !new.shares_relay(old, relay)).map(Name::as_str));
+    let starred =
+        some(new.pins.keys().chain(new.prefix_pins.keys()).map(Namespace::as_str).filter(|it| it.ends_with('*')));
+    let all = [
+        (
+            new.balancers.is_empty(),
+            "no node balances by this table: name some in it, as balancers = [\"web-1\"]".to_owned(),
+        ),
+        (!dropped.is_empty(), format!("by this table, new requests are refused on {dropped}")),
+        (is_dry_run && !untried.is_empty(), format!("no balancer has tried this address and certificate of {untried}")),
+        (
+            new.relays.values().all(|relay| relay.drain),
+            "all relays are drained, so all keep their namespaces".to_owned(),
+        ),
+        (
+            !starred.is_empty(),
+            format!("the * in {starred} is a letter like any other; prefixes go into [prefix_pins] without one"),
+        ),
+    ];
+    all.into_iter().filter_map(|(applies, warning)| applies.then_some(warning))
+}
+
+/// The relays that a balancer does not reach.
+fn unreached(balancer: &Name, report: &BalancerReport) -> impl Iterator<Item = (Name, String)> {
+    let down = report.relays.iter().filter(|(_, health)| health.state == RelayState::Down);
+    down.map(move |(relay, health)| {
+        (relay.clone(), format!("{balancer} does not reach relay {relay}: {}", health.reason))
+    })
+}
+
+fn of_leader(context: &Context) -> Option<AgentStatus> {
+    status(context).ok().map(|(status, _)| status).filter(|status| !is_own_status(status))
+}
+
+fn describe_moves(context: &Context, moves: Option<&[Move]>, is_dry_run: bool) -> String {
+    let verb = if is_dry_run { "would move" } else { "move" };
+    let Some(moves) = moves else { return format!("The leader has not said which namespaces {verb}") };
+    if moves.is_empty() {
+        return format!("None of the namespaces that balancers report {verb}");
+    }
+    let mut table = Table::new(["namespace", ">viewers", "from", "to", "why there"]);
+    for Move { namespace, from, to, viewers, reason } in moves {
+        let to = to.as_ref().map_or("none", Name::as_str);
+        table.row([namespace.as_str(), &viewers.to_string(), from.as_str(), to, reason]);
+    }
+    format!("These namespaces {verb}:\n{}", table.render(context.style).trim_end())
+}
+
+/// How far a version has come.
+struct Rollout {
+    arrived: Vec<Name>,
+    missing: Vec<Name>,
+    /// What balancers refuse or do not reach, and why.
+    problems: Vec<String>,
+}
+
+impl Rollout {
+    /// Waits until every balancer has the version and a confirmation, and has tried every relay.
+    fn wait(context: &Context, published: &MediaVersion) -> Self {
+        let deadline = Instant::now() + ARRIVAL_TIMEOUT;
+        loop {
+            let status = of_leader(context).unwrap_or_default();
+            let reports = || {
+                status
+                    .balancers
+                    .iter()
+                    .filter(|it| !it.is_silent)
+                    .filter_map(|it| Some((&it.name, it.report.as_ref()?)))
+            };
+            let has_it =
+                |name: &Name| reports().any(|(of, report)| of == name && report.version >= Some(published.version));
+            let (arrived, missing): (Vec<_>, Vec<_>) = published.table.balancers.iter().cloned().partition(has_it);
+            let is_ready = |it: &BalancerReport| it.age_ms.is_some() && it.relays.len() == published.table.relays.len();
+            let is_done = missing.is_empty() && reports().all(|(_, report)| is_ready(report));
+            if is_done || Instant::now() >= deadline {
+                let by_relay: BTreeMap<_, _> = reports().flat_map(|(name, report)| unreached(name, report)).collect();
+                let refusals = reports().flat_map(|(name, report)| refusals(name.as_str(), report));
+                let problems = by_relay.into_values().chain(refusals).collect();
+                return Self { arrived, missing, problems };
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+}

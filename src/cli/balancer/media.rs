@@ -1,0 +1,63 @@
+//! `postroad balancer media`, and the check of its table.
+
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+};
+
+use clap::Args;
+use serde_json::json;
+
+use crate::{
+    config::{Log, LogFormat, keys::Kind, media::table},
+    media::{
+        port::certificate_files,
+        standalone::{self, Options},
+    },
+    output::{errors::Failure, format::plural, result::Output},
+    system::logging,
+};
+
+#[derive(Debug, Args)]
+pub(super) struct Media {
+    /// The relays and pins: postroad balancer example --media
+    #[arg(long, value_name = "FILE")]
+    table: PathBuf,
+    /// The UDP port for viewers and publishers
+    #[arg(long, value_name = "ADDRESS")]
+    listen: SocketAddr,
+    /// The certificate that they are shown, followed by its chain; it is read again when it changes
+    #[arg(long, value_name = "PEM")]
+    certificate: PathBuf,
+    /// The certificate's key, closed to other users
+    #[arg(long, value_name = "PEM")]
+    key: PathBuf,
+    /// A port on loopback for status and metrics, as 127.0.0.1:9444 [default: none]
+    #[arg(long, value_name = "ADDRESS", value_parser = loopback)]
+    admin: Option<SocketAddr>,
+    /// How much is logged; debug tells why a client was not accepted
+    #[arg(long, value_name = "LEVEL", env = "POSTROAD_LOG_LEVEL", default_value = "info")]
+    #[arg(value_parser = ["error", "warn", "info", "debug", "trace"])]
+    log_level: String,
+}
+
+fn loopback(text: &str) -> Result<SocketAddr, String> {
+    text.parse().ok().filter(|address: &SocketAddr| address.ip().is_loopback()).ok_or_else(|| Kind::Loopback.expected())
+}
+
+impl Media {
+    pub(super) fn run(&self) -> Result<Output, Failure> {
+        logging::start(&Log { format: LogFormat::Human, level: self.log_level.clone() })?;
+        let certificate = certificate_files(&self.certificate, &self.key);
+        standalone::run(Options { table: self.table.clone(), listen: self.listen, certificate, admin: self.admin })?;
+        Ok(Output::new(json!({ "stopped": true }), ""))
+    }
+}
+
+pub(super) fn check(file: &Path) -> Result<Output, Failure> {
+    let table = table::load(file)?;
+    let relays = plural(table.relays.len() as u64, "relay");
+    let pins = plural((table.pins.len() + table.prefix_pins.len()) as u64, "pin");
+    let human = format!("{}: nothing is wrong; a media table with {relays} and {pins}", file.display());
+    Ok(Output::new(json!({ "file": file, "table": table }), human))
+}

@@ -1,0 +1,216 @@
+//! `postroad demo media`: a test card goes from a publisher through a balancer and a relay to a browser, and the relay is
+//! killed.
+//!
+//! [`cluster`] has the processes and [`certificate`] their certificate, `card` the picture and `page` the page that plays
+//! it. `relay` and [`client`] speak Media over QUIC by `peer` and [`track`].
+
+mod card;
+pub mod certificate;
+pub mod client;
+pub mod cluster;
+mod page;
+mod peer;
+mod relay;
+pub mod track;
+
+use std::{
+    path::Path,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::{Duration, Instant},
+};
+
+use postroad_runtime::locks::lock;
+use serde_json::{Value, json};
+use tokio::{task::JoinSet, time::sleep};
+
+use self::{
+    client::Viewer,
+    cluster::{Cluster, RELAYS, Status},
+    page::Page,
+    track::Track,
+};
+use super::{
+    fleet::{self, Fleet, Role},
+    lifetime,
+    report::milliseconds,
+    setup::FIRST,
+};
+use crate::{
+    media::dial::Dialer,
+    output::{errors::Failure, progress::ProgressOutput, result::Output},
+};
+
+/// How often the agent is asked, and the page's button is looked at.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// The timeout of a step, even on a slow machine.
+const STEP_WITHIN: Duration = Duration::from_secs(40);
+/// How long a relay stays dead, so that people see it.
+const DEAD_FOR: Duration = Duration::from_secs(3);
+/// A relay is killed after this time if nobody has pressed the button.
+const KILL_AFTER: Duration = Duration::from_secs(30);
+
+/// Runs the demonstration: until one relay was killed, or until Ctrl-C.
+///
+/// # Errors
+/// What stopped it. All its processes have ended then.
+pub fn run(once: bool, keep: bool, progress: &ProgressOutput) -> Result<Output, Failure> {
+    let fleet = Fleet::of(fleet::this_program()?, &[(FIRST, Role::Control, "1")], keep)?;
+    lifetime::run(fleet, progress, async |fleet| {
+        let (asked_to_end, mut last_kill) = (lifetime::signals()?, Value::Null);
+        let shown = async {
+            let mut demo = Demo::start(fleet, progress).await?;
+            if !once {
+                demo.open_page().await?;
+                loop {
+                    demo.wait_for_turn().await?;
+                    last_kill = demo.kill().await?;
+                }
+            }
+            demo.kill().await
+        };
+        let signal = tokio::select! {
+            biased;
+            signal = asked_to_end => signal,
+            shown = shown => return Ok(Output::new(shown?, "")),
+        };
+        if once {
+            return Err(lifetime::interrupted(signal));
+        }
+        Ok(lifetime::stopped(last_kill, progress))
+    })
+}
+
+/// Is one of its relays, until it ends.
+///
+/// # Errors
+/// That the port is taken, or `directory` has no certificate.
+pub fn run_relay(port: u16, directory: &Path) -> Result<Output, Failure> {
+    lifetime::runtime()?.block_on(relay::serve(port, directory)).map(|()| Output::default())
+}
+
+struct Demo<'a> {
+    cluster: Cluster<'a>,
+    progress: &'a ProgressOutput,
+    page: Arc<Page>,
+    track: Arc<Track>,
+    viewer: Arc<Viewer>,
+    /// Publisher and viewer. One that ends says why.
+    clients: JoinSet<String>,
+}
+
+impl<'a> Demo<'a> {
+    /// Starts everything, until the built-in viewer has the picture.
+    async fn start(fleet: &'a mut Fleet, progress: &'a ProgressOutput) -> Result<Self, Failure> {
+        let (name, directory) = (progress.style().heading("Postroad"), fleet.directory.display());
+        progress.line(format!("{name}: live media on this machine, in {directory}"));
+        let console = format!("http://127.0.0.1:{}/media", fleet.member(FIRST)?.console);
+        let cluster = Cluster::start(fleet).await?;
+        let (balancer, fingerprint) = (format!("https://127.0.0.1:{}", cluster.port), cluster.fingerprint.clone());
+        progress.line(format!("  {FIRST} balances {balancer} over the relays {}", RELAYS.join(" and ")));
+        let page = Arc::new(Page { balancer, fingerprint, console, ..Page::default() });
+        let mut demo =
+            Self { cluster, progress, page, track: Arc::default(), viewer: Arc::default(), clients: JoinSet::new() };
+        demo.wait_until("both relays are up", |_, status| status.is_ready).await?;
+        demo.start_clients();
+        let status = demo.wait_until("the viewer has the picture", |demo, _| demo.viewer.newest().is_some()).await?;
+        let rate = card::FRAMES_PER_SECOND;
+        progress.line(format!("  a viewer gets a test card, {rate} frames a second, over {}", demo.place(&status)));
+        Ok(demo)
+    }
+
+    fn start_clients(&mut self) {
+        let balancer = client::server(self.cluster.port, &self.cluster.fingerprint);
+        let (track, server) = (Arc::clone(&self.track), balancer.clone());
+        self.clients.spawn(async move {
+            let dialer = Dialer::default();
+            tokio::select! {
+                biased;
+                () = card::play(&track) => "the test card has ended".to_owned(),
+                why = client::publish(&dialer, &server, &track) => format!("the publisher has ended: {why}"),
+            }
+        });
+        let viewer = Arc::clone(&self.viewer);
+        self.clients.spawn(async move {
+            format!("the viewer has ended: {}", viewer.watch(&Dialer::default(), &balancer).await)
+        });
+    }
+
+    async fn open_page(&self) -> Result<(), Failure> {
+        let address = Arc::clone(&self.page).serve().await.map_err(|error| {
+            Failure::failed("DEMO_NO_PORTS", format!("could not listen for the page on 127.0.0.1: {error}"))
+        })?;
+        let (page, console) = (self.progress.style().heading(format!("http://{address}/")), &self.page.console);
+        self.progress
+            .line(format!("\nWatch it, and kill its relay:  {page}\nThe cluster's console:         {console}"));
+        self.progress.line("Ctrl-C stops everything.\n");
+        Ok(())
+    }
+
+    /// Brings dead relays back, and waits until the next one is to be killed.
+    async fn wait_for_turn(&mut self) -> Result<(), Failure> {
+        let began = Instant::now();
+        loop {
+            if began.elapsed() >= DEAD_FOR {
+                self.cluster.start_relays()?;
+            }
+            let is_ready = self.check().await?.is_ready;
+            if (self.page.wants_kill.swap(false, Relaxed) || began.elapsed() >= KILL_AFTER) && is_ready {
+                return Ok(());
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Kills the relay in use, and waits until the viewer has a frame that was made after that.
+    async fn kill(&mut self) -> Result<Value, Failure> {
+        let before = self.wait_until("both relays are up", |_, status| status.is_ready).await?;
+        let (style, killed) = (self.progress.style(), before.relay.unwrap_or_default());
+        self.viewer.silence.begin_window();
+        let (pid, last) = (self.cluster.kill(&killed).unwrap_or_default(), self.track.newest());
+        self.progress.line(format!(
+            "  {} {} is killed (SIGKILL to process {pid})",
+            style.bad("✗"),
+            style.heading(&killed)
+        ));
+        let goes_on = |demo: &Self, status: &Status| {
+            demo.viewer.newest() > last && status.relay.as_ref().is_some_and(|relay| *relay != killed)
+        };
+        let after = self.wait_until("the picture goes on", goes_on).await?;
+        let silence = milliseconds(self.viewer.silence.window());
+        self.progress.line(format!(
+            "  {} after {} of silence the same subscription goes on over {}",
+            style.good("✓"),
+            style.heading(format!("{silence} ms")),
+            self.place(&after),
+        ));
+        Ok(json!({ "killed": killed, "relay": after.relay, "reason": after.reason, "silence_ms": silence }))
+    }
+
+    fn place(&self, status: &Status) -> String {
+        format!("{} ({})", self.progress.style().heading(status.relay.as_deref().unwrap_or("nothing")), status.reason)
+    }
+
+    /// The status, which the page gets too. Fails when the node or a client has ended.
+    async fn check(&mut self) -> Result<Status, Failure> {
+        let status = self.cluster.status().await?;
+        if let Some(ended) = self.clients.try_join_next() {
+            let failure = Failure::failed("DEMO_MEDIA_ENDED", ended.unwrap_or_else(|error| error.to_string()));
+            return Err(self.cluster.fleet.with_log(failure, FIRST));
+        }
+        lock(&self.page.status).clone_from(&status);
+        Ok(status)
+    }
+
+    async fn wait_until(&mut self, what: &str, wanted: impl Fn(&Self, &Status) -> bool) -> Result<Status, Failure> {
+        let until = Instant::now() + STEP_WITHIN;
+        while Instant::now() < until {
+            let status = self.check().await?;
+            if wanted(self, &status) {
+                return Ok(status);
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+        let message = format!("waited {} s until {what}", STEP_WITHIN.as_secs());
+        Err(self.cluster.fleet.with_log(Failure::failed("DEMO_WAITED", message), FIRST))
+    }
+}

@@ -1,0 +1,31 @@
+//! The one certificate of balancer and relays, which everybody accepts by its hash.
+
+use std::path::Path;
+
+use data_encoding::{BASE64, HEXLOWER};
+use postroad_trust::{browser_certificate, sha256};
+
+use crate::{
+    demo::fleet::write_private,
+    output::{errors::Failure, format},
+    system::certificate::CertificateFiles,
+};
+
+const UNUSABLE: &str = "DEMO_CERTIFICATE";
+
+/// Its files in a directory.
+pub fn files(directory: &Path) -> CertificateFiles {
+    let (certificate, key) = (directory.join("certificate.pem"), directory.join("key.pem"));
+    CertificateFiles { section: "media", unusable: UNUSABLE, exposed: UNUSABLE, certificate, key }
+}
+
+/// Writes a new one, and returns its fingerprint.
+pub fn create(files: &CertificateFiles) -> Result<String, Failure> {
+    let made = browser_certificate(format::now());
+    let (certificate, key) = made.map_err(|error| Failure::failed(UNUSABLE, error.to_string()))?;
+    for (path, label, bytes) in [(&files.certificate, "CERTIFICATE", &certificate), (&files.key, "PRIVATE KEY", &key)] {
+        let lines: Vec<String> = bytes.chunks(48).map(|line| BASE64.encode(line)).collect();
+        write_private(path, &format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n")))?;
+    }
+    Ok(HEXLOWER.encode(&sha256(&[&certificate])))
+}

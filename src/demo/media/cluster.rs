@@ -1,0 +1,129 @@
+//! The processes: a cluster of one node that balances media, and two relays.
+
+use std::{collections::BTreeMap, fmt::Write as _, path::Path, process::Command};
+
+use postroad_actors::media::status::AgentStatus;
+use postroad_cluster::media::{
+    namespace::Namespace,
+    placement::{Findings, RelayHealth, RelayState},
+};
+use serde::Serialize;
+
+use super::{certificate, peer::DRAFT, track::NAMESPACE};
+use crate::{
+    demo::{
+        child::Child,
+        fleet::{Fleet, write_private},
+        ports,
+        setup::{self, FIRST},
+    },
+    output::errors::Failure,
+};
+
+/// The names of the relays.
+pub(super) const RELAYS: [&str; 2] = ["ams", "fra"];
+
+/// A table with these relays on loopback, by name and port, in which the test card is pinned to the first.
+pub fn table(relays: &[(&str, u16)], fingerprint: &str) -> String {
+    let mut text = format!("drafts = [{DRAFT}]\n");
+    for (name, port) in relays {
+        let _ = write!(text, "\n[relays.{name}]\naddress = \"127.0.0.1:{port}\"\nfingerprint = \"{fingerprint}\"\n");
+    }
+    if let Some((first, _)) = relays.first() {
+        let _ = write!(text, "\n[pins]\n\"{}\" = \"{first}\"\n", NAMESPACE.join("/"));
+    }
+    text
+}
+
+/// Where the cluster places the test card.
+#[derive(Clone, Debug, Default, Serialize)]
+pub(super) struct Status {
+    /// The relays that the balancer has reported on.
+    pub(super) relays: BTreeMap<String, RelayState>,
+    pub(super) relay: Option<String>,
+    pub(super) reason: String,
+    /// Whether the balancer serves, and both relays run and are up: one of them may die.
+    pub(super) is_ready: bool,
+}
+
+/// What runs. The relays are killed when it is dropped.
+pub(super) struct Cluster<'a> {
+    pub(super) fleet: &'a mut Fleet,
+    /// The balancer's port.
+    pub(super) port: u16,
+    pub(super) fingerprint: String,
+    relays: Vec<(&'static str, u16)>,
+    running: BTreeMap<&'static str, Child>,
+}
+
+impl<'a> Cluster<'a> {
+    /// Starts everything, and publishes the table.
+    pub(super) async fn start(fleet: &'a mut Fleet) -> Result<Self, Failure> {
+        // This cluster has no link that would need the port.
+        let (files, port) = (certificate::files(&fleet.directory), fleet.link_port);
+        let fingerprint = certificate::create(&files)?;
+        let quoted = |path: &Path| toml_edit::Value::from(path.display().to_string());
+        let (certificate, key) = (quoted(&files.certificate), quoted(&files.key));
+        fleet
+            .append(&format!("\n[media]\nlisten = \"127.0.0.1:{port}\"\ncertificate = {certificate}\nkey = {key}\n"))?;
+        setup::found(fleet).await?;
+
+        let ports = ports::free(RELAYS.len(), port.into()).map_err(|error| {
+            Failure::failed("DEMO_NO_PORTS", format!("could not find ports for the relays: {error}"))
+        })?;
+        let relays: Vec<_> = RELAYS.into_iter().zip(ports).collect();
+        let file = fleet.directory.join("media.toml");
+        write_private(&file, &format!("balancers = [\"{FIRST}\"]\n{}", table(&relays, &fingerprint)))?;
+        let mut cluster = Self { fleet, port, fingerprint, relays, running: BTreeMap::new() };
+        cluster.start_relays()?;
+        let publish = ["agent", "publish", &file.display().to_string(), "--reason", "the demonstration begins"];
+        cluster.fleet.step(FIRST, &publish, None)?.run().await?;
+        Ok(cluster)
+    }
+
+    /// Starts the relays that do not run.
+    pub(super) fn start_relays(&mut self) -> Result<(), Failure> {
+        for (name, port) in &self.relays {
+            if self.running.get_mut(name).is_some_and(|process| process.ended().is_none()) {
+                continue;
+            }
+            let (mut command, directory) = (Command::new(self.fleet.executable()), &self.fleet.directory);
+            command.args(["demo", "media", "--relay", &port.to_string(), "--directory"]).arg(directory);
+            let log = directory.join(format!("{name}.log"));
+            let process = Child::start(&mut command, &log, &log).map_err(|error| {
+                Failure::failed("DEMO_NOT_STARTED", format!("could not start the relay {name}: {error}"))
+            })?;
+            self.running.insert(name, process);
+        }
+        Ok(())
+    }
+
+    /// Kills a relay by SIGKILL, and returns its process id.
+    pub(super) fn kill(&mut self, relay: &str) -> Option<u32> {
+        self.running.remove(relay).map(|process| process.pid())
+    }
+
+    /// Asks the agent. The place follows from table and health; the balancer's report of it would be seconds behind.
+    pub(super) async fn status(&mut self) -> Result<Status, Failure> {
+        self.fleet.check_alive()?;
+        let answer = self.fleet.step(FIRST, &["agent", "status"], None)?.run().await?;
+        let agent: AgentStatus = serde_json::from_value(answer).map_err(|error| {
+            Failure::failed("DEMO_STATUS_UNKNOWN", format!("the agent's status has an unknown format: {error}"))
+        })?;
+        let states = agent.relays.iter().filter_map(|relay| Some((relay.name.clone(), relay.state?)));
+        let health = states.clone().map(|(name, state)| (name, RelayHealth { state, ..RelayHealth::default() }));
+        let findings = Findings { health: health.collect(), ..Findings::default() };
+        let placed = agent.table.and_then(|table| findings.place(&table, &Namespace::from_fields(&NAMESPACE).ok()?));
+        let serves = agent.balancers.iter().flat_map(|it| &it.report).any(|report| {
+            report.unavailable.is_none() && report.relays.values().all(|health| health.state == RelayState::Up)
+        });
+        let relays: BTreeMap<_, _> = states.map(|(name, state)| (name.to_string(), state)).collect();
+        let is_up = |name| self.running.contains_key(name) && relays.get(name) == Some(&RelayState::Up);
+        Ok(Status {
+            is_ready: serves && RELAYS.into_iter().all(is_up),
+            relays,
+            relay: placed.as_ref().map(|placed| placed.relay.to_string()),
+            reason: placed.map_or_else(|| "no relay is up".to_owned(), |placed| placed.to_string()),
+        })
+    }
+}

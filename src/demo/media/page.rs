@@ -1,0 +1,128 @@
+//! The page that plays the test card, served on loopback. The picture does not come this way, but from the balancer.
+
+use std::{
+    io,
+    net::{Ipv4Addr, SocketAddr},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
+
+use axum::{
+    Json, Router,
+    extract::{Request, State},
+    http::{StatusCode, header},
+    response::{IntoResponse as _, Response},
+};
+use maud::{DOCTYPE, Markup, html};
+use postroad_runtime::locks::lock;
+use tokio::net::TcpListener;
+
+use super::{
+    card::{HEIGHT, WIDTH},
+    cluster::{RELAYS, Status},
+    track::{NAME, NAMESPACE},
+};
+use crate::console::{
+    actions::is_same_site,
+    server::{ICON, STYLE, is_ours, plain},
+};
+
+/// What the page shows, and what its visitor asks for.
+#[derive(Default)]
+pub(super) struct Page {
+    /// The URL of the balancer.
+    pub(super) balancer: String,
+    pub(super) fingerprint: String,
+    /// The URL of the console's page.
+    pub(super) console: String,
+    pub(super) status: Mutex<Status>,
+    pub(super) wants_kill: AtomicBool,
+}
+
+impl Page {
+    /// Serves it for as long as the runtime lasts.
+    pub(super) async fn serve(self: Arc<Self>) -> io::Result<SocketAddr> {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+        let address = listener.local_addr()?;
+        let answer = |State(page): State<Arc<Self>>, request: Request| async move {
+            let policy = format!("default-src 'self'; connect-src 'self' {}; frame-ancestors 'none'", page.balancer);
+            let headers = [(header::CONTENT_SECURITY_POLICY, policy), (header::CACHE_CONTROL, "no-store".to_owned())];
+            (headers, page.route(&request))
+        };
+        tokio::spawn(axum::serve(listener, Router::new().fallback(answer).with_state(self)).into_future());
+        Ok(address)
+    }
+
+    fn route(&self, request: &Request) -> Response {
+        let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+        match (request.method().as_str(), request.uri().path()) {
+            _ if !is_ours(header("host")) => StatusCode::FORBIDDEN.into_response(),
+            ("GET", "/") => plain(StatusCode::OK, "text/html; charset=utf-8", self.html().into_string()),
+            ("GET", "/style.css") => plain(StatusCode::OK, "text/css", [STYLE, include_str!("page.css")].concat()),
+            ("GET", "/page.js") => plain(StatusCode::OK, "text/javascript", include_str!("page.js")),
+            ("GET", "/icon.svg") => plain(StatusCode::OK, "image/svg+xml", ICON),
+            ("GET", "/status") => Json(&*lock(&self.status)).into_response(),
+            ("POST", "/kill") if is_same_site(header("origin"), header("host"), header("sec-fetch-site")) => {
+                self.wants_kill.store(true, Relaxed);
+                StatusCode::ACCEPTED.into_response()
+            }
+            ("POST", _) => StatusCode::FORBIDDEN.into_response(),
+            _ => StatusCode::NOT_FOUND.into_response(),
+        }
+    }
+
+    fn html(&self) -> Markup {
+        html! {
+            (DOCTYPE)
+            html lang="en" {
+                head {
+                    meta charset="utf-8";
+                    meta name="viewport" content="width=device-width, initial-scale=1";
+                    title { "Live media · postroad" }
+                    link rel="icon" href="/icon.svg";
+                    link rel="stylesheet" href="/style.css";
+                    script type="module" src="/page.js" {}
+                }
+                body {
+                    header { span.mark { img src="/icon.svg" alt="" width="22"; "postroad" } span.muted { "demo media" } }
+                    h1 { "Kill the relay. The picture goes on." }
+                    p.muted {
+                        "This page subscribes once, over WebTransport, and never reconnects. "
+                        "When a relay dies, the balancer moves publisher and viewers to the other one."
+                    }
+                    p #failure .bad role="alert" {}
+                    main {
+                        div {
+                            canvas #card width=(WIDTH) height=(HEIGHT) role="img" aria-label="A moving test card"
+                                data-balancer=(self.balancer) data-fingerprint=(self.fingerprint)
+                                data-namespace=(NAMESPACE.join("/")) data-track=(NAME) {}
+                            h3 { "Time between frames" small { "the last 20 seconds; the top is one second" } }
+                            canvas #pauses width="1600" height="160" role="img" aria-label="Time between frames" {}
+                        }
+                        (self.panel())
+                    }
+                }
+            }
+        }
+    }
+
+    fn panel(&self) -> Markup {
+        html! {
+            aside {
+                h3 { "Relay in use" }
+                output #relay { "–" }
+                p #reason .muted {}
+                ul #relays { @for name in RELAYS { li data-name=(name) { b { (name) } span {} } } }
+                button #kill disabled { "Kill the relay" }
+                p { small { "SIGKILL to a real process, which is then started again. It also happens by itself." } }
+                h3 { "Longest silence" }
+                output #silence { "–" }
+                h3 { "Frames in this session" }
+                output #frames aria-live="off" { "0" }
+                p { a href=(self.console) target="_blank" { "See it in the cluster's console" } }
+            }
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! What publisher, viewer and relay have in common: a session that asks for the track, and serves it.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use tokio::time::timeout;
+
+use super::track::{self, Location, NAME, NAMESPACE, Track};
+use crate::media::{
+    session::{RequestStream, Session},
+    wire::{Message, Request, Writer, error, kind},
+};
+
+/// The draft that all speak, the page too.
+pub(super) const DRAFT: u8 = 18;
+
+/// Longer than the balancer waits for a relay, so that its reason is heard.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// One end of a session.
+pub(super) struct Peer {
+    session: Arc<Session>,
+    next_request: AtomicU64,
+}
+
+impl Peer {
+    pub(super) fn new(session: Arc<Session>) -> Self {
+        Self { next_request: AtomicU64::new(session.connection.side().is_server().into()), session }
+    }
+
+    /// Serves the other end's requests and takes its objects, until the session ends. QUIC bounds how many there are.
+    pub(super) async fn serve<F: Future<Output = ()>>(
+        &self,
+        answer: impl Fn(Request, RequestStream) -> F,
+        on_object: impl Fn(Location, Bytes),
+    ) {
+        let (answer, on_object) = (&answer, &on_object);
+        let (mut requests, mut streams) = (FuturesUnordered::new(), FuturesUnordered::new());
+        loop {
+            tokio::select! {
+                biased;
+                // One that fails is a group that was cut off.
+                Some(_) = streams.next() => {}
+                Some(()) = requests.next() => {}
+                Ok(stream) = self.session.accept_uni() => streams.push(track::receive(stream, on_object)),
+                Ok(mut stream) = self.session.accept_request() => requests.push(async move {
+                    if let Ok(Some(message)) = stream.receiver.message().await
+                        && let Some(request) = Request::read(&message, DRAFT)
+                    {
+                        answer(request, stream).await;
+                    }
+                }),
+                else => return,
+            }
+        }
+    }
+
+    /// Serves a subscription from `track`, and takes note of no namespace.
+    pub(super) async fn answer(&self, request: Request, mut stream: RequestStream, track: &Track) {
+        match request.kind {
+            kind::SUBSCRIBE if request.track == NAME.as_bytes() && track.newest().is_some() => {
+                // The id of the request is unique in the session, as an alias has to be.
+                let accepted = Writer::default().integer(request.id).integer(0).message(kind::SUBSCRIBE_OK);
+                tokio::select! {
+                    biased;
+                    () = hold(&mut stream, &accepted) => {}
+                    () = track.send(&self.session, request.id) => {}
+                }
+            }
+            kind::PUBLISH_NAMESPACE | kind::SUBSCRIBE_NAMESPACE => hold(&mut stream, &Message::ok()).await,
+            _ => stream.end_with(&Message::error(error::DOES_NOT_EXIST, None, "nobody publishes that here")).await,
+        }
+    }
+
+    /// Makes a `SUBSCRIBE` for the track, or a `PUBLISH_NAMESPACE`. Returns why it was refused or has ended.
+    pub(super) async fn request(&self, kind: u64) -> String {
+        let body = Writer::default().integer(self.next_request.fetch_add(2, Relaxed)).integer(NAMESPACE.len() as u64);
+        let body = NAMESPACE.into_iter().chain((kind == kind::SUBSCRIBE).then_some(NAME)).fold(body, Writer::bytes);
+        let last_message = async {
+            let mut stream = self.session.open_request().await.ok()?;
+            stream.sender.send(&body.integer(0).message(kind)).await.ok()?;
+            let mut message = timeout(ANSWER_TIMEOUT, stream.receiver.message()).await.ok()?.ok()??;
+            while !matches!(message.kind, kind::REQUEST_ERROR | kind::PUBLISH_DONE) {
+                message = stream.receiver.message().await.ok()??;
+            }
+            Some(message)
+        };
+        match (last_message.await, self.session.connection.close_reason()) {
+            (Some(message), _) => message.reason(),
+            (None, Some(closed)) => closed.to_string(),
+            (None, None) => "its request was dropped".to_owned(),
+        }
+    }
+}
+
+/// Accepts a request with this answer, and waits for its end.
+async fn hold(stream: &mut RequestStream, answer: &Message) {
+    if stream.sender.send(answer).await.is_ok() {
+        stream.cancelled().await;
+    }
+}

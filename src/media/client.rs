@@ -1,0 +1,267 @@
+//! A client with its sessions to relays. Each client has its own, so that a relay authorizes it by its own path and tokens,
+//! and a slow one holds back nobody else.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use futures_util::future::OptionFuture;
+use postroad_cluster::{
+    id::Name,
+    limits::REASON_BYTES_MAX,
+    media::{
+        balancer::{Routing, Unplaced},
+        budget::Budget,
+        namespace::Namespace,
+        table::RelaySpec,
+    },
+    printable::cleaned,
+};
+use postroad_runtime::locks::lock;
+use tokio::{
+    sync::{Notify, Semaphore, mpsc},
+    time::{sleep, timeout},
+};
+
+use super::{
+    dial::Dial,
+    exchange::{Exchange, Passed},
+    limits::{ANSWER_TIMEOUT, DIALS_PER_CLIENT_MAX, MOVES_MAX, RELAY_IDLE_TIMEOUT, ROUTING_DELAY, SPLIT_REQUESTS_MAX},
+    peer::Peer,
+    proxy::Proxy,
+    registry::Registry,
+    wire::{Message, Setup, close, error, kind},
+};
+
+/// When a client may ask again after a refusal by the balancer.
+const RETRY_AFTER: Duration = Duration::from_secs(2);
+
+/// How long a request has to last until it gets a standby session: not that of somebody who skips through channels.
+const STANDBY_AFTER: Duration = Duration::from_secs(2);
+
+/// So many refusals are logged in this time. Clients decide how many there are, and the metrics count all.
+const REFUSALS_LOGGED_MAX: (u32, Duration) = (3, Duration::from_secs(30));
+
+/// How often a new request is tried: by the last time, the routing knows of a relay that has just gone.
+const ATTEMPTS_MAX: u32 = 4;
+
+/// Why the balancer itself does not serve a request (CA-13).
+#[derive(Clone, Debug)]
+pub(super) struct Unserved {
+    pub(super) code: u64,
+    pub(super) reason: String,
+}
+
+impl Unserved {
+    pub(super) fn new(code: u64, reason: impl Into<String>) -> Self {
+        Self { code, reason: reason.into() }
+    }
+
+    pub(super) fn timeout() -> Self {
+        Self::new(error::TIMEOUT, "the relay has not answered in time")
+    }
+
+    pub(super) fn message(&self) -> Message {
+        let may_pass = matches!(self.code, error::INTERNAL_ERROR | error::TIMEOUT);
+        Message::error(self.code, may_pass.then_some(RETRY_AFTER), &self.reason)
+    }
+}
+
+/// The protocol has no code for these.
+impl From<Unplaced> for Unserved {
+    fn from(why: Unplaced) -> Self {
+        Self::new(error::INTERNAL_ERROR, why.to_string())
+    }
+}
+
+/// A client's session with a relay.
+#[derive(Clone)]
+pub(super) struct Backend {
+    pub(super) relay: Name,
+    server: Arc<RelaySpec>,
+    pub(super) peer: Arc<Peer>,
+}
+
+impl Backend {
+    /// Whether the table still has that server.
+    pub(super) fn is_listed(&self, routing: &Routing) -> bool {
+        routing.table().is_none_or(|it| it.relays.get(&self.relay).is_some_and(|it| it.is_same_server(&self.server)))
+    }
+
+    /// Whether it takes no new requests.
+    pub(super) fn is_ending(&self, routing: &Routing) -> bool {
+        self.peer.session.is_closed() || self.peer.go_away.initialized() || !self.is_listed(routing)
+    }
+
+    /// Waits until what it carries needs another session, even if that is with the same relay.
+    pub(super) async fn superseded(&self, proxy: &Proxy) {
+        tokio::select! {
+            biased;
+            _ = self.peer.go_away.wait() => sleep(ROUTING_DELAY).await,
+            () = proxy.wait_until(|routing, _| !self.is_listed(routing)) => {}
+        }
+    }
+
+    fn failure(&self) -> Unserved {
+        let Self { relay, peer, .. } = self;
+        let is_unauthorized = peer.session.close_code() == Some(close::UNAUTHORIZED);
+        let reason = match peer.session.connection.close_reason() {
+            Some(why) => format!("the session with relay {relay} has ended: {why}"),
+            None => format!("relay {relay} has dropped the request"),
+        };
+        Unserved::new(if is_unauthorized { error::UNAUTHORIZED } else { error::INTERNAL_ERROR }, reason)
+    }
+}
+
+/// A request that a relay has answered, with yes or no.
+pub(super) struct Answered {
+    pub(super) backend: Backend,
+    pub(super) exchange: Exchange,
+    pub(super) answer: Message,
+}
+
+/// Each has a lock of its own, so that dialling a dead relay holds up no request for another.
+#[derive(Default)]
+struct BackendSlot {
+    open: tokio::sync::Mutex<Option<Backend>>,
+    dials: Mutex<Budget>,
+}
+
+/// What the requests of a client share.
+pub(super) struct Client {
+    pub(super) proxy: Arc<Proxy>,
+    pub(super) peer: Arc<Peer>,
+    /// By relay, and by whether it is the one for announcements: see [`Setup::solicits`].
+    backends: Mutex<BTreeMap<(Name, bool), Arc<BackendSlot>>>,
+    /// New sessions, for the task that serves them.
+    opened: mpsc::Sender<Backend>,
+    /// By namespace and name, the client's tracks that a relay subscribes to, with what makes that relay let go.
+    pub(super) subscribed: Registry<(Namespace, Vec<u8>), Notify>,
+    /// Whether it was sent GOAWAY.
+    pub(super) is_redirected: AtomicBool,
+    /// Room for requests that are made at every relay.
+    pub(super) split_requests: Semaphore,
+    moving: tokio::sync::Mutex<()>,
+}
+
+impl Client {
+    pub(super) fn new(proxy: Arc<Proxy>, peer: Arc<Peer>, opened: mpsc::Sender<Backend>) -> Arc<Self> {
+        let (backends, subscribed, is_redirected, moving) = Default::default();
+        Arc::new(Self {
+            proxy,
+            peer,
+            backends,
+            opened,
+            subscribed,
+            is_redirected,
+            moving,
+            split_requests: Semaphore::new(SPLIT_REQUESTS_MAX),
+        })
+    }
+
+    /// A number that no other open session has.
+    pub(super) fn number(&self) -> usize {
+        self.peer.session.connection.stable_id()
+    }
+
+    /// Counts and logs that the balancer refuses or ends a request.
+    pub(super) fn note_unserved(&self, why: &Unserved) {
+        self.proxy.balancer.traffic.refusals.fetch_add(1, Relaxed);
+        let client = self.peer.session.connection.remote_address();
+        let (max, window) = REFUSALS_LOGGED_MAX;
+        if lock(&self.proxy.logged).take(self.proxy.balancer.now(), max, window).is_ok() {
+            tracing::warn!(%client, reason = cleaned(&why.reason, REASON_BYTES_MAX), "media request not served");
+        }
+    }
+
+    async fn backend(&self, relay: &Name, passed: &Passed) -> Result<Backend, String> {
+        let announces = passed.request.kind == kind::PUBLISH_NAMESPACE;
+        let slot = Arc::clone(lock(&self.backends).entry((relay.clone(), announces)).or_default());
+        let (mut open, routing) = (slot.open.lock().await, self.proxy.balancer.routing());
+        if let Some(open) = open.as_ref().filter(|open| !open.is_ending(&routing)) {
+            return Ok(open.clone());
+        }
+        let server = routing.table().and_then(|table| table.relays.get(relay)).ok_or("it has left the table")?;
+        self.proxy.spend(&slot.dials, DIALS_PER_CLIENT_MAX).await;
+        let reached = self.proxy.addresses.get(&server.address);
+        // A publisher does not wait behind its viewers.
+        let queued = reached.as_ref().filter(|_| !announces).map(|reached| reached.handshakes.acquire());
+        let _permit = OptionFuture::from(queued).await;
+        let dial = Dial {
+            relay: server,
+            known_address: reached.as_ref().map(|reached| reached.address),
+            draft: self.peer.session.draft,
+            setup: &Setup { solicits: !announces, ..self.peer.setup.wait().await.clone() },
+            ping_interval: RELAY_IDLE_TIMEOUT / 4,
+        };
+        let peer = Peer::new(Box::pin(self.proxy.dialer.dial(dial)).await?);
+        let backend = Backend { relay: relay.clone(), server: Arc::new(server.clone()), peer };
+        self.opened.send(backend.clone()).await.map_err(|_| "the client has gone")?;
+        Ok(open.insert(backend).clone())
+    }
+
+    /// Keeps a session with the relay that would get a request if `current` died. When it does, there is no time for a
+    /// handshake with each of its viewers.
+    pub(super) async fn stand_by(self: Arc<Self>, passed: Passed, current: Name) {
+        let next = |routing: &Routing, _| routing.standby(&passed.request.namespace, &current);
+        loop {
+            sleep(STANDBY_AFTER).await;
+            let relay = self.proxy.wait_for(next).await;
+            let Ok(backend) = Box::pin(self.backend(&relay, &passed)).await else { continue };
+            let _usage = Arc::clone(&backend.peer.usage);
+            tokio::select! {
+                biased;
+                _ = backend.peer.session.connection.closed() => {}
+                () = backend.superseded(&self.proxy) => {}
+                () = self.proxy.wait_until(|routing, now| next(routing, now).as_ref() != Some(&relay)) => {}
+            }
+        }
+    }
+
+    /// Waits until one more subscription may move. A client has one place in that queue, however many it has.
+    pub(super) async fn wait_to_move(&self) {
+        let _place = self.moving.lock().await;
+        self.proxy.spend(&self.proxy.moves, MOVES_MAX).await;
+    }
+
+    /// Passes a request on to a relay.
+    pub(super) async fn ask(&self, relay: &Name, passed: &Passed) -> Result<Answered, Unserved> {
+        let asked = async {
+            let unreached =
+                |why| Unserved::new(error::INTERNAL_ERROR, format!("relay {relay} cannot be reached: {why}"));
+            let backend = self.backend(relay, passed).await.map_err(unreached)?;
+            let (exchange, answer) = Exchange::ask(passed, &backend.peer, None).await.map_err(|_| backend.failure())?;
+            if answer.error_code() == Some(error::GOING_AWAY) {
+                return Err(Unserved::new(error::INTERNAL_ERROR, format!("relay {relay} is going away")));
+            }
+            Ok(Answered { backend, exchange, answer })
+        };
+        let within = ANSWER_TIMEOUT + passed.request.rendezvous_timeout();
+        timeout(within, Box::pin(asked)).await.map_err(|_| Unserved::timeout())?
+    }
+
+    /// Passes a new request on to the relay of its namespace, and to the next if that goes before it has answered.
+    pub(super) async fn ask_placed(&self, passed: &Passed) -> Result<Answered, Unserved> {
+        let (namespace, mut failure) = (&passed.request.namespace, Unserved::timeout());
+        for _ in 0..ATTEMPTS_MAX {
+            let relay = self.proxy.ask(|routing, now| routing.place(now, namespace))?.relay;
+            let replaced =
+                || self.proxy.wait_until(|routing, now| routing.place_open(now, namespace, &relay) != Ok(None));
+            tokio::select! {
+                biased;
+                asked = self.ask(&relay, passed) => match asked {
+                    Err(why) if why.code == error::INTERNAL_ERROR => failure = why,
+                    asked => return asked,
+                },
+                () = replaced() => {}
+            }
+            let _ = timeout(ROUTING_DELAY, replaced()).await;
+        }
+        Err(failure)
+    }
+}

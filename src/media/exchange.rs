@@ -1,0 +1,234 @@
+//! A request of one peer as it is passed on to another, with the numbers of that session.
+
+use std::{
+    collections::VecDeque,
+    sync::{Arc, atomic::AtomicU64},
+};
+
+use postroad_runtime::locks::lock;
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
+
+use super::{
+    limits::{ANSWER_TIMEOUT, REORDER_MAX},
+    objects::{Route, Track},
+    peer::Peer,
+    registry::Registered,
+    session::{RequestStream, StreamError},
+    wire::{Message, Owner, Request, error, kind},
+};
+
+/// The last updates of a subscription that may still be answered with past objects, as draft 22 allows.
+const FETCHES_MAX: usize = 8;
+
+/// A request that is to be passed on.
+#[derive(Clone)]
+pub(super) struct Passed {
+    /// Whose it is.
+    pub(super) origin: Arc<Peer>,
+    pub(super) request: Arc<Request>,
+    pub(super) track: Arc<Track>,
+    /// How often it has moved.
+    pub(super) generation: u32,
+}
+
+impl Passed {
+    pub(super) fn new(origin: &Arc<Peer>, request: Request) -> Self {
+        Self {
+            origin: Arc::clone(origin),
+            track: Track::new(request.priority()),
+            request: Arc::new(request),
+            generation: 0,
+        }
+    }
+}
+
+/// A request at the peer that serves it. Dropping it cancels the request and its objects.
+pub(super) struct Exchange {
+    passed: Passed,
+    pub(super) target: Arc<Peer>,
+    pub(super) stream: RequestStream,
+    /// The request's id at the target.
+    id: u64,
+    track_route: Option<Registered<Owner, Route>>,
+    fetch_routes: VecDeque<Registered<Owner, Route>>,
+    joinable: Option<Registered<u64, (Arc<Peer>, u64)>>,
+    cancel: watch::Sender<bool>,
+    usage: [Arc<()>; 2],
+}
+
+impl Exchange {
+    /// Passes a request on, and waits for the answer. `joins` is the target's id of the subscription that a FETCH joins.
+    pub(super) async fn ask(
+        passed: &Passed,
+        target: &Arc<Peer>,
+        joins: Option<u64>,
+    ) -> Result<(Self, Message), StreamError> {
+        let Passed { origin, request, .. } = passed;
+        let mut exchange = Self {
+            stream: target.session.open_request().await?,
+            passed: passed.clone(),
+            target: Arc::clone(target),
+            id: target.next_request(),
+            track_route: None,
+            fetch_routes: VecDeque::new(),
+            joinable: None,
+            cancel: watch::Sender::new(false),
+            usage: [&origin.usage, &target.usage].map(Arc::clone),
+        };
+        let mut reference = joins;
+        match (request.kind, request.reference) {
+            (kind::PUBLISH, Some(alias)) => {
+                let route = exchange.route(target, *reference.insert(target.next_alias()), None);
+                exchange.track_route = Some(origin.routes.insert(Owner::Track(alias), route));
+            }
+            // After a move the viewer has the past already.
+            (kind::FETCH | kind::SUBSCRIBE, _) if passed.generation == 0 => {
+                exchange.route_fetch(exchange.id, request.id);
+            }
+            _ => {}
+        }
+        exchange.stream.sender.send(&request.message(exchange.id, reference)).await?;
+        let answer = exchange.stream.receiver.message().await?.ok_or(StreamError::Malformed)?;
+        exchange.note_priority(&answer);
+        Ok((exchange, answer))
+    }
+
+    fn route(&self, to: &Peer, number: u64, bytes: Option<Arc<AtomicU64>>) -> Arc<Route> {
+        let (to, track, generation) = (Arc::clone(&to.session), Arc::clone(&self.passed.track), self.passed.generation);
+        Arc::new(Route {
+            to,
+            number,
+            track,
+            generation,
+            bytes,
+            cancelled: self.cancel.subscribe(),
+            _usage: self.usage.clone(),
+        })
+    }
+
+    fn route_fetch(&mut self, target_id: u64, origin_id: u64) {
+        let route = self.route(&self.passed.origin, origin_id, None);
+        self.fetch_routes.push_front(self.target.routes.insert(Owner::Fetch(target_id), route));
+        self.fetch_routes.truncate(FETCHES_MAX);
+    }
+
+    fn note_priority(&self, message: &Message) {
+        lock(&self.passed.track.priority).update(message, self.target.session.draft);
+    }
+
+    /// Has the objects that a `SUBSCRIBE_OK` announces go to the origin under `alias`, and returns the answer for it.
+    pub(super) fn route_track(
+        &mut self,
+        answer: &Message,
+        alias: u64,
+        bytes: Option<Arc<AtomicU64>>,
+    ) -> Option<Message> {
+        let Passed { origin, request, .. } = &self.passed;
+        let route = self.route(origin, alias, bytes);
+        self.track_route = Some(self.target.routes.insert(Owner::Track(answer.number()?), route));
+        self.joinable = Some(origin.subscriptions.insert(request.id, Arc::new((Arc::clone(&self.target), self.id))));
+        answer.with_number(alias)
+    }
+
+    /// Passes on a later message of the origin, or its end. A target that takes no more says why on its own half.
+    pub(super) async fn send(&mut self, message: Option<Message>) -> Result<(), StreamError> {
+        let Some(mut message) = message else {
+            self.stream.sender.finish();
+            return Ok(());
+        };
+        if message.kind == kind::REQUEST_UPDATE {
+            let id = self.target.next_request();
+            if self.passed.request.kind == kind::SUBSCRIBE {
+                self.route_fetch(id, message.number().ok_or(StreamError::Malformed)?);
+            }
+            self.note_priority(&message);
+            message = message.with_number(id).ok_or(StreamError::Malformed)?;
+        }
+        let _ = self.stream.sender.send(&message).await;
+        Ok(())
+    }
+
+    /// Gives the origin the answer, and passes messages both ways until the request ends. It never moves.
+    pub(super) async fn pass(mut self, answer: Message, origin: &mut RequestStream) {
+        if answer.error_code().is_some() {
+            return origin.end_with(&answer).await;
+        }
+        match self.pass_messages(answer, origin).await {
+            Ok(()) => self.finish().await,
+            Err(error) => {
+                origin.sender.cancel(error.code());
+                self.stream.sender.cancel(error.code());
+            }
+        }
+    }
+
+    async fn pass_messages(&mut self, mut answer: Message, origin: &mut RequestStream) -> Result<(), StreamError> {
+        if answer.kind == kind::SUBSCRIBE_OK {
+            answer = self.route_track(&answer, self.passed.origin.next_alias(), None).ok_or(StreamError::Malformed)?;
+        }
+        origin.sender.send(&answer).await?;
+        // Whoever sends the objects has the last word.
+        let (origin_publishes, mut target_has_ended) = (self.passed.request.kind == kind::PUBLISH, false);
+        loop {
+            tokio::select! {
+                biased;
+                message = self.stream.receiver.message(), if !target_has_ended => match message? {
+                    Some(message) => self.send_back(message, origin).await?,
+                    None if origin_publishes => target_has_ended = true,
+                    None => break,
+                },
+                error = self.stream.sender.stopped(), if target_has_ended => return Err(error),
+                message = origin.next() => match message? {
+                    None if origin_publishes => break,
+                    message => self.send(message).await?,
+                },
+            }
+        }
+        origin.sender.finish();
+        Ok(())
+    }
+
+    async fn send_back(&self, message: Message, origin: &mut RequestStream) -> Result<(), StreamError> {
+        let message = match message.kind {
+            // It would lead the client past the balancer.
+            kind::GOAWAY => return Ok(()),
+            kind::REQUEST_UPDATE => {
+                message.with_number(self.passed.origin.next_request()).ok_or(StreamError::Malformed)?
+            }
+            _ => message,
+        };
+        self.note_priority(&message);
+        origin.sender.send(&message).await
+    }
+
+    /// The request has ended well. Its streams go on to their own end, and late ones still find their route.
+    pub(super) async fn finish(mut self) {
+        self.stream.sender.finish();
+        self.cancel = watch::Sender::new(false);
+        if self.track_route.is_some() || !self.fetch_routes.is_empty() {
+            sleep(REORDER_MAX).await;
+        }
+    }
+}
+
+impl Drop for Exchange {
+    fn drop(&mut self) {
+        self.cancel.send_replace(true);
+    }
+}
+
+/// Passes a FETCH on to whoever has the subscription that it joins.
+pub(super) async fn pass_joining(passed: &Passed, subscription: u64, origin: &mut RequestStream) {
+    let Some(joined) = passed.origin.subscriptions.wait_for(&subscription).await else {
+        return origin
+            .end_with(&Message::error(error::INVALID_JOINING_REQUEST_ID, None, "there is no such subscription"))
+            .await;
+    };
+    match timeout(ANSWER_TIMEOUT, Exchange::ask(passed, &joined.0, Some(joined.1))).await {
+        Ok(Ok((exchange, answer))) => exchange.pass(answer, origin).await,
+        _ => origin.end_with(&Message::error(error::TIMEOUT, None, "the subscription's source has not answered")).await,
+    }
+}

@@ -1,0 +1,334 @@
+//! `PUBLISH_NAMESPACE` and `SUBSCRIBE_NAMESPACE`. Both are made at the relay of their namespace, or at all relays for a prefix
+//! that has no single one, and follow the routing. The client gets one answer, and hears of each namespace once.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Once},
+    time::Duration,
+};
+
+use postroad_actors::media::traffic::Participant;
+use postroad_cluster::{
+    id::Name,
+    media::{balancer::Routing, namespace::Namespace},
+};
+use postroad_core::time::MonotonicTime;
+use tokio::{
+    sync::{mpsc, watch},
+    task::JoinSet,
+    time::{Instant, sleep, sleep_until, timeout},
+};
+
+use super::{
+    client::{Answered, Client, Unserved},
+    exchange::Passed,
+    limits::{ANSWER_TIMEOUT, MOVE_TIMEOUT, NAMES_BYTES_MAX, OVERLAP_MAX, ROUTING_DELAY},
+    session::{RequestStream, StreamError},
+    wire::{Message, error, kind},
+};
+
+/// How long a relay that has refused is left alone, while others serve the request.
+const REFUSED_PAUSE: Duration = Duration::from_secs(5);
+
+/// Messages of relays that wait for a client that reads slowly. Then the relays wait.
+const EVENTS_MAX: usize = 16;
+
+/// What happens to the request at one relay.
+enum Event {
+    Accepted(Message),
+    Message(Message),
+    /// The relay refuses it with this answer, or has ended it.
+    Refused(Message),
+    /// The relay was not reached, or goes.
+    Failed(Option<Unserved>),
+    /// The relay may be asked again.
+    Done,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Waiting,
+    Accepted,
+    Refused,
+}
+
+/// The relays where a request belongs that is at `current`.
+fn wanted(routing: &Routing, now: MonotonicTime, namespace: &Namespace, current: &BTreeSet<Name>) -> BTreeSet<Name> {
+    let relays: BTreeSet<Name> = match current.first() {
+        _ if routing.table().is_some_and(|table| table.splits(namespace)) => {
+            routing.active(now).into_iter().cloned().collect()
+        }
+        Some(relay) => routing
+            .place_open(now, namespace, relay)
+            .into_iter()
+            .map(|to| to.map_or_else(|| relay.clone(), |to| to.relay))
+            .collect(),
+        None => routing.place(now, namespace).into_iter().map(|placed| placed.relay).collect(),
+    };
+    // With nowhere to go, the best hope is that they come back.
+    if relays.is_empty() { current.clone() } else { relays }
+}
+
+/// Serves a request until it ends.
+pub(super) async fn serve(
+    client: &Arc<Client>,
+    passed: Passed,
+    stream: &mut RequestStream,
+    is_answered: bool,
+) -> Result<(), Unserved> {
+    let (sender, mut events) = mpsc::channel(EVENTS_MAX);
+    let shared =
+        Arc::new(Shared { client: Arc::clone(client), passed, wanted: watch::Sender::default(), events: sender });
+    let mut merger = Merger {
+        shared: &shared,
+        stream,
+        relays: BTreeMap::new(),
+        tasks: JoinSet::new(),
+        unanswered: (!is_answered).then(Unserved::timeout),
+        names: Names::default(),
+    };
+    let answer_due = Instant::now() + ANSWER_TIMEOUT;
+    loop {
+        let went_on = tokio::select! {
+            biased;
+            message = merger.stream.next() => merger.on_client(message).await,
+            relays = client.proxy.wait_for(|routing, now| shared.newly_wanted(routing, now)) => {
+                shared.wanted.send_replace(relays);
+                Ok(())
+            }
+            () = sleep_until(answer_due), if merger.unanswered.is_some() => return merger.unanswered.map_or(Ok(()), Err),
+            gone = merger.names.expired() => merger.withdraw(gone).await,
+            Some((relay, event)) = events.recv() => merger.on_relay(relay, event).await,
+        };
+        if went_on.is_err() {
+            return Ok(());
+        }
+        merger.ask_missing();
+    }
+}
+
+/// The client's side of the request.
+struct Merger<'a> {
+    shared: &'a Arc<Shared>,
+    stream: &'a mut RequestStream,
+    /// The relays that have a task.
+    relays: BTreeMap<Name, State>,
+    tasks: JoinSet<()>,
+    /// Why the client has no answer yet.
+    unanswered: Option<Unserved>,
+    names: Names,
+}
+
+impl Merger<'_> {
+    fn ask_missing(&mut self) {
+        while self.tasks.try_join_next().is_some() {}
+        for relay in self.shared.wanted.borrow().iter() {
+            self.relays.entry(relay.clone()).or_insert_with(|| {
+                self.tasks.spawn(Arc::clone(self.shared).at_relay(relay.clone()));
+                State::Waiting
+            });
+        }
+    }
+
+    async fn on_client(&mut self, message: Result<Option<Message>, StreamError>) -> Result<(), StreamError> {
+        if message?.is_none_or(|message| message.kind != kind::REQUEST_UPDATE) {
+            return Ok(());
+        }
+        let reason = "the balancer does not update a request for a namespace: make a new one";
+        self.stream.sender.send(&Message::error(error::NOT_SUPPORTED, None, reason)).await
+    }
+
+    async fn on_relay(&mut self, relay: Name, event: Event) -> Result<(), StreamError> {
+        match event {
+            Event::Accepted(answer) => {
+                self.relays.insert(relay, State::Accepted);
+                if self.unanswered.take().is_some() {
+                    self.stream.sender.send(&answer).await?;
+                }
+            }
+            Event::Message(message) => {
+                let is_news = match message.kind {
+                    kind::NAMESPACE => self.names.add(&message.body, relay),
+                    // What a relay withdraws while it goes is on its way to another.
+                    kind::NAMESPACE_DONE => self.shared.is_wanted(&relay) && self.names.remove(&message.body, &relay),
+                    _ => false,
+                };
+                if is_news {
+                    self.stream.sender.send(&message).await?;
+                }
+            }
+            Event::Refused(answer) => return self.on_refusal(relay, &answer).await,
+            Event::Failed(why) => {
+                self.names.forget(&relay);
+                self.relays.insert(relay, State::Waiting);
+                self.unanswered = self.unanswered.take().map(|before| why.unwrap_or(before));
+            }
+            Event::Done => _ = self.relays.remove(&relay),
+        }
+        Ok(())
+    }
+
+    /// The request ends once all of its relays refuse it.
+    async fn on_refusal(&mut self, relay: Name, answer: &Message) -> Result<(), StreamError> {
+        self.names.forget(&relay);
+        self.relays.insert(relay, State::Refused);
+        if self.relays.values().any(|state| *state != State::Refused) {
+            return Ok(());
+        }
+        if self.unanswered.is_some() {
+            self.stream.end_with(answer).await;
+        }
+        Err(StreamError::Closed)
+    }
+
+    async fn withdraw(&mut self, suffixes: Vec<Vec<u8>>) -> Result<(), StreamError> {
+        for body in suffixes {
+            self.stream.sender.send(&Message { kind: kind::NAMESPACE_DONE, body }).await?;
+        }
+        Ok(())
+    }
+}
+
+/// What the tasks at the relays share with it.
+struct Shared {
+    client: Arc<Client>,
+    passed: Passed,
+    wanted: watch::Sender<BTreeSet<Name>>,
+    events: mpsc::Sender<(Name, Event)>,
+}
+
+impl Shared {
+    fn newly_wanted(&self, routing: &Routing, now: MonotonicTime) -> Option<BTreeSet<Name>> {
+        let current = self.wanted.borrow();
+        Some(wanted(routing, now, &self.passed.request.namespace, &current)).filter(|relays| *relays != *current)
+    }
+
+    fn is_wanted(&self, relay: &Name) -> bool {
+        self.wanted.borrow().contains(relay)
+    }
+
+    async fn wait_until_wanted(&self, relay: &Name, is_wanted: bool) {
+        let _ = self.wanted.subscribe().wait_for(|relays| relays.contains(relay) == is_wanted).await;
+    }
+
+    async fn tell(&self, relay: &Name, event: Event) {
+        let _ = self.events.send((relay.clone(), event)).await;
+    }
+
+    /// Makes the request at one relay, once.
+    async fn at_relay(self: Arc<Self>, relay: Name) {
+        let (end, pause) = match self.client.ask(&relay, &self.passed).await {
+            Ok(refused) if refused.answer.kind != kind::REQUEST_OK => (Event::Refused(refused.answer), REFUSED_PAUSE),
+            Err(why) if why.code == error::UNAUTHORIZED => (Event::Refused(why.message()), REFUSED_PAUSE),
+            Err(why) => (Event::Failed(Some(why)), ROUTING_DELAY),
+            Ok(accepted) => self.hold(accepted).await,
+        };
+        self.tell(&relay, end).await;
+        sleep(pause).await;
+        self.tell(&relay, Event::Done).await;
+    }
+
+    /// Keeps it at a relay that has accepted it. Returns how that ended, and how long to wait before the next try.
+    async fn hold(&self, Answered { backend, mut exchange, answer }: Answered) -> (Event, Duration) {
+        let (relay, request, proxy) = (&backend.relay, &self.passed.request, &self.client.proxy);
+        let publisher = (request.kind == kind::PUBLISH_NAMESPACE).then(|| Participant::Publisher(self.client.number()));
+        let _counted = publisher.map(|publisher| proxy.balancer.traffic.count(&request.namespace, relay, publisher));
+        self.tell(relay, Event::Accepted(answer)).await;
+        let ended = async {
+            while let Ok(message) = exchange.stream.next().await {
+                match message {
+                    Some(message) => self.tell(relay, Event::Message(message)).await,
+                    // A relay has nothing more to say about an announcement.
+                    None if publisher.is_some() => {}
+                    None => break,
+                }
+            }
+            sleep(ROUTING_DELAY).await;
+        };
+        let superseded = async {
+            backend.superseded(proxy).await;
+            self.wait_until_wanted(relay, true).await;
+        };
+        tokio::select! {
+            biased;
+            () = superseded => {}
+            () = self.left(relay) => {}
+            () = Arc::clone(&self.client).stand_by(self.passed.clone(), relay.clone()), if publisher.is_some() => {}
+            () = ended => if self.is_wanted(relay) && !backend.is_ending(&proxy.balancer.routing()) {
+                return (Event::Refused(Message::error(error::INTERNAL_ERROR, None, "ended by the relay")), REFUSED_PAUSE);
+            },
+        }
+        (Event::Failed(None), Duration::ZERO)
+    }
+
+    /// Waits until a relay has not been wanted for as long as its viewers may take to leave it.
+    async fn left(&self, relay: &Name) {
+        loop {
+            self.wait_until_wanted(relay, false).await;
+            if timeout(OVERLAP_MAX, self.wait_until_wanted(relay, true)).await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+/// The namespaces that the client has heard of.
+#[derive(Default)]
+struct Names {
+    /// By suffix, the relays that have it.
+    relays: BTreeMap<Vec<u8>, BTreeSet<Name>>,
+    bytes: usize,
+    /// When those are withdrawn whose relays have gone. Until then their publishers may turn up at another.
+    expiry: Option<Instant>,
+}
+
+impl Names {
+    /// The memory of an entry, with its set.
+    const fn size(suffix: &[u8]) -> usize {
+        suffix.len() + 400
+    }
+
+    /// Returns whether the client is to hear of it.
+    fn add(&mut self, suffix: &[u8], relay: Name) -> bool {
+        if let Some(relays) = self.relays.get_mut(suffix) {
+            relays.insert(relay);
+            return false;
+        }
+        if self.bytes >= NAMES_BYTES_MAX {
+            static WARNED: Once = Once::new();
+            WARNED.call_once(|| tracing::warn!(%relay, "a client asks for more namespaces than it can be told of"));
+            return false;
+        }
+        self.bytes += Self::size(suffix);
+        self.relays.insert(suffix.to_vec(), BTreeSet::from([relay]));
+        true
+    }
+
+    /// Returns whether no relay has it any more.
+    fn remove(&mut self, suffix: &[u8], relay: &Name) -> bool {
+        let is_gone = self.relays.get_mut(suffix).is_some_and(|relays| relays.remove(relay) && relays.is_empty());
+        if is_gone {
+            self.relays.remove(suffix);
+            self.bytes -= Self::size(suffix);
+        }
+        is_gone
+    }
+
+    fn forget(&mut self, relay: &Name) {
+        for relays in self.relays.values_mut() {
+            if relays.remove(relay) {
+                self.expiry = Some(Instant::now() + MOVE_TIMEOUT);
+            }
+        }
+    }
+
+    async fn expired(&mut self) -> Vec<Vec<u8>> {
+        let Some(expiry) = self.expiry else { return std::future::pending().await };
+        sleep_until(expiry).await;
+        self.expiry = None;
+        let gone: Vec<_> =
+            self.relays.extract_if(.., |_, relays| relays.is_empty()).map(|(suffix, _)| suffix).collect();
+        self.bytes -= gone.iter().map(|suffix| Self::size(suffix)).sum::<usize>();
+        gone
+    }
+}

@@ -1,0 +1,175 @@
+//! Objects on their way from one session to another. Only the number in a stream's header changes; the rest is handed from
+//! one connection to the other as it arrives, and is not read while the receiver takes nothing.
+
+use std::sync::{
+    Arc, Mutex,
+    atomic::{AtomicU64, Ordering::Relaxed},
+};
+
+use bytes::Bytes;
+use postroad_actors::media::traffic::Traffic;
+use postroad_cluster::media::handover::{Handover, Subgroup, Verdict};
+use postroad_runtime::locks::lock;
+use tokio::{
+    sync::{Notify, watch},
+    time::{sleep, timeout},
+};
+
+use super::{
+    limits::{OVERLAP_MAX, ROUTING_DELAY},
+    session::{Receiver, Sender, Session, StreamError},
+    wire::{self, Priority},
+};
+
+/// Packets that are handed on at once, so that the two connections are locked once for all of them.
+const CHUNKS_MAX: usize = 32;
+
+/// Smaller chunks are copied: each keeps its whole packet in memory, which no window counts.
+const CHUNK_BYTES_MIN: usize = 256;
+
+/// What the objects of a request share, from whichever relay they come.
+pub(super) struct Track {
+    pub(super) priority: Mutex<Priority>,
+    handover: Mutex<Handover>,
+    changed: Notify,
+}
+
+impl Track {
+    pub(super) fn new(priority: Priority) -> Arc<Self> {
+        Arc::new(Self { priority: Mutex::new(priority), handover: Mutex::default(), changed: Notify::new() })
+    }
+
+    /// Waits until a generation has delivered all that the next one does not, or for as long as that may take.
+    pub(super) async fn handed_over(&self, generation: u32) {
+        let done = || self.wait_for(|handover| handover.is_done(generation).then_some(()));
+        let settled = async {
+            done().await;
+            // The stream of its last group may have been overtaken.
+            sleep(ROUTING_DELAY).await;
+            done().await;
+        };
+        let _ = timeout(OVERLAP_MAX, settled).await;
+    }
+
+    /// Lets the next generation deliver whatever it has.
+    pub(super) fn forget(&self, generation: u32) {
+        lock(&self.handover).forget(generation);
+        self.changed.notify_waiters();
+    }
+
+    /// Waits until the handover has an answer to a question.
+    async fn wait_for<T>(&self, ask: impl Fn(&mut Handover) -> Option<T>) -> T {
+        loop {
+            let changed = self.changed.notified();
+            if let Some(answer) = ask(&mut lock(&self.handover)) {
+                return answer;
+            }
+            changed.await;
+        }
+    }
+}
+
+/// Where the objects of one owner go.
+pub(super) struct Route {
+    pub(super) to: Arc<Session>,
+    /// The owner's number there.
+    pub(super) number: u64,
+    pub(super) track: Arc<Track>,
+    /// How often the request has moved before.
+    pub(super) generation: u32,
+    /// The counter of its namespace, for a viewer's objects.
+    pub(super) bytes: Option<Arc<AtomicU64>>,
+    /// Ends the streams that are under way.
+    pub(super) cancelled: watch::Receiver<bool>,
+    /// Keeps the relay's session open for them.
+    pub(super) _usage: [Arc<()>; 2],
+}
+
+/// A subgroup that is being forwarded. The handover learns of its end, however that comes.
+struct Delivery<'a> {
+    route: &'a Route,
+    subgroup: Subgroup,
+    is_complete: bool,
+}
+
+impl Drop for Delivery<'_> {
+    fn drop(&mut self) {
+        lock(&self.route.track.handover).end(self.route.generation, self.subgroup, self.is_complete);
+        self.route.track.changed.notify_waiters();
+    }
+}
+
+impl Route {
+    /// Forwards a stream whose header was peeked at.
+    pub(super) async fn forward(
+        &self,
+        from: Receiver,
+        subgroup: Option<Subgroup>,
+        priority: Option<u8>,
+        traffic: &Traffic,
+    ) {
+        let priority = lock(&self.track.priority).of_stream(priority, subgroup.map_or(0, |it| it.group));
+        let forwarded = async {
+            let Some(subgroup) = subgroup else { return self.copy(from, priority, traffic).await.unwrap_or_default() };
+            match self.begin(subgroup).await {
+                Some(mut delivery) => delivery.is_complete = self.copy(from, priority, traffic).await.is_ok(),
+                // Some relays take a cancelled stream for the end of the subscription.
+                None => from.ignore().await,
+            }
+        };
+        let mut cancelled = self.cancelled.clone();
+        tokio::select! {
+            biased;
+            () = forwarded => {}
+            true = async { cancelled.wait_for(|is| *is).await.is_ok() } => {}
+        }
+    }
+
+    async fn begin(&self, subgroup: Subgroup) -> Option<Delivery<'_>> {
+        let decide =
+            |handover: &mut Handover| Some(handover.begin(self.generation, subgroup)).filter(|it| *it != Verdict::Wait);
+        let verdict = self.track.wait_for(decide).await;
+        self.track.changed.notify_waiters();
+        (verdict == Verdict::Forward).then(|| Delivery { route: self, subgroup, is_complete: false })
+    }
+
+    async fn copy(&self, mut from: Receiver, priority: i32, traffic: &Traffic) -> Result<(), StreamError> {
+        let mut to = self.to.open_uni(priority).await?;
+        self.copy_chunks(&mut from, &mut to, traffic).await.inspect_err(|error| {
+            from.cancel(error.code());
+            to.cancel(error.code());
+        })
+    }
+
+    async fn copy_chunks(&self, from: &mut Receiver, to: &mut Sender, traffic: &Traffic) -> Result<(), StreamError> {
+        let mut chunks = [const { Bytes::new() }; CHUNKS_MAX];
+        chunks[0] = wire::with_owner(&from.take_peeked(), self.number).ok_or(StreamError::Malformed)?.into();
+        let mut filled = Some(1);
+        while let Some(count) = filled {
+            self.count(chunks[..count].iter().map(Bytes::len).sum(), traffic);
+            for small in chunks[..count].iter_mut().filter(|chunk| chunk.len() < CHUNK_BYTES_MIN) {
+                *small = Bytes::copy_from_slice(small);
+            }
+            to.write(&mut chunks[..count]).await?;
+            filled = from.chunks(&mut chunks).await?;
+        }
+        to.finish();
+        Ok(())
+    }
+
+    /// Forwards a datagram with an object of this group.
+    pub(super) fn forward_datagram(&self, datagram: &[u8], group: u64, traffic: &Traffic) {
+        if !lock(&self.track.handover).is_responsible(self.generation, group) {
+            self.track.changed.notify_waiters();
+        } else if let Some(datagram) = wire::with_owner(datagram, self.number) {
+            self.count(datagram.len(), traffic);
+            self.to.send_datagram(&datagram);
+        }
+    }
+
+    fn count(&self, bytes: usize, traffic: &Traffic) {
+        for counter in [&traffic.bytes].into_iter().chain(self.bytes.as_deref()) {
+            counter.fetch_add(bytes as u64, Relaxed);
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! The other end of a session, be it a client or a relay: the numbers that the balancer gives out there, and what becomes of
+//! its unidirectional streams and datagrams.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+};
+
+use postroad_actors::media::traffic::Traffic;
+use tokio::{
+    sync::{Semaphore, SetOnce},
+    task::JoinSet,
+    time::timeout,
+};
+
+use super::{
+    limits::{OBJECT_STREAMS_MAX, REQUESTS_EVER_MAX, REQUESTS_MAX, SETUP_TIMEOUT},
+    objects::Route,
+    registry::Registry,
+    session::{Receiver, RequestStream, Session},
+    wire::{self, GoAway, Owner, Request, Setup, StreamHeader, close, kind},
+};
+
+/// A client or a relay.
+pub(super) struct Peer {
+    pub(super) session: Arc<Session>,
+    /// Where its objects go.
+    pub(super) routes: Registry<Owner, Route>,
+    /// By the id of each of its subscriptions, to whom that was passed on, and with which id.
+    pub(super) subscriptions: Registry<u64, (Arc<Self>, u64)>,
+    pub(super) setup: SetOnce<Setup>,
+    pub(super) go_away: SetOnce<GoAway>,
+    /// Each request and route has a clone.
+    pub(super) usage: Arc<()>,
+    next_request: AtomicU64,
+    next_alias: AtomicU64,
+    has_control: AtomicBool,
+}
+
+impl Peer {
+    pub(super) fn new(session: Arc<Session>) -> Arc<Self> {
+        Arc::new(Self {
+            // The requests of a server are odd.
+            next_request: AtomicU64::new(session.connection.side().is_server().into()),
+            session,
+            routes: Registry::default(),
+            subscriptions: Registry::default(),
+            setup: SetOnce::new(),
+            go_away: SetOnce::new(),
+            usage: Arc::default(),
+            next_alias: AtomicU64::new(1),
+            has_control: AtomicBool::new(false),
+        })
+    }
+
+    pub(super) fn next_request(&self) -> u64 {
+        self.next_request.fetch_add(2, Relaxed)
+    }
+
+    pub(super) fn next_alias(&self) -> u64 {
+        self.next_alias.fetch_add(1, Relaxed)
+    }
+
+    pub(super) fn is_used(&self) -> bool {
+        Arc::strong_count(&self.usage) > 1
+    }
+
+    /// Has `answer` serve each of its requests, and forwards its objects, until the session and its requests have ended.
+    pub(super) async fn serve<F>(
+        self: &Arc<Self>,
+        traffic: &Arc<Traffic>,
+        answer: impl FnOnce(Request, RequestStream) -> F + Clone + Send + 'static,
+    ) where
+        F: Future<Output = ()> + Send,
+    {
+        let requests = async {
+            let mut open = JoinSet::new();
+            for _ in 0..REQUESTS_EVER_MAX {
+                let Ok(mut stream) = self.session.accept_request().await else { break };
+                let (peer, answer) = (Arc::clone(self), answer.clone());
+                open.spawn(async move {
+                    if let Some(request) = peer.read_request(&mut stream).await {
+                        answer(request, stream).await;
+                    }
+                });
+                while open.try_join_next().is_some() {}
+                // A request outlives its stream for a moment, so QUIC's limit alone is no bound.
+                if open.len() >= 2 * REQUESTS_MAX as usize {
+                    open.join_next().await;
+                }
+            }
+            self.session.close(close::NO_ERROR, "this session has had its share of requests: open another");
+            while open.join_next().await.is_some() {}
+        };
+        tokio::join!(requests, self.accept_streams(traffic), self.forward_datagrams(traffic));
+    }
+
+    async fn read_request(&self, stream: &mut RequestStream) -> Option<Request> {
+        let message = timeout(SETUP_TIMEOUT, stream.receiver.message()).await.ok()?.ok()??;
+        let request = Request::read(&message, self.session.draft);
+        if request.is_none() {
+            let reason = format!("message {:#x} is no valid request of draft {}", message.kind, self.session.draft);
+            self.session.close(close::PROTOCOL_VIOLATION, &reason);
+        }
+        request
+    }
+
+    async fn accept_streams(self: &Arc<Self>, traffic: &Arc<Traffic>) {
+        let room = Arc::new(Semaphore::new(OBJECT_STREAMS_MAX as usize));
+        while let Ok(stream) = self.session.accept_uni().await
+            && let Ok(permit) = Arc::clone(&room).acquire_owned().await
+        {
+            let (peer, traffic) = (Arc::clone(self), Arc::clone(traffic));
+            tokio::spawn(async move {
+                peer.receive(stream, &traffic).await;
+                drop(permit);
+            });
+        }
+    }
+
+    async fn receive(&self, mut stream: Receiver, traffic: &Traffic) {
+        match stream.peek(StreamHeader::read).await {
+            Ok(Some((StreamHeader::Objects { owner, subgroup, priority }, _))) => {
+                if let Some(route) = self.routes.wait_for(&owner).await {
+                    route.forward(stream, subgroup, priority, traffic).await;
+                }
+            }
+            Ok(Some((StreamHeader::Control, _))) => self.read_control(stream).await,
+            _ => stream.ignore().await,
+        }
+    }
+
+    async fn read_control(&self, mut stream: Receiver) {
+        let first = if self.has_control.swap(true, Relaxed) { None } else { stream.message().await.ok().flatten() };
+        let setup = first.and_then(|message| Setup::read(&message.body)).map(|setup| match self.session.web_path() {
+            Some(path) => Setup { path: path.into(), ..setup },
+            None => setup,
+        });
+        if setup.is_none_or(|setup| self.setup.set(setup).is_err()) {
+            return self.session.close(close::PROTOCOL_VIOLATION, "SETUP is malformed, or came twice");
+        }
+        while let Ok(Some(message)) = stream.message().await {
+            if message.kind == kind::GOAWAY {
+                let _ = self.go_away.set(GoAway::read(&message.body).unwrap_or_default());
+            }
+        }
+    }
+
+    async fn forward_datagrams(&self, traffic: &Traffic) {
+        while let Ok(datagram) = self.session.datagram().await {
+            if let Some((owner, group)) = wire::datagram_header(&datagram)
+                && let Some(route) = self.routes.get(&owner)
+            {
+                route.forward_datagram(&datagram, group, traffic);
+            }
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! What one stream of a session says and another one needs, whichever comes first.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use tokio::{sync::watch, time::timeout};
+
+use super::limits::REORDER_MAX;
+
+/// Values by key. Of several with the same key the newest counts.
+pub(super) struct Registry<K, V>(watch::Sender<BTreeMap<K, Vec<Arc<V>>>>);
+
+/// A value that is registered until this is dropped.
+pub(super) struct Registered<K: Ord, V> {
+    registry: Registry<K, V>,
+    key: K,
+    pub(super) value: Arc<V>,
+}
+
+impl<K, V> Default for Registry<K, V> {
+    fn default() -> Self {
+        Self(watch::Sender::default())
+    }
+}
+
+impl<K: Clone + Ord, V> Registry<K, V> {
+    pub(super) fn insert(&self, key: K, value: Arc<V>) -> Registered<K, V> {
+        self.0.send_modify(|all| all.entry(key.clone()).or_default().push(Arc::clone(&value)));
+        Registered { registry: Self(self.0.clone()), key, value }
+    }
+
+    pub(super) fn get(&self, key: &K) -> Option<Arc<V>> {
+        self.0.borrow().get(key)?.last().cloned()
+    }
+
+    /// The same, after a wait if there is none yet.
+    pub(super) async fn wait_for(&self, key: &K) -> Option<Arc<V>> {
+        let mut changes = self.0.subscribe();
+        timeout(REORDER_MAX, changes.wait_for(|all| all.contains_key(key))).await.ok()?.ok()?.get(key)?.last().cloned()
+    }
+}
+
+impl<K: Ord, V> Drop for Registered<K, V> {
+    fn drop(&mut self) {
+        self.registry.0.send_if_modified(|all| {
+            if let Some(values) = all.get_mut(&self.key)
+                && let Some(own) = values.iter().position(|value| Arc::ptr_eq(value, &self.value))
+            {
+                values.remove(own);
+                if values.is_empty() {
+                    all.remove(&self.key);
+                }
+            }
+            // Nobody waits for a value to go.
+            false
+        });
+    }
+}

@@ -1,0 +1,193 @@
+//! The session of a client, from its SETUP to its end, and what becomes of each of its requests.
+
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use postroad_cluster::media::{balancer::Routing, table::Mode};
+use tokio::{
+    sync::mpsc,
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+
+use super::{
+    client::{Backend, Client, Unserved},
+    exchange::{self, Passed},
+    limits::{OVERLAP_MAX, SETUP_TIMEOUT},
+    namespaces,
+    peer::Peer,
+    proxy::Proxy,
+    publisher,
+    session::{RequestStream, Session, StreamError},
+    subscription,
+    wire::{GoAway, Message, Request, Writer, close, error, kind},
+};
+
+/// How long a client's sessions with relays outlive its own, so that a publisher's last objects arrive.
+const LAST_OBJECTS_WITHIN: Duration = Duration::from_millis(500);
+
+/// How often a session with a relay is looked at. One without requests is closed, so that a relay that drains gets empty.
+const UNUSED_AFTER: Duration = Duration::from_secs(5);
+
+/// How long a client that was redirected may stay.
+const REDIRECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Serves a client until its session ends.
+pub(super) async fn serve(proxy: Arc<Proxy>, session: Arc<Session>) {
+    let (opened, mut backends) = mpsc::channel(1);
+    let client = Client::new(proxy, Peer::new(Arc::clone(&session)), opened);
+    let of = Arc::clone(&client);
+    let requests =
+        client.peer.serve(&client.proxy.balancer.traffic, move |request, stream| answer(of, request, stream));
+    let relays = async {
+        let mut served = JoinSet::new();
+        while let Some(backend) = backends.recv().await {
+            while served.try_join_next().is_some() {}
+            served.spawn(serve_backend(Arc::clone(&client), backend));
+        }
+    };
+    let ended = async {
+        if timeout(SETUP_TIMEOUT, client.peer.setup.wait()).await.is_err() {
+            session.close(close::PROTOCOL_VIOLATION, "no SETUP has come");
+        }
+        session.connection.closed().await;
+        sleep(LAST_OBJECTS_WITHIN).await;
+    };
+    tokio::select! {
+        biased;
+        () = ended => {}
+        _ = async { tokio::join!(requests, relays) } => {}
+    }
+}
+
+/// Closes a session that tasks of its streams still hold.
+struct Closing<'a>(&'a Session);
+
+impl Drop for Closing<'_> {
+    fn drop(&mut self) {
+        self.0.close(close::NO_ERROR, "");
+    }
+}
+
+/// Serves a session with a relay until it is unused, or the relay has left the table and has had its time to hand over.
+async fn serve_backend(client: Arc<Client>, backend: Backend) {
+    let (peer, proxy, of) = (&backend.peer, Arc::clone(&client.proxy), backend.clone());
+    let _closing = Closing(&peer.session);
+    let used = async {
+        sleep(UNUSED_AFTER).await;
+        while peer.is_used() {
+            sleep(UNUSED_AFTER).await;
+        }
+    };
+    let listed = async {
+        proxy.wait_until(|routing, _| !backend.is_listed(routing)).await;
+        loop {
+            sleep(OVERLAP_MAX).await;
+            // A table in which every address is mistyped must not end what still plays.
+            if proxy.ask(|routing, now| !backend.is_listed(routing) && !routing.active(now).is_empty()) {
+                return;
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        () = used => {}
+        () = listed => {}
+        () = peer.serve(&proxy.balancer.traffic, move |request, stream| publisher::serve(client, of, request, stream)) => {}
+    }
+}
+
+async fn answer(client: Arc<Client>, request: Request, mut stream: RequestStream) {
+    if let Err(why) = dispatch(&client, Passed::new(&client.peer, request), &mut stream).await {
+        client.note_unserved(&why);
+        stream.end_with(&why.message()).await;
+    }
+}
+
+fn is_proxy(routing: &Routing) -> bool {
+    routing.table().is_none_or(|table| table.mode == Mode::Proxy)
+}
+
+async fn dispatch(client: &Arc<Client>, passed: Passed, stream: &mut RequestStream) -> Result<(), Unserved> {
+    let (request, routing) = (&passed.request, client.proxy.balancer.routing());
+    let placed = routing.place(client.proxy.balancer.now(), &request.namespace);
+    let is_split = routing.table().is_some_and(|table| table.splits(&request.namespace));
+    let goes_everywhere = is_split && matches!(request.kind, kind::SUBSCRIBE_NAMESPACE | kind::PUBLISH_NAMESPACE);
+    let room = goes_everywhere.then(|| client.split_requests.try_acquire()).transpose();
+    let _room =
+        room.map_err(|_| Unserved::new(error::EXCESSIVE_LOAD, "too many prefixes that are on several relays"))?;
+    match request.kind {
+        kind::FETCH if let Some(subscription) = request.joins() => {
+            exchange::pass_joining(&passed, subscription, stream).await;
+        }
+        kind::SUBSCRIBE_NAMESPACE if placed.is_err() || (is_split && !is_proxy(&routing)) => {
+            if offer_prefix(client, request, stream).await.is_ok() {
+                namespaces::serve(client, passed, stream, true).await?;
+            }
+        }
+        kind::SUBSCRIBE_TRACKS if is_split => {
+            return Err(Unserved::new(
+                error::NOT_SUPPORTED,
+                "this prefix is on several relays: use SUBSCRIBE_NAMESPACE",
+            ));
+        }
+        _ if let Some(table) = routing.table().filter(|_| !is_proxy(&routing)) => {
+            redirect(client, request, table.relays[&placed?.relay].public_address(), stream).await;
+        }
+        kind::SUBSCRIBE_NAMESPACE | kind::PUBLISH_NAMESPACE => {
+            placed?;
+            namespaces::serve(client, passed, stream, false).await?;
+        }
+        _ => pass(client, passed, stream).await?,
+    }
+    Ok(())
+}
+
+/// Passes a request for a track on to its relay.
+async fn pass(client: &Arc<Client>, passed: Passed, stream: &mut RequestStream) -> Result<(), Unserved> {
+    let answered = tokio::select! {
+        biased;
+        _ = stream.sender.stopped() => return Ok(()),
+        answered = client.ask_placed(&passed) => answered?,
+    };
+    if (passed.request.kind, answered.answer.kind) == (kind::SUBSCRIBE, kind::SUBSCRIBE_OK) {
+        subscription::serve(client, passed, answered, stream).await;
+    } else {
+        answered.exchange.pass(answered.answer, stream).await;
+    }
+    Ok(())
+}
+
+/// Says that the prefix itself is here, until relays can be asked. Viewers take a refused `SUBSCRIBE_NAMESPACE` for silence
+/// and wait for ever; this way they subscribe, and show that refusal or follow that redirect.
+async fn offer_prefix(client: &Client, request: &Request, stream: &mut RequestStream) -> Result<(), StreamError> {
+    let no_suffix = |kind| Writer::default().integer(0).message(kind);
+    stream.sender.send(&Message::ok()).await?;
+    stream.sender.send(&no_suffix(kind::NAMESPACE)).await?;
+    tokio::select! {
+        biased;
+        () = stream.cancelled() => Err(StreamError::Closed),
+        () = client.proxy.wait_until(|routing, now| is_proxy(routing) && routing.place(now, &request.namespace).is_ok()) => {
+            stream.sender.send(&no_suffix(kind::NAMESPACE_DONE)).await
+        }
+    }
+}
+
+/// Sends the client to a relay (CA-12). Some clients follow a GOAWAY, others the answer to their request, so they get both.
+async fn redirect(client: &Client, request: &Request, address: &str, stream: &mut RequestStream) {
+    let (session, path) = (&client.peer.session, &client.peer.setup.wait().await.path);
+    let scheme = if session.web_path().is_some() { "https" } else { "moqt" };
+    let path = path.strip_prefix(b"/").unwrap_or(path);
+    let url = [format!("{scheme}://{address}/").as_bytes(), path].concat();
+    let answer = Message::redirect(&url, &format!("this namespace is at {address}"));
+    if client.is_redirected.swap(true, Relaxed) {
+        return stream.end_with(&answer).await;
+    }
+    client.proxy.balancer.traffic.redirects.fetch_add(1, Relaxed);
+    let _ = session.send_control(&GoAway { url, timeout: REDIRECT_TIMEOUT }.message(session.draft, request.id)).await;
+    stream.end_with(&answer).await;
+    sleep(REDIRECT_TIMEOUT).await;
+    session.close(close::GOAWAY_TIMEOUT, &answer.reason());
+}

@@ -1,0 +1,298 @@
+//! A viewer's subscription. It follows its namespace from relay to relay, and the viewer sees one answer and one alias. The old
+//! relay goes on until the new one has taken over (CA-11).
+
+use std::{
+    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use futures_util::future::BoxFuture;
+use postroad_actors::media::traffic::{Counted, Participant};
+use postroad_cluster::{
+    id::Name,
+    media::{balancer::Routing, budget::Budget},
+};
+use postroad_core::time::MonotonicTime;
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep, sleep_until},
+};
+
+use super::{
+    client::{Answered, Backend, Client, Unserved},
+    exchange::{Exchange, Passed},
+    limits::{MOVE_QUEUE_TIMEOUT, MOVE_TIMEOUT, MOVES_PER_SUBSCRIPTION_MAX, ROUTING_DELAY},
+    session::{RequestStream, StreamError},
+    wire::{DONE_GOING_AWAY, Message, error, kind},
+};
+
+/// The shortest pause before a new relay is asked, so that the publisher gets there first.
+const RETRY_MIN: Duration = Duration::from_millis(20);
+
+/// Serves a subscription that a relay has accepted, until it ends.
+pub(super) async fn serve(client: &Arc<Client>, passed: Passed, first: Answered, viewer: &mut RequestStream) {
+    let alias = client.peer.next_alias();
+    let mut search = Search {
+        client,
+        passed,
+        current: first.backend.clone(),
+        must_leave: false,
+        began: None,
+        retry_at: Instant::now(),
+        failure: None,
+        moves: Mutex::default(),
+    };
+    let Ok((source, answer)) = search.adopt(first, alias) else { return };
+    if viewer.sender.send(&answer).await.is_ok() {
+        let subscription = Subscription { viewer, alias, source, search, attempt: None, leaving: JoinSet::new() };
+        // Whatever fails, dropping it cancels both sides.
+        let _ = subscription.run().await;
+    }
+}
+
+/// The subscription at one relay.
+struct Source {
+    exchange: Exchange,
+    _counted: Counted,
+    _standby: JoinSet<()>,
+    /// Updates of the viewer that it has not answered.
+    unanswered: u32,
+    /// When it has ended, and with which `PUBLISH_DONE`.
+    ended: Option<(Instant, Option<Message>)>,
+}
+
+struct Subscription<'a> {
+    viewer: &'a mut RequestStream,
+    alias: u64,
+    source: Source,
+    search: Search<'a>,
+    attempt: Option<Attempt<'a>>,
+    /// Earlier relays, which still deliver their last groups.
+    leaving: JoinSet<()>,
+}
+
+impl Subscription<'_> {
+    async fn run(mut self) -> Result<(), StreamError> {
+        loop {
+            let deadline = self.deadline();
+            if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
+                self.end().await;
+                return Ok(());
+            }
+            tokio::select! {
+                biased;
+                message = self.viewer.next() => self.on_viewer(message?).await?,
+                next = self.search.next_relay(&mut self.attempt) => self.move_to(next).await?,
+                message = self.source.exchange.stream.receiver.message(), if deadline.is_none() => {
+                    self.on_relay(message).await?;
+                }
+                // The deadline changes with the search.
+                () = sleep(ROUTING_DELAY), if deadline.is_some() => {}
+            }
+        }
+    }
+
+    /// When the viewer is told that its relay has ended the subscription: soon, unless the relay goes altogether.
+    fn deadline(&self) -> Option<Instant> {
+        let (ended, _) = self.source.ended.as_ref()?;
+        Some(*ended + self.search.patience())
+    }
+
+    async fn on_viewer(&mut self, message: Option<Message>) -> Result<(), StreamError> {
+        if let Some(update) = message.as_ref().filter(|message| message.kind == kind::REQUEST_UPDATE) {
+            Arc::make_mut(&mut self.search.passed.request).update(update).ok_or(StreamError::Malformed)?;
+            // It asks for what the viewer wanted before.
+            self.attempt = None;
+            self.source.unanswered = self.source.unanswered.saturating_add(1);
+        }
+        self.source.exchange.send(message).await
+    }
+
+    async fn on_relay(&mut self, message: Result<Option<Message>, StreamError>) -> Result<(), StreamError> {
+        self.search.must_leave |= self.search.current.peer.go_away.initialized();
+        match message {
+            Ok(Some(message)) if message.kind == kind::GOAWAY => self.search.must_leave = true,
+            Ok(Some(done)) if done.kind == kind::PUBLISH_DONE => {
+                self.search.must_leave |= done.number() == Some(DONE_GOING_AWAY);
+                self.source.ended = Some((Instant::now(), Some(done)));
+            }
+            Ok(Some(message)) => {
+                let is_answer = matches!(message.kind, kind::REQUEST_OK | kind::REQUEST_ERROR);
+                self.source.unanswered = self.source.unanswered.saturating_sub(is_answer.into());
+                self.viewer.sender.send(&message).await?;
+            }
+            end => {
+                self.search.must_leave |= end == Err(StreamError::Closed);
+                self.source.ended = Some((Instant::now(), None));
+            }
+        }
+        Ok(())
+    }
+
+    async fn move_to(&mut self, next: Answered) -> Result<(), StreamError> {
+        let Search { client, passed, current, .. } = &self.search;
+        let (proxy, track, from) = (Arc::clone(&client.proxy), Arc::clone(&passed.track), current.relay.clone());
+        let generation = passed.generation - 1;
+        proxy.balancer.traffic.moves.fetch_add(1, Relaxed);
+        tracing::debug!(namespace = %passed.request.namespace, %from, to = %next.backend.relay, "subscription moved");
+        let (source, _) = self.search.adopt(next, self.alias)?;
+        let Source { exchange, unanswered, .. } = std::mem::replace(&mut self.source, source);
+        while self.leaving.try_join_next().is_some() {}
+        self.leaving.spawn(async move {
+            tokio::select! {
+                biased;
+                () = proxy.wait_until(|routing, _| routing.has_lost(&from)) => {}
+                () = track.handed_over(generation) => {}
+            }
+            drop(exchange);
+            track.forget(generation);
+        });
+        // The new relay has accepted them as part of the subscription.
+        for _ in 0..unanswered {
+            self.viewer.sender.send(&Message::ok()).await?;
+        }
+        Ok(())
+    }
+
+    async fn end(self) {
+        let has_moved = self.search.passed.generation > 1;
+        let done = match self.source.ended.and_then(|(_, done)| done) {
+            // The relay has counted its own streams only.
+            Some(done) if has_moved => Message::done(done.number().unwrap_or_default(), &done.reason()),
+            Some(done) => done,
+            None => {
+                let why = self.search.failure();
+                self.search.client.note_unserved(&why);
+                Message::done(error::INTERNAL_ERROR, &why.reason)
+            }
+        };
+        self.viewer.end_with(&done).await;
+        self.source.exchange.finish().await;
+    }
+}
+
+/// The request to a next relay. It goes on through messages of the present one, which could otherwise keep its viewers.
+struct Attempt<'a> {
+    relay: Name,
+    answer: BoxFuture<'a, Result<Answered, Unserved>>,
+}
+
+/// The search for a subscription's next relay. It may be interrupted at any point, and goes on from this state.
+struct Search<'a> {
+    client: &'a Arc<Client>,
+    /// What the next relay is asked.
+    passed: Passed,
+    current: Backend,
+    /// Whether the subscription has to be made again, if only at the same relay.
+    must_leave: bool,
+    began: Option<Instant>,
+    retry_at: Instant,
+    failure: Option<Unserved>,
+    moves: Mutex<Budget>,
+}
+
+impl<'a> Search<'a> {
+    /// Makes a relay that has accepted the current one. Returns its answer as the viewer would get it.
+    fn adopt(&mut self, accepted: Answered, alias: u64) -> Result<(Source, Message), StreamError> {
+        let Answered { backend, mut exchange, answer } = accepted;
+        let viewer = Participant::Viewer(self.client.number());
+        let counted = self.client.proxy.balancer.traffic.count(&self.passed.request.namespace, &backend.relay, viewer);
+        let answer =
+            exchange.route_track(&answer, alias, Some(Arc::clone(&counted.bytes))).ok_or(StreamError::Malformed)?;
+        let mut standby = JoinSet::new();
+        standby.spawn(Arc::clone(self.client).stand_by(self.passed.clone(), backend.relay.clone()));
+        self.passed.generation += 1;
+        (self.current, self.must_leave, self.began, self.failure) = (backend, false, None, None);
+        Ok((Source { exchange, _counted: counted, _standby: standby, unanswered: 0, ended: None }, answer))
+    }
+
+    /// Where the subscription should move to.
+    fn destination(&self, routing: &Routing, now: MonotonicTime) -> Option<Name> {
+        match routing.place_open(now, &self.passed.request.namespace, &self.current.relay).ok()? {
+            Some(placed) => Some(placed.relay),
+            None => self.must_leave.then(|| self.current.relay.clone()),
+        }
+    }
+
+    /// How long it may go on once the present relay has ended the subscription.
+    fn patience(&self) -> Duration {
+        let is_refused = self.failure.as_ref().is_some_and(|why| why.code != error::TIMEOUT);
+        self.client.proxy.ask(|routing, now| match self.destination(routing, now) {
+            Some(_) if !is_refused => MOVE_QUEUE_TIMEOUT,
+            None if !self.current.is_ending(routing) => ROUTING_DELAY,
+            _ => MOVE_TIMEOUT,
+        })
+    }
+
+    /// Why there is no next relay.
+    fn failure(&self) -> Unserved {
+        let relay = &self.current.relay;
+        let placed =
+            self.client.proxy.ask(|routing, now| routing.place_open(now, &self.passed.request.namespace, relay));
+        let known = placed.err().map(Unserved::from).or_else(|| self.failure.clone());
+        known.unwrap_or_else(|| {
+            Unserved::new(error::INTERNAL_ERROR, format!("relay {relay} has dropped the subscription"))
+        })
+    }
+
+    /// Waits until the subscription belongs elsewhere, and was accepted there.
+    async fn next_relay(&mut self, attempt: &mut Option<Attempt<'a>>) -> Answered {
+        let proxy = &self.client.proxy;
+        loop {
+            let Some(relay) = proxy.ask(|routing, now| self.destination(routing, now)) else {
+                (self.began, *attempt) = (None, None);
+                tokio::select! {
+                    biased;
+                    _ = proxy.wait_for(|routing, now| self.destination(routing, now)) => {}
+                    () = self.current.superseded(proxy), if !self.must_leave => self.must_leave = true,
+                }
+                continue;
+            };
+            let began = self.begin().await;
+            attempt.take_if(|attempt| attempt.relay != relay);
+            let answer = &mut attempt.get_or_insert_with(|| self.attempt(relay.clone())).answer;
+            let answer = tokio::select! {
+                biased;
+                () = proxy.wait_until(|routing, now| self.destination(routing, now).as_ref() != Some(&relay)) => continue,
+                answer = answer => answer,
+            };
+            *attempt = None;
+            match answer {
+                Ok(accepted) => return accepted,
+                Err(why) => self.failure = Some(why),
+            }
+            self.retry_at = Instant::now() + (began.elapsed() / 4).clamp(RETRY_MIN, MOVE_TIMEOUT / 2);
+        }
+    }
+
+    /// Waits until the bounds allow a move, unless one has begun, and returns when it has.
+    async fn begin(&mut self) -> Instant {
+        if let Some(began) = self.began {
+            return began;
+        }
+        let proxy = &self.client.proxy;
+        tokio::select! {
+            biased;
+            () = proxy.wait_until(|routing, _| routing.has_lost(&self.current.relay)) => {}
+            () = proxy.spend(&self.moves, MOVES_PER_SUBSCRIPTION_MAX) => {}
+        }
+
+        self.retry_at = Instant::now() + RETRY_MIN;
+        *self.began.insert(Instant::now())
+    }
+
+    fn attempt(&self, relay: Name) -> Attempt<'a> {
+        let (client, passed, retry_at, to) = (self.client, self.passed.clone(), self.retry_at, relay.clone());
+        let answer = Box::pin(async move {
+            sleep_until(retry_at).await;
+            client.wait_to_move().await;
+            let answered = client.ask(&to, &passed).await?;
+            if answered.answer.kind == kind::SUBSCRIBE_OK {
+                return Ok(answered);
+            }
+            let why = answered.answer.reason();
+            Err(Unserved::new(error::INTERNAL_ERROR, format!("its relay has gone, and relay {to} refuses: {why}")))
+        });
+        Attempt { relay, answer }
+    }
+}
