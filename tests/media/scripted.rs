@@ -1,0 +1,346 @@
+//! The balancer between a client and relays whose every message the test writes and reads itself.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use postroad::{
+    media::{
+        dial::{self, Dial, Dialer},
+        server,
+        session::{Receiver, RequestStream, Sender, Session, StreamError},
+        wire::{GoAway, Message, Request, Setup, Writer, close, error, kind},
+    },
+    system::certificate::{CertificateFiles, ServerCertificate},
+};
+use postroad_cluster::media::{placement::RelayState, table::RelaySpec};
+use rustix::process::Signal;
+use tokio::{sync::mpsc, time::timeout};
+
+use crate::{
+    hosts::PATIENCE,
+    support::{Process, Site},
+};
+
+const DRAFT: u8 = 18;
+
+/// A request as a relay gets it.
+struct Asked {
+    session: Arc<Session>,
+    setup: Setup,
+    message: Message,
+    stream: RequestStream,
+}
+
+impl Asked {
+    async fn send(&mut self, message: Message) {
+        self.stream.sender.send(&message).await.unwrap();
+    }
+
+    async fn accept(mut self, alias: u64) -> Self {
+        self.send(Writer::default().integer(alias).integer(0).message(kind::SUBSCRIBE_OK)).await;
+        self
+    }
+}
+
+/// Starts a relay that hands its requests to the test.
+fn relay(site: &Site, port: u16) -> mpsc::Receiver<Asked> {
+    let [certificate, key] = ["certificate", "key"].map(|name| site.hosts.path(name));
+    let files = CertificateFiles { section: "media", unusable: "UNUSABLE", exposed: "EXPOSED", certificate, key };
+    let config = server::config(&Arc::new(ServerCertificate::read(files).unwrap()), &[DRAFT]).unwrap();
+    let endpoint = dial::endpoint(([127, 0, 0, 1], port).into(), Some(config)).unwrap();
+    let (requests, asked) = mpsc::channel(8);
+    tokio::spawn(async move {
+        while let Some(incoming) = endpoint.accept().await {
+            let requests = requests.clone();
+            tokio::spawn(async move {
+                let session = Session::accept(incoming.await.ok()?, &[DRAFT]).await.ok()?;
+                let mut control = session.accept_uni().await.ok()?;
+                let setup = Setup::read(&control.message().await.ok()??.body)?;
+                while let Ok(mut stream) = session.accept_request().await {
+                    let Ok(Some(message)) = stream.receiver.message().await else { continue };
+                    requests
+                        .send(Asked { session: Arc::clone(&session), setup: setup.clone(), message, stream })
+                        .await
+                        .ok()?;
+                }
+                Some(())
+            });
+        }
+    });
+    asked
+}
+
+struct Scene {
+    balancer: Process,
+    site: Site,
+    relays: [mpsc::Receiver<Asked>; 2],
+    client: Arc<Session>,
+}
+
+/// Runs a test with a client that is connected.
+fn scene(test: impl AsyncFnOnce(&mut Scene)) {
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let site = Site::new();
+        let relays = site.relay_ports.map(|port| relay(&site, port));
+        let balancer = site.balancer("drafts = [18]");
+        let (address, fingerprint) = (format!("127.0.0.1:{}", site.port), Some(site.fingerprint.clone()));
+        let (relay, ping_interval) =
+            (&RelaySpec { address, fingerprint, ..RelaySpec::default() }, Duration::from_secs(1));
+        let setup = &Setup { path: b"/room?jwt=secret".to_vec(), tokens: vec![b"token".to_vec()], solicits: false };
+        let client = Dialer::default()
+            .dial(Dial { relay, known_address: None, draft: DRAFT, setup, ping_interval })
+            .await
+            .unwrap();
+        let _control = client.accept_uni().await.unwrap();
+        let mut scene = Scene { balancer, site, relays, client };
+        timeout(PATIENCE, test(&mut scene)).await.expect("the test waits in vain");
+    });
+}
+
+impl Scene {
+    async fn request(&self, message: Message) -> RequestStream {
+        let mut stream = self.client.open_request().await.unwrap();
+        stream.sender.send(&message).await.unwrap();
+        stream
+    }
+
+    async fn asked(&mut self, relay: usize) -> Asked {
+        self.relays[relay].recv().await.unwrap()
+    }
+
+    /// A subscription with the alias 7 at the first relay, and 1 at the client.
+    async fn subscribe(&mut self) -> (RequestStream, Asked) {
+        let mut viewer = self.request(track().integer(0).message(kind::SUBSCRIBE)).await;
+        let asked = self.asked(0).await.accept(7).await;
+        assert_eq!(next(&mut viewer).await.number(), Some(1));
+        (viewer, asked)
+    }
+
+    fn pin_to(&self, relay: usize) {
+        self.site.write_table("drafts = [18]", relay);
+        self.balancer.signal(Signal::HUP);
+    }
+
+    async fn stream(&self) -> Receiver {
+        self.client.accept_uni().await.unwrap()
+    }
+}
+
+/// The beginning of a request for a track.
+fn track() -> Writer {
+    Writer::default().integer(0).integer(2).bytes("live").bytes("final").bytes("video")
+}
+
+async fn next(stream: &mut RequestStream) -> Message {
+    stream.receiver.message().await.unwrap().unwrap()
+}
+
+/// A subgroup's header and some bytes, which need be no objects.
+fn subgroup(alias: u64, group: u64, rest: &str) -> Vec<u8> {
+    Writer::default().integer(0x30).integer(alias).integer(group).raw(rest.as_bytes()).0
+}
+
+async fn begin(session: &Session, bytes: Vec<u8>) -> Sender {
+    let mut sender = session.open_uni(0).await.unwrap();
+    sender.write(&mut [bytes.into()]).await.unwrap();
+    sender
+}
+
+async fn read_all(mut stream: Receiver) -> Result<Vec<u8>, StreamError> {
+    let (mut all, mut chunk) = (Vec::new(), [Bytes::new()]);
+    while stream.chunks(&mut chunk).await?.is_some() {
+        all.extend_from_slice(&chunk[0]);
+    }
+    Ok(all)
+}
+
+#[test]
+fn streams_datagrams_and_ends_pass_with_their_alias_replaced() {
+    scene(async |scene| {
+        let (mut viewer, mut asked) = scene.subscribe().await;
+        asked.session.send_datagram(&[0, 7, 3, 4, 5]);
+        assert_eq!(scene.client.datagram().await.unwrap(), [0, 1, 3, 4, 5][..]);
+        let mut late = begin(&asked.session, subgroup(7, 0, "too late")).await;
+        let cut = scene.stream().await;
+        late.cancel(2);
+        assert_eq!(read_all(cut).await, Err(StreamError::Cancelled(2)));
+
+        let done = Writer::default().integer(2).integer(2).bytes("over").message(kind::PUBLISH_DONE);
+        asked.stream.end_with(&done).await;
+        assert_eq!(next(&mut viewer).await, done);
+        begin(&asked.session, subgroup(7, 1, "behind the end")).await.finish();
+        assert_eq!(read_all(scene.stream().await).await, Ok(subgroup(1, 1, "behind the end")));
+    });
+}
+
+#[test]
+fn a_viewer_that_reads_nothing_holds_its_relay_back() {
+    scene(async |scene| {
+        let (_viewer, asked) = scene.subscribe().await;
+        let mut sender = begin(&asked.session, subgroup(7, 0, "")).await;
+        let mut writing = Box::pin(async {
+            sender.write(&mut [vec![9; 4 << 20].into()]).await.unwrap();
+            sender.finish();
+        });
+        assert!(timeout(Duration::from_secs(1), &mut writing).await.is_err());
+        let ((), read) = tokio::join!(writing, read_all(scene.stream().await));
+        assert_eq!(read.unwrap().len(), 3 + (4 << 20));
+    });
+}
+
+// CA-11
+#[test]
+fn a_move_keeps_updates_and_lets_the_old_relay_finish_its_group() {
+    scene(async |scene| {
+        let (mut viewer, mut old) = scene.subscribe().await;
+        let priority = [1, 0x20, 5];
+        viewer.sender.send(&Writer::default().integer(2).raw(&priority).message(kind::REQUEST_UPDATE)).await.unwrap();
+        assert_eq!(next(&mut old.stream).await.kind, kind::REQUEST_UPDATE);
+        let mut running = begin(&old.session, subgroup(7, 4, "old")).await;
+        let fourth = scene.stream().await;
+
+        scene.pin_to(1);
+        let refusal = Message::error(error::DOES_NOT_EXIST, None, "no publisher yet");
+        scene.asked(1).await.stream.end_with(&refusal).await;
+        let new = scene.asked(1).await.accept(9).await;
+        assert_eq!(new.message.with_number(0), Some(track().raw(&priority).message(kind::SUBSCRIBE)));
+        assert_eq!(next(&mut viewer).await, Message::ok(), "the old relay never answered the update");
+        begin(&new.session, subgroup(9, 4, "new")).await.finish();
+        begin(&new.session, subgroup(9, 5, "new")).await.finish();
+        assert_eq!(read_all(scene.stream().await).await, Ok(subgroup(1, 5, "new")));
+        begin(&old.session, subgroup(7, 6, "old")).await.finish();
+        running.finish();
+        assert_eq!(read_all(fourth).await, Ok(subgroup(1, 4, "old")));
+        old.stream.cancelled().await;
+        begin(&new.session, subgroup(9, 6, "new")).await.finish();
+        assert_eq!(read_all(scene.stream().await).await, Ok(subgroup(1, 6, "new")));
+    });
+}
+
+// CA-11: moves are bounded, and an address that is no relay's is not followed.
+#[test]
+fn a_relay_that_sends_one_client_away_again_and_again_is_not_obeyed_for_ever() {
+    scene(async |scene| {
+        let (_viewer, mut asked) = scene.subscribe().await;
+        let go_away = GoAway { url: b"moqt://elsewhere.example".to_vec(), timeout: PATIENCE }.message(DRAFT, 0);
+        for _ in 0..6 {
+            asked.session.send_control(&go_away).await.unwrap();
+            let next = scene.asked(0).await.accept(7).await;
+            tokio::spawn(async move { asked.stream.cancelled().await });
+            asked = next;
+        }
+        asked.session.send_control(&go_away).await.unwrap();
+        assert!(timeout(Duration::from_secs(1), scene.asked(0)).await.is_err());
+        scene
+            .site
+            .until(|report| report.totals.moves == 6 && report.relays.values().all(|it| it.state == RelayState::Up));
+    });
+}
+
+// CA-13
+#[test]
+fn the_relay_authorizes_the_client_and_its_refusal_is_shown() {
+    scene(async |scene| {
+        let mut viewer = scene.request(track().integer(0).message(kind::SUBSCRIBE)).await;
+        let asked = scene.asked(0).await;
+        assert_eq!((&asked.setup.path[..], &asked.setup.tokens[0][..]), (&b"/room?jwt=secret"[..], &b"token"[..]));
+        asked.session.close(close::UNAUTHORIZED, "the ticket has expired");
+        let refusal = next(&mut viewer).await;
+        assert_eq!(refusal.error_code(), Some(error::UNAUTHORIZED));
+        assert!(refusal.reason().contains("the ticket has expired"), "{}", refusal.reason());
+        assert!(!scene.balancer.has_printed("secret") && !scene.balancer.has_printed("is down"));
+
+        let _nonsense = scene.request(Writer::default().integer(2).integer(99).message(kind::SUBSCRIBE)).await;
+        scene.client.connection.closed().await;
+        assert_eq!(scene.client.close_code(), Some(close::PROTOCOL_VIOLATION));
+    });
+}
+
+// CA-13
+#[test]
+fn relays_with_another_certificate_or_draft_get_nobody() {
+    scene(async |scene| {
+        let (mut viewer, asked) = scene.subscribe().await;
+        scene.site.fingerprint = "0".repeat(64);
+        scene.pin_to(0);
+        scene.balancer.wait_for("its certificate has another fingerprint");
+        scene.site.write_table("drafts = [18, 22]", 0);
+        scene.balancer.signal(Signal::HUP);
+        scene.site.until(|report| report.unavailable.is_some());
+        scene.balancer.wait_for("it does not speak draft 22");
+        let mut refused = scene.request(track().integer(0).message(kind::TRACK_STATUS)).await;
+        assert_eq!(next(&mut refused).await.reason(), "no relay: all relays are down");
+        asked.session.close(close::NO_ERROR, "");
+        assert_eq!(next(&mut viewer).await, Message::done(0, "no relay: all relays are down"));
+    });
+}
+
+#[test]
+fn the_namespaces_of_all_relays_are_merged() {
+    scene(async |scene| {
+        let name = |name, kind| Writer::default().integer(1).bytes(name).message(kind);
+        let mut viewer = scene.request(Writer::default().raw(&[0, 0, 0]).message(kind::SUBSCRIBE_NAMESPACE)).await;
+        let mut relays = [scene.asked(0).await, scene.asked(1).await];
+        let (added, removed) = (name("both", kind::NAMESPACE), name("both", kind::NAMESPACE_DONE));
+        let [first, second] = ["first", "second"].map(|it| name(it, kind::NAMESPACE));
+        let ok = Message::ok();
+        let steps = [
+            (0, vec![&ok, &added], vec![&ok, &added]),
+            (1, vec![&ok, &added, &second], vec![&second]),
+            (0, vec![&removed, &first], vec![&first]),
+            (1, vec![&removed], vec![&removed]),
+        ];
+        for (relay, sent, expected) in steps {
+            for message in sent {
+                relays[relay].send(message.clone()).await;
+            }
+            for message in expected {
+                assert_eq!(next(&mut viewer).await, *message);
+            }
+        }
+        drop(viewer);
+        relays[1].stream.cancelled().await;
+    });
+}
+
+// CA-10
+#[test]
+fn a_track_that_is_pushed_reaches_its_relay() {
+    scene(async |scene| {
+        let mut publisher = scene.request(track().integer(300).integer(0).message(kind::PUBLISH)).await;
+        let mut asked = scene.asked(0).await;
+        let alias = Request::read(&asked.message, DRAFT).unwrap().reference.unwrap();
+        asked.send(Message::ok()).await;
+        assert_eq!(next(&mut publisher).await, Message::ok());
+        begin(&scene.client, subgroup(300, 0, "pushed")).await.finish();
+        assert_eq!(read_all(asked.session.accept_uni().await.unwrap()).await, Ok(subgroup(alias, 0, "pushed")));
+    });
+}
+
+// CA-11
+#[test]
+fn a_relay_that_keeps_talking_does_not_keep_its_viewer() {
+    scene(async |scene| {
+        let (_viewer, mut old) = scene.subscribe().await;
+        scene.pin_to(1);
+        let new = scene.asked(1).await;
+        old.send(GoAway::default().message(22, 0)).await;
+        assert!(timeout(Duration::from_millis(300), new.stream.sender.stopped()).await.is_err());
+        let new = new.accept(9).await;
+        begin(&new.session, subgroup(9, 0, "new")).await.finish();
+        assert_eq!(read_all(scene.stream().await).await, Ok(subgroup(1, 0, "new")));
+    });
+}
+
+#[test]
+fn messages_that_never_end_are_not_collected() {
+    scene(async |scene| {
+        let endless = |kind| Writer::default().integer(kind).raw(&[0xff; 2]).raw(&vec![0; 60_000]).0;
+        let mut request = scene.client.open_request().await.unwrap();
+        request.sender.write(&mut [endless(kind::SUBSCRIBE).into()]).await.unwrap();
+        timeout(Duration::from_secs(8), request.cancelled()).await.expect("before the timeout for silence");
+        let _second = begin(&scene.client, endless(kind::SETUP)[..10].to_vec()).await;
+        scene.client.connection.closed().await;
+        assert_eq!(scene.client.close_code(), Some(close::PROTOCOL_VIOLATION));
+    });
+}
