@@ -18,8 +18,6 @@ pub(super) const NAME: &str = "video";
 
 /// The objects of a group, and those that a subscriber may be behind.
 const OBJECTS_MAX: usize = 256;
-/// The largest object that is read.
-const OBJECT_BYTES_MAX: usize = 1 << 20;
 /// The type of a stream with a whole group, from its first object to its last, at the track's priority.
 const WHOLE_GROUP: u64 = 0x78;
 /// The bit of that type which says that objects have properties.
@@ -129,8 +127,7 @@ pub(super) async fn receive(mut stream: Receiver, on_object: impl Fn(Location, B
         return Ok(());
     };
     let mut next = 0u64;
-    while let Some(read) = stream.read(|reader| read_object(reader, flags)).await? {
-        let (skipped, payload) = read?;
+    while let Some((skipped, payload)) = stream.read(|reader| read_object(reader, flags)).await? {
         let object = next.saturating_add(skipped);
         next = object.saturating_add(1);
         if !payload.is_empty() {
@@ -141,10 +138,7 @@ pub(super) async fn receive(mut stream: Receiver, on_object: impl Fn(Location, B
 }
 
 /// How many numbers were skipped before an object, and its payload.
-fn read_object(reader: &mut Reader<'_>, flags: u64) -> Option<Result<(u64, Bytes), StreamError>> {
-    if reader.0.len() > OBJECT_BYTES_MAX {
-        return Some(Err(StreamError::Malformed));
-    }
+fn read_object(reader: &mut Reader<'_>, flags: u64) -> Option<(u64, Bytes)> {
     let skipped = reader.integer()?;
     if flags & HAS_PROPERTIES != 0 {
         reader.bytes()?;
@@ -153,5 +147,5 @@ fn read_object(reader: &mut Reader<'_>, flags: u64) -> Option<Result<(u64, Bytes
     if payload.is_empty() {
         let _status = reader.integer()?;
     }
-    Some(Ok((skipped, Bytes::copy_from_slice(payload))))
+    Some((skipped, Bytes::copy_from_slice(payload)))
 }
