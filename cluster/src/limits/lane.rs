@@ -24,8 +24,8 @@ pub const LANE_RECORD_DURATION: Duration = Duration::from_millis(5);
 /// The receiving end acknowledges after so many bytes: each acknowledgement wakes three processes.
 pub const LANE_ACK_BYTES: u64 = 1 << 20;
 
-/// It acknowledges fewer after this time.
-pub const LANE_ACK_DELAY: Duration = Duration::from_millis(10);
+/// It acknowledges fewer after this time: half of the shortest silence that counts. Every lane pays for it, whatever its rate.
+pub const LANE_ACK_DELAY: Duration = Duration::from_millis(25);
 
 /// The smallest window: the sending end goes on while an acknowledgement travels.
 pub const LANE_WINDOW_BYTES_MIN: usize = 2 * LANE_ACK_BYTES as usize;

@@ -128,7 +128,7 @@ impl Receiver {
     /// Acknowledges what the application has taken, if that is at least so much.
     fn acknowledge(&mut self, bytes_min: u64, effects: &mut Vec<Effect>) {
         if self.source == Source::Connection && self.delivered - self.acknowledged >= bytes_min {
-            self.acknowledged = self.delivered;
+            (self.acknowledged, self.due) = (self.delivered, MonotonicTime::NEVER);
             effects.push(Effect::Acknowledge(self.delivered));
         }
     }
@@ -183,6 +183,15 @@ mod tests {
         ];
         for (events, effects) in cases {
             assert_eq!(run(events), Ok((effects.to_vec(), false)), "{events:?}");
+        }
+    }
+
+    #[test]
+    fn no_tick_is_due_once_everything_is_acknowledged() {
+        let mut receiver = Receiver::new(0, &mut Vec::new());
+        for (event, is_due) in [(Opened(1 << 20), true), (Delivered, false), (Opened(1), true), (Delivered, true)] {
+            receiver.on(MonotonicTime::ZERO, event, &mut Vec::new()).unwrap();
+            assert_eq!(receiver.next_due() != MonotonicTime::NEVER, is_due, "{event:?}");
         }
     }
 
