@@ -23,6 +23,8 @@ pub(crate) struct Size {
     bytes: u64,
     /// How often a transfer is measured; the median counts.
     repeats: u32,
+    /// How often one flow and eight are measured in turn.
+    pairs: u32,
     /// How long exchanges and connections are measured.
     duration: Duration,
     /// Idle connections of one batch.
@@ -37,13 +39,21 @@ impl Size {
     pub(crate) const FULL: Self = Self {
         bytes: 1_000_000_000,
         repeats: 3,
+        pairs: 15,
         duration: Duration::from_secs(5),
         idle: 1_000,
         kills: 100,
         moves: 100,
     };
-    pub(crate) const QUICK: Self =
-        Self { bytes: 300_000_000, repeats: 1, duration: Duration::from_secs(1), idle: 200, kills: 5, moves: 5 };
+    pub(crate) const QUICK: Self = Self {
+        bytes: 300_000_000,
+        repeats: 1,
+        pairs: 1,
+        duration: Duration::from_secs(1),
+        idle: 200,
+        kills: 5,
+        moves: 5,
+    };
 }
 
 /// Batches of idle connections after the first one, which fills the reused buffers.
@@ -55,8 +65,8 @@ const REST: Duration = Duration::from_secs(3);
 /// How many connections are opened in parallel.
 const AT_A_TIME: usize = 8;
 
-/// Into how many flows Postroad's transfer is also split, and how many such transfers run at a time. The smallest get no lane.
-const SPLITS: [(u64, u64); 5] = [(1, 8), (25, 1), (125, 1), (500, 1), (1_000, 1)];
+/// Into how many flows Postroad's transfer is also split. The smallest get no lane.
+const SPLITS: [u64; 4] = [25, 125, 500, 1_000];
 
 /// The results of a tool.
 #[derive(Debug)]
@@ -67,6 +77,8 @@ pub(crate) struct Measured {
     bulk: Option<Bulk>,
     /// The same for each of [`SPLITS`], with its name.
     split: Vec<(String, Bulk)>,
+    /// The CPU for a byte of eight flows at a time as a multiple of that of one, for each pair of transfers.
+    eight_flows: Vec<f64>,
     exchange: Vec<Exchange>,
     connections: Option<Connections>,
     idle: Option<Vec<f64>>,
@@ -121,6 +133,7 @@ pub(crate) fn of(runtime: &Runtime, tool: Tool, chosen: &[&str], size: Size) -> 
         parts: tool.parts.iter().map(|(part, _)| *part).collect(),
         bulk: None,
         split: Vec::new(),
+        eight_flows: Vec::new(),
         exchange: Vec::new(),
         connections: None,
         idle: None,
@@ -128,10 +141,13 @@ pub(crate) fn of(runtime: &Runtime, tool: Tool, chosen: &[&str], size: Size) -> 
     eprintln!("{} …", tool.name);
     if named("bulk") {
         measured.bulk = Some(bulk(runtime, &tool, size, (1, 1))?);
-        for split @ (count, at_a_time) in SPLITS.into_iter().filter(|_| tool.name == POSTROAD) {
-            let name = format!("{POSTROAD}, {at_a_time} × {} MB at a time", (size.bytes / count) as f64 / 1e6);
-            measured.split.push((name, bulk(runtime, &tool, size, split)?));
+    }
+    if named("bulk") && tool.name == POSTROAD {
+        for count in SPLITS {
+            let name = format!("{POSTROAD}, flows of {} MB", (size.bytes / count) as f64 / 1e6);
+            measured.split.push((name, bulk(runtime, &tool, size, (count, 1))?));
         }
+        measured.eight_flows = eight_flows(runtime, &tool, size)?;
     }
     if named("exchange") {
         for flows in [1, 64] {
@@ -172,6 +188,13 @@ fn bulk(runtime: &Runtime, tool: &Tool, size: Size, split: (u64, u64)) -> Result
         steal: of(&|it| it.steal),
         others: of(&|it| it.others),
     })
+}
+
+/// One flow and eight in turn, since a machine's speed drifts by more than they differ.
+fn eight_flows(runtime: &Runtime, tool: &Tool, size: Size) -> Result<Vec<f64>, String> {
+    let once = Size { repeats: 1, ..size };
+    let cpu = |flows| bulk(runtime, tool, once, (1, flows)).map(|bulk| sum(&bulk.seconds_per_gigabyte));
+    (0..size.pairs).map(|_| Ok(cpu(8)? / cpu(1)?)).collect()
 }
 
 fn exchange(runtime: &Runtime, tool: &Tool, flows: usize, duration: Duration) -> Result<Exchange, String> {
@@ -310,8 +333,10 @@ fn tell_bulk(measured: &[Measured], report: &mut Report) {
     report.part("bulk", "A transfer over one flow", &table, json!(json));
     let all = |it: &Measured| it.bulk.as_ref().map(|bulk| sum(&bulk.seconds_per_gigabyte));
     goals(measured, all, "CPU for a byte of a transfer", 2.1, report);
-    if let Some((one, (_, eight))) = find(measured, POSTROAD).and_then(|it| all(it).zip(it.split.first())) {
-        report.goal("the same of 8 flows, as a multiple of one", sum(&eight.seconds_per_gigabyte) / one, 1.0, " ×");
+    if let Some(ours) = find(measured, POSTROAD) {
+        let [low, middle, high] = [0.25, 0.5, 0.75].map(|share| quantile(&ours.eight_flows, share));
+        report.goal("the same of 8 flows, as a multiple of one", middle, 1.0, " ×");
+        println!("  half of the {} pairs lie between {low:.2} and {high:.2} ×", ours.eight_flows.len());
     }
     let relay = |it: &Measured| {
         let place = it.parts.iter().position(|part| ["relay", "proxy"].contains(part))?;
