@@ -380,7 +380,7 @@ impl Circuit {
     fn probe(&mut self, now: MonotonicTime, relay: NodeId, round: Option<u64>, effects: &mut Vec<Effect>) {
         let Some(channel) = self.channels.get_mut(&relay) else { return };
         self.sequence += 1;
-        let bytes = channel.probe_bytes(self.packet_bytes, self.sequence);
+        let bytes = channel.probe_bytes(self.packet_bytes);
         channel.sent(now, self.sequence, bytes, round);
         effects.push(Effect::Probe { relay, sequence: self.sequence, bytes });
     }

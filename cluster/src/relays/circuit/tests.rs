@@ -603,6 +603,21 @@ fn nearer_means_30_percent_and_5_ms_of_the_same_moments() {
     assert_eq!(world.moves(A), 1, "3 against 6 ms: half, but only 3 ms");
 }
 
+// With an even number of relays, the probes of each have only even numbers, or only odd ones.
+#[test]
+fn either_of_two_relays_is_found_too_small() {
+    for (place, relay) in [(0, 7), (1, 8)] {
+        let mut world = World::new(&[(7, 1), (8, 1)]);
+        world.relay(relay).bytes = PATH_PROBE_SMALL_BYTES;
+        world.run(Duration::from_secs(30));
+        let channel = &world.ends[A].circuit.channels(world.now)[place];
+        assert!(channel.too_small && channel.candidate, "{channel:?}");
+        world.relay(relay).bytes = CIRCUIT_PACKET_BYTES;
+        world.run(Duration::from_secs(5));
+        assert!(!world.ends[A].circuit.channels(world.now)[place].too_small, "{relay} was repaired");
+    }
+}
+
 #[test]
 fn a_relay_too_small_for_the_packets_is_a_last_resort() {
     let mut world = World::new(&[(7, 1), (8, 1), (9, 5)]);
