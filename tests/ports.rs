@@ -272,6 +272,54 @@ async fn a_packet_that_no_kernel_takes_is_refused_before_it() {
     assert_eq!(socket.send_segments_max(), segments, "the refusal did not cost the segmentation offload");
 }
 
+/// What ICMP errors quote from now on.
+async fn watch_refused(socket: &dyn UdpSocket) -> tokio::sync::mpsc::Receiver<Vec<u8>> {
+    let (sender, receiver) = tokio::sync::mpsc::channel(2);
+    tokio::spawn(socket.watch_refused(Box::new(move |quoted| sender.try_send(quoted.to_vec()).unwrap())));
+    tokio::task::yield_now().await;
+    receiver
+}
+
+#[tokio::test]
+async fn a_flood_of_errors_is_ignored() {
+    let socket = SystemNetwork::default().udp_bind(LOOPBACK.parse().unwrap()).unwrap();
+    let mut refused = watch_refused(&*socket).await;
+    let destination = ([127, 0, 0, 1], 1).into();
+    for sent in 0..50_000 {
+        socket
+            .try_send(&Transmit { destination, ecn: None, contents: b"x", segment_size: None, src_ip: None })
+            .unwrap();
+        if tokio::time::timeout(Duration::from_secs(1), refused.recv()).await.is_err() {
+            return assert!(sent >= 1_000, "{sent} are no flood");
+        }
+    }
+    panic!("every error was reported");
+}
+
+#[tokio::test]
+async fn a_closed_port_is_reported_and_costs_no_other_packet() {
+    for (local, host) in [(LOOPBACK, LOOPBACK), ("[::]:0", "[::1]:0"), ("[::]:0", "[::ffff:127.0.0.1]:0")] {
+        let Ok(open) = std::net::UdpSocket::bind(host) else {
+            assert_ne!(host, LOOPBACK);
+            return println!("skipped: this host has no IPv6");
+        };
+        // A connected socket keeps its port, and is closed to everybody else.
+        let closed = std::net::UdpSocket::bind(host).unwrap();
+        closed.connect(open.local_addr().unwrap()).unwrap();
+        let socket = SystemNetwork::default().udp_bind(local.parse().unwrap()).unwrap();
+        let mut refused = watch_refused(&*socket).await;
+        for (to, contents) in [(&closed, b"first"), (&open, b"hello"), (&closed, b"again")] {
+            let destination = to.local_addr().unwrap();
+            socket.try_send(&Transmit { destination, ecn: None, contents, segment_size: None, src_ip: None }).unwrap();
+        }
+        open.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+        open.send_to(b"answer", open.recv_from(&mut [0; 5]).unwrap().1).unwrap();
+        assert_eq!(soon(receive(&*socket, 1)).await, [b"answer"], "{host}");
+        assert_eq!(soon(refused.recv()).await.unwrap(), b"first", "{host}");
+        assert_eq!(soon(refused.recv()).await.unwrap(), b"again", "{host}");
+    }
+}
+
 struct Count(AtomicUsize);
 
 impl Wake for Count {

@@ -2,21 +2,24 @@
 
 use std::{
     collections::BTreeMap,
-    fmt, io,
+    fmt,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
-use postroad_transport::network::{Network, Pending, TcpListener, TcpStream, UdpSocket};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::{sync::Notify, time::Instant};
 
 mod condition;
+mod host;
 pub mod tcp;
 pub mod udp;
 
-pub use self::condition::{PathCondition, QUEUE_DELAY_MAX};
+pub use self::{
+    condition::{PathCondition, QUEUE_DELAY_MAX},
+    host::SimNetwork,
+};
 
 /// A host of the world: one node runs on it, one incarnation at a time. Its address is 10.0.x.y.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,6 +56,11 @@ struct Parcel {
 /// What arrives at a certain time.
 enum InFlight {
     Datagrams(Parcel),
+    /// The ICMP error for a packet that met a closed port.
+    Refused {
+        sender: SocketAddr,
+        quoted: Vec<u8>,
+    },
     /// Bytes of a TCP connection, which are kept in its pipe.
     Bytes {
         path: (Host, Host),
@@ -166,7 +174,7 @@ impl VirtualNetwork {
         self.posted.notify_one();
     }
 
-    /// Gives a host a name that [`Network::resolve`] knows.
+    /// Gives a host a name that hosts can resolve.
     pub fn name(&self, name: &str, host: Host) {
         self.lock().names.insert(name.to_owned(), host.ip());
     }
@@ -281,7 +289,12 @@ impl VirtualNetwork {
                         inner.put(end, InFlight::Datagrams(parcel));
                     } else if let Some(port) = inner.udp.get_mut(&parcel.to) {
                         wakers.extend(port.receive(parcel.from, parcel.bytes, parcel.stride));
+                    } else {
+                        inner.refuse(now, parcel);
                     }
+                }
+                InFlight::Refused { sender, quoted } => {
+                    wakers.extend(inner.udp.get_mut(&sender).and_then(|port| port.refuse(quoted)));
                 }
             }
         }
@@ -314,6 +327,15 @@ impl Inner {
     fn put(&mut self, due: Instant, what: InFlight) {
         self.sent += 1;
         self.in_flight.insert((due, self.sent), what);
+    }
+
+    /// Tells the sender that the port is closed, if ICMP gets there.
+    fn refuse(&mut self, now: Instant, parcel: Parcel) {
+        let (Some(source), Some(target)) = (Host::of(parcel.from.ip()), Host::of(parcel.to.ip())) else { return };
+        let back = self.condition(target, source);
+        if back.icmp && !back.cut {
+            self.put(now + back.delay, InFlight::Refused { sender: parcel.from, quoted: parcel.bytes });
+        }
     }
 
     /// Sends a single datagram, by the conditions of its path.
@@ -409,85 +431,5 @@ impl Inner {
     fn place(&mut self, host: Host, asked: SocketAddr) -> SocketAddr {
         let port = if asked.port() == 0 { self.free_port(host) } else { asked.port() };
         SocketAddr::new(host.ip(), port)
-    }
-}
-
-/// The network port of one incarnation of one host.
-#[derive(Clone, Debug)]
-pub struct SimNetwork {
-    pub(crate) fabric: VirtualNetwork,
-    pub(crate) host: Host,
-    pub(crate) incarnation: u64,
-}
-
-impl SimNetwork {
-    /// Whether this incarnation of the host still runs.
-    #[must_use]
-    pub fn is_current(&self) -> bool {
-        self.check(&self.fabric.lock()).is_ok()
-    }
-
-    pub(crate) fn check(&self, inner: &Inner) -> io::Result<()> {
-        if inner.incarnations.get(&self.host) == Some(&self.incarnation) {
-            Ok(())
-        } else {
-            Err(io::Error::other("this incarnation of the host has crashed"))
-        }
-    }
-}
-
-fn in_use(address: SocketAddr) -> io::Error {
-    io::Error::new(io::ErrorKind::AddrInUse, format!("{address} is in use"))
-}
-
-impl Network for SimNetwork {
-    fn udp_bind(&self, address: SocketAddr) -> io::Result<Arc<dyn UdpSocket>> {
-        let mut inner = self.fabric.lock();
-        self.check(&inner)?;
-        let place = inner.place(self.host, address);
-        if inner.udp.contains_key(&place) {
-            return Err(in_use(place));
-        }
-        inner.udp.insert(place, udp::Port::default());
-        drop(inner);
-        Ok(Arc::new(udp::SimUdpSocket::new(self.clone(), place)))
-    }
-
-    fn tcp_listen(&self, address: SocketAddr) -> io::Result<Arc<dyn TcpListener>> {
-        let mut inner = self.fabric.lock();
-        self.check(&inner)?;
-        let place = inner.place(self.host, address);
-        if inner.tcp.contains_key(&place) {
-            return Err(in_use(place));
-        }
-        let queue = tcp::AcceptQueue::default();
-        inner.tcp.insert(place, queue.clone());
-        drop(inner);
-        Ok(Arc::new(tcp::SimTcpListener::new(self.clone(), place, queue)))
-    }
-
-    fn tcp_connect(&self, address: SocketAddr) -> Pending<TcpStream> {
-        Box::pin(tcp::connect(self.clone(), address))
-    }
-
-    fn tcp_connect_from(&self, source: Option<IpAddr>, address: SocketAddr) -> Pending<TcpStream> {
-        let Some(source) = source.filter(|source| !source.is_loopback() && *source != self.host.ip()) else {
-            return self.tcp_connect(address);
-        };
-        let foreign = io::Error::new(io::ErrorKind::AddrNotAvailable, format!("{source} is no address of this host"));
-        Box::pin(std::future::ready(Err(foreign)))
-    }
-
-    fn resolve(&self, host_port: &str) -> Pending<Vec<SocketAddr>> {
-        let inner = self.fabric.lock();
-        let answer = match host_port.parse::<SocketAddr>() {
-            Ok(address) => Ok(vec![address]),
-            Err(_) => host_port
-                .rsplit_once(':')
-                .and_then(|(name, port)| Some(SocketAddr::new(*inner.names.get(name)?, port.parse().ok()?)))
-                .map(|address| vec![address])
-                .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("no host is named {host_port}"))),
-        };
-        Box::pin(std::future::ready(answer))
     }
 }

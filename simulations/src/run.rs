@@ -152,7 +152,8 @@ impl Life {
         let log = EventLog::new(keeps);
         let findings = Findings::new(log.clone());
         let (raft, votes) = RaftCheck::new(findings.clone(), log.clone());
-        let world = World::new(scenario.seed, PathCondition::default(), Some(raft.clone()));
+        let condition = PathCondition { icmp: !scenario.seed.is_multiple_of(2), ..PathCondition::default() };
+        let world = World::new(scenario.seed, condition, Some(raft.clone()));
         let datagrams = Arc::new(AtomicU64::new(0));
         let (to, count) = (log.clone(), Arc::clone(&datagrams));
         world.fabric.observe(Box::new(move |at, from, target, bytes, lost| {

@@ -8,6 +8,8 @@ mod alert;
 mod balancer;
 #[path = "cases/circuits.rs"]
 mod circuits;
+#[path = "cases/closed_port.rs"]
+mod closed_port;
 #[path = "cases/control.rs"]
 mod control;
 #[path = "cases/drain.rs"]

@@ -198,10 +198,10 @@ impl Circuit {
         self.probe_due(now, effects);
     }
 
-    /// `relay` refuses connections. That may only be a firewall, so the last relay is not given up for it.
+    /// The port of `relay` is closed. That may only be a firewall, so the last relay is not given up for it.
     fn relay_down(&mut self, now: MonotonicTime, relay: NodeId, effects: &mut Vec<Effect>) {
         if self.path.relay == Some(relay) {
-            if self.best(now, Some(relay)).is_some() {
+            if self.chooses() && self.best(now, Some(relay)).is_some() {
                 self.fail_over(now, MoveReason::Down, effects);
             }
         } else if let Some(channel) = self.channels.get_mut(&relay) {

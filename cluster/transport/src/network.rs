@@ -1,6 +1,7 @@
 //! The network port: UDP sockets for packets, TCP sockets at the two ends of a flow.
 
 use std::{
+    convert::Infallible,
     fmt,
     future::Future,
     io::{self, IoSlice, IoSliceMut},
@@ -19,6 +20,9 @@ use quinn::udp::{RecvMeta, Transmit};
 /// A future of the port.
 pub type Pending<T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send>>;
 
+/// Gets the first bytes of a packet that has met a closed port, as ICMP quotes them: they may be few, or forged.
+pub type OnRefused = Box<dyn FnMut(&[u8]) + Send>;
+
 /// A UDP socket that sends with GSO and receives with GRO where the host can.
 pub trait UdpSocket: Send + Sync + fmt::Debug + 'static {
     /// Sends one transmit, which may hold several segments of `segment_size`. `WouldBlock` when the socket is full.
@@ -32,6 +36,10 @@ pub trait UdpSocket: Send + Sync + fmt::Debug + 'static {
         buffers: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>>;
+    /// Reports the packets that meet a closed port, for as long as this is awaited.
+    fn watch_refused(&self, _refused: OnRefused) -> Pending<Infallible> {
+        Box::pin(std::future::pending())
+    }
     /// The address that the socket is bound to.
     fn local_address(&self) -> io::Result<SocketAddr>;
     /// How many segments one send may hold; 1 without GSO.

@@ -7,13 +7,14 @@ pub(crate) mod batching;
 mod circuit;
 mod common;
 mod receive;
+mod refused;
 mod schedule;
 mod status;
 #[cfg(test)]
 mod tests;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     io::{self, IoSliceMut},
     net::SocketAddr,
@@ -27,7 +28,7 @@ use std::{
 };
 
 use postroad_cluster::{
-    id::NodeId,
+    id::{ChannelToken, NodeId},
     limits::{
         CIRCUIT_CHANNELS_MAX, CIRCUIT_EVENTS, CIRCUIT_IDLE_EXTRA, CIRCUIT_KEEPALIVE, CIRCUIT_PACKET_BYTES,
         CIRCUIT_ROUND_TRIP_UNKNOWN, CIRCUIT_SEND_WINDOW_BYTES, CIRCUITS_MAX, FLOW_WINDOW_BYTES, RECEIVE_PAYLOADS,
@@ -40,7 +41,7 @@ use quinn::{
     AsyncUdpSocket, TransportConfig, UdpPoller, VarInt,
     udp::{RecvMeta, Transmit},
 };
-use tokio::{sync::mpsc, task::JoinHandle};
+use tokio::{sync::mpsc, task::JoinSet};
 
 pub use self::{
     circuit::QuicCounters,
@@ -66,6 +67,8 @@ struct Incoming {
     relay: NodeId,
     /// Where its packets come from, in canonical form.
     source: SocketAddr,
+    /// The token of the other direction.
+    token_out: ChannelToken,
 }
 
 #[derive(Debug, Default)]
@@ -73,7 +76,21 @@ struct Table {
     by_key: BTreeMap<CircuitKey, Arc<SocketCircuit>>,
     by_index: BTreeMap<u64, Arc<SocketCircuit>>,
     by_token: BTreeMap<u64, Incoming>,
+    /// The outgoing tokens that an ICMP error may quote, with their relays.
+    refusable: BTreeSet<(ChannelToken, NodeId)>,
     next_index: u64,
+}
+
+impl Table {
+    /// Removes the channel of a circuit through one relay, or all of them; false if there was none.
+    fn remove_channels(&mut self, circuit: &Arc<SocketCircuit>, relay: Option<NodeId>) -> bool {
+        let before = self.by_token.len();
+        let is_meant = |it: &Incoming| Arc::ptr_eq(&it.circuit, circuit) && relay.is_none_or(|relay| relay == it.relay);
+        for (_, removed) in self.by_token.extract_if(.., |_, incoming| is_meant(incoming)) {
+            self.refusable.remove(&(removed.token_out, removed.relay));
+        }
+        self.by_token.len() < before
+    }
 }
 
 /// The outbound socket of a node.
@@ -81,7 +98,8 @@ pub struct NodeSocket {
     common: Arc<Common>,
     table: RwLock<Table>,
     receiver: Mutex<Receiver>,
-    ticker: Mutex<Option<JoinHandle<()>>>,
+    /// They end with the socket.
+    tasks: Mutex<JoinSet<()>>,
     /// The socket below, where it may use TCP.
     fallback: Option<Arc<OutboundSocket>>,
 }
@@ -89,14 +107,6 @@ pub struct NodeSocket {
 impl fmt::Debug for NodeSocket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("NodeSocket").field("socket", &self.common.socket).finish_non_exhaustive()
-    }
-}
-
-impl Drop for NodeSocket {
-    fn drop(&mut self) {
-        if let Some(ticker) = self.ticker.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            ticker.abort();
-        }
     }
 }
 
@@ -113,7 +123,7 @@ impl NodeSocket {
     }
 
     /// A node's socket on `socket`, and the events of its circuits; those that are not received in time are counted and
-    /// dropped. Starts the failover's tick in a task of the current runtime; it ends with the socket.
+    /// dropped. Starts the failover's tasks on the current runtime; they end with the socket.
     pub fn new(socket: Arc<dyn UdpSocket>, clock: Arc<dyn Clock>) -> (Arc<Self>, mpsc::Receiver<CircuitEvent>) {
         Self::on(socket, None, clock)
     }
@@ -144,11 +154,13 @@ impl NodeSocket {
             common: Arc::clone(&common),
             table: RwLock::default(),
             receiver: Mutex::default(),
-            ticker: Mutex::default(),
+            tasks: Mutex::default(),
             fallback,
         });
-        let ticker = tokio::spawn(tick(common, Arc::downgrade(&this)));
-        *this.ticker.lock().unwrap_or_else(PoisonError::into_inner) = Some(ticker);
+        let mut tasks = JoinSet::new();
+        tasks.spawn(tick(Arc::clone(&common), Arc::downgrade(&this)));
+        tasks.spawn(refused::watch(Arc::clone(&common.socket), Arc::downgrade(&this)));
+        *this.tasks.lock().unwrap_or_else(PoisonError::into_inner) = tasks;
         (this, events_out)
     }
 
@@ -190,7 +202,7 @@ impl NodeSocket {
     pub fn circuit_remove(&self, key: CircuitKey) -> bool {
         let mut table = self.write();
         let Some(circuit) = table.by_key.remove(&key) else { return false };
-        table.by_token.retain(|_, incoming| !Arc::ptr_eq(&incoming.circuit, &circuit));
+        table.remove_channels(&circuit, None);
         drop(table);
         circuit.disconnect();
         circuit.leave();
@@ -227,10 +239,14 @@ impl NodeSocket {
         if circuit.channel_count() >= CIRCUIT_CHANNELS_MAX && !circuit.has_channel(spec.relay) {
             return Err(CircuitError::TooManyChannels);
         }
-        table
-            .by_token
-            .retain(|_, incoming| !(Arc::ptr_eq(&incoming.circuit, &circuit) && incoming.relay == spec.relay));
-        let incoming = Incoming { circuit: Arc::clone(&circuit), relay: spec.relay, source: canonical(spec.address) };
+        table.remove_channels(&circuit, Some(spec.relay));
+        let incoming = Incoming {
+            circuit: Arc::clone(&circuit),
+            relay: spec.relay,
+            source: canonical(spec.address),
+            token_out: ChannelToken(spec.token_out),
+        };
+        table.refusable.insert((incoming.token_out, spec.relay));
         table.by_token.insert(spec.token_in, incoming);
         drop(table);
         circuit.channel_add(spec);
@@ -241,9 +257,7 @@ impl NodeSocket {
     pub fn channel_remove(&self, key: CircuitKey, relay: NodeId) -> bool {
         let mut table = self.write();
         let Some(circuit) = table.by_key.get(&key).cloned() else { return false };
-        let before = table.by_token.len();
-        table.by_token.retain(|_, incoming| !(Arc::ptr_eq(&incoming.circuit, &circuit) && incoming.relay == relay));
-        let removed = table.by_token.len() < before;
+        let removed = table.remove_channels(&circuit, Some(relay));
         drop(table);
         if removed {
             circuit.channel_remove(relay);
@@ -253,9 +267,13 @@ impl NodeSocket {
 
     /// The session to `relay` has ended: every circuit that used it moves at once.
     pub fn session_lost(&self, relay: NodeId) {
+        self.tell_circuits(&Event::SessionLost { relay });
+    }
+
+    fn tell_circuits(&self, event: &Event) {
         let cells: Vec<Arc<SocketCircuit>> = self.read().by_key.values().cloned().collect();
         for circuit in cells {
-            circuit.event(Event::SessionLost { relay });
+            circuit.event(event.clone());
         }
     }
 

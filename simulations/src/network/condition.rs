@@ -17,6 +17,8 @@ pub struct PathCondition {
     pub cut: bool,
     /// Whether a firewall drops UDP alone.
     pub udp_blocked: bool,
+    /// Whether ICMP errors get through. Without them a crash is as silent as a power failure.
+    pub icmp: bool,
     /// Bytes a second; 0 is no limit. Packets that would wait longer than [`QUEUE_DELAY_MAX`] are lost.
     pub bytes_per_second: u64,
     /// The largest UDP payload in bytes; larger ones are dropped silently.
@@ -38,6 +40,7 @@ impl Default for PathCondition {
             duplicate: 0.0,
             cut: false,
             udp_blocked: false,
+            icmp: false,
             bytes_per_second: 0,
             payload_bytes_max: ETHERNET_PAYLOAD_BYTES,
         }

@@ -2,12 +2,14 @@
 
 use std::{
     collections::VecDeque,
+    convert::Infallible,
+    future::poll_fn,
     io::{self, IoSliceMut},
     net::SocketAddr,
     task::{Context, Poll, Waker},
 };
 
-use postroad_transport::network::UdpSocket;
+use postroad_transport::network::{OnRefused, Pending, UdpSocket};
 use quinn::udp::{RecvMeta, Transmit};
 
 use super::SimNetwork;
@@ -20,6 +22,9 @@ const WAITING_MAX: usize = 512;
 pub(crate) struct Port {
     waiting: VecDeque<(SocketAddr, Vec<u8>, usize)>,
     reader: Option<Waker>,
+    /// The packets that ICMP errors quote, if somebody waits for them.
+    refused: Vec<Vec<u8>>,
+    error_reader: Option<Waker>,
 }
 
 impl Port {
@@ -29,6 +34,12 @@ impl Port {
             self.waiting.push_back((from, bytes, stride));
         }
         self.reader.take()
+    }
+
+    pub(crate) fn refuse(&mut self, quoted: Vec<u8>) -> Option<Waker> {
+        let reader = self.error_reader.clone()?;
+        self.refused.push(quoted);
+        Some(reader)
     }
 
     pub(crate) fn close(self) -> Option<Waker> {
@@ -105,6 +116,22 @@ impl UdpSocket for SimUdpSocket {
         } else {
             Poll::Ready(Ok(count))
         }
+    }
+
+    fn watch_refused(&self, mut refused: OnRefused) -> Pending<Infallible> {
+        let (network, address) = (self.network.clone(), self.address);
+        Box::pin(poll_fn(move |context| {
+            let mut inner = network.fabric.lock();
+            let is_current = network.check(&inner).is_ok();
+            let Some(port) = inner.udp.get_mut(&address).filter(|_| is_current) else { return Poll::Pending };
+            port.error_reader = Some(context.waker().clone());
+            let packets = std::mem::take(&mut port.refused);
+            drop(inner);
+            for quoted in packets {
+                refused(&quoted);
+            }
+            Poll::Pending
+        }))
     }
 
     fn local_address(&self) -> io::Result<SocketAddr> {

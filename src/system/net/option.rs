@@ -1,7 +1,6 @@
 //! Socket options of Linux that no library of ours wraps.
 
 use std::{
-    io,
     os::fd::{AsFd, AsRawFd},
     time::Duration,
 };
@@ -45,25 +44,6 @@ fn read(info: &[u8; TCP_INFO_BYTES]) -> Option<Duration> {
     // lost, or not answered because it came within half a second of another.
     let silent = retransmits > 0 || probes > 1;
     Some(if silent { Duration::from_millis(number(56).into()) } else { Duration::ZERO })
-}
-
-/// Lets a socket be bound to a local address without reserving a port before it connects: otherwise one address could
-/// have no more connections than ports, whatever the number of peers.
-pub(super) fn bind_without_port(socket: impl AsFd) -> io::Result<()> {
-    let socket = socket.as_fd();
-    let on: libc::c_int = 1;
-    // SAFETY: the kernel reads an int from `on`, which lives through the call and whose size is given.
-    #[allow(unsafe_code, reason = "no library of ours wraps IP_BIND_ADDRESS_NO_PORT")]
-    let failed = unsafe {
-        libc::setsockopt(
-            socket.as_raw_fd(),
-            libc::IPPROTO_IP,
-            libc::IP_BIND_ADDRESS_NO_PORT,
-            (&raw const on).cast(),
-            size_of_val(&on) as libc::socklen_t,
-        )
-    };
-    if failed == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 #[cfg(test)]

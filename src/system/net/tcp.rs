@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use nix::sys::socket::{setsockopt, sockopt::IpBindAddressNoPort};
 use postroad_transport::network::{Pending, Pipe, TcpListener, TcpRead, TcpStream, TcpWrite};
 use rustix::{buffer::spare_capacity, net::RecvFlags};
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
@@ -82,7 +83,8 @@ pub(super) async fn connect_from(source: Option<IpAddr>, address: SocketAddr) ->
         None => tokio::net::TcpStream::connect(address).await?,
         Some(source) => {
             let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-            option::bind_without_port(&socket)?;
+            // Or one address could have no more connections than ports, whatever the number of peers.
+            setsockopt(&socket, IpBindAddressNoPort, &true)?;
             socket.bind(SocketAddr::new(source, 0))?;
             socket.connect(address).await?
         }

@@ -1,6 +1,7 @@
 //! One UDP socket with GSO, GRO and large buffers.
 
 use std::{
+    convert::Infallible,
     io::{self, IoSliceMut},
     net::SocketAddr,
     os::fd::AsFd,
@@ -9,16 +10,26 @@ use std::{
 };
 
 use postroad_cluster::limits::{UDP_BUFFER_BYTES, UDP_PAYLOAD_BYTES_MAX};
-use postroad_transport::network::UdpSocket;
+use postroad_transport::network::{OnRefused, Pending, UdpSocket};
 use quinn_udp::{BATCH_SIZE, RecvMeta, Transmit, UdpSockRef, UdpSocketState};
 use rustix::net::sockopt;
 use socket2::{Domain, Protocol, Socket, Type};
-use tokio::io::Interest;
+use tokio::io::{Interest, unix::AsyncFd};
+
+use super::icmp;
+
+/// How often a send is repeated that may have failed for another packet's ICMP error. Only in a flood do several
+/// fail in a row, and then the packet is lost.
+const SEND_RETRIES: usize = 3;
 
 /// A bound UDP socket.
 #[derive(Debug)]
 pub(super) struct SystemUdp {
-    socket: tokio::net::UdpSocket,
+    socket: Arc<AsyncFd<std::net::UdpSocket>>,
+    /// A second descriptor, which is registered anew for each wait to write. After an ICMP error tokio would take
+    /// a lasting registration for writable for ever.
+    duplicate: Arc<std::net::UdpSocket>,
+    writable: Mutex<Option<AsyncFd<Arc<std::net::UdpSocket>>>>,
     state: UdpSocketState,
     writers: Arc<Writers>,
 }
@@ -38,8 +49,10 @@ impl SystemUdp {
     pub(super) fn bind(address: SocketAddr) -> io::Result<Self> {
         let socket = bind_udp(address)?;
         let state = UdpSocketState::new(UdpSockRef::from(&socket))?;
-        let socket = tokio::net::UdpSocket::from_std(socket)?;
-        Ok(Self { socket, state, writers: Arc::default() })
+        let duplicate = Arc::new(socket.try_clone()?);
+        #[allow(deprecated, reason = "safe for a socket that owns its descriptor, while the replacement is unsafe")]
+        let socket = Arc::new(AsyncFd::with_interest(socket, Interest::READABLE | Interest::ERROR)?);
+        Ok(Self { socket, duplicate, writable: Mutex::default(), state, writers: Arc::default() })
     }
 
     /// Sends `transmit` in as few parts as the kernel accepts: none is over [`UDP_PAYLOAD_BYTES_MAX`], and each but the
@@ -79,20 +92,40 @@ impl SystemUdp {
             let said = format!("a UDP packet of {length} bytes, at most {UDP_PAYLOAD_BYTES_MAX}");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, said));
         }
-        self.state.try_send(UdpSockRef::from(&self.socket), transmit)
+        let mut retries = 0;
+        loop {
+            match self.state.try_send(UdpSockRef::from(&self.socket), transmit) {
+                Err(error) if icmp::may_have_caused(&error) && retries < SEND_RETRIES => retries += 1,
+                // The interface's queue has dropped it, which is a loss like any other.
+                Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => return Ok(()),
+                sent => return sent,
+            }
+        }
+    }
+
+    /// Ready when the send buffer has room.
+    fn poll_room(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut writable = self.writable.lock().unwrap_or_else(PoisonError::into_inner);
+        #[allow(deprecated, reason = "safe for a socket that owns its descriptor, while the replacement is unsafe")]
+        let register = || AsyncFd::with_interest(Arc::clone(&self.duplicate), Interest::WRITABLE);
+        let registered = writable.take().map_or_else(register, Ok)?;
+        let room = registered.poll_write_ready(context).map_ok(drop);
+        *writable = room.is_pending().then_some(registered);
+        room
     }
 }
 
 impl UdpSocket for SystemUdp {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        self.socket.try_io(Interest::WRITABLE, || self.send_parts(transmit))
+        self.send_parts(transmit)
     }
 
     fn poll_writable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.writers.add(context.waker());
         let waker = Waker::from(Arc::clone(&self.writers));
-        let writable = ready!(self.socket.poll_send_ready(&mut Context::from_waker(&waker)));
+        let writable = ready!(self.poll_room(&mut Context::from_waker(&waker)));
         self.writers.remove(context.waker());
+        waker.wake();
         Poll::Ready(writable)
     }
 
@@ -103,10 +136,10 @@ impl UdpSocket for SystemUdp {
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
         loop {
-            ready!(self.socket.poll_recv_ready(context))?;
+            ready!(self.socket.poll_read_ready(context))?.retain_ready();
             let mut last = None;
-            let received = self.socket.try_io(Interest::READABLE, || {
-                let count = self.state.recv(UdpSockRef::from(&self.socket), buffers, meta)?;
+            let received = self.socket.try_io(Interest::READABLE, |socket| {
+                let count = self.state.recv(UdpSockRef::from(socket), buffers, meta)?;
                 if count == buffers.len().min(BATCH_SIZE) {
                     return Ok(count);
                 }
@@ -118,14 +151,18 @@ impl UdpSocket for SystemUdp {
                 return Poll::Ready(Ok(count));
             }
             match received {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock || icmp::may_have_caused(&error) => {}
                 received => return Poll::Ready(received),
             }
         }
     }
 
+    fn watch_refused(&self, refused: OnRefused) -> Pending<Infallible> {
+        Box::pin(icmp::watch(Arc::clone(&self.socket), refused))
+    }
+
     fn local_address(&self) -> io::Result<SocketAddr> {
-        self.socket.local_addr()
+        self.socket.get_ref().local_addr()
     }
 
     fn send_segments_max(&self) -> usize {

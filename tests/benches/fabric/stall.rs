@@ -1,6 +1,7 @@
 //! Measures how long flows stall when their relay is killed, with many kills on real processes. The stall of a kill is
 //! the longest pause of any flow from before it until the relay is ready again, including the 20 ms between two
-//! messages of a flow. Once on plain loopback, and once with delayed packets.
+//! messages of a flow. Once on plain loopback, where ICMP tells of the death, and once behind proxies that delay packets
+//! and pass no ICMP on.
 
 use std::process::Command;
 

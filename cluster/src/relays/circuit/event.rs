@@ -44,7 +44,7 @@ pub enum MoveReason {
     Assigned,
     /// The other end moved.
     Followed,
-    /// The relay has dropped a lane and refuses connections.
+    /// The relay's host refuses packets or connections.
     Down,
     /// Probes come back over the circuit's relay, and nothing else does.
     SelectiveDrop,
@@ -102,7 +102,7 @@ impl MoveReason {
             Self::TooSmall => "it does not carry packets of this size",
             Self::Assigned => "the assignment changed",
             Self::Followed => "the other end moved",
-            Self::Down => "it refuses connections",
+            Self::Down => "its port is closed",
         }
     }
 }
@@ -151,7 +151,7 @@ pub enum Event {
         /// The relay.
         relay: NodeId,
     },
-    /// `relay` has dropped a lane and refuses connections: its process is gone, which probes would take longer to tell.
+    /// The host of `relay` refuses packets or connections: its process is gone, which probes would take longer to tell.
     RelayDown {
         /// The relay.
         relay: NodeId,

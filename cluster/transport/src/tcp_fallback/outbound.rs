@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    convert::Infallible,
     fmt,
     io::{self, IoSliceMut},
     net::SocketAddr,
@@ -27,7 +28,7 @@ use super::stream::{self, Outbox};
 use crate::{
     address::{canonical, for_family},
     datagram_queue::DatagramQueue,
-    network::{Network, TcpStream, UdpSocket},
+    network::{Network, OnRefused, Pending, TcpStream, UdpSocket},
     packet::{self, VersionProbe},
 };
 
@@ -289,6 +290,10 @@ impl UdpSocket for OutboundSocket {
             return Poll::Ready(received);
         }
         shared.received.poll_receive(context, buffers, meta).map(Ok)
+    }
+
+    fn watch_refused(&self, refused: OnRefused) -> Pending<Infallible> {
+        self.shared.udp.watch_refused(refused)
     }
 
     fn local_address(&self) -> io::Result<SocketAddr> {

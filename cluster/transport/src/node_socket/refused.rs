@@ -1,0 +1,33 @@
+//! Packets that meet a closed port: the relay's process is gone, and its host says so long before a silence could.
+
+use std::sync::{Arc, Weak};
+
+use postroad_cluster::{
+    id::{ChannelToken, NodeId},
+    relays::circuit::Event,
+};
+
+use super::{NodeSocket, Table};
+use crate::{network::UdpSocket, packet::Header};
+
+/// Has circuits leave the relays that refuse packets.
+pub(super) async fn watch(udp: Arc<dyn UdpSocket>, socket: Weak<NodeSocket>) {
+    let refused = move |quoted: &[u8]| {
+        let Some((socket, header)) = socket.upgrade().zip(Header::parse(quoted)) else { return };
+        let Some(relay) = socket.write().take_refusable(ChannelToken(header.token)) else { return };
+        // A host sends few such errors, so one serves for all circuits.
+        socket.tell_circuits(&Event::RelayDown { relay });
+    };
+    let Err(error) = udp.watch_refused(Box::new(refused)).await;
+    tracing::warn!(%error, "cannot read ICMP errors, so only silence shows a dead relay");
+}
+
+impl Table {
+    /// The relay that takes packets with this token. Anybody can send ICMP, but only who has seen a packet knows its token, and
+    /// can use that once: a relay that has really died comes back with new ones.
+    fn take_refusable(&mut self, token: ChannelToken) -> Option<NodeId> {
+        let &(_, relay) = self.refusable.range((token, NodeId(0))..=(token, NodeId(u64::MAX))).next()?;
+        self.refusable.retain(|(_, other)| *other != relay);
+        Some(relay)
+    }
+}

@@ -1,0 +1,91 @@
+//! The simulated network as one host sees it.
+
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
+
+use postroad_transport::network::{Network, Pending, TcpListener, TcpStream, UdpSocket};
+
+use super::{Host, Inner, VirtualNetwork, tcp, udp};
+
+/// The network port of one incarnation of one host.
+#[derive(Clone, Debug)]
+pub struct SimNetwork {
+    pub(crate) fabric: VirtualNetwork,
+    pub(crate) host: Host,
+    pub(crate) incarnation: u64,
+}
+
+impl SimNetwork {
+    /// Whether this incarnation of the host still runs.
+    #[must_use]
+    pub fn is_current(&self) -> bool {
+        self.check(&self.fabric.lock()).is_ok()
+    }
+
+    pub(crate) fn check(&self, inner: &Inner) -> io::Result<()> {
+        if inner.incarnations.get(&self.host) == Some(&self.incarnation) {
+            Ok(())
+        } else {
+            Err(io::Error::other("this incarnation of the host has crashed"))
+        }
+    }
+}
+
+fn in_use(address: SocketAddr) -> io::Error {
+    io::Error::new(io::ErrorKind::AddrInUse, format!("{address} is in use"))
+}
+
+impl Network for SimNetwork {
+    fn udp_bind(&self, address: SocketAddr) -> io::Result<Arc<dyn UdpSocket>> {
+        let mut inner = self.fabric.lock();
+        self.check(&inner)?;
+        let place = inner.place(self.host, address);
+        if inner.udp.contains_key(&place) {
+            return Err(in_use(place));
+        }
+        inner.udp.insert(place, udp::Port::default());
+        drop(inner);
+        Ok(Arc::new(udp::SimUdpSocket::new(self.clone(), place)))
+    }
+
+    fn tcp_listen(&self, address: SocketAddr) -> io::Result<Arc<dyn TcpListener>> {
+        let mut inner = self.fabric.lock();
+        self.check(&inner)?;
+        let place = inner.place(self.host, address);
+        if inner.tcp.contains_key(&place) {
+            return Err(in_use(place));
+        }
+        let queue = tcp::AcceptQueue::default();
+        inner.tcp.insert(place, queue.clone());
+        drop(inner);
+        Ok(Arc::new(tcp::SimTcpListener::new(self.clone(), place, queue)))
+    }
+
+    fn tcp_connect(&self, address: SocketAddr) -> Pending<TcpStream> {
+        Box::pin(tcp::connect(self.clone(), address))
+    }
+
+    fn tcp_connect_from(&self, source: Option<IpAddr>, address: SocketAddr) -> Pending<TcpStream> {
+        let Some(source) = source.filter(|source| !source.is_loopback() && *source != self.host.ip()) else {
+            return self.tcp_connect(address);
+        };
+        let foreign = io::Error::new(io::ErrorKind::AddrNotAvailable, format!("{source} is no address of this host"));
+        Box::pin(std::future::ready(Err(foreign)))
+    }
+
+    fn resolve(&self, host_port: &str) -> Pending<Vec<SocketAddr>> {
+        let inner = self.fabric.lock();
+        let answer = match host_port.parse::<SocketAddr>() {
+            Ok(address) => Ok(vec![address]),
+            Err(_) => host_port
+                .rsplit_once(':')
+                .and_then(|(name, port)| Some(SocketAddr::new(*inner.names.get(name)?, port.parse().ok()?)))
+                .map(|address| vec![address])
+                .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("no host is named {host_port}"))),
+        };
+        Box::pin(std::future::ready(answer))
+    }
+}
