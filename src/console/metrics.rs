@@ -145,9 +145,9 @@ fn sessions(text: &mut Text, stats: &NodeStats) {
     for (relay, flows) in flows {
         family.value(&[("relay", &relay)], flows);
     }
-    let mut family = text.family("postroad_circuit_moves_total", "counter", "Moves of the circuit to a peer.");
+    let mut family = text.family("postroad_circuit_moves_total", "counter", "Moves of each circuit to a peer.");
     for circuit in &stats.circuits {
-        family.value(&[("peer", &circuit.peer.to_string())], circuit.moves);
+        family.value(&[("peer", &circuit.peer.to_string()), ("circuit", &circuit.circuit.to_string())], circuit.moves);
     }
 }
 
