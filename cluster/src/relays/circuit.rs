@@ -106,9 +106,14 @@ impl Circuit {
         self.connected
     }
 
-    /// Whether `relay` may take the circuit now.
+    /// Whether `relay` may be assigned the circuit now. One that is too small would be left again at once.
     #[must_use]
-    pub fn candidate(&self, now: MonotonicTime, relay: NodeId) -> bool {
+    pub fn can_move_to(&self, now: MonotonicTime, relay: NodeId) -> bool {
+        self.channels.get(&relay).is_some_and(|channel| channel.candidate(now) && !channel.too_small)
+    }
+
+    /// Whether `relay` may carry the circuit now, if only as a last resort.
+    fn candidate(&self, now: MonotonicTime, relay: NodeId) -> bool {
         self.channels.get(&relay).is_some_and(|channel| channel.candidate(now))
     }
 
@@ -175,7 +180,7 @@ impl Circuit {
             Event::ProbeAnswered { relay, sequence } => self.echoed(now, relay, sequence, effects),
             Event::PeerPath { path } => self.heard(now, path, effects),
             Event::MoveTo { relay, reason } => {
-                if self.path.relay != Some(relay) && self.candidate(now, relay) {
+                if self.path.relay != Some(relay) && self.can_move_to(now, relay) {
                     self.take(now, relay, reason, effects);
                 }
             }

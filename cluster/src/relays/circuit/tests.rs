@@ -627,6 +627,8 @@ fn a_relay_too_small_for_the_packets_is_a_last_resort() {
     let channels = world.ends[A].circuit.channels(world.now);
     assert!(channels[1].too_small && channels[1].candidate, "small probes prove it: {:?}", channels[1]);
     assert_eq!(channels[1].carried_bytes, PATH_PROBE_SMALL_BYTES);
+    world.event(A, Event::MoveTo { relay: NodeId(8), reason: MoveReason::Assigned });
+    assert_eq!(world.on(A), 7, "no assignment leads there");
     world.kill(7);
     world.run(ms(500));
     assert_eq!(world.on(A), 9, "8 is nearer but too small");

@@ -215,7 +215,7 @@ impl SocketCircuit {
 
     pub(super) fn move_to(&self, relay: NodeId, reason: MoveReason) -> Result<(), CircuitError> {
         let inner = self.lock();
-        if inner.circuit.path().relay == Some(relay) || !inner.circuit.candidate(self.common.clock.now(), relay) {
+        if inner.circuit.path().relay == Some(relay) || !inner.circuit.can_move_to(self.common.clock.now(), relay) {
             return Err(CircuitError::NoCandidate);
         }
         self.handle(inner, Event::MoveTo { relay, reason });
