@@ -15,6 +15,8 @@ pub struct TcpFallback {
     phase: Phase,
     /// Since when nothing has come back of what was sent.
     unanswered: Option<MonotonicTime>,
+    /// Whether only the answer to a probe counts: a firewall that lets no UDP out may still let it in.
+    is_suspected: bool,
     /// Since when UDP is known to be blocked.
     blocked: Option<MonotonicTime>,
     /// How many connections over TCP have failed in a row.
@@ -56,11 +58,13 @@ pub enum Event {
     Sent,
     /// Some time has passed.
     Tick,
-    /// One has come back over UDP.
+    /// Packets of a circuit do not get through there.
+    Suspected,
+    /// A packet has come back over UDP.
     ReceivedUdp,
     /// One has come back over TCP.
     ReceivedTcp,
-    /// The last probe over UDP was answered.
+    /// A probe over UDP was answered.
     ProbeAnswered,
     /// TCP has connected.
     Connected,
@@ -111,7 +115,15 @@ impl TcpFallback {
                 self.unanswered.get_or_insert(now);
                 self.follow(now)
             }
-            Event::Tick => self.follow(now),
+            Event::Tick => self.follow(now).or_else(|| self.is_suspected.then_some(Effect::Probe)),
+            Event::Suspected => {
+                if self.is_idle() {
+                    self.is_suspected = true;
+                    self.unanswered.get_or_insert(now);
+                }
+                None
+            }
+            Event::ReceivedUdp if self.is_suspected => None,
             Event::ProbeAnswered if matches!(self.phase, Phase::Tcp { .. }) => {
                 (self.phase, self.unanswered) = (Phase::Returning { until: now.saturating_add(TCP_LINGER) }, None);
                 self.returned = Some(now);
@@ -160,7 +172,7 @@ impl TcpFallback {
         let longer = if flaps { self.probe_interval * 2 } else { UDP_PROBE_INTERVAL_MIN };
         self.probe_interval = longer.min(UDP_PROBE_INTERVAL_MAX);
         self.blocked.get_or_insert(now);
-        self.unanswered = None;
+        (self.unanswered, self.is_suspected) = (None, false);
         self.phase = Phase::Tcp { probes_at: now.saturating_add(self.probe_interval) };
         Effect::Repeat
     }
@@ -176,7 +188,7 @@ impl TcpFallback {
             Phase::Udp | Phase::Connecting | Phase::Comparing { .. } => {
                 let was_comparing = matches!(self.phase, Phase::Comparing { .. });
                 (self.phase, self.unanswered, self.blocked) = (Phase::Udp, None, None);
-                self.failures = 0;
+                (self.failures, self.is_suspected) = (0, false);
                 was_comparing.then_some(Effect::Disconnect)
             }
         }
@@ -204,7 +216,7 @@ impl TcpFallback {
             Phase::Tcp { .. } | Phase::Connecting | Phase::Comparing { .. } => {
                 let wait = (DIAL_RETRY_MIN * (1 << self.failures.min(6))).min(DIAL_RETRY_MAX);
                 (self.phase, self.connects_from) = (Phase::Udp, now.saturating_add(wait));
-                self.failures = self.failures.saturating_add(1);
+                (self.failures, self.is_suspected) = (self.failures.saturating_add(1), false);
                 None
             }
             Phase::Returning { .. } => {

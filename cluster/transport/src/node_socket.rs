@@ -100,8 +100,6 @@ pub struct NodeSocket {
     receiver: Mutex<Receiver>,
     /// They end with the socket.
     tasks: Mutex<JoinSet<()>>,
-    /// The socket below, where it may use TCP.
-    fallback: Option<Arc<OutboundSocket>>,
 }
 
 impl fmt::Debug for NodeSocket {
@@ -137,6 +135,7 @@ impl NodeSocket {
         let common = Arc::new(Common {
             ipv6: socket.local_address().is_ok_and(|address| address.is_ipv6()),
             socket,
+            fallback,
             waiters: Arc::default(),
             clock,
             schedule: Schedule::default(),
@@ -155,7 +154,6 @@ impl NodeSocket {
             table: RwLock::default(),
             receiver: Mutex::default(),
             tasks: Mutex::default(),
-            fallback,
         });
         let mut tasks = JoinSet::new();
         tasks.spawn(tick(Arc::clone(&common), Arc::downgrade(&this)));
@@ -334,7 +332,7 @@ impl NodeSocket {
 
     /// For how long packets to an address have travelled over TCP, if they do.
     pub fn over_tcp(&self, address: SocketAddr) -> Option<Duration> {
-        let since = self.fallback.as_ref()?.blocked_since(address)?;
+        let since = self.common.fallback.as_ref()?.blocked_since(address)?;
         Some(self.common.clock.now().duration_since(since))
     }
 

@@ -116,7 +116,7 @@ pub const fn begins_connection(first_byte: u8) -> bool {
 }
 
 /// A QUIC packet of no version: whoever listens answers with the versions that it speaks, and keeps nothing.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct VersionProbe(pub(crate) u64);
 
 impl VersionProbe {

@@ -56,6 +56,27 @@ fn flows_go_on_over_tcp_while_udp_is_blocked() {
     });
 }
 
+// The relays' packets still arrive, which proves nothing of the node's own.
+#[test]
+fn a_firewall_that_only_lets_no_udp_out_is_noticed_as_soon() {
+    for after_ms in [2_000, 2_250, 2_500, 2_750] {
+        run(move || async move {
+            let mut fleet = Fleet::new(205, PathCondition::default(), 2).await;
+            let mut flow = fleet.open().await;
+            flow.busy(ms(after_ms)).await;
+            let World { hosts, fabric, .. } = &fleet.world;
+            for relay in &fleet.relays {
+                let blocked = PathCondition { udp_blocked: true, ..PathCondition::default() };
+                fabric.set(hosts[fleet.web].host, hosts[*relay].host, blocked);
+            }
+            let stall = flow.busy(seconds(10)).await;
+            println!("the flow paused for {stall:?}");
+            assert!(stall < seconds(3), "{stall:?}");
+            assert_eq!([fleet.web, fleet.db].map(|end| over_tcp(&fleet, end)), [3, 0]);
+        });
+    }
+}
+
 // A relay that vanishes without a word is left over TCP as well.
 #[test]
 fn a_silent_relay_is_left_over_tcp() {

@@ -18,6 +18,7 @@ use super::{schedule::Schedule, status::CircuitEvent};
 use crate::{
     address::{canonical, for_family},
     network::UdpSocket,
+    tcp_fallback::OutboundSocket,
     writable::{Waiters, send_in_pieces},
 };
 
@@ -25,6 +26,8 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct Common {
     pub(super) socket: Arc<dyn UdpSocket>,
+    /// The same socket, where it may use TCP.
+    pub(super) fallback: Option<Arc<OutboundSocket>>,
     pub(super) waiters: Arc<Waiters>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) ipv6: bool,

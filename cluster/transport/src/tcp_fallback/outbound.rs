@@ -61,7 +61,8 @@ struct Peer {
     attempt: u64,
     task: Option<Connecting>,
     outbox: Option<Arc<Outbox>>,
-    probe: VersionProbe,
+    /// It stays the same until it is answered, which may take longer than until it is sent again.
+    probe: Option<VersionProbe>,
     /// What the log has said last: whether packets travel over TCP.
     is_logged_as_tcp: bool,
     /// What began a connection last, and the length of its packets.
@@ -114,6 +115,16 @@ impl OutboundSocket {
         Self { ticker: tokio::spawn(tick(Arc::clone(&shared))), shared }
     }
 
+    /// Finds out whether UDP gets to an address, whatever comes from there.
+    pub(crate) fn suspect(&self, address: SocketAddr) {
+        let (shared, address) = (&self.shared, canonical(address));
+        if let Some(peer) = shared.peers().get_mut(&address)
+            && let Some(effect) = peer.fallback.on(shared.clock.now(), Event::Suspected)
+        {
+            shared.carry_out(address, peer, effect);
+        }
+    }
+
     /// Since when packets to an address travel over TCP, if they do.
     pub(crate) fn blocked_since(&self, address: SocketAddr) -> Option<MonotonicTime> {
         self.shared.peers().get(&canonical(address))?.fallback.blocked_since()
@@ -141,8 +152,7 @@ impl Shared {
                 }
             }
             Effect::Probe => {
-                peer.probe = VersionProbe(self.entropy.next_u64());
-                let contents = &peer.probe.packet();
+                let contents = &peer.probe.get_or_insert_with(|| VersionProbe(self.entropy.next_u64())).packet();
                 let destination = for_family(address, self.is_ipv6());
                 // One that is lost is repeated.
                 let _ =
@@ -174,7 +184,8 @@ impl Shared {
         for (buffer, meta) in buffers.iter().zip(meta) {
             let address = canonical(meta.addr);
             let Some(peer) = peers.get_mut(&address) else { continue };
-            let is_answer = peer.probe.is_answered_by(&buffer[..meta.len.min(buffer.len())]);
+            let is_answer =
+                peer.probe.take_if(|probe| probe.is_answered_by(&buffer[..meta.len.min(buffer.len())])).is_some();
             let event = if is_answer { Event::ProbeAnswered } else { Event::ReceivedUdp };
             if let Some(effect) = peer.fallback.on(now, event) {
                 self.carry_out(address, peer, effect);

@@ -181,7 +181,12 @@ impl Inner {
             Effect::RelayUsable { relay, round_trip } => {
                 self.common.tell(CircuitEvent::ChannelProven { circuit, relay, round_trip });
             }
-            Effect::RelaySuspected { relay } => self.common.tell(CircuitEvent::ChannelSilent { circuit, relay }),
+            Effect::RelaySuspected { relay } => {
+                if let Some((fallback, channel)) = self.common.fallback.as_ref().zip(self.channels.get(&relay)) {
+                    fallback.suspect(channel.address);
+                }
+                self.common.tell(CircuitEvent::ChannelSilent { circuit, relay });
+            }
             Effect::NoRelay => self.common.tell(CircuitEvent::NoRelay { circuit }),
             Effect::Stalled { reason, duration } => {
                 self.common.tell(CircuitEvent::Stalled { circuit, reason, duration });
