@@ -77,7 +77,7 @@ struct Table {
     by_index: BTreeMap<u64, Arc<SocketCircuit>>,
     by_token: BTreeMap<u64, Incoming>,
     /// The outgoing tokens that an ICMP error may quote, with their relays.
-    refusable: BTreeSet<(ChannelToken, NodeId)>,
+    icmp_tokens: BTreeSet<(ChannelToken, NodeId)>,
     next_index: u64,
 }
 
@@ -87,7 +87,7 @@ impl Table {
         let before = self.by_token.len();
         let is_meant = |it: &Incoming| Arc::ptr_eq(&it.circuit, circuit) && relay.is_none_or(|relay| relay == it.relay);
         for (_, removed) in self.by_token.extract_if(.., |_, incoming| is_meant(incoming)) {
-            self.refusable.remove(&(removed.token_out, removed.relay));
+            self.icmp_tokens.remove(&(removed.token_out, removed.relay));
         }
         self.by_token.len() < before
     }
@@ -244,7 +244,7 @@ impl NodeSocket {
             source: canonical(spec.address),
             token_out: ChannelToken(spec.token_out),
         };
-        table.refusable.insert((incoming.token_out, spec.relay));
+        table.icmp_tokens.insert((incoming.token_out, spec.relay));
         table.by_token.insert(spec.token_in, incoming);
         drop(table);
         circuit.channel_add(spec);

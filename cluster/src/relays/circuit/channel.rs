@@ -55,8 +55,7 @@ pub(super) struct Channel {
     small_since: Option<MonotonicTime>,
     /// Probes of full size that were lost since then.
     full_missing: u8,
-    /// The size of the last probe.
-    probed_bytes: u32,
+    last_probe_bytes: u32,
     /// Whether the relay carries small packets only.
     pub(super) too_small: bool,
     burst_left: u8,
@@ -154,7 +153,7 @@ impl Channel {
 
     /// Records a probe that is sent now.
     pub(super) fn sent(&mut self, now: MonotonicTime, sequence: u64, bytes: u32, round: Option<u64>) {
-        self.probed_bytes = bytes;
+        self.last_probe_bytes = bytes;
         self.outstanding.insert(sequence, Sent { at: now, bytes, round, overdue: false });
     }
 
@@ -240,7 +239,11 @@ impl Channel {
     /// How large the next probe is: the circuit's size, and every other one small where that never comes back.
     pub(super) fn probe_bytes(&self, packet_bytes: u32) -> u32 {
         let stuck = self.missed_in_row > u32::from(PATH_PROBE_BURST) || self.small_since.is_some();
-        if stuck && self.probed_bytes == packet_bytes { PATH_PROBE_SMALL_BYTES.min(packet_bytes) } else { packet_bytes }
+        if stuck && self.last_probe_bytes == packet_bytes {
+            PATH_PROBE_SMALL_BYTES.min(packet_bytes)
+        } else {
+            packet_bytes
+        }
     }
 
     fn patience(&self) -> Duration {

@@ -14,7 +14,7 @@ use crate::{network::UdpSocket, packet::Header};
 pub(super) async fn watch(udp: Arc<dyn UdpSocket>, socket: Weak<NodeSocket>) {
     let refused = move |quoted: &[u8]| {
         let Some((socket, header)) = socket.upgrade().zip(Header::parse(quoted)) else { return };
-        let Some(relay) = socket.write().take_refusable(ChannelToken(header.token)) else { return };
+        let Some(relay) = socket.write().redeem_icmp_token(ChannelToken(header.token)) else { return };
         // A host sends few such errors, so one serves for all circuits.
         socket.tell_circuits(&Event::RelayDown { relay });
     };
@@ -25,9 +25,9 @@ pub(super) async fn watch(udp: Arc<dyn UdpSocket>, socket: Weak<NodeSocket>) {
 impl Table {
     /// The relay that takes packets with this token. Anybody can send ICMP, but only who has seen a packet knows its token, and
     /// can use that once: a relay that has really died comes back with new ones.
-    fn take_refusable(&mut self, token: ChannelToken) -> Option<NodeId> {
-        let &(_, relay) = self.refusable.range((token, NodeId(0))..=(token, NodeId(u64::MAX))).next()?;
-        self.refusable.retain(|(_, other)| *other != relay);
+    fn redeem_icmp_token(&mut self, token: ChannelToken) -> Option<NodeId> {
+        let &(_, relay) = self.icmp_tokens.range((token, NodeId(0))..=(token, NodeId(u64::MAX))).next()?;
+        self.icmp_tokens.retain(|(_, other)| *other != relay);
         Some(relay)
     }
 }
