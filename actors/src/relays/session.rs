@@ -319,6 +319,11 @@ impl EffectHandler<Session> for SessionHandler {
                 self.tell(connection, NodeRequest::Unregister { link, generation }, me);
             }
             Effect::Ping { connection, sequence } => self.ping(connection, sequence, me),
+            Effect::PingOverdue { connection } => {
+                if let Some(connection) = self.context.node.connections.get(connection) {
+                    self.context.socket.ping_overdue(connection.remote_address());
+                }
+            }
             Effect::ForwardRevocations { connection } => self.pass_on(connection, me),
             Effect::FetchRevocations { connection } => self.fetch(connection, me),
             Effect::Applied { version } => self.context.relay_applied(self.relay, version),

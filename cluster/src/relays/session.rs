@@ -45,6 +45,9 @@ pub struct Session {
     pub endpoints: BTreeMap<LinkId, Endpoint>,
     /// Pings sent in this session.
     pub pings: u64,
+    /// Whether none was answered since the last one was sent.
+    #[serde(default)]
+    pub awaits_pong: bool,
     /// What the relay reports to have applied.
     pub applied: Version,
     /// The newest of this node's revocations.
@@ -104,6 +107,7 @@ impl Session {
             policy: Version(0),
             endpoints: BTreeMap::new(),
             pings: 0,
+            awaits_pong: false,
             applied: Version(0),
             revocations: Version(0),
         }
@@ -138,6 +142,7 @@ impl Session {
         self.phase = Phase::Waiting;
         self.last_error = Some(reason);
         self.round_trip_us = None;
+        self.awaits_pong = false;
         self.applied = Version(0);
         for endpoint in self.endpoints.values_mut() {
             endpoint.registered = None;
@@ -256,6 +261,10 @@ impl Session {
         match (timer, self.phase) {
             (Timer::Retry, Phase::Waiting) => self.dial(effects),
             (Timer::Ping, Phase::Up { connection }) => {
+                if self.awaits_pong {
+                    effects.push(Effect::PingOverdue { connection });
+                }
+                self.awaits_pong = true;
                 self.pings += 1;
                 effects.push(Effect::Ping { connection, sequence: self.pings });
                 effects.push(start_ping());
@@ -334,6 +343,7 @@ impl Behavior for Session {
             Event::Pong { connection, round_trip_us } => {
                 if self.connection() == Some(connection) {
                     self.round_trip_us = Some(round_trip_us);
+                    self.awaits_pong = false;
                     effects.push(Effect::Measured { round_trip_us });
                 }
             }

@@ -58,8 +58,11 @@ pub enum Event {
     Sent,
     /// Some time has passed.
     Tick,
-    /// Packets of a circuit do not get through there.
-    Suspected,
+    /// Probes of a circuit or pings of a session do not get through there.
+    Suspected {
+        /// For how long that is known.
+        silence: Duration,
+    },
     /// A packet has come back over UDP.
     ReceivedUdp,
     /// One has come back over TCP.
@@ -116,13 +119,13 @@ impl TcpFallback {
                 self.follow(now)
             }
             Event::Tick => self.follow(now).or_else(|| self.is_suspected.then_some(Effect::Probe)),
-            Event::Suspected => {
-                if self.is_idle() {
-                    self.is_suspected = true;
-                    self.unanswered.get_or_insert(now);
-                }
-                None
+            Event::Suspected { silence } if self.is_idle() => {
+                let since = MonotonicTime(now.0.saturating_sub(silence.as_nanos() as u64));
+                self.unanswered = Some(self.unanswered.map_or(since, |unanswered| unanswered.min(since)));
+                self.is_suspected = true;
+                self.follow(now)
             }
+            Event::Suspected { .. } => None,
             Event::ReceivedUdp if self.is_suspected => None,
             Event::ProbeAnswered if matches!(self.phase, Phase::Tcp { .. }) => {
                 (self.phase, self.unanswered) = (Phase::Returning { until: now.saturating_add(TCP_LINGER) }, None);
@@ -286,6 +289,23 @@ mod tests {
             ],
         );
         assert!(!fallback.uses_tcp(true) && fallback.is_idle());
+    }
+
+    #[test]
+    fn after_an_overdue_ping_only_the_answer_to_a_probe_keeps_udp() {
+        let answered = (1_100, Event::ProbeAnswered, Some(Effect::Disconnect));
+        for (last, uses_tcp) in [((1_520, Event::Tick, Some(Effect::Repeat)), true), (answered, false)] {
+            let mut fallback = TcpFallback::default();
+            let steps = [
+                (900, Event::ReceivedUdp, None),
+                (1_000, Event::Suspected { silence: UDP_SILENCE_MAX }, Some(Effect::Connect)),
+                (1_020, Event::Connected, Some(Effect::Probe)),
+                (1_030, Event::ReceivedUdp, None),
+                last,
+            ];
+            play(&mut fallback, &steps);
+            assert_eq!(fallback.uses_tcp(false), uses_tcp);
+        }
     }
 
     #[test]

@@ -32,7 +32,7 @@ use postroad_cluster::{
     limits::{
         CIRCUIT_CHANNELS_MAX, CIRCUIT_EVENTS, CIRCUIT_IDLE_EXTRA, CIRCUIT_KEEPALIVE, CIRCUIT_PACKET_BYTES,
         CIRCUIT_ROUND_TRIP_UNKNOWN, CIRCUIT_SEND_WINDOW_BYTES, CIRCUITS_MAX, FLOW_WINDOW_BYTES, RECEIVE_PAYLOADS,
-        TUNNELS_WAITING_MAX,
+        SESSION_PING_INTERVAL, TUNNELS_WAITING_MAX,
     },
     relays::circuit::{Circuit, Event, MoveReason},
 };
@@ -328,6 +328,13 @@ impl NodeSocket {
     /// The channels over which a circuit's packets get through now.
     pub fn usable_channels(&self, key: CircuitKey) -> Vec<UsableChannel> {
         self.cell(key).map(|circuit| circuit.usable_channels()).unwrap_or_default()
+    }
+
+    /// A session's ping to this address has had no answer for a second: TCP is tried at once.
+    pub fn ping_overdue(&self, address: SocketAddr) {
+        if let Some(fallback) = &self.common.fallback {
+            fallback.suspect(address, SESSION_PING_INTERVAL);
+        }
     }
 
     /// For how long packets to an address have travelled over TCP, if they do.

@@ -77,6 +77,25 @@ fn a_firewall_that_only_lets_no_udp_out_is_noticed_as_soon() {
     }
 }
 
+// Without circuits only the pings of its sessions tell a node of that.
+#[test]
+fn a_node_without_links_notices_that_firewall_too() {
+    for after_ms in (2_000..3_000).step_by(125) {
+        run(move || async move {
+            let fleet = Fleet::new(206, PathCondition::default(), 1).await;
+            let node = fleet.relays[1];
+            tokio::time::sleep(ms(after_ms)).await;
+            let before = fleet.session(node, AMS).generation;
+            let blocked = PathCondition { udp_blocked: true, ..PathCondition::default() };
+            fleet.world.fabric.set(fleet.world.hosts[node].host, fleet.world.hosts[AMS].host, blocked);
+            let took = until("its packets travel over TCP", seconds(3), || over_tcp(&fleet, node) == 1).await;
+            println!("TCP after {took:?}");
+            tokio::time::sleep(seconds(5)).await;
+            assert_eq!(fleet.session(node, AMS).generation, before, "the session has lasted");
+        });
+    }
+}
+
 // A relay that vanishes without a word is left over TCP as well.
 #[test]
 fn a_silent_relay_is_left_over_tcp() {

@@ -195,6 +195,11 @@ pub enum Effect {
         /// Why.
         reason: String,
     },
+    /// A ping has had no answer until the next one: have the socket find out whether UDP still gets to the relay.
+    PingOverdue {
+        /// The connection.
+        connection: u64,
+    },
 }
 
 impl postroad_core::behavior::Event for Event {

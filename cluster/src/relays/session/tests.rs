@@ -48,6 +48,17 @@ fn a_session_that_ends_is_dialled_again_with_its_endpoints() {
 }
 
 #[test]
+fn a_ping_is_overdue_when_the_next_one_is_sent() {
+    let mut session = up();
+    let is_overdue =
+        |session: &mut Session| on(session, Event::Timer(Timer::Ping)).contains(&Effect::PingOverdue { connection: 1 });
+    assert!(!is_overdue(&mut session));
+    on(&mut session, Event::Pong { connection: 1, round_trip_us: 5 });
+    assert!(!is_overdue(&mut session));
+    assert!(is_overdue(&mut session));
+}
+
+#[test]
 fn what_belongs_to_an_old_connection_changes_nothing() {
     let mut session = up();
     let before = session.clone();

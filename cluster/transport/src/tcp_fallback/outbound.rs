@@ -11,6 +11,7 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
     task::{Context, Poll},
+    time::Duration,
 };
 
 use postroad_cluster::{
@@ -115,11 +116,11 @@ impl OutboundSocket {
         Self { ticker: tokio::spawn(tick(Arc::clone(&shared))), shared }
     }
 
-    /// Finds out whether UDP gets to an address, whatever comes from there.
-    pub(crate) fn suspect(&self, address: SocketAddr) {
+    /// Finds out whether UDP gets to an address, whatever comes from there; it may not have for so long.
+    pub(crate) fn suspect(&self, address: SocketAddr, silence: Duration) {
         let (shared, address) = (&self.shared, canonical(address));
         if let Some(peer) = shared.peers().get_mut(&address)
-            && let Some(effect) = peer.fallback.on(shared.clock.now(), Event::Suspected)
+            && let Some(effect) = peer.fallback.on(shared.clock.now(), Event::Suspected { silence })
         {
             shared.carry_out(address, peer, effect);
         }

@@ -183,7 +183,7 @@ impl Inner {
             }
             Effect::RelaySuspected { relay } => {
                 if let Some((fallback, channel)) = self.common.fallback.as_ref().zip(self.channels.get(&relay)) {
-                    fallback.suspect(channel.address);
+                    fallback.suspect(channel.address, Duration::ZERO);
                 }
                 self.common.tell(CircuitEvent::ChannelSilent { circuit, relay });
             }
