@@ -128,6 +128,11 @@ fn sessions(text: &mut Text, stats: &NodeStats) {
     for session in &stats.ways {
         family.value(&[("relay", &session.relay.to_string())], u8::from(session.up));
     }
+    let help = "Whether packets to a relay travel over TCP, since UDP gets no answer.";
+    let mut family = text.family("postroad_session_over_tcp", "gauge", help);
+    for session in &stats.ways {
+        family.value(&[("relay", &session.relay.to_string())], u8::from(session.over_tcp));
+    }
     let mut family = text.family("postroad_session_round_trip_seconds", "gauge", "The last round trip to a relay.");
     for session in &stats.ways {
         if let Some(us) = session.round_trip_us {

@@ -42,6 +42,9 @@ pub struct SessionStats {
     pub relay: NodeId,
     /// Whether the session is established.
     pub up: bool,
+    /// Whether its packets travel over TCP.
+    #[serde(default)]
+    pub over_tcp: bool,
     /// Its last round trip, in microseconds.
     pub round_trip_us: Option<u64>,
     /// Why the last attempt or session ended.
@@ -147,6 +150,7 @@ fn session_stats(session: &Session) -> SessionStats {
     SessionStats {
         relay: session.relay,
         up: session.up,
+        over_tcp: session.over_tcp_seconds.is_some(),
         round_trip_us: session.round_trip_us,
         last_error: session.last_error.clone().filter(|_| !session.up),
     }
@@ -212,7 +216,8 @@ mod tests {
     #[test]
     fn a_node_reports_itself_and_no_more_than_it_may() {
         let mut stats = card("bad", 0).heard.stats.unwrap();
-        let session = SessionStats { relay: NodeId(1), up: true, round_trip_us: None, last_error: None };
+        let session =
+            SessionStats { relay: NodeId(1), up: true, over_tcp: false, round_trip_us: None, last_error: None };
         (stats.id, stats.ways, stats.turns) = (NodeId(1), vec![session; 80_000], vec![1; 80_000]);
         let stats = stats.checked(NodeId(7));
         assert_eq!((stats.id, stats.ways.len(), stats.turns.len()), (NodeId(7), SHOWN_MAX, ROWS_SECONDS));
