@@ -103,7 +103,8 @@ fn refusals(text: &mut Text, stats: &NodeStats) {
 }
 
 fn stalls(text: &mut Text, stats: &NodeStats) {
-    let help = "How long flows stalled when their circuit left a silent relay or had none, by cause.";
+    let help =
+        "How long flows stalled when their circuit left a silent relay or had none, or their lane was lost, by cause.";
     let mut family = text.family("postroad_flow_stall_seconds", "histogram", help);
     for stall in &stats.flows.stalls {
         family.histogram(&[("cause", &stall.cause)], &stall.within_ms, stall.count, stall.sum_us as f64 / 1e6);
@@ -146,7 +147,7 @@ fn sessions(text: &mut Text, stats: &NodeStats) {
         }
     }
     let mut family =
-        text.family("postroad_relay_flows", "gauge", "Open flows of this node by the relay that carries them.");
+        text.family("postroad_relay_flows", "gauge", "Open flows of this node by the relay of their circuit.");
     for (relay, flows) in flows {
         family.value(&[("relay", &relay)], flows);
     }

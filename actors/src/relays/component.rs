@@ -18,7 +18,10 @@ use postroad_cluster::{
     snapshot::ActiveSnapshot,
 };
 use postroad_core::supervision::Restart;
-use postroad_runtime::supervisor::{AddError, ChildSpec, SupervisorHandle};
+use postroad_runtime::{
+    locks::lock,
+    supervisor::{AddError, ChildSpec, SupervisorHandle},
+};
 
 use super::{
     RelaysContext,
@@ -216,6 +219,7 @@ impl RelaysContext {
     fn carried(&self) -> (BTreeMap<NodeId, RelayLoad>, Vec<CircuitReport>) {
         let flows = self.flows.by_circuit();
         let (mut loads, mut circuits) = (BTreeMap::<NodeId, RelayLoad>::new(), Vec::new());
+        let mut relay_of = BTreeMap::new();
         for key in self.socket.circuits() {
             let Ok(status) = self.socket.status(key) else { continue };
             let flows = flows.get(&key).copied().unwrap_or_default();
@@ -223,10 +227,16 @@ impl RelaysContext {
                 let load = loads.entry(relay).or_default();
                 load.circuits += 1;
                 load.flows += flows;
+                relay_of.insert((key.peer, key.circuit), relay);
             }
             if status.connected && circuits.len() < REPORT_CIRCUITS_MAX {
                 let relay = status.relay.filter(|_| !status.stranded);
                 circuits.push(CircuitReport { peer: key.peer, circuit: key.circuit, relay, flows });
+            }
+        }
+        for (path, flow) in lock(&self.flows.lanes.table).flows() {
+            if relay_of.get(&(path.peer, flow.circuit)) != Some(&path.relay) {
+                loads.entry(path.relay).or_default().flows += 1;
             }
         }
         (loads, circuits)

@@ -116,7 +116,7 @@ pub struct Flows {
     pub requests: HttpRequests,
     /// Tunnels that were refused, here or by the other end.
     pub refusals: RefusalCounts,
-    /// How long flows stood still when their circuits moved.
+    /// How long flows stood still when their circuits moved or their lanes were lost.
     pub stalls: StallCounts,
 }
 

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 
 use postroad_cluster::{
     refusal::Code,
-    relays::{circuit::MoveReason, stall::Stalls},
+    relays::stall::{StallCause, Stalls},
 };
 use postroad_runtime::locks::lock;
 
@@ -64,12 +64,12 @@ impl RefusalCounts {
     }
 }
 
-/// Stalls of the node's circuits since it started.
+/// Stalls of the node's circuits and lanes since it started.
 #[derive(Debug, Default)]
 pub struct StallCounts(Mutex<Stalls>);
 
 impl StallCounts {
-    pub(crate) fn note(&self, cause: MoveReason, duration: Duration) {
+    pub(crate) fn note(&self, cause: StallCause, duration: Duration) {
         lock(&self.0).record(cause, duration);
     }
 

@@ -15,6 +15,7 @@ use postroad_cluster::{
     relays::{
         circuit::MoveReason,
         peer::{ChannelTokens, Effect, Event, Peer, Timer},
+        stall::StallCause,
         wire::session::{NodeRequest, NodeResponse},
     },
 };
@@ -243,7 +244,7 @@ pub(crate) async fn dispatch_events(
             }
             CircuitEvent::Stalled { circuit: key, reason, duration } => {
                 tracing::info!(peer = %key.peer, ?reason, ms = duration.as_millis() as u64, "flows resumed after a stall");
-                context.flows.stalls.note(reason, duration);
+                context.flows.stalls.note(StallCause::Circuit(reason), duration);
                 continue;
             }
             CircuitEvent::Challenged { from, challenge } => {

@@ -85,7 +85,7 @@ pub struct Progress {
     pub phase: Phase,
     /// Circuits that the relay still carries.
     pub circuits: u64,
-    /// Flows on them.
+    /// Flows on them, and those with a lane through it.
     pub flows: u64,
     /// Nodes that have not reported their load there since the drain began.
     pub unreported: BTreeSet<NodeId>,
@@ -96,7 +96,7 @@ pub struct Progress {
 pub struct RelayLoad {
     /// Circuits.
     pub circuits: u64,
-    /// Flows on them.
+    /// Flows on them, and those with a lane through it.
     pub flows: u64,
 }
 

@@ -101,6 +101,35 @@ fn a_lane_that_is_lost_costs_a_moment_and_no_byte() {
             assert!(gap <= ms(gap_max), "{reason}: {gap:?}");
             assert_eq!(lanes(&fleet, web).ended, [(reason.to_owned(), 1)].into());
             assert_ne!(lane_relay(&fleet).await, before);
+
+            // RP-55: what the application has felt is counted.
+            let stalls = fleet.status(web).flows.stalls;
+            let counted = stalls.iter().find(|stall| stall.cause == format!("lane-{reason}"));
+            assert_eq!(counted.map(|stall| stall.count), (reason != "draining").then_some(1), "{stalls:?}");
+            assert!(
+                counted.is_none_or(|stall| gap.abs_diff(Duration::from_micros(stall.sum_us)) <= ms(30)),
+                "{stalls:?}"
+            );
+        });
+    }
+}
+
+// RP-40, RP-55: a relay that carries a flow's bytes is not shown as empty, and its drain waits for them.
+#[test]
+fn a_flow_counts_at_the_relay_of_its_lane() {
+    for relays in [0, 1] {
+        run(move || async move {
+            let mut fleet = Fleet::new(219, PathCondition::default(), relays).await;
+            let mut flow = fleet.open().await;
+            transfer(&mut flow, 2 * MIB).await;
+            // Until both ends have reported, fast enough to keep the lane.
+            for _ in 0..12 {
+                transfer(&mut flow, MIB / 2).await;
+                sleep(ms(450)).await;
+            }
+            lane_relay(&fleet).await;
+            let flows: Vec<_> = fleet.fleet_status().relays.list.iter().map(|relay| relay.flows).collect();
+            assert_eq!(flows, vec![Some(1); relays + 1], "once at each relay, whether or not its circuit is there too");
         });
     }
 }

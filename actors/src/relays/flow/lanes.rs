@@ -17,8 +17,9 @@ use postroad_cluster::{
         lane::{
             LaneEnd,
             sender::RelayState,
-            table::{LanePath, LaneTable},
+            table::{LaneFlow, LanePath, LaneTable},
         },
+        stall::StallCause,
         wire::{
             flow::{LaneFrame, ResetCode},
             session::{NodeRequest, NodeResponse},
@@ -97,9 +98,16 @@ struct ListedLane {
 
 impl ListedLane {
     /// Nothing if the node has no memory for another lane.
-    fn new(context: Arc<RelaysContext>, circuit: Arc<Circuit>, channel: UsableChannel, sends: bool) -> Option<Self> {
+    fn new(
+        context: Arc<RelaysContext>,
+        circuit: Arc<Circuit>,
+        stream: u64,
+        channel: UsableChannel,
+        sends: bool,
+    ) -> Option<Self> {
         let path = LanePath { peer: circuit.key.peer, relay: channel.relay };
-        let number = lock(&context.flows.lanes.table).add(path, sends)?;
+        let flow = LaneFlow { circuit: circuit.key.circuit, stream };
+        let number = lock(&context.flows.lanes.table).add(path, flow, sends)?;
         Some(Self { context, circuit, channel, number, end: None, stream_guard: None })
     }
 
@@ -232,6 +240,10 @@ impl LaneOwner for ListedLane {
         });
     }
 
+    fn stalled(&self, reason: LaneEnd, duration: Duration) {
+        self.context.flows.stalls.note(StallCause::Lane(reason), duration);
+    }
+
     fn resize(&self, bytes: usize) -> usize {
         self.table().resize(self.number, bytes)
     }
@@ -285,7 +297,7 @@ fn choose(context: &RelaysContext, circuit: &Circuit) -> Option<UsableChannel> {
 /// Opens a lane to the other end of a flow.
 async fn open(context: Arc<RelaysContext>, circuit: Arc<Circuit>, flow: u64) -> Option<Box<Lane>> {
     let channel = choose(&context, &circuit)?;
-    let listed = ListedLane::new(context, circuit, channel, true)?;
+    let listed = ListedLane::new(context, circuit, flow, channel, true)?;
     match listed.connect_sender(flow).await {
         Ok((tcp, stream)) => return listed.into_lane(tcp, stream),
         Err(OpenError::Declined) => {}
@@ -299,7 +311,7 @@ pub(super) async fn accept(context: &Arc<RelaysContext>, mut guard: StreamGuard,
     let circuit = Arc::clone(guard.circuit());
     let slot = lock(&context.flows.lanes.slots).get(&(circuit.key, frame.flow)).and_then(LaneSlot::reserve);
     let channel = context.socket.usable_channels(circuit.key).into_iter().find(|it| it.relay == frame.relay);
-    let listed = channel.and_then(|channel| ListedLane::new(Arc::clone(context), circuit, channel, false));
+    let listed = channel.and_then(|channel| ListedLane::new(Arc::clone(context), circuit, frame.flow, channel, false));
     let Some((slot, mut listed)) = slot.zip(listed) else { return stream.end(ResetCode::NoLane) };
     let connected = listed.in_time(listed.connect_receiver(frame.token, &mut stream), OpenError::PeerAbsent).await;
     let Ok(tcp) = connected else { return stream.end(ResetCode::NotConnected) };

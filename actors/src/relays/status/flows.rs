@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use postroad_cluster::{histogram::Histogram, limits::STALL_BOUNDS_MS, relays::circuit::MoveReason};
+use postroad_cluster::{histogram::Histogram, limits::STALL_BOUNDS_MS, relays::stall::StallCause};
 use serde::{Deserialize, Serialize};
 
 use super::lanes::{Lanes, lanes};
 use crate::{component::StatusInput, relays::RelaysContext};
 
-/// How long flows stalled when their circuit left a silent relay, or had none: from the last acknowledgement before
-/// that to the first one after it.
+/// How long flows stalled when their circuit left a silent relay or had none, or their lane was lost: from the last
+/// acknowledgement before that to the first answer after it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stall {
-    /// Why the circuit left its relay.
+    /// Why the circuit or the lane left its relay.
     pub cause: String,
     /// How often.
     pub count: u64,
@@ -52,9 +52,9 @@ pub struct Flows {
     pub fleet: Option<u64>,
 }
 
-fn stall((cause, histogram): (MoveReason, &Histogram)) -> Stall {
+fn stall((cause, histogram): (StallCause, &Histogram)) -> Stall {
     Stall {
-        cause: cause.as_str().to_owned(),
+        cause: cause.to_string(),
         count: histogram.count(),
         sum_us: histogram.sum().as_micros() as u64,
         within_ms: histogram.within_ms(&STALL_BOUNDS_MS),

@@ -84,6 +84,8 @@ pub enum Effect {
     Probe,
     /// Resets the connection.
     Disconnect,
+    /// Counts that the flow has stood still for so long, since the lane was lost.
+    Stalled(LaneEnd, Duration),
     /// Writes the records from this offset on to the control stream, if there are any. That is the last effect.
     Resend(u64),
 }
@@ -204,6 +206,9 @@ impl Sender {
             {
                 if self.end.is_none() || offset < self.sealed {
                     self.abort(LaneEnd::Broken, effects);
+                }
+                if let Some(reason) = self.end.filter(|_| offset < self.sealed && self.awaits_ack()) {
+                    effects.push(Effect::Stalled(reason, now.duration_since(self.silent_since)));
                 }
                 self.is_settled = true;
                 effects.push(Effect::Resend(offset));

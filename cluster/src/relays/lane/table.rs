@@ -1,13 +1,13 @@
 //! The lanes of a node: how they share its memory, and which relay gets the next one.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_core::time::MonotonicTime;
 
 use super::LaneEnd;
 use crate::{
-    id::NodeId,
+    id::{CircuitId, NodeId},
     limits::{LANE_FARTHER_MAX, LANE_RECEIVE_BYTES, LANE_WINDOW_BYTES_MIN, LANES_BYTES_MAX, LANES_BYTES_PER_PEER_MAX},
 };
 
@@ -20,11 +20,22 @@ pub struct LanePath {
     pub relay: NodeId,
 }
 
+/// The flow of a lane, among those with one peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LaneFlow {
+    /// Its circuit.
+    pub circuit: CircuitId,
+    /// The number of its stream there.
+    pub stream: u64,
+}
+
 /// One lane of this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lane {
     /// Where it leads.
     pub path: LanePath,
+    /// Its flow.
+    pub flow: LaneFlow,
     /// Whether this node is its sender.
     pub sends: bool,
     /// The memory that it may take.
@@ -54,14 +65,20 @@ impl LaneTable {
         self.lanes.values()
     }
 
+    /// The flows that lanes carry, each once for a path.
+    #[must_use]
+    pub fn flows(&self) -> BTreeSet<(LanePath, LaneFlow)> {
+        self.lanes().filter(|lane| lane.bytes > 0).map(|lane| (lane.path, lane.flow)).collect()
+    }
+
     /// Lists a lane with the least memory that it needs, and returns its number; nothing if there is no room.
-    pub fn add(&mut self, path: LanePath, sends: bool) -> Option<u64> {
+    pub fn add(&mut self, path: LanePath, flow: LaneFlow, sends: bool) -> Option<u64> {
         let memory_bytes = if sends { LANE_WINDOW_BYTES_MIN } else { LANE_RECEIVE_BYTES };
         if self.free_bytes(path.peer) < memory_bytes {
             return None;
         }
         self.last += 1;
-        self.lanes.insert(self.last, Lane { path, sends, memory_bytes, bytes: 0 });
+        self.lanes.insert(self.last, Lane { path, flow, sends, memory_bytes, bytes: 0 });
         Some(self.last)
     }
 
@@ -135,6 +152,7 @@ mod tests {
     use super::*;
 
     const NOW: MonotonicTime = MonotonicTime::ZERO;
+    const FLOW: LaneFlow = LaneFlow { circuit: CircuitId(1), stream: 0 };
 
     const fn path(peer: u64, relay: u64) -> LanePath {
         LanePath { peer: NodeId(peer), relay: NodeId(relay) }
@@ -143,13 +161,13 @@ mod tests {
     #[test]
     fn lanes_share_one_budget_of_which_no_peer_gets_all() {
         let mut table = LaneTable::default();
-        let [one, other] = [2, 3].map(|peer| table.add(path(peer, 7), true).unwrap());
+        let [one, other] = [2, 3].map(|peer| table.add(path(peer, 7), FLOW, true).unwrap());
         assert_eq!(table.resize(one, usize::MAX), LANES_BYTES_PER_PEER_MAX);
-        assert_eq!(table.add(path(2, 7), false), None);
+        assert_eq!(table.add(path(2, 7), FLOW, false), None);
         table.resize(other, usize::MAX);
-        assert_eq!(table.add(path(4, 7), false), None);
+        assert_eq!(table.add(path(4, 7), FLOW, false), None);
         assert_eq!(table.resize(one, LANE_WINDOW_BYTES_MIN), LANE_WINDOW_BYTES_MIN);
-        assert!(table.add(path(4, 7), true).is_some());
+        assert!(table.add(path(4, 7), FLOW, true).is_some());
     }
 
     #[test]

@@ -24,6 +24,8 @@ pub trait LaneOwner: Send + Sync {
     fn probe(&self);
     /// The sender has given the connection up.
     fn disconnected(&self);
+    /// The flow has stood still for so long, since the lane was lost.
+    fn stalled(&self, reason: LaneEnd, duration: Duration);
     /// Asks for so much memory, and returns what the lane gets.
     fn resize(&self, bytes: usize) -> usize;
     /// Counts bytes of the application.

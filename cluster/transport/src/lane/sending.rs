@@ -143,6 +143,7 @@ impl Sending {
                     lane.disconnect();
                     lane.owner.disconnected();
                 }
+                Effect::Stalled(reason, duration) => lane.owner.stalled(reason, duration),
                 Effect::Resend(offset) => {
                     ring.rewind(offset)?;
                     self.resends = true;

@@ -1,6 +1,6 @@
 //! The sending end as tables: events in, effects out.
 
-use Effect::{Disconnect, Release, Resend, Send};
+use Effect::{Disconnect, Release, Resend, Send, Stalled};
 use Event::{Acknowledged, ApplicationEnded, Broken, Sealed, Tick};
 use Message::{Abort, Busy, End, Received, Started};
 
@@ -35,7 +35,8 @@ fn sending(bytes: usize) -> Sender {
 #[test]
 fn what_has_not_arrived_is_sent_again_however_a_lane_ends() {
     let received = |offset| Event::Message(Received(offset));
-    let lost = |from| vec![Send(End(90)), Send(Abort), Disconnect, Resend(from)];
+    let cut = vec![Send(End(90)), Send(Abort), Disconnect, Resend(90)];
+    let lost = [&cut[..3], &[Stalled(LaneEnd::Broken, Duration::from_millis(1)), Resend(40)]].concat();
     let whole = vec![Send(End(90)), Resend(90)];
     let drains = Tick(RelayState { drains: true, ..WELL });
     let shared = Tick(RelayState { is_shared: true, ..WELL });
@@ -43,10 +44,10 @@ fn what_has_not_arrived_is_sent_again_however_a_lane_ends() {
         ("the last acknowledgement is lost", vec![ApplicationEnded, received(90)], whole.clone(), LaneEnd::Finished),
         ("the circuit comes", vec![shared, received(90)], whole.clone(), LaneEnd::Moved),
         ("the relay drains", vec![drains, received(90)], whole, LaneEnd::Draining),
-        ("the receiver notices a loss", vec![received(40)], lost(40), LaneEnd::Broken),
-        ("both notice it at once", vec![Broken, received(40)], lost(40), LaneEnd::Broken),
-        ("it is cut short at its end", vec![ApplicationEnded, received(40)], lost(40), LaneEnd::Broken),
-        ("nothing was under way", vec![received(90)], lost(90), LaneEnd::Broken),
+        ("the receiver notices a loss", vec![received(40)], lost.clone(), LaneEnd::Broken),
+        ("both notice it at once", vec![Broken, received(40)], lost.clone(), LaneEnd::Broken),
+        ("it is cut short at its end", vec![ApplicationEnded, received(40)], lost, LaneEnd::Broken),
+        ("nothing was under way", vec![received(90)], cut, LaneEnd::Broken),
     ];
     for (name, events, expected, end) in cases {
         let mut sender = sending(90);
