@@ -16,10 +16,7 @@ mod host;
 pub mod tcp;
 pub mod udp;
 
-pub use self::{
-    condition::{PathCondition, QUEUE_DELAY_MAX},
-    host::SimNetwork,
-};
+pub use self::{condition::PathCondition, host::SimNetwork};
 
 /// A host of the world: one node runs on it, one incarnation at a time. Its address is 10.0.x.y.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -405,8 +402,9 @@ impl Inner {
         let mut leaves = begin;
         let nanos = (bytes.len() as u64 * 1_000_000_000).checked_div(condition.bytes_per_second);
         if let Some(nanos) = nanos {
+            let path = if condition.is_uplink { (path.0, path.0) } else { path };
             let free_at = self.path_free_at.get(&path).copied().unwrap_or(begin).max(begin);
-            if free_at.duration_since(begin) > QUEUE_DELAY_MAX {
+            if free_at.duration_since(begin) > condition.queue_delay_max {
                 return;
             }
             leaves = free_at + Duration::from_nanos(nanos);

@@ -42,6 +42,8 @@ mod relays;
 mod revocation;
 #[path = "cases/sessions.rs"]
 mod sessions;
+#[path = "cases/slow_uplink.rs"]
+mod slow_uplink;
 #[path = "cases/status.rs"]
 mod status;
 #[path = "cases/support.rs"]

@@ -157,7 +157,11 @@ pub const CIRCUIT_SEND_WINDOW_BYTES: u64 = 16 << 20;
 /// The first congestion window of a circuit and after each move: some 45 packets, what large sites send at once.
 pub const CIRCUIT_FIRST_WINDOW_BYTES: u64 = 64 << 10;
 
-/// Sends beyond that window after a move, each for packets that arrived: acknowledgements of what is sent again, of
+/// A transfer slows down where its packets wait in queues for longer. Some modems queue for seconds, and the pings of sessions
+/// wait there too. The queue has doubled by the time that shows, and must still be shorter than what makes a circuit leave its relay.
+pub const QUEUE_DELAY_MAX: Duration = Duration::from_millis(250);
+
+/// Sends beyond the first window after a move, each for packets that arrived: acknowledgements of what is sent again, of
 /// which a path of 100 ms needs a few for each round trip.
 pub const CIRCUIT_WINDOW_OVERSHOOT_MAX: u32 = 64;
 

@@ -33,6 +33,13 @@ pub const LANE_WINDOW_BYTES_MIN: usize = 2 * LANE_ACK_BYTES as usize;
 /// The largest window: 400 MB/s with a round trip of 80 ms.
 pub const LANE_WINDOW_BYTES_MAX: usize = 32 << 20;
 
+/// A lane has no more under way than arrives within this time and a round trip. TCP alone would fill any queue, and behind
+/// one of some seconds the node loses its sessions.
+pub const LANE_QUEUE_DELAY_MAX: Duration = Duration::from_millis(500);
+
+/// What it may always have under way, since the queue may be somebody else's: a second of the slowest lane.
+pub const LANE_IN_FLIGHT_BYTES_MIN: u64 = LANE_AFTER_BYTES / LANE_RATE_HYSTERESIS;
+
 /// The buffer of the receiving end: a record may begin anywhere in its first half.
 pub const LANE_RECEIVE_BYTES: usize = 2 * LANE_RECORD_BYTES_MAX;
 

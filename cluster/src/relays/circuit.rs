@@ -45,6 +45,9 @@ pub struct Circuit {
     duplicate: Option<DuplicatePath>,
     channels: BTreeMap<NodeId, Channel>,
     failure_detector: FailureDetector,
+    /// The round trip that QUIC measures while data is in flight, else zero.
+    #[serde(default)]
+    data_round_trip: Duration,
     /// The circuit's relay is silent and no other was a candidate.
     has_no_relay: bool,
     moved: MonotonicTime,
@@ -67,6 +70,7 @@ impl Circuit {
             duplicate: None,
             channels: BTreeMap::new(),
             failure_detector: FailureDetector::default(),
+            data_round_trip: Duration::ZERO,
             has_no_relay: false,
             moved: now,
             moves: 0,
@@ -136,7 +140,8 @@ impl Circuit {
     /// When the next [`Event::Tick`] is due.
     #[must_use]
     pub fn next_due(&self, now: MonotonicTime) -> MonotonicTime {
-        let channels = self.channels.values().map(Channel::next_due).min().unwrap_or(MonotonicTime::NEVER);
+        let channels = self.channels.values().map(|channel| channel.next_due(self.data_round_trip));
+        let channels = channels.min().unwrap_or(MonotonicTime::NEVER);
         let rounds = if self.channels.is_empty() { MonotonicTime::NEVER } else { self.round_at };
         let double = self.duplicate.as_ref().map_or(MonotonicTime::NEVER, |double| double.until);
         // Without a relay there is nothing to choose: only probes can end that, and they have their own times.
@@ -235,10 +240,10 @@ impl Circuit {
 
     fn tick(&mut self, now: MonotonicTime, counters: TransportCounters, effects: &mut Vec<Effect>) {
         self.detect_failure(now, counters, effects);
-        let packet_bytes = self.packet_bytes;
+        self.data_round_trip = counters.round_trip.filter(|_| counters.in_flight).unwrap_or_default();
         let mut unanswered = false;
         for (relay, channel) in &mut self.channels {
-            let lost = channel.expire(now, packet_bytes);
+            let lost = channel.expire(now, self.packet_bytes, self.data_round_trip);
             unanswered |= lost && self.path.relay == Some(*relay) && channel.missed_in_row() >= PATH_PROBE_MISSES_MAX;
         }
         if unanswered && self.chooses() && !self.has_no_relay {

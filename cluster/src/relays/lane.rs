@@ -15,13 +15,14 @@
 //!
 //! Only the flow's own stream ends a flow. So a relay can delay a lane or cut it, and shorten nothing.
 //!
-//! - [`sender`], [`receiver`]: the two ends
+//! - [`sender`], [`receiver`]: the two ends; `queue_limit`: how much may be under way on a slow path
 //! - [`pairing`]: how a relay joins them
 //! - [`table`]: the lanes of a node: their memory and their relays
 //!
 //! The transport drives these behaviors itself: there is an event for each record.
 
 pub mod pairing;
+mod queue_limit;
 pub mod receiver;
 pub mod sender;
 pub mod table;

@@ -1,5 +1,5 @@
-//! Congestion control of a circuit: Cubic that starts over at each move and does not treat the losses of a dead relay
-//! as congestion; and the feedback by which the circuit's socket knows what is in flight.
+//! Congestion control of a circuit: Cubic that starts over at each move, does not treat the losses of a dead relay as
+//! congestion, and does a long queue; and the feedback by which the circuit's socket knows what is in flight.
 //!
 //! quinn sends no acknowledgement while it has data for which the window has no room. After a move the data in flight,
 //! which the resend buffer sends again, exceeds the new window: with data in both directions each end would wait for
@@ -17,10 +17,10 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
-    time::Instant,
+    time::{Duration, Instant},
 };
 
-use postroad_cluster::limits::{CIRCUIT_FIRST_WINDOW_BYTES, CIRCUIT_WINDOW_OVERSHOOT_MAX};
+use postroad_cluster::limits::{CIRCUIT_FIRST_WINDOW_BYTES, CIRCUIT_WINDOW_OVERSHOOT_MAX, QUEUE_DELAY_MAX};
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, Cubic, CubicConfig};
 use quinn_proto::RttEstimator;
 
@@ -157,6 +157,7 @@ impl ControllerFactory for CircuitControllerFactory {
             seen_moves: self.feedback.moves.load(Ordering::Acquire),
             feedback: Arc::clone(&self.feedback),
             moved: None,
+            round_trip_min: Duration::MAX,
             mtu: current_mtu,
             in_flight: 0,
             answered: 0,
@@ -174,6 +175,8 @@ struct CircuitController {
     seen_moves: u64,
     /// When the last move was noticed: at the latest when the first packet after it was built.
     moved: Option<Instant>,
+    /// The shortest round trip since then: that of the path without queues.
+    round_trip_min: Duration,
     mtu: u16,
     /// Bytes in flight, and what was sent since the last acknowledgements though it need not be acknowledged.
     in_flight: u64,
@@ -189,8 +192,23 @@ impl CircuitController {
         if moves != self.seen_moves {
             self.seen_moves = moves;
             self.moved = Some(now);
+            self.round_trip_min = Duration::MAX;
             self.beyond = CIRCUIT_WINDOW_OVERSHOOT_MAX;
             self.cubic = Cubic::new(Arc::clone(&self.config), now, self.mtu);
+        }
+    }
+
+    /// Whether a packet was sent on a path that is no longer used.
+    fn is_from_before_move(&self, sent: Instant) -> bool {
+        self.moved.is_some_and(|moved| sent < moved)
+    }
+
+    /// Takes a long wait of a packet for congestion. Not below the first window: the queue may be somebody else's.
+    fn check_delay(&mut self, now: Instant, sent: Instant) {
+        let round_trip = now.saturating_duration_since(sent);
+        self.round_trip_min = self.round_trip_min.min(round_trip);
+        if round_trip > self.round_trip_min + QUEUE_DELAY_MAX && self.cubic.window() > CIRCUIT_FIRST_WINDOW_BYTES {
+            self.cubic.on_congestion_event(now, sent, false, 0);
         }
     }
 
@@ -216,6 +234,9 @@ impl Controller for CircuitController {
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, app_limited: bool, rtt: &RttEstimator) {
         self.notice_move(now);
         self.feedback.acknowledged.fetch_add(1, Ordering::AcqRel);
+        if !self.is_from_before_move(sent) {
+            self.check_delay(now, sent);
+        }
         self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
     }
 
@@ -232,11 +253,9 @@ impl Controller for CircuitController {
         self.notice_move(now);
         self.feedback.on_lost(lost_bytes);
         self.in_flight = self.in_flight.saturating_sub(lost_bytes);
-        // The path that lost it is no longer used.
-        if self.moved.is_some_and(|moved| sent < moved) {
-            return;
+        if !self.is_from_before_move(sent) {
+            self.cubic.on_congestion_event(now, sent, is_persistent_congestion, lost_bytes);
         }
-        self.cubic.on_congestion_event(now, sent, is_persistent_congestion, lost_bytes);
     }
 
     fn on_mtu_update(&mut self, new_mtu: u16) {
@@ -271,8 +290,6 @@ impl Controller for CircuitController {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     fn controller() -> (Arc<CongestionFeedback>, Box<dyn Controller>, Instant) {

@@ -19,8 +19,12 @@ pub struct PathCondition {
     pub udp_blocked: bool,
     /// Whether ICMP errors get through. Without them a crash is as silent as a power failure.
     pub icmp: bool,
-    /// Bytes a second; 0 is no limit. Packets that would wait longer than [`QUEUE_DELAY_MAX`] are lost.
+    /// Bytes a second; 0 is no limit.
     pub bytes_per_second: u64,
+    /// Whether all such paths from the host share that rate and one queue, as behind a modem.
+    pub is_uplink: bool,
+    /// Packets that would wait longer for a slow path are lost.
+    pub queue_delay_max: Duration,
     /// The largest UDP payload in bytes; larger ones are dropped silently.
     pub payload_bytes_max: usize,
 }
@@ -28,8 +32,8 @@ pub struct PathCondition {
 /// What frames of 1,500 bytes carry.
 const ETHERNET_PAYLOAD_BYTES: usize = 1_472;
 
-/// How long packets may wait for a slow path: the buffer of an ordinary router.
-pub const QUEUE_DELAY_MAX: Duration = Duration::from_millis(200);
+/// The buffer of an ordinary router.
+const QUEUE_DELAY_MAX: Duration = Duration::from_millis(200);
 
 impl Default for PathCondition {
     fn default() -> Self {
@@ -42,6 +46,8 @@ impl Default for PathCondition {
             udp_blocked: false,
             icmp: false,
             bytes_per_second: 0,
+            is_uplink: false,
+            queue_delay_max: QUEUE_DELAY_MAX,
             payload_bytes_max: ETHERNET_PAYLOAD_BYTES,
         }
     }

@@ -36,6 +36,9 @@ pub(super) struct Channel {
     pub(super) avoided: bool,
     /// The smoothed round trip of probes, relay and peer included.
     pub(super) round_trip: Option<Duration>,
+    /// The round trip of the last one.
+    #[serde(default)]
+    last_round_trip: Duration,
     /// The smoothed deviation of probes' round trips from that.
     variation: Duration,
     /// Recent loss: of a million probes, how many get lost.
@@ -187,6 +190,7 @@ impl Channel {
             Some(smooth) => (self.variation * 3 + smooth.abs_diff(took)) / 4,
             None => took / 2,
         };
+        self.last_round_trip = took;
         self.round_trip = Some(self.round_trip.map_or(took, |smooth| (smooth * 7 + took) / 8));
         if !sent.overdue {
             self.count(false);
@@ -201,8 +205,8 @@ impl Channel {
     }
 
     /// Gives up overdue probes. Returns whether one was lost.
-    pub(super) fn expire(&mut self, now: MonotonicTime, packet_bytes: u32) -> bool {
-        let patience = self.patience();
+    pub(super) fn expire(&mut self, now: MonotonicTime, packet_bytes: u32, data_round_trip: Duration) -> bool {
+        let patience = self.patience(data_round_trip);
         let (mut lost, mut gone) = (false, 0);
         for sent in self.outstanding.values_mut().filter(|sent| !sent.overdue && now.duration_since(sent.at) > patience)
         {
@@ -246,14 +250,17 @@ impl Channel {
         }
     }
 
-    fn patience(&self) -> Duration {
-        self.round_trip.map_or(PATH_PROBE_TIMEOUT_UNKNOWN, |round_trip| (round_trip * 3).max(PATH_PROBE_TIMEOUT_MIN))
+    /// When a probe counts as lost. A queue that fills raises the round trip faster than its smoothed value follows, and
+    /// data that waits in the same queue shows that before any probe.
+    fn patience(&self, data_round_trip: Duration) -> Duration {
+        let round_trip = self.round_trip.map(|smooth| smooth.max(self.last_round_trip).max(data_round_trip));
+        round_trip.map_or(PATH_PROBE_TIMEOUT_UNKNOWN, |round_trip| (round_trip * 3).max(PATH_PROBE_TIMEOUT_MIN))
     }
 
     /// When the next quick probe is due or an outstanding one overdue.
-    pub(super) fn next_due(&self) -> MonotonicTime {
+    pub(super) fn next_due(&self, data_round_trip: Duration) -> MonotonicTime {
         let burst = if self.burst_left > 0 && self.connected { self.burst_at } else { MonotonicTime::NEVER };
-        let patience = self.patience();
+        let patience = self.patience(data_round_trip);
         let overdue =
             self.outstanding.values().filter(|sent| !sent.overdue).map(|sent| sent.at.saturating_add(patience)).min();
         // One nanosecond more, since a probe is overdue only past its timeout.

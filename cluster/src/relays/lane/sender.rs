@@ -7,7 +7,7 @@ use core::time::Duration;
 
 use postroad_core::time::MonotonicTime;
 
-use super::{LaneEnd, Message, Violation};
+use super::{LaneEnd, Message, Violation, queue_limit::QueueLimit};
 use crate::limits::{
     ACK_TIMEOUT_MIN, ACK_TIMEOUT_ROUND_TRIPS, LANE_AVOID_USELESS, LANE_IDLE_TICK, LANE_PAUSE, LANE_PROGRESS_BYTES,
     LANE_RATE_HYSTERESIS, LANE_RATE_INTERVAL, LANE_RECORD_BYTES_MAX, LANE_RECORD_BYTES_MIN, LANE_RECORD_DURATION,
@@ -106,6 +106,7 @@ pub struct Sender {
     sealed: u64,
     acknowledged: u64,
     record_bytes: usize,
+    queue_limit: QueueLimit,
     /// Until then the receiver takes what is under way on the flow's stream, however long that lasts.
     has_started: bool,
     /// When the receiver said last that its application takes nothing.
@@ -146,6 +147,7 @@ impl Sender {
             sealed: offset,
             acknowledged: offset,
             record_bytes: LANE_RECORD_BYTES_MIN,
+            queue_limit: QueueLimit::new(round_trip),
             has_started: false,
             busy: None,
             silent_since: now,
@@ -161,10 +163,10 @@ impl Sender {
         }
     }
 
-    /// How much the next record may hold; nothing once the lane takes no more.
+    /// How much the next record may hold; nothing while too much is under way, and once the lane takes no more.
     #[must_use]
     pub fn record_bytes(&self) -> Option<usize> {
-        self.end.is_none().then_some(self.record_bytes)
+        (self.end.is_none() && self.queue_limit.allows(self.sealed - self.acknowledged)).then_some(self.record_bytes)
     }
 
     /// Why the lane ends, once the flow may go on on its stream. A receiver that has not started would take those bytes
@@ -189,6 +191,7 @@ impl Sender {
             Event::Sealed(bytes) => {
                 let was_idle = self.sealed == self.acknowledged;
                 self.sealed += bytes as u64;
+                self.queue_limit.sealed(now, self.sealed, self.sealed - self.acknowledged);
                 if was_idle {
                     self.restart_timeouts(now);
                 }
@@ -199,6 +202,7 @@ impl Sender {
             Event::Message(Message::Started) => self.start(now),
             Event::Message(Message::Busy) => {
                 self.busy = Some(now);
+                self.queue_limit.forget_timed();
                 self.restart_timeouts(now);
             }
             Event::Message(Message::Received(offset))
@@ -223,6 +227,7 @@ impl Sender {
     fn start(&mut self, now: MonotonicTime) {
         if !self.has_started {
             self.has_started = true;
+            self.queue_limit.start();
             (self.sized.at, self.interval.at, self.ticked) = (now, now, now);
             self.sealed_before = self.sealed;
             self.restart_timeouts(now);
@@ -249,6 +254,7 @@ impl Sender {
         if offset >= self.milestone.offset {
             self.restart_timeouts(now);
         }
+        self.queue_limit.acknowledged(now, offset);
         effects.push(Effect::Release(offset));
         self.size(now, effects);
     }

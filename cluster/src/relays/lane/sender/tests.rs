@@ -119,6 +119,22 @@ fn window_and_records_follow_rate_and_round_trip() {
 }
 
 #[test]
+fn a_long_queue_holds_records_back_and_a_busy_application_does_not() {
+    for (was_busy, is_held_back) in [(false, true), (true, false)] {
+        let mut sender = sending(0);
+        on(&mut sender, 0, Sealed(MIB));
+        on(&mut sender, 0, Sealed(MIB));
+        if was_busy {
+            on(&mut sender, 1_000, Event::Message(Busy));
+        }
+        on(&mut sender, 2_000, Acknowledged(MIB as u64));
+        assert_eq!(sender.record_bytes().is_none(), is_held_back);
+        on(&mut sender, 4_000, Acknowledged(2 * MIB as u64));
+        assert!(sender.record_bytes().is_some());
+    }
+}
+
+#[test]
 fn only_what_was_sent_lately_earns_a_lane() {
     let mut burst = Burst::default();
     burst.pause(at(0));

@@ -1,0 +1,86 @@
+//! How much a lane may have under way, so that it fills no queue for seconds. One record at a time is timed.
+
+use core::time::Duration;
+
+use postroad_core::time::MonotonicTime;
+
+use crate::limits::{LANE_IN_FLIGHT_BYTES_MIN, LANE_QUEUE_DELAY_MAX};
+
+/// A record whose acknowledgement is awaited.
+#[derive(Clone, Copy, Debug)]
+struct Timed {
+    sealed_at: MonotonicTime,
+    /// The offset of its end.
+    end: u64,
+    /// What was under way with it.
+    in_flight: u64,
+}
+
+/// The least until the receiver starts, since nothing can be timed before. Then there is none until a record takes too long.
+#[derive(Debug)]
+pub(super) struct QueueLimit {
+    delay_max: Duration,
+    in_flight_max: u64,
+    timed: Option<Timed>,
+}
+
+impl QueueLimit {
+    pub(super) fn new(round_trip: Duration) -> Self {
+        Self { delay_max: round_trip + LANE_QUEUE_DELAY_MAX, in_flight_max: LANE_IN_FLIGHT_BYTES_MIN, timed: None }
+    }
+
+    /// The receiver reads the lane from now on.
+    pub(super) const fn start(&mut self) {
+        (self.in_flight_max, self.timed) = (u64::MAX, None);
+    }
+
+    /// Whether another record may follow so many bytes.
+    pub(super) const fn allows(&self, in_flight: u64) -> bool {
+        in_flight < self.in_flight_max
+    }
+
+    /// A record that ends at this offset was sealed.
+    pub(super) fn sealed(&mut self, now: MonotonicTime, end: u64, in_flight: u64) {
+        self.timed.get_or_insert(Timed { sealed_at: now, end, in_flight });
+    }
+
+    /// What is under way has waited for the receiver's application, and says nothing about the path.
+    pub(super) const fn forget_timed(&mut self) {
+        self.timed = None;
+    }
+
+    /// Everything before this offset has arrived.
+    pub(super) fn acknowledged(&mut self, now: MonotonicTime, offset: u64) {
+        let Some(timed) = self.timed.take_if(|timed| timed.end <= offset) else { return };
+        let delay = now.duration_since(timed.sealed_at);
+        let fitting = (timed.in_flight as f64 * self.delay_max.div_duration_f64(delay)) as u64;
+        // A record in time lowers nothing: the application may have had little to send.
+        let least = if delay > self.delay_max { LANE_IN_FLIGHT_BYTES_MIN } else { self.in_flight_max };
+        self.in_flight_max = fitting.max(least);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limit_follows_what_arrives_in_half_a_second() {
+        let (mut limit, mut now) = (QueueLimit::new(Duration::ZERO), MonotonicTime::ZERO);
+        assert!(!limit.allows(LANE_IN_FLIGHT_BYTES_MIN));
+        limit.start();
+        for (what, in_flight, delay_ms, expected) in [
+            ("a fast path", 2_000_000, 5, u64::MAX),
+            ("a queue of 2 s", 2_000_000, 2_000, 500_000),
+            ("a flow with little to send", 100, 25, 500_000),
+            ("the queue of somebody else", 500_000, 4_000, LANE_IN_FLIGHT_BYTES_MIN),
+            ("it is gone", 250_000, 125, 1_000_000),
+            ("no time at all", 100, 0, u64::MAX),
+        ] {
+            limit.sealed(now, 9, in_flight);
+            now = now.saturating_add(Duration::from_millis(delay_ms));
+            limit.acknowledged(now, 9);
+            assert!(limit.allows(expected - 1) && !limit.allows(expected), "{what}: {limit:?}");
+        }
+    }
+}
