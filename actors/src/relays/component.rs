@@ -234,7 +234,9 @@ impl RelaysContext {
                 circuits.push(CircuitReport { peer: key.peer, circuit: key.circuit, relay, flows });
             }
         }
-        for (path, flow) in lock(&self.flows.lanes.table).flows() {
+        let on_lanes = lock(&self.flows.lanes.table).flows();
+        // A lane leaves a draining relay at once. Its rest may wait for an application that pauses, and survives a cut.
+        for (path, flow) in on_lanes.into_iter().filter(|(path, _)| !self.is_draining(path.relay)) {
             if relay_of.get(&(path.peer, flow.circuit)) != Some(&path.relay) {
                 loads.entry(path.relay).or_default().flows += 1;
             }

@@ -161,6 +161,12 @@ pub const CIRCUIT_FIRST_WINDOW_BYTES: u64 = 64 << 10;
 /// wait there too. The queue has doubled by the time that shows, and must still be shorter than what makes a circuit leave its relay.
 pub const QUEUE_DELAY_MAX: Duration = Duration::from_millis(250);
 
+/// Where slowing down has not helped for this long, the path itself has become longer, or the queue is somebody else's.
+pub const QUEUE_DELAY_ACCEPTED_AFTER: Duration = Duration::from_secs(10);
+
+/// The longest round trip that is accepted so: that over a satellite. Circuits on one uplink would accept each other's queues for ever.
+pub const ACCEPTED_ROUND_TRIP_MAX: Duration = Duration::from_millis(750);
+
 /// Sends beyond the first window after a move, each for packets that arrived: acknowledgements of what is sent again, of
 /// which a path of 100 ms needs a few for each round trip.
 pub const CIRCUIT_WINDOW_OVERSHOOT_MAX: u32 = 64;

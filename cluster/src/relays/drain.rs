@@ -85,7 +85,7 @@ pub struct Progress {
     pub phase: Phase,
     /// Circuits that the relay still carries.
     pub circuits: u64,
-    /// Flows on them, and those with a lane through it.
+    /// Flows on them.
     pub flows: u64,
     /// Nodes that have not reported their load there since the drain began.
     pub unreported: BTreeSet<NodeId>,
@@ -96,7 +96,7 @@ pub struct Progress {
 pub struct RelayLoad {
     /// Circuits.
     pub circuits: u64,
-    /// Flows on them, and those with a lane through it.
+    /// Flows on them, and those with a lane through it unless it drains.
     pub flows: u64,
 }
 
@@ -117,8 +117,10 @@ pub fn relay_load<R: LoadReport>(relay: NodeId, reports: &BTreeMap<NodeId, R>) -
 
 fn summed<'a, R: LoadReport + 'a>(relay: NodeId, reports: impl Iterator<Item = &'a R>) -> (u64, u64) {
     let loads = reports.map(|report| report.load(relay));
-    let (circuits, flows) =
-        loads.fold((0, 0), |(circuits, flows), load| (circuits + load.circuits, flows + load.flows));
+    // A node in bad hands may report any number.
+    let (circuits, flows) = loads.fold((0_u64, 0_u64), |(circuits, flows), load| {
+        (circuits.saturating_add(load.circuits), flows.saturating_add(load.flows))
+    });
     (circuits.div_ceil(2), flows.div_ceil(2))
 }
 
@@ -208,6 +210,8 @@ mod tests {
         assert_eq!((unheard.phase, unheard.unreported), (Phase::Moving, BTreeSet::from([NodeId(1)])));
         let moving = at(&[(1, 20, 4), (2, 21, 4), (9, 20, 0)], &[1, 2, 9], 1_500);
         assert_eq!((moving.phase, moving.flows, moving.circuits), (Phase::Moving, 4, 1));
+        let lying = at(&[(1, 20, 4), (2, 21, u64::MAX - 3), (9, 20, 0)], &[1, 2, 9], 1_500);
+        assert_eq!(lying.phase, Phase::Moving, "no sum wraps to nothing");
         let late = at(&[(1, 20, 4), (2, 21, 4), (9, 20, 0)], &[1, 2, 9], 601_000);
         assert_eq!(late.phase, Phase::Disconnecting);
         let gone = at(&[(1, 20, 4), (2, 21, 0), (9, 20, 0)], &[2, 9], 1_500);

@@ -1,5 +1,5 @@
-//! Congestion control of a circuit: Cubic that starts over at each move, does not treat the losses of a dead relay as
-//! congestion, and does a long queue; and the feedback by which the circuit's socket knows what is in flight.
+//! Congestion control of a circuit: Cubic that starts over at each move, and treats a long queue as congestion but not the
+//! losses of a dead relay; and the feedback by which the circuit's socket knows what is in flight.
 //!
 //! quinn sends no acknowledgement while it has data for which the window has no room. After a move the data in flight,
 //! which the resend buffer sends again, exceeds the new window: with data in both directions each end would wait for
@@ -11,18 +11,22 @@
 //! it builds a packet that must be acknowledged, never for an acknowledgement alone. Statistics ask for the window too,
 //! so the socket trusts the feedback only if frames that must be acknowledged were counted as well.
 
+mod queue_delay;
+
 use std::{
     any::Any,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
-    time::{Duration, Instant},
+    time::Instant,
 };
 
-use postroad_cluster::limits::{CIRCUIT_FIRST_WINDOW_BYTES, CIRCUIT_WINDOW_OVERSHOOT_MAX, QUEUE_DELAY_MAX};
+use postroad_cluster::limits::{CIRCUIT_FIRST_WINDOW_BYTES, CIRCUIT_WINDOW_OVERSHOOT_MAX};
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, Cubic, CubicConfig};
 use quinn_proto::RttEstimator;
+
+use self::queue_delay::QueueDelay;
 
 /// No packet yet.
 const NONE: u64 = u64::MAX;
@@ -157,7 +161,7 @@ impl ControllerFactory for CircuitControllerFactory {
             seen_moves: self.feedback.moves.load(Ordering::Acquire),
             feedback: Arc::clone(&self.feedback),
             moved: None,
-            round_trip_min: Duration::MAX,
+            queue_delay: QueueDelay::new(),
             mtu: current_mtu,
             in_flight: 0,
             answered: 0,
@@ -175,8 +179,7 @@ struct CircuitController {
     seen_moves: u64,
     /// When the last move was noticed: at the latest when the first packet after it was built.
     moved: Option<Instant>,
-    /// The shortest round trip since then: that of the path without queues.
-    round_trip_min: Duration,
+    queue_delay: QueueDelay,
     mtu: u16,
     /// Bytes in flight, and what was sent since the last acknowledgements though it need not be acknowledged.
     in_flight: u64,
@@ -192,7 +195,7 @@ impl CircuitController {
         if moves != self.seen_moves {
             self.seen_moves = moves;
             self.moved = Some(now);
-            self.round_trip_min = Duration::MAX;
+            self.queue_delay = QueueDelay::new();
             self.beyond = CIRCUIT_WINDOW_OVERSHOOT_MAX;
             self.cubic = Cubic::new(Arc::clone(&self.config), now, self.mtu);
         }
@@ -205,9 +208,8 @@ impl CircuitController {
 
     /// Takes a long wait of a packet for congestion. Not below the first window: the queue may be somebody else's.
     fn check_delay(&mut self, now: Instant, sent: Instant) {
-        let round_trip = now.saturating_duration_since(sent);
-        self.round_trip_min = self.round_trip_min.min(round_trip);
-        if round_trip > self.round_trip_min + QUEUE_DELAY_MAX && self.cubic.window() > CIRCUIT_FIRST_WINDOW_BYTES {
+        let is_late = self.queue_delay.is_late(now, now.saturating_duration_since(sent));
+        if is_late && self.cubic.window() > CIRCUIT_FIRST_WINDOW_BYTES {
             self.cubic.on_congestion_event(now, sent, false, 0);
         }
     }
@@ -290,6 +292,8 @@ impl Controller for CircuitController {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     fn controller() -> (Arc<CongestionFeedback>, Box<dyn Controller>, Instant) {

@@ -38,7 +38,7 @@ impl Fleet {
         list.into_iter().find(|it| it.id == self.id(relay)).expect("the relay is known")
     }
 
-    fn phase(&self, relay: usize) -> Option<Phase> {
+    pub(crate) fn phase(&self, relay: usize) -> Option<Phase> {
         Some(self.relay(relay).drain?.progress?.phase)
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use postroad_actors::relays::status::Lanes;
-use postroad_cluster::command::Action;
+use postroad_cluster::{command::Action, relays::drain::Phase};
 use postroad_simulations::{lanes::Tampering, network::PathCondition};
 use tokio::time::{Instant, sleep};
 
@@ -114,7 +114,23 @@ fn a_lane_that_is_lost_costs_a_moment_and_no_byte() {
     }
 }
 
-// RP-40, RP-55: a relay that carries a flow's bytes is not shown as empty, and its drain waits for them.
+// RP-40
+#[test]
+fn an_application_that_pauses_on_a_lane_holds_no_drain_up() {
+    run(|| async {
+        let mut fleet = Fleet::new(221, PathCondition::default(), 1).await;
+        let mut flow = fleet.open().await;
+        transfer(&mut flow, 2 * MIB).await;
+        let relay = lane_relay(&fleet).await;
+        let waiting = fill(&mut *flow.near.write, 5, 0).await;
+        fleet.world.propose(Action::RelayDrain { relay: fleet.id(relay), draining: true }).await.unwrap();
+        until("the drain is over", seconds(10), || fleet.phase(relay) == Some(Phase::Over)).await;
+        fleet.crash(relay);
+        assert_eq!(within("all arrives", seconds(5), receive(&mut *flow.far.read, 5, 0, waiting)).await, Ok(()));
+    });
+}
+
+// RP-55: a relay that carries a flow's bytes is not shown as empty.
 #[test]
 fn a_flow_counts_at_the_relay_of_its_lane() {
     for relays in [0, 1] {

@@ -254,7 +254,9 @@ impl Channel {
     /// data that waits in the same queue shows that before any probe.
     fn patience(&self, data_round_trip: Duration) -> Duration {
         let round_trip = self.round_trip.map(|smooth| smooth.max(self.last_round_trip).max(data_round_trip));
-        round_trip.map_or(PATH_PROBE_TIMEOUT_UNKNOWN, |round_trip| (round_trip * 3).max(PATH_PROBE_TIMEOUT_MIN))
+        // A probe must be overdue before it is forgotten.
+        let bounded = |round_trip: Duration| (round_trip * 3).clamp(PATH_PROBE_TIMEOUT_MIN, PATH_PROBE_FRESH);
+        round_trip.map_or(PATH_PROBE_TIMEOUT_UNKNOWN, bounded)
     }
 
     /// When the next quick probe is due or an outstanding one overdue.
@@ -283,5 +285,26 @@ impl Channel {
             its.sort_unstable();
             (mine[pairs / 2], its[pairs / 2])
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_probe_gets_the_time_that_the_last_one_and_data_take_and_no_more_than_a_bound() {
+        let ms = Duration::from_millis;
+        let at = |ms: u64| MonotonicTime(ms * 1_000_000);
+        for (last_ms, data_ms, overdue_ms) in [(1, 0, 100), (200, 0, 600), (1, 300, 900), (2_500, 0, 3_000)] {
+            let mut channel = Channel::new(at(0), BTreeSet::new());
+            for (sequence, took_ms) in [(1, 1), (2, last_ms)] {
+                channel.sent(at(0), sequence, 1_200, None);
+                channel.probe_answered(at(took_ms), sequence, 1_200);
+            }
+            channel.sent(at(5_000), 3, 1_200, None);
+            let is_lost = [0, 1].map(|more| channel.expire(at(5_000 + overdue_ms + more), 1_200, ms(data_ms)));
+            assert_eq!(is_lost, [false, true], "after {last_ms} ms, with data at {data_ms} ms");
+        }
     }
 }

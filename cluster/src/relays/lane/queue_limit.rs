@@ -12,8 +12,8 @@ struct Timed {
     sealed_at: MonotonicTime,
     /// The offset of its end.
     end: u64,
-    /// What was under way with it.
-    in_flight: u64,
+    /// What was acknowledged when it was sealed.
+    acknowledged: u64,
 }
 
 /// The least until the receiver starts, since nothing can be timed before. Then there is none until a record takes too long.
@@ -39,9 +39,9 @@ impl QueueLimit {
         in_flight < self.in_flight_max
     }
 
-    /// A record that ends at this offset was sealed.
-    pub(super) fn sealed(&mut self, now: MonotonicTime, end: u64, in_flight: u64) {
-        self.timed.get_or_insert(Timed { sealed_at: now, end, in_flight });
+    /// A record that ends at `end` was sealed.
+    pub(super) fn sealed(&mut self, now: MonotonicTime, end: u64, acknowledged: u64) {
+        self.timed.get_or_insert(Timed { sealed_at: now, end, acknowledged });
     }
 
     /// What is under way has waited for the receiver's application, and says nothing about the path.
@@ -53,7 +53,8 @@ impl QueueLimit {
     pub(super) fn acknowledged(&mut self, now: MonotonicTime, offset: u64) {
         let Some(timed) = self.timed.take_if(|timed| timed.end <= offset) else { return };
         let delay = now.duration_since(timed.sealed_at);
-        let fitting = (timed.in_flight as f64 * self.delay_max.div_duration_f64(delay)) as u64;
+        let arrived = offset - timed.acknowledged;
+        let fitting = (arrived as f64 * self.delay_max.div_duration_f64(delay)) as u64;
         // A record in time lowers nothing: the application may have had little to send.
         let least = if delay > self.delay_max { LANE_IN_FLIGHT_BYTES_MIN } else { self.in_flight_max };
         self.in_flight_max = fitting.max(least);
@@ -69,7 +70,7 @@ mod tests {
         let (mut limit, mut now) = (QueueLimit::new(Duration::ZERO), MonotonicTime::ZERO);
         assert!(!limit.allows(LANE_IN_FLIGHT_BYTES_MIN));
         limit.start();
-        for (what, in_flight, delay_ms, expected) in [
+        for (what, arrived, delay_ms, expected) in [
             ("a fast path", 2_000_000, 5, u64::MAX),
             ("a queue of 2 s", 2_000_000, 2_000, 500_000),
             ("a flow with little to send", 100, 25, 500_000),
@@ -77,9 +78,9 @@ mod tests {
             ("it is gone", 250_000, 125, 1_000_000),
             ("no time at all", 100, 0, u64::MAX),
         ] {
-            limit.sealed(now, 9, in_flight);
+            limit.sealed(now, 9, 0);
             now = now.saturating_add(Duration::from_millis(delay_ms));
-            limit.acknowledged(now, 9);
+            limit.acknowledged(now, arrived);
             assert!(limit.allows(expected - 1) && !limit.allows(expected), "{what}: {limit:?}");
         }
     }

@@ -191,7 +191,7 @@ impl Sender {
             Event::Sealed(bytes) => {
                 let was_idle = self.sealed == self.acknowledged;
                 self.sealed += bytes as u64;
-                self.queue_limit.sealed(now, self.sealed, self.sealed - self.acknowledged);
+                self.queue_limit.sealed(now, self.sealed, self.acknowledged);
                 if was_idle {
                     self.restart_timeouts(now);
                 }

@@ -135,6 +135,23 @@ fn a_long_queue_holds_records_back_and_a_busy_application_does_not() {
 }
 
 #[test]
+fn a_lane_on_a_long_path_regains_its_speed_after_a_hiccup() {
+    let (mut sender, mut ms) = (new(100), 0);
+    on(&mut sender, 0, Event::Message(Started));
+    // One acknowledgement covers all that was sent at once.
+    let mut round = |took_ms: u64| {
+        while let Some(bytes) = sender.record_bytes().filter(|_| sender.sealed - sender.acknowledged < 2 * MIB as u64) {
+            on(&mut sender, ms, Sealed(bytes));
+        }
+        let (sealed, in_flight) = (sender.sealed, sender.sealed - sender.acknowledged);
+        ms += took_ms;
+        on(&mut sender, ms, Acknowledged(sealed));
+        in_flight / MIB as u64
+    };
+    assert_eq!([5_000, 125, 125, 125].map(&mut round), [2, 0, 1, 2]);
+}
+
+#[test]
 fn only_what_was_sent_lately_earns_a_lane() {
     let mut burst = Burst::default();
     burst.pause(at(0));
