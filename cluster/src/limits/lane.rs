@@ -15,6 +15,10 @@ pub const LANE_RATE_HYSTERESIS: u64 = 4;
 /// The content of the longest record. Shorter ones cost more system calls, longer ones leave the processor's cache.
 pub const LANE_RECORD_BYTES_MAX: usize = 256 << 10;
 
+/// What a sender puts into one at most. A kernel moves TCP in buffers of just under 64 KiB: the last bytes of the longest record
+/// would take a fifth one on each host, which costs 5 % more.
+pub const LANE_RECORD_BYTES_FULL: usize = 250 << 10;
+
 /// What a record may hold however slow its path is: as much as in TLS.
 pub const LANE_RECORD_BYTES_MIN: usize = 16 << 10;
 

@@ -10,7 +10,7 @@ use postroad_core::time::MonotonicTime;
 use super::{LaneEnd, Message, Violation, queue_limit::QueueLimit};
 use crate::limits::{
     ACK_TIMEOUT_MIN, ACK_TIMEOUT_ROUND_TRIPS, LANE_AVOID_USELESS, LANE_IDLE_TICK, LANE_PAUSE, LANE_PROGRESS_BYTES,
-    LANE_RATE_HYSTERESIS, LANE_RATE_INTERVAL, LANE_RECORD_BYTES_MAX, LANE_RECORD_BYTES_MIN, LANE_RECORD_DURATION,
+    LANE_RATE_HYSTERESIS, LANE_RATE_INTERVAL, LANE_RECORD_BYTES_FULL, LANE_RECORD_BYTES_MIN, LANE_RECORD_DURATION,
     LANE_STALL_TIMEOUT, LANE_TICK, LANE_WINDOW_BYTES_MAX, LANE_WINDOW_BYTES_MIN, PATH_PROBE_TIMEOUT_MIN,
 };
 
@@ -267,7 +267,7 @@ impl Sender {
         }
         let bytes = u128::from(self.acknowledged - self.sized.offset);
         let within = |duration: Duration| (bytes * duration.as_nanos() / elapsed.as_nanos()) as usize;
-        self.record_bytes = within(LANE_RECORD_DURATION).clamp(LANE_RECORD_BYTES_MIN, LANE_RECORD_BYTES_MAX);
+        self.record_bytes = within(LANE_RECORD_DURATION).clamp(LANE_RECORD_BYTES_MIN, LANE_RECORD_BYTES_FULL);
         effects.push(Effect::Resize((LANE_WINDOW_BYTES_MIN + within(self.round_trip * 2)).min(LANE_WINDOW_BYTES_MAX)));
         self.sized = Mark { offset: self.acknowledged, at: now };
     }

@@ -107,8 +107,8 @@ fn window_and_records_follow_rate_and_round_trip() {
     for (round_trip_ms, bytes_per_ms, window, record) in [
         (1, 1_000, 2 * MIB + 2_000, LANE_RECORD_BYTES_MIN),
         (20, 10_000, 2 * MIB + 400_000, 50_000),
-        (20, 100_000, 2 * MIB + 4_000_000, LANE_RECORD_BYTES_MAX),
-        (100, 1_000_000, LANE_WINDOW_BYTES_MAX, LANE_RECORD_BYTES_MAX),
+        (20, 100_000, 2 * MIB + 4_000_000, LANE_RECORD_BYTES_FULL),
+        (100, 1_000_000, LANE_WINDOW_BYTES_MAX, LANE_RECORD_BYTES_FULL),
     ] {
         let mut sender = new(round_trip_ms);
         on(&mut sender, 0, Event::Message(Started));
