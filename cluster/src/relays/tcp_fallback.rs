@@ -80,6 +80,9 @@ pub enum Event {
 pub enum Effect {
     /// Connect over TCP, in place of a connection that there may be.
     Connect,
+    /// The same after one that carried packets has ended. Circuits are to leave that relay: it has died, or does not know the
+    /// next connection yet.
+    Reconnect,
     /// End that connection.
     Disconnect,
     /// Ask for an answer over UDP.
@@ -213,8 +216,8 @@ impl TcpFallback {
         match self.phase {
             // At once only after a connection that has answered: a proxy before a dead relay accepts every one.
             Phase::Tcp { .. } if self.failures == 0 => {
-                self.failures = 1;
-                Some(self.connect())
+                (self.phase, self.failures) = (Phase::Connecting, 1);
+                Some(Effect::Reconnect)
             }
             Phase::Tcp { .. } | Phase::Connecting | Phase::Comparing { .. } => {
                 let wait = (DIAL_RETRY_MIN * (1 << self.failures.min(6))).min(DIAL_RETRY_MAX);
@@ -362,7 +365,7 @@ mod tests {
         play(
             &mut fallback,
             &[
-                (2_100, Event::Disconnected, Some(Effect::Connect)),
+                (2_100, Event::Disconnected, Some(Effect::Reconnect)),
                 (2_110, Event::Connected, Some(Effect::Repeat)),
                 (2_120, Event::Sent, Some(Effect::Probe)),
                 (5_120, Event::Sent, Some(Effect::Connect)),

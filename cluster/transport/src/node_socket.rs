@@ -32,7 +32,7 @@ use postroad_cluster::{
     limits::{
         CIRCUIT_CHANNELS_MAX, CIRCUIT_EVENTS, CIRCUIT_IDLE_EXTRA, CIRCUIT_KEEPALIVE, CIRCUIT_PACKET_BYTES,
         CIRCUIT_ROUND_TRIP_UNKNOWN, CIRCUIT_SEND_WINDOW_BYTES, CIRCUITS_MAX, FLOW_WINDOW_BYTES, RECEIVE_PAYLOADS,
-        SESSION_PING_INTERVAL, TUNNELS_WAITING_MAX,
+        SESSION_PING_INTERVAL, SESSIONS_MAX, TUNNELS_WAITING_MAX,
     },
     relays::circuit::{Circuit, Event, MoveReason},
 };
@@ -116,8 +116,12 @@ impl NodeSocket {
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
     ) -> (Arc<Self>, mpsc::Receiver<CircuitEvent>) {
-        let fallback = Arc::new(OutboundSocket::new(udp, network, Arc::clone(&clock), entropy));
-        Self::on(Arc::clone(&fallback) as _, Some(fallback), clock)
+        let (disconnected, addresses) = mpsc::channel(SESSIONS_MAX);
+        let fallback = Arc::new(OutboundSocket::new(udp, network, Arc::clone(&clock), entropy, disconnected));
+        let (this, events) = Self::on(Arc::clone(&fallback) as _, Some(fallback), clock);
+        let watch = refused::watch_tcp(addresses, Arc::downgrade(&this));
+        this.tasks.lock().unwrap_or_else(PoisonError::into_inner).spawn(watch);
+        (this, events)
     }
 
     /// A node's socket on `socket`, and the events of its circuits; those that are not received in time are counted and

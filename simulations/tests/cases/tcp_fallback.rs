@@ -43,7 +43,7 @@ fn flows_go_on_over_tcp_while_udp_is_blocked() {
         let relay = fleet.current_relay();
         fleet.crash(relay);
         let crashed = flow.busy(seconds(5)).await;
-        assert!(crashed < ms(500), "{crashed:?}");
+        assert!(crashed < ms(30), "the reset of its connection tells sooner than a silence: {crashed:?}");
         fleet.open().await.echo().await;
         fleet.start(relay).await;
         until("it is reached over TCP again", seconds(20), || over_tcp(&fleet, web) == 3).await;

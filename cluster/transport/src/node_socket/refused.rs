@@ -1,11 +1,15 @@
 //! Packets that meet a closed port: the relay's process is gone, and its host says so long before a silence could.
 
-use std::sync::{Arc, Weak};
+use std::{
+    net::SocketAddr,
+    sync::{Arc, Weak},
+};
 
 use postroad_cluster::{
     id::{ChannelToken, NodeId},
     relays::circuit::Event,
 };
+use tokio::sync::mpsc;
 
 use super::{NodeSocket, Table};
 use crate::{network::UdpSocket, packet::Header};
@@ -20,6 +24,16 @@ pub(super) async fn watch(udp: Arc<dyn UdpSocket>, socket: Weak<NodeSocket>) {
     };
     let Err(error) = udp.watch_refused(Box::new(refused)).await;
     tracing::warn!(%error, "cannot read ICMP errors, so only silence shows a dead relay");
+}
+
+/// The same where packets travel over TCP, by the addresses whose connection has ended.
+pub(super) async fn watch_tcp(mut disconnected: mpsc::Receiver<SocketAddr>, socket: Weak<NodeSocket>) {
+    while let Some((address, socket)) = disconnected.recv().await.zip(socket.upgrade()) {
+        let relay = socket.read().by_token.values().find(|channel| channel.source == address).map(|it| it.relay);
+        if let Some(relay) = relay {
+            socket.tell_circuits(&Event::RelayDown { relay });
+        }
+    }
 }
 
 impl Table {

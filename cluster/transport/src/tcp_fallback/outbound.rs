@@ -22,6 +22,7 @@ use postroad_core::time::{Clock, Entropy, MonotonicTime};
 use quinn::udp::{RecvMeta, Transmit};
 use tokio::{
     runtime::Handle,
+    sync::mpsc,
     task::{AbortHandle, JoinHandle},
 };
 
@@ -49,6 +50,7 @@ struct Shared {
     entropy: Arc<dyn Entropy>,
     runtime: Handle,
     received: DatagramQueue,
+    disconnected: mpsc::Sender<SocketAddr>,
     /// Which of the two is read first, in turn, so that neither starves the other.
     tcp_first: AtomicBool,
     peers: Mutex<BTreeMap<SocketAddr, Peer>>,
@@ -95,12 +97,13 @@ impl Drop for OutboundSocket {
 }
 
 impl OutboundSocket {
-    /// Over `udp`, within a tokio runtime.
+    /// Over `udp`, within a tokio runtime. `disconnected` gets the addresses whose connection for packets has ended.
     pub(crate) fn new(
         udp: Arc<dyn UdpSocket>,
         network: Arc<dyn Network>,
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
+        disconnected: mpsc::Sender<SocketAddr>,
     ) -> Self {
         let shared = Shared {
             udp,
@@ -109,6 +112,7 @@ impl OutboundSocket {
             entropy,
             runtime: Handle::current(),
             received: DatagramQueue::default(),
+            disconnected,
             tcp_first: AtomicBool::default(),
             peers: Mutex::default(),
         };
@@ -143,6 +147,11 @@ impl Shared {
                 peer.attempt += 1;
                 let work = connect(Arc::clone(self), address, peer.attempt);
                 (peer.task, peer.outbox) = (Some(Connecting(self.runtime.spawn(work).abort_handle())), None);
+            }
+            Effect::Reconnect => {
+                // Without room, the silence tells them.
+                let _ = self.disconnected.try_send(address);
+                self.carry_out(address, peer, Effect::Connect);
             }
             Effect::Disconnect => (peer.task, peer.outbox) = (None, None),
             Effect::Repeat => {
