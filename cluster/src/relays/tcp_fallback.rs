@@ -17,8 +17,8 @@ pub struct TcpFallback {
     unanswered: Option<MonotonicTime>,
     /// Whether only the answer to a probe counts: a firewall that lets no UDP out may still let it in.
     is_suspected: bool,
-    /// Since when UDP is known to be blocked.
-    blocked: Option<MonotonicTime>,
+    /// From when UDP is given up until it works again.
+    blocked: Option<Blocked>,
     /// How many connections over TCP have failed in a row.
     failures: u32,
     /// When the next one may be tried.
@@ -26,6 +26,14 @@ pub struct TcpFallback {
     /// When UDP has worked again last.
     returned: Option<MonotonicTime>,
     probe_interval: Duration,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Blocked {
+    since: MonotonicTime,
+    /// When the first packet came back over TCP. Until then no firewall is to blame: the kernel of a frozen relay accepts
+    /// connections too.
+    tcp_answered: Option<MonotonicTime>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -102,10 +110,11 @@ impl TcpFallback {
         }
     }
 
-    /// Since when everything travels over TCP, if it does.
+    /// Since when everything travels over TCP, if it does and is answered.
     #[must_use]
     pub fn blocked_since(&self) -> Option<MonotonicTime> {
-        self.blocked.filter(|_| matches!(self.phase, Phase::Tcp { .. }))
+        let blocked = self.blocked.filter(|_| matches!(self.phase, Phase::Tcp { .. }))?;
+        blocked.tcp_answered.map(|_| blocked.since)
     }
 
     /// Whether it knows nothing that a new one would not.
@@ -131,17 +140,11 @@ impl TcpFallback {
             Event::Suspected { .. } => None,
             Event::ReceivedUdp if self.is_suspected => None,
             Event::ProbeAnswered if matches!(self.phase, Phase::Tcp { .. }) => {
-                (self.phase, self.unanswered) = (Phase::Returning { until: now.saturating_add(TCP_LINGER) }, None);
-                self.returned = Some(now);
+                self.return_to_udp(now);
                 None
             }
             Event::ReceivedUdp | Event::ProbeAnswered => self.heard_over_udp(),
-            Event::ReceivedTcp => {
-                if matches!(self.phase, Phase::Tcp { .. }) {
-                    (self.unanswered, self.failures) = (None, 0);
-                }
-                None
-            }
+            Event::ReceivedTcp => self.heard_over_tcp(now),
             Event::Connected => Some(self.connected(now)),
             Event::Disconnected => self.disconnected(now),
         }
@@ -158,7 +161,9 @@ impl TcpFallback {
                 self.phase = Phase::Tcp { probes_at: now.saturating_add(self.probe_interval) };
                 Some(Effect::Probe)
             }
-            Phase::Returning { .. } if silence >= UDP_SILENCE_MAX => Some(self.give_up_udp(now)),
+            Phase::Returning { .. } if silence >= UDP_SILENCE_MAX && self.blocked.is_some() => {
+                Some(self.give_up_udp(now))
+            }
             Phase::Returning { until } if now >= until => {
                 (self.phase, self.blocked) = (Phase::Udp, None);
                 Some(Effect::Disconnect)
@@ -177,10 +182,28 @@ impl TcpFallback {
         let flaps = self.returned.is_some_and(|at| now.duration_since(at) < UDP_FLAPS_WITHIN);
         let longer = if flaps { self.probe_interval * 2 } else { UDP_PROBE_INTERVAL_MIN };
         self.probe_interval = longer.min(UDP_PROBE_INTERVAL_MAX);
-        self.blocked.get_or_insert(now);
+        self.blocked.get_or_insert(Blocked { since: now, tcp_answered: None });
         (self.unanswered, self.is_suspected) = (None, false);
         self.phase = Phase::Tcp { probes_at: now.saturating_add(self.probe_interval) };
         Effect::Repeat
+    }
+
+    /// A host that answers over UDP as soon as over TCP was silent itself, which does not count against the network.
+    fn return_to_udp(&mut self, now: MonotonicTime) {
+        (self.phase, self.unanswered) = (Phase::Returning { until: now.saturating_add(TCP_LINGER) }, None);
+        match self.blocked.and_then(|blocked| blocked.tcp_answered) {
+            Some(answered) if now.duration_since(answered) > UDP_PROBE_TIMEOUT => self.returned = Some(now),
+            _ => self.blocked = None,
+        }
+    }
+
+    /// The first answer shows that the host is awake, so UDP is asked once more.
+    fn heard_over_tcp(&mut self, now: MonotonicTime) -> Option<Effect> {
+        let blocked = self.blocked.as_mut().filter(|_| matches!(self.phase, Phase::Tcp { .. }))?;
+        (self.unanswered, self.failures) = (None, 0);
+        let is_first = blocked.tcp_answered.is_none();
+        blocked.tcp_answered.get_or_insert(now);
+        is_first.then_some(Effect::Probe)
     }
 
     fn heard_over_udp(&mut self) -> Option<Effect> {
@@ -258,6 +281,7 @@ mod tests {
                 (1_020, Event::Connected, Some(Effect::Probe)),
                 (1_100, Event::Sent, None),
                 (2_000, Event::Tick, Some(Effect::Repeat)),
+                (2_000, Event::ReceivedTcp, Some(Effect::Probe)),
             ],
         );
         assert!(fallback.uses_tcp(false) && fallback.blocked_since().is_some(), "{fallback:?}");
@@ -308,6 +332,28 @@ mod tests {
             ];
             play(&mut fallback, &steps);
             assert_eq!(fallback.uses_tcp(false), uses_tcp);
+        }
+    }
+
+    #[test]
+    fn a_host_that_was_frozen_is_not_behind_a_firewall() {
+        let mut fallback = TcpFallback::default();
+        for start in [0, 20_000, 40_000] {
+            let frozen = [
+                (start, Event::Sent, None),
+                (start + 1_000, Event::Tick, Some(Effect::Connect)),
+                (start + 1_020, Event::Connected, Some(Effect::Probe)),
+                (start + 1_520, Event::Tick, Some(Effect::Repeat)),
+            ];
+            play(&mut fallback, &frozen);
+            assert_eq!((fallback.blocked_since(), fallback.probe_interval), (None, UDP_PROBE_INTERVAL_MIN));
+            let woken = [
+                (start + 4_000, Event::ReceivedTcp, Some(Effect::Probe)),
+                (start + 4_020, Event::ProbeAnswered, None),
+                (start + 7_020, Event::Tick, Some(Effect::Disconnect)),
+            ];
+            play(&mut fallback, &woken);
+            assert!(fallback.is_idle(), "{fallback:?}");
         }
     }
 

@@ -8,9 +8,11 @@ use crate::support::{Fleet, ms, receive, run, seconds, send, within};
 // RP-33: a node that is merely busy keeps its sessions.
 #[test]
 fn a_transfer_fills_a_slow_uplink_and_breaks_nothing() {
-    for (bytes_per_second, queue_delay_max) in [(125_000, seconds(12)), (240_000, seconds(6))] {
+    let uplinks = [(125_000, seconds(12)), (240_000, seconds(6))];
+    for (seed, (bytes_per_second, queue_delay_max)) in (220..226).flat_map(|seed| uplinks.map(|uplink| (seed, uplink)))
+    {
         run(move || async move {
-            let mut fleet = Fleet::new(220, PathCondition::default(), 1).await;
+            let mut fleet = Fleet::new(seed, PathCondition::default(), 1).await;
             let (mut transfer, mut messages) = (fleet.open().await, fleet.open().await);
             for relay in &fleet.relays {
                 let slow = PathCondition {
@@ -36,8 +38,8 @@ fn a_transfer_fills_a_slow_uplink_and_breaks_nothing() {
             sent.unwrap();
             println!("{bytes_per_second} B/s, {queue_delay_max:?}: it took {took:?}, a message {slowest:?}");
             assert_eq!(generations().collect::<Vec<_>>(), before, "no session was lost");
-            // Probes take a part of the uplink, and a first window alone takes half a second there.
-            assert!(took < seconds(40) && slowest < seconds(4), "it took {took:?}, a message {slowest:?}");
+            // Probes take a part of the uplink, and the queue may be full once before its delay is noticed.
+            assert!(took < seconds(45) && slowest < seconds(7), "it took {took:?}, a message {slowest:?}");
         });
     }
 }

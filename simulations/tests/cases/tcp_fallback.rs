@@ -136,3 +136,20 @@ fn a_host_without_udp_joins() {
         println!("a session after {took:?}");
     });
 }
+
+// The kernel of a frozen relay accepts connections, and nothing answers on them: no firewall is to blame for that.
+#[test]
+fn a_frozen_relay_is_not_taken_for_a_firewall() {
+    run(|| async {
+        let mut fleet = Fleet::new(207, PathCondition::default(), 2).await;
+        let (web, relay) = (fleet.web, fleet.relays[1]);
+        for frozen in [2, 5, 8, 3, 6] {
+            fleet.world.pause(relay, seconds(frozen));
+            for _ in 0..(frozen + 10) * 10 {
+                tokio::time::sleep(ms(100)).await;
+                let sessions = fleet.status(web).sessions;
+                assert!(sessions.iter().all(|session| session.over_tcp_seconds.is_none()), "{frozen} s: {sessions:?}");
+            }
+        }
+    });
+}
