@@ -193,8 +193,10 @@ impl Circuit {
     pub(super) fn contradicted(&mut self, now: MonotonicTime, relay: NodeId, effects: &mut Vec<Effect>) {
         if self.failure_detector.patience == 0 {
             self.failure_detector.sent_before = self.failure_detector.sent;
+        } else if self.failure_detector.sent == self.failure_detector.sent_before {
+            // What is really under way is sent again. If nothing was, nothing has stalled, whatever the counters say.
+            (self.failure_detector.progress, self.failure_detector.stalled) = (now, None);
         }
-        // What is really under way is sent again. If nothing was, nothing is missing, whatever the counters say.
         let sent_again = self.failure_detector.sent >= self.failure_detector.sent_before + FAILOVER_RETRANSMISSIONS_MIN;
         if self.failure_detector.patience >= FAILOVER_CONTRADICTIONS_MAX
             && sent_again

@@ -63,6 +63,8 @@ struct Talk {
 struct End {
     circuit: Circuit,
     sends: bool,
+    /// Its counters say that something is in flight although nothing is, as after a packet with acknowledgements alone.
+    miscounts: bool,
     talk: Option<Talk>,
     stamp: u64,
     acked: u64,
@@ -94,6 +96,7 @@ impl World {
         let end = |me: u64, peer: u64| End {
             circuit: Circuit::new(MonotonicTime::ZERO, NodeId(me), NodeId(peer), CIRCUIT_PACKET_BYTES),
             sends: false,
+            miscounts: false,
             talk: None,
             stamp: 0,
             acked: 0,
@@ -299,7 +302,7 @@ impl World {
             self.send_by_paths(end, What::Data(self.ends[end].stamp));
         }
         let it = &self.ends[end];
-        let (in_flight, acknowledged) = (it.stamp > it.acked, it.acknowledged);
+        let (in_flight, acknowledged) = (it.stamp > it.acked || it.miscounts, it.acknowledged);
         let counters = TransportCounters { in_flight, acknowledged, sent: it.stamp, round_trip: None };
         self.event(end, Event::Tick(counters));
     }
@@ -482,6 +485,20 @@ fn an_idle_circuit_leaves_a_dead_relay_before_it_is_needed() {
     let status = world.ends[A].circuit.channels(world.now);
     assert!(!status[0].candidate && status[1].candidate, "a dead relay is not shown as up");
     assert_eq!(world.ends[A].stalls, [], "nothing was in flight");
+}
+
+// RP-55: an end that had nothing to send has not stalled until its next keep-alive.
+#[test]
+fn an_end_that_only_seems_to_wait_reports_no_stall() {
+    let mut world = World::new(&[(7, 1), (8, 1)]);
+    world.run(ms(2_000));
+    world.ends[A].miscounts = true;
+    world.run(ms(5_000));
+    world.kill(7);
+    world.run(ms(10_000));
+    world.ends[A].sends = true;
+    world.run(ms(100));
+    assert_eq!((world.on(A), &world.ends[A].stalls[..]), (8, &[][..]));
 }
 
 #[test]
