@@ -163,7 +163,7 @@ fn add(context: &Context, name: &Name, advertise: &str, valid_for: Duration) -> 
     let (mut output, token) = token::relay_add(context, &wanted)?;
     output.human = format!(
         "on the host of {name}, before the token expires {}:\n\n{}\n\n\
-         UDP must reach it at {advertise}; it is used once others reach it: postroad relay show {name}\n\
+         UDP and TCP must reach it at {advertise}; it is used once others reach it: postroad relay show {name}\n\
          To undo: postroad token revoke {}",
         format::relative_time(token.expires, now()),
         token.command,

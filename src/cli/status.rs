@@ -275,11 +275,10 @@ fn circuit_line(circuit: &postroad_actors::relays::status::Circuit) -> String {
         Some(reason) if circuit.moves > 1 => format!(", moved {} times, last: {reason}", circuit.moves),
         _ => String::new(),
     };
-    let ways = circuit.channels.iter().filter(|channel| channel.candidate).count();
+    let usable = plural(circuit.channels.iter().filter(|channel| channel.candidate).count() as u64, "usable relay");
     let flows = plural(circuit.flows, "flow");
     let opens = &circuit.takes_flows;
-    let ways = plural(ways as u64, "way");
-    format!("circuit to {} by {relay}{why}, {flows}, {ways}{moves}; {opens}", circuit.peer_name)
+    format!("circuit to {} by {relay}{why}, {flows}, {usable}{moves}; {opens}", circuit.peer_name)
 }
 
 fn sessions_line(status: &Status) -> String {

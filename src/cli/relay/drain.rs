@@ -15,7 +15,12 @@ use serde_json::json;
 use crate::{
     api::types,
     cli::{Context, confirm, read, segment, token},
-    output::{errors::Failure, format, progress::ProgressOutput, result::Output},
+    output::{
+        errors::Failure,
+        format::{self, plural},
+        progress::ProgressOutput,
+        result::Output,
+    },
 };
 
 /// The time between two checks of what is left.
@@ -61,7 +66,7 @@ impl Drain {
             );
             return Ok(output);
         }
-        progress.line(format!("{name} takes no new connections; its circuits move to other relays"));
+        progress.line(format!("{name} takes no new connections; its circuits and lanes move to other relays"));
         let watched = self.watch(context, &progress, Watched::new(name, &before))?;
         let warnings = std::mem::take(&mut output.warnings);
         let data = json!({
@@ -180,6 +185,9 @@ impl Watched {
             );
         }
         match self.moved.len() {
+            0 if self.flows > 0 => {
+                format!("{} is drained: {} left it in {seconds}", self.name, plural(self.flows, "flow"))
+            }
             0 => format!("{} is drained: no circuit had to move ({seconds})", self.name),
             1 => format!("{} is drained: 1 circuit with {moved} flows moved in {seconds}", self.name),
             count => format!("{} is drained: {count} circuits with {moved} flows moved in {seconds}", self.name),
@@ -262,6 +270,12 @@ mod tests {
         assert_eq!(moved(&circuit), "web and db: 1 flow moved to ams");
         circuit.relay = None;
         assert_eq!(moved(&circuit), "web and db: 1 flow left it, without another relay yet");
+    }
+
+    #[test]
+    fn flows_on_lanes_are_named_although_no_circuit_moved() {
+        let watched = Watched { flows: 1, over: true, ..Watched::new("fra", &Relays::default()) };
+        assert_eq!(watched.describe(), "fra is drained: 1 flow left it in 0.0 s");
     }
 
     #[test]
