@@ -176,7 +176,9 @@ impl Fault {
     /// A random relay that tampers with lanes.
     #[must_use]
     pub fn draw_tampering(rng: &mut StdRng) -> Self {
-        let tampering = Tampering::ALL[rng.random_range(0..Tampering::ALL.len())];
+        // Half of them swallow: only then do acknowledgements still come back after a cut in the middle of a record.
+        let any = Tampering::ALL[rng.random_range(0..Tampering::ALL.len())];
+        let tampering = if rng.random_bool(0.4) { Tampering::Swallow } else { any };
         Self::Tamper { host: rng.random_range(0..RELAYS), tampering, for_ms: rng.random_range(500..15_000) }
     }
 
