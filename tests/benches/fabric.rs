@@ -1,16 +1,25 @@
 //! Compares the cost and speed of the fabric with other tools for the same purpose, in one run on one machine.
 //!
 //! `cargo bench --bench fabric` measures everything; `cargo bench --bench fabric -- bulk exchange` only the named steps
-//! of `bulk`, `exchange`, `connections`, `idle`, `stall`, `moves` and `lanes`; with `quick` each step is short. Results are the
-//! CPU seconds of each tool's processes and ratios to HAProxy's in the same run: elapsed time depends on what else runs
-//! on the machine.
+//! of `bulk`, `exchange`, `connections`, `idle`, `stall`, `moves`, `lanes` and `tcp`, which repeats the last three in a network
+//! without UDP; with `quick` each step is short. Results are the CPU seconds of each tool's processes and ratios to HAProxy's in
+//! the same round: elapsed time depends on what else runs on the machine.
 
+#[path = "fabric/gaps.rs"]
+mod gaps;
 #[path = "fabric/lanes.rs"]
 mod lanes;
 #[path = "fabric/load.rs"]
 mod load;
+#[path = "fabric/meter.rs"]
+mod meter;
 #[path = "fabric/moves.rs"]
 mod moves;
+#[allow(dead_code, reason = "tests share it")]
+#[path = "../support/networks.rs"]
+mod networks;
+#[path = "fabric/rounds.rs"]
+mod rounds;
 #[path = "fabric/stall.rs"]
 mod stall;
 #[path = "fabric/steps.rs"]
@@ -24,37 +33,59 @@ use std::{net::SocketAddr, process::ExitCode, sync::Arc};
 
 use tokio::{net::TcpListener, runtime::Runtime};
 
-use steps::{Measured, Size};
-use support::report::Report;
-use tools::{Starter, Tool};
+use gaps::Packets;
+use networks::Networks;
+use steps::{Comparison, Size};
+use support::{process::program, report::Report};
+use tools::Starter;
 
-/// Everything that can be measured.
-const STEPS: [&str; 7] = ["bulk", "exchange", "connections", "idle", "stall", "moves", "lanes"];
+/// The steps that compare Postroad with other tools.
+const COMPARISONS: [&str; 4] = ["bulk", "exchange", "connections", "idle"];
+
+/// The steps that take relays away.
+const FAILOVERS: [&str; 3] = ["stall", "moves", "lanes"];
 
 fn main() -> ExitCode {
-    support::arguments::run(&STEPS, |chosen, is_quick| run(chosen, if is_quick { Size::QUICK } else { Size::FULL }))
+    let steps = [&COMPARISONS[..], &FAILOVERS, &["tcp"]].concat();
+    support::arguments::run(&steps, |chosen, is_quick| run(chosen, if is_quick { Size::QUICK } else { Size::FULL }))
 }
 
 fn run(chosen: &[&str], size: Size) -> Result<(), String> {
     let mut report = Report::default();
-    if chosen.iter().any(|step| !["stall", "moves", "lanes"].contains(step)) {
+    if chosen.iter().any(|step| COMPARISONS.contains(step)) {
         compare(chosen, size, &mut report)?;
     }
+    fail_over(chosen, size, Packets::OverUdp, &mut report)?;
+    if chosen.contains(&"tcp") {
+        report = without_udp(size, report)?;
+    }
+    report.finish();
+    Ok(())
+}
+
+fn fail_over(chosen: &[&str], size: Size, packets: Packets, report: &mut Report) -> Result<(), String> {
     if chosen.contains(&"stall") {
-        stall::measure(size.kills, &mut report)?;
+        stall::measure(size.kills, packets, report)?;
     }
     if chosen.contains(&"moves") {
         let (runtime, target) = begin()?;
         let tool = runtime.block_on(tools::postroad(target))?;
-        moves::measure(&runtime, tool, size.moves, &mut report)?;
+        moves::measure(&runtime, tool, size.moves, packets, report)?;
     }
     if chosen.contains(&"lanes") {
         let (runtime, target) = begin()?;
         let tool = runtime.block_on(tools::postroad(target))?;
-        lanes::measure(&runtime, tool, size.kills, &mut report)?;
+        lanes::measure(&runtime, tool, size.kills, packets, report)?;
     }
-    report.finish();
     Ok(())
+}
+
+/// All failovers in a network namespace whose firewall drops UDP.
+fn without_udp(size: Size, mut report: Report) -> Result<Report, String> {
+    let (Some(_), Some(_)) = (program("ip")?, program("nft")?) else { return Ok(report) };
+    let Some(_namespace) = Networks::new(1) else { return Ok(report) };
+    Networks::block_udp(0, true);
+    Networks::on(0, move || fail_over(&FAILOVERS, size, Packets::OverTcp, &mut report).map(|()| report))
 }
 
 /// The runtime of the applications, and their target.
@@ -67,24 +98,20 @@ fn begin() -> Result<(Runtime, SocketAddr), String> {
     Ok((runtime, target))
 }
 
-/// Every tool by itself, one after the other: two at a time would share caches and the scheduler.
+/// Starts every tool that is installed, and compares them.
 fn compare(chosen: &[&str], size: Size, report: &mut Report) -> Result<(), String> {
     let (runtime, target) = begin()?;
     let directory = tempfile::tempdir().map_err(|error| format!("no directory: {error}"))?;
-    let mut measured = vec![steps::of(&runtime, tools::raw(target), chosen, size)?];
-    let starters: [Starter; 5] = [tools::haproxy, tools::stunnel, tools::rathole, tools::ssh, tools::iroh];
+    let mut tools = vec![tools::raw(target)];
+    // HAProxy last: the nearer to Postroad in each round, the less the machine has drifted.
+    let starters: [Starter; 5] = [tools::stunnel, tools::rathole, tools::iroh, tools::ssh, tools::haproxy];
     for start in starters {
-        if let Some(tool) = start(directory.path(), target)? {
-            measured.push(measure(&runtime, tool, chosen, size)?);
-        }
+        tools.extend(start(directory.path(), target)?);
     }
-    let tool = runtime.block_on(tools::postroad(target))?;
-    measured.push(measure(&runtime, tool, chosen, size)?);
-    steps::tell(&measured, chosen, report);
-    Ok(())
-}
-
-fn measure(runtime: &Runtime, tool: Tool, chosen: &[&str], size: Size) -> Result<Measured, String> {
-    let name = tool.name;
-    steps::of(runtime, tool, chosen, size).map_err(|reason| format!("{name}: {reason}"))
+    tools.push(runtime.block_on(tools::postroad(target))?);
+    let compared = Comparison { runtime: &runtime, tools: &tools, size }.run(chosen, report);
+    for tool in tools {
+        runtime.block_on(tool.stop());
+    }
+    compared
 }

@@ -78,9 +78,9 @@ impl Networks {
         Self::drop_input(host, sources.iter().map(|from| format!("ip saddr {}", Self::address(*from))));
     }
 
-    /// Has a host's firewall let no UDP in from other hosts, or everything.
+    /// Has a host's firewall let no UDP in, or everything.
     pub(crate) fn block_udp(host: usize, is_blocked: bool) {
-        Self::drop_input(host, is_blocked.then(|| "iifname eth0 meta l4proto udp".to_owned()).into_iter());
+        Self::drop_input(host, is_blocked.then(|| "meta l4proto udp".to_owned()).into_iter());
     }
 
     fn drop_input(host: usize, matches: impl Iterator<Item = String>) {

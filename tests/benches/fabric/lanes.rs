@@ -1,23 +1,21 @@
 //! Measures a transfer that never pauses: round trips of messages beside it, and its longest gap when the relay of its lane
 //! is drained or killed.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::time::Duration;
 
 use postroad::demo::{
     fleet::Fleet,
     setup::{CONSUMER, TARGET},
     status::NodeStatus,
 };
-use serde_json::json;
-use tokio::{runtime::Runtime, time::sleep};
+use tokio::runtime::Runtime;
 
 use crate::{
+    gaps::{self, Packets, Row},
     load,
+    meter::{Gaps, Meter},
     moves::{AROUND, READY_WITHIN, command},
-    support::{
-        figures::quantile,
-        report::{Report, Table},
-    },
+    support::report::Report,
     tools::{Tool, said},
 };
 
@@ -28,36 +26,32 @@ const PINGS_FOR: Duration = Duration::from_secs(3);
 #[derive(Default)]
 struct Samples {
     pings: Vec<f64>,
-    usual: Vec<f64>,
-    drained: Vec<f64>,
-    killed: Vec<f64>,
+    usual: Gaps,
+    drained: Gaps,
+    killed: Gaps,
 }
 
 /// Drains and kills this often, and stops the tool.
-pub(crate) fn measure(runtime: &Runtime, mut tool: Tool, count: u32, report: &mut Report) -> Result<(), String> {
+pub(crate) fn measure(
+    runtime: &Runtime,
+    mut tool: Tool,
+    count: u32,
+    packets: Packets,
+    report: &mut Report,
+) -> Result<(), String> {
     eprintln!("{count} drains and kills under a transfer …");
     let measured = runtime.block_on(samples(&mut tool, count));
     runtime.block_on(tool.stop());
     let Samples { pings, usual, drained, killed } = measured?;
-    let mut table = Table::new(["a transfer at full speed", "count", "p50 ms", "p99 ms", "max ms"]);
-    let mut json = serde_json::Map::new();
-    let rows = [("pings beside it", &pings), ("usual gap", &usual), ("drained", &drained), ("killed", &killed)];
-    for (name, all) in rows {
-        let [p50, p99, max] = [0.5, 0.99, 1.0].map(|share| quantile(all, share));
-        table.row([
-            name.to_owned(),
-            all.len().to_string(),
-            format!("{p50:.1}"),
-            format!("{p99:.1}"),
-            format!("{max:.1}"),
-        ]);
-        json.insert(name.replace(' ', "_"), json!({ "p50_ms": p50, "p99_ms": p99, "max_ms": max, "all_ms": all }));
-    }
-    report.part("lanes", "Beside a lane, and when its relay goes", &table, json.into());
-    report.goal("pings beside a transfer, p50", quantile(&pings, 0.5), 5.0, " ms");
-    report.goal("gap of a transfer in a drain, p99", quantile(&drained, 0.99), 20.0, " ms");
-    report.goal("gap of a transfer after a kill, p99", quantile(&killed, 0.99), 40.0, " ms");
-    println!();
+    let rows = [
+        Row("pings beside a transfer", &pings, (packets == Packets::OverUdp).then_some((0.5, 5.0))),
+        Row("its usual gap", &usual.kept, None),
+        Row("its gap in a drain", &drained.kept, Some((0.99, 20.0))),
+        Row("its gap after a kill", &killed.kept, Some((0.99, 40.0))),
+        Row("drains during which the machine paused", &drained.left_out, None),
+        Row("kills during which it did", &killed.left_out, None),
+    ];
+    gaps::tell(report, packets, "lanes", "A transfer at full speed, and when the relay of its lane goes", &rows);
     Ok(())
 }
 
@@ -66,27 +60,23 @@ async fn samples(tool: &mut Tool, count: u32) -> Result<Samples, String> {
     let pings = load::exchange(tool.address, 1, PINGS_FOR).await.map_err(|error| error.to_string())?;
     let mut samples = Samples { pings: pings.iter().map(|us| us / 1e3).collect(), ..Samples::default() };
     let fleet = tool.fleet().ok_or("nothing that has lanes")?;
-    let gap = async || {
-        sleep(AROUND).await;
-        longest_us.swap(0, Ordering::Relaxed) as f64 / 1e3
-    };
-    for _ in 0..count {
+    let meter = Meter::new(longest_us, count as usize);
+    while samples.drained.kept.len() < count as usize {
         let relay = lane_relay(fleet).await?;
-        longest_us.store(0, Ordering::Relaxed);
-        samples.usual.push(gap().await);
+        meter.begin();
+        meter.end_after(AROUND, &mut samples.usual).await;
         command(fleet, &["relay", "drain", &relay]).await?;
-        samples.drained.push(gap().await);
+        meter.end_after(AROUND, &mut samples.drained).await;
         if lane_relay(fleet).await? == relay {
             return Err(format!("{relay} was drained and carries the lane still"));
         }
         command(fleet, &["relay", "resume", &relay]).await?;
     }
-    for _ in 0..count {
+    while samples.killed.kept.len() < count as usize {
         let relay = lane_relay(fleet).await?;
-        longest_us.store(0, Ordering::Relaxed);
+        meter.begin();
         fleet.kill(&relay).map_err(|error| said(&error))?;
-        sleep(AROUND).await;
-        samples.killed.push(gap().await);
+        meter.end_after(AROUND * 2, &mut samples.killed).await;
         restart(fleet, &relay).await?;
     }
     transfer.try_join_next().map_or(Ok(samples), |ended| Err(format!("the transfer has ended: {ended:?}")))

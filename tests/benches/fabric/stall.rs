@@ -5,47 +5,27 @@
 
 use std::process::Command;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::support::{
-    figures::quantile,
-    report::{Report, Table},
+use crate::{
+    gaps::{self, Packets, Row},
+    support::report::Report,
 };
 
-/// Round trips from node to node in milliseconds, and how long flows may stall there.
-const WAYS: [(u32, f64); 2] = [(0, 80.0), (20, 300.0)];
-
 /// Kills the relay in use this often, for each round trip.
-pub(crate) fn measure(kills: u32, report: &mut Report) -> Result<(), String> {
-    let mut table = Table::new(["relay in use killed", "count", "p50 ms", "p99 ms", "max ms"]);
-    let (mut json, mut reached) = (Vec::new(), Vec::new());
-    for (round_trip_ms, goal) in WAYS {
-        eprintln!("{kills} kills with {round_trip_ms} ms of round trip …");
-        let stalls = stalls(kills, round_trip_ms)?;
-        let [p50, p99, max] = [0.5, 0.99, 1.0].map(|share| quantile(&stalls, share));
-        let ms = |value: f64| format!("{value:.0}");
-        let name = format!("{round_trip_ms} ms of round trip");
-        reached.push((format!("stall after a kill, p99, {name}"), p99, goal));
-        table.row([name, stalls.len().to_string(), ms(p50), ms(p99), ms(max)]);
-        json.push(json!({
-            "round_trip_ms": round_trip_ms,
-            "count": stalls.len(),
-            "p50_ms": p50,
-            "p99_ms": p99,
-            "max_ms": max,
-            "all_ms": stalls,
-        }));
-    }
-    report.part("stall", "How long flows stall", &table, json!({ "kills": json }));
-    for (name, p99, goal) in reached {
-        report.goal(&name, p99, goal, " ms");
-    }
-    println!();
+pub(crate) fn measure(kills: u32, packets: Packets, report: &mut Report) -> Result<(), String> {
+    let near = stalls(kills, 0)?;
+    // The proxies pass no TCP on.
+    let far = if packets == Packets::OverUdp { Some(stalls(kills, 20)?) } else { None };
+    let mut rows = vec![Row("small flows after a kill", &near, Some((0.99, 80.0)))];
+    rows.extend(far.as_ref().map(|far| Row("the same with 20 ms of round trip", far, Some((0.99, 300.0)))));
+    gaps::tell(report, packets, "stall", "How long flows stall", &rows);
     Ok(())
 }
 
 /// The longest stall of each kill in milliseconds, from the demonstration's own report.
 fn stalls(kills: u32, round_trip_ms: u32) -> Result<Vec<f64>, String> {
+    eprintln!("{kills} kills with {round_trip_ms} ms of round trip …");
     let program = env!("CARGO_BIN_EXE_postroad");
     let (kills, round_trip_ms) = (kills.to_string(), round_trip_ms.to_string());
     let output = Command::new(program)

@@ -1,19 +1,20 @@
-//! The steps: a transfer, exchanges, connections and idle ones, each with the CPU time of every process of a tool.
+//! The steps that compare tools: a transfer, exchanges, connections and idle ones, each with the cost of every process.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use serde_json::json;
 use tokio::runtime::Runtime;
 
 use crate::{
     load,
+    rounds::{self, ByPart, Case, Series, Work, in_turn, ratios},
     support::{
         cost,
         figures::{median, quantile},
         report::{Report, Table},
-        steady::steady,
     },
-    tools::{self, POSTROAD, Tool},
+    tools::{self, HAPROXY, POSTROAD, Tool},
 };
 
 /// The size of each step.
@@ -21,13 +22,11 @@ use crate::{
 pub(crate) struct Size {
     /// Bytes of a transfer.
     bytes: u64,
-    /// How often a transfer is measured; the median counts.
-    repeats: u32,
-    /// How often one flow and eight are measured in turn.
-    pairs: u32,
-    /// How long exchanges and connections are measured.
+    /// How often each case is measured; the median counts.
+    rounds: u32,
+    /// How long exchanges and connections are measured in a round.
     duration: Duration,
-    /// Idle connections of one batch.
+    /// Idle connections.
     idle: usize,
     /// Kills of a relay.
     pub(crate) kills: u32,
@@ -38,26 +37,18 @@ pub(crate) struct Size {
 impl Size {
     pub(crate) const FULL: Self = Self {
         bytes: 1_000_000_000,
-        repeats: 3,
-        pairs: 15,
-        duration: Duration::from_secs(5),
-        idle: 1_000,
+        rounds: 15,
+        duration: Duration::from_secs(2),
+        idle: 10_000,
         kills: 100,
         moves: 100,
     };
-    pub(crate) const QUICK: Self = Self {
-        bytes: 300_000_000,
-        repeats: 1,
-        pairs: 1,
-        duration: Duration::from_secs(1),
-        idle: 200,
-        kills: 5,
-        moves: 5,
-    };
+    pub(crate) const QUICK: Self =
+        Self { bytes: 300_000_000, rounds: 1, duration: Duration::from_secs(1), idle: 800, kills: 5, moves: 5 };
 }
 
-/// Batches of idle connections after the first one, which fills the reused buffers.
-const IDLE_LOTS: usize = 3;
+/// Idle connections are opened in so many batches. The first one fills the reused buffers, and does not count.
+const IDLE_BATCHES: usize = 4;
 
 /// After this time the round trips are normal again after the first transfer, so that flows get their usual relays.
 const REST: Duration = Duration::from_secs(3);
@@ -65,350 +56,223 @@ const REST: Duration = Duration::from_secs(3);
 /// How many connections are opened in parallel.
 const AT_A_TIME: usize = 8;
 
-/// Into how many flows Postroad's transfer is also split. The smallest get no lane.
+/// Into how many flows Postroad's transfer is also split, one after the other. The smallest get no lane.
 const SPLITS: [u64; 4] = [25, 125, 500, 1_000];
 
-/// The results of a tool.
-#[derive(Debug)]
-pub(crate) struct Measured {
-    name: &'static str,
-    verifies: &'static str,
-    parts: Vec<&'static str>,
-    bulk: Option<Bulk>,
-    /// The same for each of [`SPLITS`], with its name.
-    split: Vec<(String, Bulk)>,
-    /// The CPU for a byte of eight flows at a time as a multiple of that of one, for each pair of transfers.
-    eight_flows: Vec<f64>,
-    exchange: Vec<Exchange>,
-    connections: Option<Connections>,
-    idle: Option<Vec<f64>>,
+/// The tools of a run, which all stay up while one of them is under load.
+pub(crate) struct Comparison<'a> {
+    pub(crate) runtime: &'a Runtime,
+    pub(crate) tools: &'a [Tool],
+    pub(crate) size: Size,
 }
 
-#[derive(Clone, Debug)]
-struct Bulk {
-    megabytes_per_second: f64,
-    /// CPU seconds for 10⁹ bytes, of each part.
-    seconds_per_gigabyte: Vec<f64>,
-    steal: f64,
-    others: f64,
-}
-
-#[derive(Clone, Debug)]
-struct Exchange {
-    flows: usize,
-    p50_us: f64,
-    p99_us: f64,
-    /// CPU microseconds for one exchange, of each part.
-    cpu_us: Vec<f64>,
-}
-
-#[derive(Clone, Debug)]
-struct Connections {
-    per_second: f64,
-    /// CPU microseconds for one connection, of each part.
-    cpu_us: Vec<f64>,
-}
-
-/// CPU seconds of each part while `work` ran, and its result.
-fn costing<T>(tool: &Tool, work: impl FnOnce() -> Result<T, String>) -> Result<(T, Vec<f64>), String> {
-    let look = || tool.parts.iter().map(|(_, pids)| cost::cpu_seconds(pids)).collect::<Vec<f64>>();
-    let before = look();
-    let value = work()?;
-    Ok((value, look().iter().zip(&before).map(|(after, before)| after - before).collect()))
-}
-
-/// Measures a tool and stops it.
-pub(crate) fn of(runtime: &Runtime, tool: Tool, chosen: &[&str], size: Size) -> Result<Measured, String> {
-    let named = |step: &str| chosen.contains(&step);
-    let to = tool.address;
-    let warm = async {
-        load::bulk(to, 20_000_000).await?;
-        load::exchange(to, 4, Duration::from_millis(200)).await
-    };
-    runtime.block_on(warm).map_err(|error| format!("it carries nothing: {error}"))?;
-    std::thread::sleep(REST);
-    let mut measured = Measured {
-        name: tool.name,
-        verifies: tool.verifies,
-        parts: tool.parts.iter().map(|(part, _)| *part).collect(),
-        bulk: None,
-        split: Vec::new(),
-        eight_flows: Vec::new(),
-        exchange: Vec::new(),
-        connections: None,
-        idle: None,
-    };
-    eprintln!("{} …", tool.name);
-    if named("bulk") {
-        measured.bulk = Some(bulk(runtime, &tool, size, (1, 1))?);
-    }
-    if named("bulk") && tool.name == POSTROAD {
-        for count in SPLITS {
-            let name = format!("{POSTROAD}, flows of {} MB", (size.bytes / count) as f64 / 1e6);
-            measured.split.push((name, bulk(runtime, &tool, size, (count, 1))?));
+impl Comparison<'_> {
+    /// Measures and reports the chosen steps.
+    pub(crate) fn run(&self, chosen: &[&str], report: &mut Report) -> Result<(), String> {
+        self.warm_up()?;
+        let checks: Vec<String> = self.tools.iter().map(|it| format!("{}: {}", it.name, it.verifies)).collect();
+        println!("What the ends verify of each other: {}\n", checks.join("; "));
+        // Memory first: a heap keeps what other steps have left.
+        for step in ["idle", "bulk", "exchange", "connections"].into_iter().filter(|step| chosen.contains(step)) {
+            eprintln!("{step} …");
+            match step {
+                "idle" => self.idle(report)?,
+                "bulk" => self.bulk(report)?,
+                "exchange" => self.exchange(report)?,
+                _ => self.connections(report)?,
+            }
+            println!();
         }
-        measured.eight_flows = eight_flows(runtime, &tool, size)?;
+        Ok(())
     }
-    if named("exchange") {
-        for flows in [1, 64] {
-            measured.exchange.push(exchange(runtime, &tool, flows, size.duration)?);
-        }
-    }
-    if named("connections") {
-        measured.connections = Some(connections(runtime, &tool, size.duration)?);
-    }
-    if named("idle") {
-        measured.idle = Some(idle(runtime, &tool, size.idle)?);
-    }
-    runtime.block_on(tool.stop());
-    Ok(measured)
-}
 
-fn bulk(runtime: &Runtime, tool: &Tool, size: Size, split: (u64, u64)) -> Result<Bulk, String> {
-    let mut all = Vec::new();
-    for _ in 0..size.repeats {
-        let step = steady("bulk", || {
-            costing(tool, || {
-                runtime.block_on(load::transfers(tool.address, size.bytes, split)).map_err(|error| error.to_string())
-            })
-        })?;
-        let (took, cpu) = step.value;
-        let gigabytes = (size.bytes * split.1) as f64 / 1e9;
-        all.push(Bulk {
-            megabytes_per_second: gigabytes * 1e3 / took.as_secs_f64(),
-            seconds_per_gigabyte: cpu.iter().map(|seconds| seconds / gigabytes).collect(),
-            steal: step.steal,
-            others: step.others,
+    fn warm_up(&self) -> Result<(), String> {
+        for tool in self.tools {
+            let warm = async {
+                load::bulk(tool.address, 20_000_000).await?;
+                load::exchange(tool.address, 4, Duration::from_millis(200)).await
+            };
+            self.runtime.block_on(warm).map_err(|error| format!("{} carries nothing: {error}", tool.name))?;
+        }
+        std::thread::sleep(REST);
+        Ok(())
+    }
+
+    /// A transfer in so many flows one after the other, several times at once.
+    fn transfer<'a>(&'a self, name: String, tool: &'a Tool, (count, at_a_time): (u64, u64)) -> Case<'a> {
+        let load = move || {
+            let took = self.runtime.block_on(load::transfers(tool.address, self.size.bytes, (count, at_a_time)))?;
+            let gigabytes = (self.size.bytes * at_a_time) as f64 / 1e9;
+            Ok(Work { units: gigabytes, figures: vec![gigabytes * 1e3 / took.as_secs_f64()] })
+        };
+        Case { name, tool, load: Box::new(load) }
+    }
+
+    fn bulk(&self, report: &mut Report) -> Result<(), String> {
+        let ours = self.tools.iter().find(|tool| tool.name == POSTROAD).ok_or("Postroad does not run")?;
+        let eight_flows = |name: &str| format!("{name}, 8 flows at a time");
+        let one = self.tools.iter().map(|tool| self.transfer(tool.name.to_owned(), tool, (1, 1)));
+        let both = self.tools.iter().rev().filter(|tool| [POSTROAD, HAPROXY].contains(&tool.name));
+        let eight = both.map(|tool| self.transfer(eight_flows(tool.name), tool, (1, 8)));
+        let mut all = in_turn(&one.chain(eight).collect::<Vec<_>>(), self.size.rounds)?;
+        let split = SPLITS.map(|count| {
+            let name = format!("{POSTROAD}, flows of {} MB", (self.size.bytes / count) as f64 / 1e6);
+            self.transfer(name, ours, (count, 1))
         });
-    }
-    let of = |figure: &dyn Fn(&Bulk) -> f64| median(&all.iter().map(figure).collect::<Vec<f64>>());
-    Ok(Bulk {
-        megabytes_per_second: of(&|it| it.megabytes_per_second),
-        seconds_per_gigabyte: (0..tool.parts.len()).map(|part| of(&|it| it.seconds_per_gigabyte[part])).collect(),
-        steal: of(&|it| it.steal),
-        others: of(&|it| it.others),
-    })
-}
+        // No goal depends on them.
+        all.extend(in_turn(&split, self.size.rounds.min(3))?);
 
-/// One flow and eight in turn, since a machine's speed drifts by more than they differ.
-fn eight_flows(runtime: &Runtime, tool: &Tool, size: Size) -> Result<Vec<f64>, String> {
-    let once = Size { repeats: 1, ..size };
-    let cpu = |flows| bulk(runtime, tool, once, (1, flows)).map(|bulk| sum(&bulk.seconds_per_gigabyte));
-    (0..size.pairs).map(|_| Ok(cpu(8)? / cpu(1)?)).collect()
-}
-
-fn exchange(runtime: &Runtime, tool: &Tool, flows: usize, duration: Duration) -> Result<Exchange, String> {
-    let step = steady("exchange", || {
-        costing(tool, || {
-            let all = load::exchange(tool.address, flows, duration);
-            runtime.block_on(all).map_err(|error| error.to_string())
-        })
-    })?;
-    let (round_trips, cpu) = step.value;
-    let count = round_trips.len().max(1) as f64;
-    Ok(Exchange {
-        flows,
-        p50_us: quantile(&round_trips, 0.5),
-        p99_us: quantile(&round_trips, 0.99),
-        cpu_us: cpu.iter().map(|seconds| seconds * 1e6 / count).collect(),
-    })
-}
-
-fn connections(runtime: &Runtime, tool: &Tool, duration: Duration) -> Result<Connections, String> {
-    let step = steady("connections", || {
-        costing(tool, || {
-            let all = load::connections(tool.address, AT_A_TIME, duration);
-            runtime.block_on(all).map_err(|error| error.to_string())
-        })
-    })?;
-    let (count, cpu) = step.value;
-    Ok(Connections {
-        per_second: count as f64 / duration.as_secs_f64(),
-        cpu_us: cpu.iter().map(|seconds| seconds * 1e6 / count.max(1) as f64).collect(),
-    })
-}
-
-/// Bytes of memory for one more idle connection, of each part, over several batches of them after the first: a heap
-/// grows in steps and keeps what an earlier batch has left.
-fn idle(runtime: &Runtime, tool: &Tool, count: usize) -> Result<Vec<f64>, String> {
-    let look = || tool.parts.iter().map(|(_, pids)| cost::resident_bytes(pids)).collect::<Vec<u64>>();
-    let mut open = Vec::new();
-    let mut seen = Vec::new();
-    for _ in 0..=IDLE_LOTS {
-        let lot = runtime.block_on(load::idle(tool.address, count));
-        open.extend(lot.map_err(|error| error.to_string())?);
-        std::thread::sleep(Duration::from_secs(1));
-        seen.push(look());
-    }
-    let each = |part: usize| (seen[IDLE_LOTS][part] as f64 - seen[0][part] as f64) / (IDLE_LOTS * count) as f64;
-    let bytes = (0..tool.parts.len()).map(each).collect();
-    drop(open);
-    // Resets of so many reach every process before the tool is stopped.
-    std::thread::sleep(Duration::from_millis(500));
-    Ok(bytes)
-}
-
-fn sum(values: &[f64]) -> f64 {
-    values.iter().sum()
-}
-
-/// Reports one step.
-type Teller = fn(&[Measured], &mut Report);
-
-/// One table a step, the goals, and everything as JSON.
-pub(crate) fn tell(measured: &[Measured], chosen: &[&str], report: &mut Report) {
-    let checks: Vec<String> = measured.iter().map(|it| format!("{}: {}", it.name, it.verifies)).collect();
-    println!("What the ends verify of each other: {}\n", checks.join("; "));
-    let told: [(&str, Teller); 4] =
-        [("bulk", tell_bulk), ("exchange", tell_exchange), ("connections", tell_connections), ("idle", tell_idle)];
-    for (step, tell) in told {
-        if chosen.contains(&step) {
-            tell(measured, report);
+        let mut table = Table::new(["", "MB/s", "CPU s/GB", "of which"]);
+        let mut json = Vec::new();
+        for series in &all {
+            let (rate, cpu, parts) = (series.figure(0), series.cpu(), series.cpu_by_part());
+            table.row([series.name.clone(), format!("{rate:.0}"), format!("{:.2}", median(&cpu)), parts.text(2)]);
+            json.push(json!({
+                "tool": series.name,
+                "megabytes_per_second": rate,
+                "cpu_seconds_per_gigabyte": cpu,
+                "parts": parts.json(),
+            }));
         }
+        report.part("bulk", "A transfer", &table, json!(json));
+        goals(&all, |series| Some(series.cpu()), "CPU for a byte of a transfer", 2.1, report);
+        let eight_to_one = |name| Some(ratios(&find(&all, &eight_flows(name))?.cpu(), &find(&all, name)?.cpu()));
+        if let Some(ratios) = eight_to_one(POSTROAD) {
+            rounds::goal(report, "the same of 8 flows, as a multiple of one", &ratios, 1.0);
+        }
+        if let Some(ratios) = eight_to_one(HAPROXY) {
+            println!("    HAProxy's 8 flows: {:.2} × its one", median(&ratios));
+        }
+        goals(&all, Series::relay_cpu, "CPU of the relay alone for a byte", 0.45, report);
+        Ok(())
+    }
+
+    /// The same load on every tool.
+    fn each_tool(&self, load: &dyn Fn(&Tool) -> std::io::Result<Work>) -> Result<Vec<Series>, String> {
+        let cases =
+            self.tools.iter().map(|tool| Case { name: tool.name.to_owned(), tool, load: Box::new(|| load(tool)) });
+        in_turn(&cases.collect::<Vec<_>>(), self.size.rounds)
+    }
+
+    fn exchange(&self, report: &mut Report) -> Result<(), String> {
+        let measure = |flows| {
+            self.each_tool(&|tool| {
+                let round_trips = self.runtime.block_on(load::exchange(tool.address, flows, self.size.duration))?;
+                let figures = [0.5, 0.99].map(|share| quantile(&round_trips, share)).into();
+                Ok(Work { units: round_trips.len().max(1) as f64 / 1e6, figures })
+            })
+        };
+        let (one, many) = (measure(1)?, measure(64)?);
+        let mut table = Table::new(["100-byte messages", "flows", "p50 µs", "p99 µs", "CPU µs", "of which"]);
+        let mut json = Vec::new();
+        for (flows, series) in one.iter().map(|it| (1, it)).chain(many.iter().map(|it| (64, it))) {
+            let (p50, p99, cpu, parts) = (series.figure(0), series.figure(1), series.cpu(), series.cpu_by_part());
+            table.row([
+                series.name.clone(),
+                flows.to_string(),
+                format!("{p50:.0}"),
+                format!("{p99:.0}"),
+                format!("{:.1}", median(&cpu)),
+                parts.text(1),
+            ]);
+            json.push(json!({
+                "tool": series.name,
+                "flows": flows,
+                "p50_us": p50,
+                "p99_us": p99,
+                "cpu_us": cpu,
+                "parts": parts.json(),
+            }));
+        }
+        report.part("exchange", "Echoed messages", &table, json!(json));
+        goals(&many, |series| Some(series.cpu()), "CPU for an exchange of 64 flows", 2.2, report);
+        Ok(())
+    }
+
+    fn connections(&self, report: &mut Report) -> Result<(), String> {
+        let all = self.each_tool(&|tool| {
+            let began = Instant::now();
+            let count = self.runtime.block_on(load::connections(tool.address, AT_A_TIME, self.size.duration))? as f64;
+            Ok(Work { units: count.max(1.0) / 1e6, figures: vec![count / began.elapsed().as_secs_f64()] })
+        })?;
+        let mut table = Table::new(["new connections", "a second", "CPU µs", "of which"]);
+        let mut json = Vec::new();
+        for series in &all {
+            let (rate, cpu, parts) = (series.figure(0), series.cpu(), series.cpu_by_part());
+            table.row([series.name.clone(), format!("{rate:.0}"), format!("{:.0}", median(&cpu)), parts.text(0)]);
+            json.push(json!({ "tool": series.name, "per_second": rate, "cpu_us": cpu, "parts": parts.json() }));
+        }
+        report.part("connections", "Connections opened, used once and closed", &table, json!(json));
+        goals(&all, |series| Some(series.cpu()), "CPU for a connection", 2.1, report);
+        Ok(())
+    }
+
+    fn idle(&self, report: &mut Report) -> Result<(), String> {
+        let mut table = Table::new(["idle connections", "count", "KiB each", "of which"]);
+        let (mut json, mut ours) = (Vec::new(), Vec::new());
+        for tool in self.tools.iter().filter(|tool| !tool.parts.is_empty()) {
+            // Others have a thread for each, or a limit of their own.
+            let wanted = if tool.name == POSTROAD { self.size.idle } else { self.size.idle * 2 / 5 };
+            let count = wanted.min(connections_max());
+            let parts = self.idle_kib(tool, count).map_err(|error| format!("{}: {error}", tool.name))?;
+            let all: f64 = parts.0.iter().map(|(_, kib)| kib).sum();
+            table.row([tool.name.to_owned(), count.to_string(), format!("{all:.1}"), parts.text(1)]);
+            json.push(json!({ "tool": tool.name, "count": count, "kib": all, "parts": parts.json() }));
+            if tool.name == POSTROAD {
+                ours = parts.0;
+            }
+        }
+        report.part("idle", "Memory of one more idle connection", &table, json!(json));
+        for (part, kib) in ours {
+            report.goal(&format!("memory of an idle flow, {part}"), kib, 8.0, " KiB");
+        }
+        Ok(())
+    }
+
+    /// The memory for one more idle connection.
+    fn idle_kib(&self, tool: &Tool, count: usize) -> std::io::Result<ByPart> {
+        let batch = count / IDLE_BATCHES;
+        let (mut open, mut resident) = (Vec::new(), Vec::<Vec<u64>>::new());
+        for _ in 0..IDLE_BATCHES {
+            open.extend(self.runtime.block_on(load::idle(tool.address, batch))?);
+            std::thread::sleep(Duration::from_secs(1));
+            resident.push(tool.parts.iter().map(|(_, pids)| cost::resident_bytes(pids)).collect());
+        }
+        drop(open);
+        // Until every process has seen the end of so many.
+        std::thread::sleep(REST);
+        let grown = |place: usize| resident[IDLE_BATCHES - 1][place] as f64 - resident[0][place] as f64;
+        let each = |place| grown(place) / 1024.0 / (batch * (IDLE_BATCHES - 1)) as f64;
+        Ok(ByPart(tool.parts.iter().enumerate().map(|(place, (part, _))| (*part, each(place))).collect()))
     }
 }
 
-fn find<'a>(measured: &'a [Measured], name: &str) -> Option<&'a Measured> {
-    measured.iter().find(|it| it.name == name)
+/// How many connections this process can hold, with both ends of each.
+fn connections_max() -> usize {
+    const OTHER_DESCRIPTORS: u64 = 100;
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    // Where that fails, the limit stays as it is.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+    (getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX).saturating_sub(OTHER_DESCRIPTORS) / 2) as usize
 }
 
-/// A number of each part, as `consumer 1.2 + relay 0.5 + target 1.3`.
-fn by_part(it: &Measured, values: &[f64], digits: usize) -> String {
-    let parts = it.parts.iter().zip(values).map(|(part, value)| format!("{part} {value:.digits$}"));
-    parts.collect::<Vec<_>>().join(" + ")
+fn find<'a>(all: &'a [Series], name: &str) -> Option<&'a Series> {
+    all.iter().find(|series| series.name == name)
 }
 
-fn parts_json(it: &Measured, values: &[f64]) -> Value {
-    it.parts.iter().zip(values).map(|(part, value)| ((*part).to_owned(), json!(value))).collect()
-}
-
-/// At most this multiple of HAProxy's number, and less than that of the tools that encrypt too, if they were measured.
-fn goals(
-    measured: &[Measured],
-    figure: impl Fn(&Measured) -> Option<f64>,
-    what: &str,
-    factor: f64,
-    report: &mut Report,
-) {
-    let of = |name: &str| find(measured, name).and_then(&figure);
-    let Some(ours) = of(POSTROAD) else { return };
-    if let Some(haproxy) = of(tools::HAPROXY) {
-        report.goal(&format!("{what}, as a multiple of HAProxy's"), ours / haproxy, factor, " ×");
+/// At most this multiple of HAProxy's figure, and less than that of the tools that encrypt too, if they were measured.
+fn goals(all: &[Series], figure: impl Fn(&Series) -> Option<Vec<f64>>, what: &str, factor: f64, report: &mut Report) {
+    let of = |name: &str| find(all, name).and_then(&figure);
+    let against = |other: &str| Some(ratios(&of(POSTROAD)?, &of(other)?));
+    if let Some(ratios) = against(HAPROXY) {
+        rounds::goal(report, &format!("{what}, as a multiple of HAProxy's"), &ratios, factor);
     }
-    if let Some(theirs) = of(tools::STUNNEL) {
-        println!("  {what}: {:.2} × stunnel's", ours / theirs);
+    if let Some(ratios) = against(tools::STUNNEL) {
+        println!("  {what}: {:.2} × stunnel's", median(&ratios));
     }
     for other in tools::TO_BE_AHEAD_OF {
-        if let Some(theirs) = of(other) {
-            report.goal(&format!("{what}, as a multiple of that of {other}"), ours / theirs, 1.0, " ×");
+        if let Some(ratios) = against(other) {
+            rounds::goal(report, &format!("{what}, as a multiple of that of {other}"), &ratios, 1.0);
         }
     }
-}
-
-fn tell_bulk(measured: &[Measured], report: &mut Report) {
-    let mut table = Table::new(["one flow", "MB/s", "CPU s/GB", "of which", "steal", "others"]);
-    let mut json = Vec::new();
-    let whole = measured.iter().filter_map(|it| Some((it, it.name, it.bulk.as_ref()?)));
-    let split = measured.iter().flat_map(|it| it.split.iter().map(move |(name, bulk)| (it, name.as_str(), bulk)));
-    for (it, name, bulk) in whole.chain(split) {
-        let all = sum(&bulk.seconds_per_gigabyte);
-        table.row([
-            name.to_owned(),
-            format!("{:.0}", bulk.megabytes_per_second),
-            format!("{all:.2}"),
-            by_part(it, &bulk.seconds_per_gigabyte, 2),
-            format!("{:.0} %", bulk.steal * 100.0),
-            format!("{:.0} %", bulk.others * 100.0),
-        ]);
-        json.push(json!({
-            "tool": name,
-            "verifies": it.verifies,
-            "megabytes_per_second": bulk.megabytes_per_second,
-            "cpu_seconds_per_gigabyte": all,
-            "parts": parts_json(it, &bulk.seconds_per_gigabyte),
-            "steal": bulk.steal,
-            "others": bulk.others,
-        }));
-    }
-    report.part("bulk", "A transfer over one flow", &table, json!(json));
-    let all = |it: &Measured| it.bulk.as_ref().map(|bulk| sum(&bulk.seconds_per_gigabyte));
-    goals(measured, all, "CPU for a byte of a transfer", 2.1, report);
-    if let Some(ours) = find(measured, POSTROAD) {
-        let [low, middle, high] = [0.25, 0.5, 0.75].map(|share| quantile(&ours.eight_flows, share));
-        report.goal("the same of 8 flows, as a multiple of one", middle, 1.0, " ×");
-        println!("  half of the {} pairs lie between {low:.2} and {high:.2} ×", ours.eight_flows.len());
-    }
-    let relay = |it: &Measured| {
-        let place = it.parts.iter().position(|part| ["relay", "proxy"].contains(part))?;
-        it.bulk.as_ref()?.seconds_per_gigabyte.get(place).copied()
-    };
-    goals(measured, relay, "CPU of the relay alone for a byte", 0.45, report);
-    println!();
-}
-
-fn tell_exchange(measured: &[Measured], report: &mut Report) {
-    let mut table = Table::new(["100-byte messages", "flows", "p50 µs", "p99 µs", "CPU µs", "of which"]);
-    let mut json = Vec::new();
-    for (it, exchange) in measured.iter().flat_map(|it| it.exchange.iter().map(move |exchange| (it, exchange))) {
-        let all = sum(&exchange.cpu_us);
-        table.row([
-            it.name.to_owned(),
-            exchange.flows.to_string(),
-            format!("{:.0}", exchange.p50_us),
-            format!("{:.0}", exchange.p99_us),
-            format!("{all:.1}"),
-            by_part(it, &exchange.cpu_us, 1),
-        ]);
-        json.push(json!({
-            "tool": it.name,
-            "flows": exchange.flows,
-            "p50_us": exchange.p50_us,
-            "p99_us": exchange.p99_us,
-            "cpu_us": all,
-            "parts": parts_json(it, &exchange.cpu_us),
-        }));
-    }
-    report.part("exchange", "Echoed messages", &table, json!(json));
-    let many = |it: &Measured| it.exchange.iter().find(|it| it.flows == 64).map(|it| sum(&it.cpu_us));
-    goals(measured, many, "CPU for an exchange of 64 flows", 2.2, report);
-    println!();
-}
-
-fn tell_connections(measured: &[Measured], report: &mut Report) {
-    let mut table = Table::new(["new connections", "a second", "CPU µs", "of which"]);
-    let mut json = Vec::new();
-    for it in measured {
-        let Some(connections) = &it.connections else { continue };
-        let all = sum(&connections.cpu_us);
-        let parts = by_part(it, &connections.cpu_us, 0);
-        table.row([it.name.to_owned(), format!("{:.0}", connections.per_second), format!("{all:.0}"), parts]);
-        json.push(json!({
-            "tool": it.name,
-            "per_second": connections.per_second,
-            "cpu_us": all,
-            "parts": parts_json(it, &connections.cpu_us),
-        }));
-    }
-    report.part("connections", "Connections opened, used once and closed", &table, json!(json));
-    let all = |it: &Measured| it.connections.as_ref().map(|it| sum(&it.cpu_us));
-    goals(measured, all, "CPU for a connection", 2.1, report);
-    println!();
-}
-
-fn tell_idle(measured: &[Measured], report: &mut Report) {
-    let mut table = Table::new(["idle connections", "KiB each", "of which"]);
-    let mut json = Vec::new();
-    for it in measured.iter().filter(|it| !it.parts.is_empty()) {
-        let Some(bytes) = &it.idle else { continue };
-        let kib: Vec<f64> = bytes.iter().map(|bytes| bytes / 1024.0).collect();
-        table.row([it.name.to_owned(), format!("{:.1}", sum(&kib)), by_part(it, &kib, 1)]);
-        json.push(json!({ "tool": it.name, "bytes": sum(bytes), "parts": parts_json(it, bytes) }));
-    }
-    report.part("idle", "Memory of one more idle connection", &table, json!(json));
-    if let Some((it, bytes)) = find(measured, POSTROAD).and_then(|it| Some((it, it.idle.as_ref()?))) {
-        for (part, bytes) in it.parts.iter().zip(bytes) {
-            report.goal(&format!("memory of an idle flow, {part}"), bytes / 1024.0, 8.0, " KiB");
-        }
-    }
-    println!();
 }

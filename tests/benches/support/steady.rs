@@ -1,8 +1,6 @@
 //! Detects whether the machine was busy with something else during a step, and repeats the step then.
 
-use std::{fs, process};
-
-use super::cost;
+use std::fs;
 
 /// A step is repeated when the hypervisor took more than this share of the machine's time.
 const STEAL_MAX: f64 = 0.05;
@@ -10,24 +8,20 @@ const STEAL_MAX: f64 = 0.05;
 /// How often a step is tried before its last results are used with a warning.
 const ATTEMPTS: u32 = 4;
 
-/// The results, and the other load of the machine meanwhile.
+/// The results, and how much of the machine was missing meanwhile.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Steady<T> {
     /// The results.
     pub(crate) value: T,
     /// The share of the machine's time that the hypervisor gave to others.
     pub(crate) steal: f64,
-    /// The share of the machine's time that other processes of this machine used.
-    pub(crate) others: f64,
 }
 
 /// CPU time of the whole machine in `/proc/stat`, in hundredths of a second.
 #[derive(Clone, Copy)]
 struct Machine {
     total: u64,
-    idle: u64,
     steal: u64,
-    ours_seconds: f64,
 }
 
 impl Machine {
@@ -36,9 +30,7 @@ impl Machine {
         let fields = stat.lines().next().unwrap_or_default().split_whitespace().skip(1);
         // The time of guests is included in that of users.
         let fields: Vec<u64> = fields.take(8).map(|field| field.parse().unwrap_or(0)).collect();
-        let at = |place: usize| fields.get(place).copied().unwrap_or(0);
-        let total = fields.iter().sum();
-        Self { total, idle: at(3) + at(4), steal: at(7), ours_seconds: cost::cpu_seconds(&[process::id()]) }
+        Self { total: fields.iter().sum(), steal: fields.get(7).copied().unwrap_or(0) }
     }
 }
 
@@ -50,10 +42,7 @@ pub(crate) fn steady<T>(what: &str, mut step: impl FnMut() -> Result<T, String>)
         let value = step().map_err(|reason| format!("{what}: {reason}"))?;
         let after = Machine::now();
         let total = after.total.saturating_sub(before.total).max(1) as f64;
-        let share = |ticks: u64| ticks as f64 / total;
-        let steal = share(after.steal.saturating_sub(before.steal));
-        let busy = total - (after.idle.saturating_sub(before.idle) + after.steal.saturating_sub(before.steal)) as f64;
-        let others = ((busy - (after.ours_seconds - before.ours_seconds) * 100.0) / total).max(0.0);
+        let steal = after.steal.saturating_sub(before.steal) as f64 / total;
         if steal <= STEAL_MAX || attempt == ATTEMPTS {
             if steal > STEAL_MAX {
                 eprintln!(
@@ -61,7 +50,7 @@ pub(crate) fn steady<T>(what: &str, mut step: impl FnMut() -> Result<T, String>)
                     steal * 100.0
                 );
             }
-            return Ok(Steady { value, steal, others });
+            return Ok(Steady { value, steal });
         }
         attempt += 1;
     }

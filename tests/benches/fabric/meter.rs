@@ -1,0 +1,85 @@
+//! Measures the gaps of flows, and tells them from those of the machine: a hypervisor stops a processor for tens of
+//! milliseconds now and then. A real-time thread on each processor wakes late only for that.
+
+use std::{
+    process::Command,
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU64, Ordering},
+        mpsc,
+    },
+    thread,
+    time::{Duration, Instant},
+};
+
+use rustix::thread::{CpuSet, gettid, sched_getaffinity, sched_setaffinity};
+
+/// A sample is left out if the machine has paused for so long meanwhile: half of the tightest goal.
+const PAUSE_MAX_US: u64 = 10_000;
+
+/// How long the real-time threads sleep.
+const SLEEP: Duration = Duration::from_millis(2);
+
+/// The samples of one kind, in milliseconds.
+#[derive(Default)]
+pub(crate) struct Gaps {
+    pub(crate) kept: Vec<f64>,
+    /// Those during which the machine has paused, whatever their length.
+    pub(crate) left_out: Vec<f64>,
+}
+
+/// Takes samples of a load's longest gap.
+pub(crate) struct Meter {
+    gap_us: Arc<AtomicU64>,
+    pause_us: Arc<AtomicU64>,
+    /// How many samples of a kind may be left out, so that a bad machine comes to an end too.
+    left_out_max: usize,
+}
+
+impl Meter {
+    /// For a load that keeps its longest gap in `gap_us`.
+    pub(crate) fn new(gap_us: Arc<AtomicU64>, left_out_max: usize) -> Self {
+        let pause_us = Arc::new(AtomicU64::new(0));
+        let allowed = sched_getaffinity(None).unwrap_or_default();
+        if !(0..CpuSet::MAX_CPU).filter(|cpu| allowed.is_set(*cpu)).all(|cpu| watch(cpu, Arc::downgrade(&pause_us))) {
+            println!("no real-time threads (they take root and chrt): pauses of the machine count as gaps");
+        }
+        Self { gap_us, pause_us, left_out_max }
+    }
+
+    /// Begins a sample.
+    pub(crate) fn begin(&self) {
+        self.gap_us.store(0, Ordering::Relaxed);
+        self.pause_us.store(0, Ordering::Relaxed);
+    }
+
+    /// Ends it after this time, and begins the next.
+    pub(crate) async fn end_after(&self, duration: Duration, gaps: &mut Gaps) {
+        tokio::time::sleep(duration).await;
+        let gap_ms = self.gap_us.swap(0, Ordering::Relaxed) as f64 / 1e3;
+        let has_paused = self.pause_us.swap(0, Ordering::Relaxed) >= PAUSE_MAX_US;
+        let list =
+            if has_paused && gaps.left_out.len() < self.left_out_max { &mut gaps.left_out } else { &mut gaps.kept };
+        list.push(gap_ms);
+    }
+}
+
+/// Keeps the longest pause of a processor, for as long as anybody reads it. False if that is not allowed.
+fn watch(cpu: usize, pause_us: Weak<AtomicU64>) -> bool {
+    let (started, has_started) = mpsc::channel();
+    thread::spawn(move || {
+        let mut only = CpuSet::new();
+        only.set(cpu);
+        let chrt = Command::new("chrt").args(["--fifo", "--pid", "1", &gettid().as_raw_nonzero().to_string()]).output();
+        if !chrt.is_ok_and(|output| output.status.success()) || sched_setaffinity(None, &only).is_err() {
+            return;
+        }
+        let _ = started.send(());
+        while let Some(pause_us) = pause_us.upgrade() {
+            let began = Instant::now();
+            thread::sleep(SLEEP);
+            pause_us.fetch_max(began.elapsed().saturating_sub(SLEEP).as_micros() as u64, Ordering::Relaxed);
+        }
+    });
+    has_started.recv().is_ok()
+}
