@@ -13,6 +13,7 @@ pub mod peer;
 pub mod peer_links;
 pub mod rebalance;
 pub mod revocation;
+pub mod round_trip;
 pub mod service;
 pub mod session;
 pub mod stall;

@@ -11,6 +11,7 @@ use postroad_cluster::{
     relays::{
         drain::DrainNotice,
         peer,
+        round_trip::RoundTripWatch,
         session::{Effect, Event, Session, Timer},
         wire::session::{NodeRequest, NodeResponse, RelayRequest, RelayResponse},
     },
@@ -56,11 +57,18 @@ pub(crate) struct SessionHandler {
     relay: NodeId,
     open: Vec<u64>,
     registrations: Registrations,
+    round_trips: RoundTripWatch,
 }
 
 impl SessionHandler {
     pub(crate) fn new(context: Arc<RelaysContext>, relay: NodeId) -> Self {
-        Self { context, relay, open: Vec::new(), registrations: Registrations::default() }
+        Self {
+            context,
+            relay,
+            open: Vec::new(),
+            registrations: Registrations::default(),
+            round_trips: RoundTripWatch::default(),
+        }
     }
 
     fn dial(&self, address: String, me: &Me) {
@@ -306,7 +314,7 @@ impl EffectHandler<Session> for SessionHandler {
             Effect::Ping { connection, sequence } => self.ping(connection, sequence, me),
             Effect::PingOverdue { connection } => {
                 if let Some(connection) = self.context.node.connections.get(connection) {
-                    self.context.socket.ping_overdue(connection.remote_address());
+                    self.context.socket.ping_overdue(self.relay, connection.remote_address());
                 }
             }
             Effect::ForwardRevocations { connection } => self.pass_on(connection, me),
@@ -319,7 +327,12 @@ impl EffectHandler<Session> for SessionHandler {
             }
             Effect::Up { connection } => self.up(connection),
             Effect::Down { reason } => self.down(&reason),
-            Effect::Measured { round_trip_us } => self.context.session_round_trip(self.relay, round_trip_us),
+            Effect::Measured { round_trip_us } => {
+                self.context.session_round_trip(self.relay, round_trip_us);
+                if self.round_trips.note(Duration::from_micros(round_trip_us)) {
+                    self.context.socket.round_trip_changed();
+                }
+            }
         }
     }
 

@@ -86,8 +86,15 @@ pub const NEARER_PERCENT: u32 = 30;
 /// A nearer relay must be nearer by this much too (RP-12).
 pub const NEARER_DURATION: Duration = Duration::from_millis(5);
 
-/// Probes go over every channel this often.
+/// How often a circuit that carries traffic probes its channels. A circuit at rest probes only those in doubt.
 pub const PATH_PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Rounds of probes after a circuit's channels or relay have changed, with or without traffic: enough for a comparison of
+/// two relays ([`PATH_PROBE_PAIRS`]) that begins after [`MOVE_COOLDOWN`].
+pub const PATH_PROBE_ROUNDS_AFTER_CHANGE: u8 = 16;
+
+/// The size of a probe that only measures the round trip: its number, and room for the peer's tag.
+pub const PATH_PROBE_BARE_BYTES: u32 = 16;
 
 /// Quick probes on a channel that is new or has missed one.
 pub const PATH_PROBE_BURST: u8 = 5;
@@ -101,8 +108,8 @@ pub const PATH_PROBE_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 /// A probe counts as lost after this while the round trip is unknown.
 pub const PATH_PROBE_TIMEOUT_UNKNOWN: Duration = Duration::from_secs(1);
 
-/// Probe results older than this are ignored: three rounds.
-pub const PATH_PROBE_FRESH: Duration = Duration::from_secs(3);
+/// A probe counts as lost after this at the latest, and a later answer is ignored: three rounds.
+pub const PATH_PROBE_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 
 /// Rounds of probes remembered to compare two relays by measurements of the same moments.
 pub const PATH_PROBE_ROUNDS_KEPT: usize = 16;
@@ -110,8 +117,7 @@ pub const PATH_PROBE_ROUNDS_KEPT: usize = 16;
 /// Rounds in which both relays answered that a comparison needs; the median of each counts.
 pub const PATH_PROBE_PAIRS: usize = 7;
 
-/// The circuit's relay is given up after this many lost probes in a row, about 1.6 s after it died on an idle
-/// circuit.
+/// The circuit's relay is given up after this many lost probes in a row, about 0.6 s after the first of them.
 pub const PATH_PROBE_MISSES_MAX: u32 = 5;
 
 /// The size of probes where the circuit's own never comes back: what every QUIC path carries.
@@ -171,8 +177,12 @@ pub const ACCEPTED_ROUND_TRIP_MAX: Duration = Duration::from_millis(750);
 /// which a path of 100 ms needs a few for each round trip.
 pub const CIRCUIT_WINDOW_OVERSHOOT_MAX: u32 = 64;
 
-/// A circuit sends something this often, so that its idle timeout never ends a live one.
-pub const CIRCUIT_KEEPALIVE: Duration = Duration::from_secs(15);
+/// The dialling end of a circuit at rest sends a keepalive this often. It prevents the idle timeout, and finds a relay that
+/// keeps its sessions and forwards nothing in time for `status` to name the link within 30 s.
+pub const CIRCUIT_KEEPALIVE: Duration = Duration::from_secs(10);
+
+/// The accepting end waits longer, so that it sends a keepalive of its own only when the dialling end's stays away.
+pub const CIRCUIT_KEEPALIVE_ACCEPTING: Duration = Duration::from_secs(11);
 
 /// A circuit's idle timeout beyond the wait of its flows.
 pub const CIRCUIT_IDLE_EXTRA: Duration = Duration::from_secs(30);

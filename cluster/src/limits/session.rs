@@ -5,6 +5,10 @@ use core::time::Duration;
 /// How often each end of a session proves that it is alive (RP-33).
 pub const SESSION_PING_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Pings in a row that must show a much longer or shorter round trip before circuits at rest compare their relays again:
+/// jitter hardly ever lasts so long.
+pub const SESSION_PINGS_FOR_CHANGE: usize = 7;
+
 /// The first wait before a relay is dialled again: one that restarted listens within a fraction of a second.
 pub const SESSION_RETRY_MIN: Duration = Duration::from_millis(200);
 

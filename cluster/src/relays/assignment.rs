@@ -78,7 +78,7 @@ fn is_near(round_trip: Duration, closest: Duration) -> bool {
 }
 
 /// Whether a relay keeps its role: until another is closer by 30 % and 5 ms, as for a circuit (RP-12).
-fn is_near_enough(round_trip: Duration, closest: Duration) -> bool {
+pub(super) fn is_near_enough(round_trip: Duration, closest: Duration) -> bool {
     round_trip < closest + (round_trip * NEARER_PERCENT / 100).max(NEARER_DURATION)
 }
 

@@ -3,6 +3,9 @@
 //! The transport drives this behavior itself, synchronously, from counters. Either end may move the circuit
 //! (generation + 1); the other follows the newest generation, and at the same generation the lower node id's choice
 //! wins, so that both directions end on one relay.
+//!
+//! Probes follow use. A round over all channels follows each second with traffic, and some rounds follow each change.
+//! Otherwise the circuit rests: it probes only channels in doubt, and without those it needs no tick.
 
 mod channel;
 mod choice;
@@ -23,7 +26,9 @@ use postroad_core::time::MonotonicTime;
 use self::{channel::Channel, failure_detector::FailureDetector};
 use crate::{
     id::{Generation, NodeId},
-    limits::{CIRCUIT_TICK, DUPLICATE_SEND_MAX, PATH_PROBE_INTERVAL, PATH_PROBE_MISSES_MAX},
+    limits::{
+        CIRCUIT_TICK, DUPLICATE_SEND_MAX, PATH_PROBE_INTERVAL, PATH_PROBE_MISSES_MAX, PATH_PROBE_ROUNDS_AFTER_CHANGE,
+    },
 };
 
 /// After a silence both relays get every packet for a while.
@@ -55,6 +60,10 @@ pub struct Circuit {
     sequence: u64,
     round: u64,
     round_at: MonotonicTime,
+    /// Rounds over all channels until the circuit rests.
+    rounds_left: u8,
+    /// The transport's count of traffic at the last tick.
+    traffic: u64,
 }
 
 impl Circuit {
@@ -77,6 +86,8 @@ impl Circuit {
             sequence: 0,
             round: 0,
             round_at: now.saturating_add(PATH_PROBE_INTERVAL),
+            rounds_left: 0,
+            traffic: 0,
         }
     }
 
@@ -112,13 +123,24 @@ impl Circuit {
 
     /// Whether `relay` may be assigned the circuit now. One that is too small would be left again at once.
     #[must_use]
-    pub fn can_move_to(&self, now: MonotonicTime, relay: NodeId) -> bool {
-        self.channels.get(&relay).is_some_and(|channel| channel.candidate(now) && !channel.too_small)
+    pub fn can_move_to(&self, relay: NodeId) -> bool {
+        self.channels.get(&relay).is_some_and(|channel| channel.candidate() && !channel.too_small)
     }
 
     /// Whether `relay` may carry the circuit now, if only as a last resort.
-    fn candidate(&self, now: MonotonicTime, relay: NodeId) -> bool {
-        self.channels.get(&relay).is_some_and(|channel| channel.candidate(now))
+    fn candidate(&self, relay: NodeId) -> bool {
+        self.channels.get(&relay).is_some_and(Channel::candidate)
+    }
+
+    /// Whether the next round leaves out the channels that are not in doubt.
+    const fn rests(&self) -> bool {
+        self.rounds_left == 0 && self.connected && !self.has_no_relay()
+    }
+
+    /// When the next round of probes is due.
+    fn round_due(&self) -> MonotonicTime {
+        let has_work = self.channels.values().any(|channel| !self.rests() || channel.is_in_doubt());
+        if has_work { self.round_at } else { MonotonicTime::NEVER }
     }
 
     /// Every channel, in order of relays.
@@ -126,10 +148,10 @@ impl Circuit {
     pub fn channels(&self, now: MonotonicTime) -> Vec<ChannelStatus> {
         let view = |(relay, channel): (&NodeId, &Channel)| ChannelStatus {
             relay: *relay,
-            candidate: channel.candidate(now),
+            candidate: channel.candidate(),
             connected: channel.connected,
             avoided: channel.avoided,
-            round_trip: channel.round_trip,
+            round_trip: channel.usual_round_trip(),
             proven_age: channel.proven().map(|sent| now.duration_since(sent)),
             carried_bytes: channel.carried_bytes,
             too_small: channel.too_small,
@@ -142,7 +164,6 @@ impl Circuit {
     pub fn next_due(&self, now: MonotonicTime) -> MonotonicTime {
         let channels = self.channels.values().map(|channel| channel.next_due(self.data_round_trip));
         let channels = channels.min().unwrap_or(MonotonicTime::NEVER);
-        let rounds = if self.channels.is_empty() { MonotonicTime::NEVER } else { self.round_at };
         let double = self.duplicate.as_ref().map_or(MonotonicTime::NEVER, |double| double.until);
         // Without a relay there is nothing to choose: only probes can end that, and they have their own times.
         let tick = if self.failure_detector.in_flight && !self.has_no_relay {
@@ -150,7 +171,7 @@ impl Circuit {
         } else {
             MonotonicTime::NEVER
         };
-        channels.min(rounds).min(double).min(tick)
+        channels.min(self.round_due()).min(double).min(tick)
     }
 
     /// Handles one event and appends what is to be done to `effects`.
@@ -167,12 +188,13 @@ impl Circuit {
                     self.lost(now, relay, MoveReason::SessionLost, effects);
                 }
             }
-            Event::LaneSilent { relay } => {
+            Event::RelayInDoubt { relay } => {
                 if let Some(channel) = self.channels.get_mut(&relay) {
                     channel.burst(now);
                     self.probe_due(now, effects);
                 }
             }
+            Event::RoundTripChanged => self.rounds_left = PATH_PROBE_ROUNDS_AFTER_CHANGE,
             Event::RelayDown { relay } => self.relay_down(now, relay, effects),
             Event::DrainChanged { relay, avoided } => {
                 if let Some(channel) = self.channels.get_mut(&relay) {
@@ -180,17 +202,18 @@ impl Circuit {
                     self.leave_last_resort(now, effects);
                 }
             }
-            Event::Connected => self.connected = true,
+            // Until now, answers to probes were not authenticated.
+            Event::Connected => (self.connected, self.rounds_left) = (true, PATH_PROBE_ROUNDS_AFTER_CHANGE),
             Event::Tick(counters) => self.tick(now, counters, effects),
             Event::ProbeAnswered { relay, sequence } => self.echoed(now, relay, sequence, effects),
             Event::PeerPath { path } => self.heard(now, path, effects),
             Event::MoveTo { relay, reason } => {
-                if self.path.relay != Some(relay) && self.can_move_to(now, relay) {
+                if self.path.relay != Some(relay) && self.can_move_to(relay) {
                     self.take(now, relay, reason, effects);
                 }
             }
         }
-        self.tell(now, effects);
+        self.tell(effects);
     }
 
     fn channel_added(
@@ -202,6 +225,7 @@ impl Circuit {
     ) {
         // A channel that is opened again has new tokens: what the old one proved no longer counts.
         self.channels.insert(relay, Channel::new(now, shares));
+        self.rounds_left = PATH_PROBE_ROUNDS_AFTER_CHANGE;
         if self.path.relay.is_none() && !self.connected {
             self.take(now, relay, MoveReason::First, effects);
         }
@@ -240,6 +264,9 @@ impl Circuit {
 
     fn tick(&mut self, now: MonotonicTime, counters: TransportCounters, effects: &mut Vec<Effect>) {
         self.detect_failure(now, counters, effects);
+        if counters.traffic != self.traffic {
+            (self.traffic, self.rounds_left) = (counters.traffic, self.rounds_left.max(1));
+        }
         self.data_round_trip = counters.round_trip.filter(|_| counters.in_flight).unwrap_or_default();
         let mut unanswered = false;
         for (relay, channel) in &mut self.channels {
@@ -288,7 +315,7 @@ impl Circuit {
 
     /// A probe came back while no relay carried the circuit.
     fn recover(&mut self, now: MonotonicTime, relay: NodeId, effects: &mut Vec<Effect>) {
-        if !self.candidate(now, relay) || !self.chooses() {
+        if !self.candidate(relay) || !self.chooses() {
             return;
         }
         if self.path.relay == Some(relay) {
@@ -351,6 +378,7 @@ impl Circuit {
             self.duplicate = Some(DuplicatePath { path: old, until });
         }
         self.moved = now;
+        self.rounds_left = PATH_PROBE_ROUNDS_AFTER_CHANGE;
         if reason != MoveReason::First {
             self.moves += 1;
         }
@@ -363,10 +391,12 @@ impl Circuit {
         effects.push(Effect::ChangePath(PathChange { from: old.relay, path, reason, hold }));
     }
 
-    /// Sends the probes that are due: a round over all channels, and quick ones.
+    /// Sends the probes that are due: a round, and quick ones.
     fn probe_due(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
-        let round = (self.round_at <= now).then(|| {
+        let rests = self.rests();
+        let round = (self.round_due() <= now).then(|| {
             self.round += 1;
+            self.rounds_left = self.rounds_left.saturating_sub(1);
             // A fixed interval, but no catching up after a suspension.
             self.round_at =
                 self.round_at.saturating_add(PATH_PROBE_INTERVAL).max(now.saturating_add(PATH_PROBE_INTERVAL / 2));
@@ -380,25 +410,24 @@ impl Circuit {
                 channel.burst(now);
             }
             let quick = channel.burst_due(now);
-            if !channel.connected || (round.is_none() && !quick) {
-                continue;
+            let in_round = round.is_some() && (!rests || channel.is_in_doubt());
+            if channel.connected && (in_round || quick) {
+                self.probe(now, relay, round, effects);
             }
-            self.probe(now, relay, round, effects);
         }
     }
 
     fn probe(&mut self, now: MonotonicTime, relay: NodeId, round: Option<u64>, effects: &mut Vec<Effect>) {
         let Some(channel) = self.channels.get_mut(&relay) else { return };
         self.sequence += 1;
-        let bytes = channel.probe_bytes(self.packet_bytes);
-        channel.sent(now, self.sequence, bytes, round);
+        let bytes = channel.send(now, self.sequence, self.packet_bytes, round);
         effects.push(Effect::Probe { relay, sequence: self.sequence, bytes });
     }
 
     /// Reports which relays became candidates or ceased to be.
-    fn tell(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
+    fn tell(&mut self, effects: &mut Vec<Effect>) {
         for (relay, channel) in &mut self.channels {
-            let candidate = channel.candidate(now);
+            let candidate = channel.candidate();
             if candidate != channel.told {
                 channel.told = candidate;
                 effects.push(match (candidate, channel.round_trip) {

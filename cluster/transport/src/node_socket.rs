@@ -6,6 +6,7 @@
 pub(crate) mod batching;
 mod circuit;
 mod common;
+mod frames;
 mod receive;
 mod refused;
 mod schedule;
@@ -30,9 +31,9 @@ use std::{
 use postroad_cluster::{
     id::{ChannelToken, NodeId},
     limits::{
-        CIRCUIT_CHANNELS_MAX, CIRCUIT_EVENTS, CIRCUIT_IDLE_EXTRA, CIRCUIT_KEEPALIVE, CIRCUIT_PACKET_BYTES,
-        CIRCUIT_ROUND_TRIP_UNKNOWN, CIRCUIT_SEND_WINDOW_BYTES, CIRCUITS_MAX, FLOW_WINDOW_BYTES, RECEIVE_PAYLOADS,
-        SESSION_PING_INTERVAL, SESSIONS_MAX, TUNNELS_WAITING_MAX,
+        CIRCUIT_CHANNELS_MAX, CIRCUIT_EVENTS, CIRCUIT_IDLE_EXTRA, CIRCUIT_PACKET_BYTES, CIRCUIT_ROUND_TRIP_UNKNOWN,
+        CIRCUIT_SEND_WINDOW_BYTES, CIRCUITS_MAX, FLOW_WINDOW_BYTES, RECEIVE_PAYLOADS, SESSION_PING_INTERVAL,
+        SESSIONS_MAX, TUNNELS_WAITING_MAX,
     },
     relays::circuit::{Circuit, Event, MoveReason},
 };
@@ -43,14 +44,14 @@ use quinn::{
 };
 use tokio::{sync::mpsc, task::JoinSet};
 
+use self::{circuit::SocketCircuit, common::Common, receive::Receiver, schedule::Schedule};
 pub use self::{
-    circuit::QuicCounters,
+    frames::{FrameCounts, QuicCounters},
     status::{
         ChannelSpec, CircuitCounters, CircuitError, CircuitEvent, CircuitKey, CircuitSpec, CircuitStatus,
         SocketCounters, UsableChannel,
     },
 };
-use self::{circuit::SocketCircuit, common::Common, receive::Receiver, schedule::Schedule};
 use crate::{
     address::{CIRCUITS, canonical, mapped, number_of, numbered},
     congestion::CircuitControllerFactory,
@@ -223,7 +224,7 @@ impl NodeSocket {
         let circuit = self.cell(key)?;
         let factory = Arc::new(CircuitControllerFactory::new(circuit.feedback()));
         let mut config = circuit_transport(circuit.packet_bytes(), flow_wait);
-        config.congestion_controller_factory(factory);
+        config.congestion_controller_factory(factory).keep_alive_interval(Some(circuit.keepalive()));
         Ok(Arc::new(config))
     }
 
@@ -325,7 +326,7 @@ impl NodeSocket {
 
     /// Has a circuit probe a relay soon.
     pub fn probe(&self, key: CircuitKey, relay: NodeId) -> Result<(), CircuitError> {
-        self.cell(key)?.event(Event::LaneSilent { relay });
+        self.cell(key)?.event(Event::RelayInDoubt { relay });
         Ok(())
     }
 
@@ -334,8 +335,14 @@ impl NodeSocket {
         self.cell(key).map(|circuit| circuit.usable_channels()).unwrap_or_default()
     }
 
-    /// A session's ping to this address has had no answer for a second: TCP is tried at once.
-    pub fn ping_overdue(&self, address: SocketAddr) {
+    /// The round trip of the session with a relay has changed: circuits compare their relays again, also those at rest.
+    pub fn round_trip_changed(&self) {
+        self.tell_circuits(&Event::RoundTripChanged);
+    }
+
+    /// A ping of the session with a relay has had no answer for a second: circuits probe the relay, and TCP is tried at once.
+    pub fn ping_overdue(&self, relay: NodeId, address: SocketAddr) {
+        self.tell_circuits(&Event::RelayInDoubt { relay });
         if let Some(fallback) = &self.common.fallback {
             fallback.suspect(address, SESSION_PING_INTERVAL);
         }
@@ -386,7 +393,6 @@ fn circuit_transport(packet_bytes: u32, flow_wait: Duration) -> TransportConfig 
         .mtu_discovery_config(None)
         .initial_mtu(size)
         .initial_rtt(CIRCUIT_ROUND_TRIP_UNKNOWN)
-        .keep_alive_interval(Some(CIRCUIT_KEEPALIVE))
         .max_concurrent_bidi_streams(VarInt::from_u32(TUNNELS_WAITING_MAX as u32))
         .stream_receive_window(VarInt::from_u32(FLOW_WINDOW_BYTES))
         .receive_window(VarInt::MAX)

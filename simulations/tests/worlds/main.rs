@@ -33,6 +33,7 @@ mod planned_stop;
 mod readiness;
 mod recovery;
 mod relays;
+mod rest;
 mod revocation;
 mod seeds;
 mod sessions;

@@ -16,15 +16,13 @@ use postroad_cluster::{
         peer::{CircuitSummary, Event},
     },
 };
+use postroad_core::time::{Clock as _, MonotonicTime};
 use postroad_transport::node_socket::CircuitStatus;
 
 use super::Me;
-use crate::{
-    ports::sleep,
-    relays::{
-        RelaysContext,
-        circuits::{Circuit, round_trips},
-    },
+use crate::relays::{
+    RelaysContext,
+    circuits::{Circuit, round_trips},
 };
 
 /// Whether to report an unchanged state again, since the last report may have had no effect.
@@ -44,7 +42,7 @@ pub(super) async fn run_checks(context: Arc<RelaysContext>, peer: NodeId, state:
     let mut assignment = RelayAssignment::default();
     let mut reported: Option<(Vec<NodeId>, CircuitSummaries)> = None;
     loop {
-        sleep(&*context.node.clock, SPREAD_CHECK_INTERVAL).await;
+        context.node.clock.sleep_until(next_check(context.node.now())).await;
         let established = established(&context, peer);
         assignment.update(&pair_relays(&context, peer, &established), context.spread(peer));
         let circuits = established.iter().map(|(circuit, details)| (*circuit, details.summary()));
@@ -54,6 +52,12 @@ pub(super) async fn run_checks(context: Arc<RelaysContext>, peer: NodeId, state:
             reported = Some(now);
         }
     }
+}
+
+/// All pairs are checked at the same moments, so that a node wakes up once for them, however many peers it has.
+const fn next_check(now: MonotonicTime) -> MonotonicTime {
+    let interval = SPREAD_CHECK_INTERVAL.as_nanos() as u64;
+    MonotonicTime((now.0 / interval + 1) * interval)
 }
 
 /// An established circuit of the pair.

@@ -10,9 +10,10 @@ use crate::{
     id::NodeId,
     limits::{
         CIRCUIT_TICK, FAILOVER_FALSE_POSITIVES_PER_BILLION, FAILOVER_LOST_PROBES_MAX, FAILOVER_LOST_PROBES_MIN,
-        PATH_PROBE_BURST, PATH_PROBE_BURST_INTERVAL, PATH_PROBE_FRESH, PATH_PROBE_FULL_MISSES, PATH_PROBE_LOSS_SAMPLES,
-        PATH_PROBE_ROUNDS_KEPT, PATH_PROBE_SMALL_BYTES, PATH_PROBE_TIMEOUT_MIN, PATH_PROBE_TIMEOUT_UNKNOWN,
-        SELECTIVE_DROP_PENALTY_MAX, SELECTIVE_DROP_PENALTY_MIN,
+        PATH_PROBE_BARE_BYTES, PATH_PROBE_BURST, PATH_PROBE_BURST_INTERVAL, PATH_PROBE_FULL_MISSES,
+        PATH_PROBE_LOSS_SAMPLES, PATH_PROBE_PAIRS, PATH_PROBE_ROUNDS_KEPT, PATH_PROBE_SMALL_BYTES,
+        PATH_PROBE_TIMEOUT_MAX, PATH_PROBE_TIMEOUT_MIN, PATH_PROBE_TIMEOUT_UNKNOWN, SELECTIVE_DROP_PENALTY_MAX,
+        SELECTIVE_DROP_PENALTY_MIN,
     },
 };
 
@@ -36,7 +37,9 @@ pub(super) struct Channel {
     pub(super) avoided: bool,
     /// The smoothed round trip of probes, relay and peer included.
     pub(super) round_trip: Option<Duration>,
-    /// The round trip of the last one.
+    /// The median of the newest rounds. Unlike the smoothed value it keeps no outlier for as long as the circuit rests.
+    median_round_trip: Option<Duration>,
+    /// The round trip of the last probe.
     #[serde(default)]
     last_round_trip: Duration,
     /// The smoothed deviation of probes' round trips from that.
@@ -59,6 +62,8 @@ pub(super) struct Channel {
     /// Probes of full size that were lost since then.
     full_missing: u8,
     last_probe_bytes: u32,
+    /// The newest probe of full size, until it has come back.
+    size_in_doubt: Option<u64>,
     /// Whether the relay carries small packets only.
     pub(super) too_small: bool,
     burst_left: u8,
@@ -76,14 +81,24 @@ impl Channel {
         Self { shares, connected: true, burst_left: PATH_PROBE_BURST, burst_at: now, ..Self::default() }
     }
 
-    /// Whether the last probe that was due came back, and one has done so since the last silence.
-    pub(super) fn candidate(&self, now: MonotonicTime) -> bool {
+    /// Whether the last probe that was due came back, and one has done so since the last silence. A proof does not age:
+    /// at rest, the sessions of both ends watch the relay.
+    pub(super) fn candidate(&self) -> bool {
         self.connected
             && self.proven.is_some_and(|proven| {
                 self.distrusted.is_none_or(|since| proven >= since)
                     && self.missing.is_none_or(|missing| proven > missing)
-                    && now.duration_since(proven) <= PATH_PROBE_FRESH
             })
+    }
+
+    /// Whether the channel has yet to prove that it carries packets of full size. It is then probed even at rest.
+    pub(super) fn is_in_doubt(&self) -> bool {
+        self.connected && (!self.candidate() || self.size_in_doubt.is_some() || self.too_small)
+    }
+
+    /// The round trip for choices that last, and for people.
+    pub(super) fn usual_round_trip(&self) -> Option<Duration> {
+        self.median_round_trip.or(self.round_trip)
     }
 
     /// When the newest probe that came back was sent.
@@ -154,10 +169,16 @@ impl Channel {
         self.burst_left = 0;
     }
 
-    /// Records a probe that is sent now.
-    pub(super) fn sent(&mut self, now: MonotonicTime, sequence: u64, bytes: u32, round: Option<u64>) {
+    /// Records a probe that is sent now, and returns its size.
+    pub(super) fn send(&mut self, now: MonotonicTime, sequence: u64, packet_bytes: u32, round: Option<u64>) -> u32 {
+        let only_measures = round.is_some() && !self.is_in_doubt();
+        let bytes = if only_measures { PATH_PROBE_BARE_BYTES } else { self.probe_bytes(packet_bytes) };
+        if bytes == packet_bytes {
+            self.size_in_doubt = Some(sequence);
+        }
         self.last_probe_bytes = bytes;
         self.outstanding.insert(sequence, Sent { at: now, bytes, round, overdue: false });
+        bytes
     }
 
     /// Counts one quick probe if it is due.
@@ -183,7 +204,8 @@ impl Channel {
             self.small_since = None;
             self.full_missing = 0;
             self.too_small = false;
-        } else if self.small_since.is_none() {
+            self.size_in_doubt = self.size_in_doubt.filter(|newest| *newest > sequence);
+        } else if self.small_since.is_none() && sent.bytes >= PATH_PROBE_SMALL_BYTES {
             self.small_since = Some(sent.at);
         }
         self.variation = match self.round_trip {
@@ -200,6 +222,7 @@ impl Channel {
             while self.samples.len() > PATH_PROBE_ROUNDS_KEPT {
                 self.samples.pop_first();
             }
+            self.median_round_trip = self.compare(self, PATH_PROBE_PAIRS).map(|(median, _)| median);
         }
         true
     }
@@ -233,15 +256,15 @@ impl Channel {
             self.count(true);
         }
         // A late echo still measures the path, for a while.
-        self.outstanding.retain(|_, sent| now.duration_since(sent.at) <= PATH_PROBE_FRESH);
+        self.outstanding.retain(|_, sent| now.duration_since(sent.at) <= PATH_PROBE_TIMEOUT_MAX);
         if lost && self.missed_in_row == 1 {
             self.burst(now);
         }
         lost
     }
 
-    /// How large the next probe is: the circuit's size, and every other one small where that never comes back.
-    pub(super) fn probe_bytes(&self, packet_bytes: u32) -> u32 {
+    /// How large a probe is that tests the path: the circuit's size, and every other one small where that never comes back.
+    fn probe_bytes(&self, packet_bytes: u32) -> u32 {
         let stuck = self.missed_in_row > u32::from(PATH_PROBE_BURST) || self.small_since.is_some();
         if stuck && self.last_probe_bytes == packet_bytes {
             PATH_PROBE_SMALL_BYTES.min(packet_bytes)
@@ -255,7 +278,7 @@ impl Channel {
     fn patience(&self, data_round_trip: Duration) -> Duration {
         let round_trip = self.round_trip.map(|smooth| smooth.max(self.last_round_trip).max(data_round_trip));
         // A probe must be overdue before it is forgotten.
-        let bounded = |round_trip: Duration| (round_trip * 3).clamp(PATH_PROBE_TIMEOUT_MIN, PATH_PROBE_FRESH);
+        let bounded = |round_trip: Duration| (round_trip * 3).clamp(PATH_PROBE_TIMEOUT_MIN, PATH_PROBE_TIMEOUT_MAX);
         round_trip.map_or(PATH_PROBE_TIMEOUT_UNKNOWN, bounded)
     }
 
@@ -299,10 +322,10 @@ mod tests {
         for (last_ms, data_ms, overdue_ms) in [(1, 0, 100), (200, 0, 600), (1, 300, 900), (2_500, 0, 3_000)] {
             let mut channel = Channel::new(at(0), BTreeSet::new());
             for (sequence, took_ms) in [(1, 1), (2, last_ms)] {
-                channel.sent(at(0), sequence, 1_200, None);
+                channel.send(at(0), sequence, 1_200, None);
                 channel.probe_answered(at(took_ms), sequence, 1_200);
             }
-            channel.sent(at(5_000), 3, 1_200, None);
+            channel.send(at(5_000), 3, 1_200, None);
             let is_lost = [0, 1].map(|more| channel.expire(at(5_000 + overdue_ms + more), 1_200, ms(data_ms)));
             assert_eq!(is_lost, [false, true], "after {last_ms} ms, with data at {data_ms} ms");
         }

@@ -66,13 +66,13 @@ impl Circuit {
     /// The relays that could take over from `from`, the best first. What counts is, in this order: proven since the
     /// silence began, able to carry the circuit's packets, in another failure domain, near.
     pub(super) fn candidates(&self, now: MonotonicTime, from: Option<NodeId>) -> Vec<RelayRank> {
-        let any = !self.connected && !self.channels.values().any(|channel| channel.candidate(now));
+        let any = !self.connected && !self.channels.values().any(Channel::candidate);
         let mut ranks: Vec<RelayRank> = self
             .channels
             .iter()
             .filter(|(relay, channel)| {
                 // During the handshake there was hardly time to prove anything: any open channel is worth a try.
-                Some(**relay) != from && (channel.candidate(now) || (any && channel.connected))
+                Some(**relay) != from && (channel.candidate() || (any && channel.connected))
             })
             .map(|(relay, channel)| self.rank(now, from, *relay, channel))
             .collect();
@@ -89,7 +89,7 @@ impl Circuit {
                 && channel.proven() < Some(self.failure_detector.since),
             round_trip: channel.round_trip,
             relay,
-            candidate: channel.candidate(now),
+            candidate: channel.candidate(),
         }
     }
 
@@ -128,7 +128,7 @@ impl Circuit {
         let nearest = self
             .channels
             .iter()
-            .filter(|(other, channel)| **other != relay && channel.candidate(now) && !self.last_resort(now, channel))
+            .filter(|(other, channel)| **other != relay && channel.candidate() && !self.last_resort(now, channel))
             .filter_map(|(other, channel)| {
                 let (mine, its) = current.compare(channel, PATH_PROBE_PAIRS)?;
                 let needed = (mine * NEARER_PERCENT / 100).max(NEARER_DURATION);

@@ -122,6 +122,8 @@ pub struct TransportCounters {
     pub acknowledged: u64,
     /// Frames sent so far that must be acknowledged, those that were sent again too.
     pub sent: u64,
+    /// Frames of flows, sent and received so far: only that it grows matters.
+    pub traffic: u64,
     /// The round trip that QUIC measures; none before the first.
     pub round_trip: Option<Duration>,
 }
@@ -139,8 +141,10 @@ pub enum Event {
     ChannelRemoved { relay: NodeId },
     /// The session to `relay` ended, so that its channel is dead until it is opened again.
     SessionLost { relay: NodeId },
-    /// A lane through `relay` has fallen silent: probes are to find out soon whether the relay has.
-    LaneSilent { relay: NodeId },
+    /// A lane through `relay`, or the session with it, has fallen silent: probes are to find out soon whether the relay has.
+    RelayInDoubt { relay: NodeId },
+    /// The round trip of this node's session with some relay has changed, so another relay may be the nearest now.
+    RoundTripChanged,
     /// The host of `relay` refuses packets or connections: its process is gone, which probes would take longer to tell.
     RelayDown { relay: NodeId },
     /// Whether `relay` is to be left because it drains, and used only as a last resort.
@@ -222,7 +226,7 @@ pub struct ChannelStatus {
     pub connected: bool,
     /// Whether it is a last resort because it drains.
     pub avoided: bool,
-    /// The smoothed round trip of probes.
+    /// The usual round trip of probes.
     pub round_trip: Option<Duration>,
     /// How long ago the newest probe that came back was sent.
     pub proven_age: Option<Duration>,

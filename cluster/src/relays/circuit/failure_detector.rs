@@ -49,7 +49,7 @@ impl Circuit {
         effects: &mut Vec<Effect>,
     ) {
         let gap = now.duration_since(self.failure_detector.last_tick).min(CIRCUIT_TICK * 2);
-        let began = counters.in_flight && !self.failure_detector.in_flight;
+        let was_in_flight = self.failure_detector.in_flight;
         self.watch_stall(now, counters, effects);
         self.failure_detector.last_tick = now;
         self.failure_detector.in_flight = counters.in_flight;
@@ -57,7 +57,8 @@ impl Circuit {
         if counters.acknowledged != self.failure_detector.acknowledged {
             self.failure_detector.acknowledged = counters.acknowledged;
             self.failure_detector.patience = 0;
-            if let Some(relay) = self.path.relay.filter(|_| self.has_no_relay) {
+            // No tick follows a keepalive, so its acknowledgement may be older than the loss of the relay.
+            if let Some(relay) = self.path.relay.filter(|_| self.has_no_relay && was_in_flight) {
                 self.has_no_relay = false;
                 effects.push(Effect::Resend { relay });
             }
@@ -67,7 +68,7 @@ impl Circuit {
             self.time_without_acks(now);
             return;
         }
-        if !counters.in_flight || began || self.has_no_relay || self.path.relay.is_none() || !self.chooses() {
+        if !counters.in_flight || !was_in_flight || self.has_no_relay || self.path.relay.is_none() || !self.chooses() {
             return self.time_without_acks(now);
         }
         self.failure_detector.waited += gap;

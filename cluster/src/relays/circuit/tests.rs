@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::*;
-use crate::limits::{CIRCUIT_PACKET_BYTES, PATH_PROBE_SMALL_BYTES};
+use crate::limits::{CIRCUIT_PACKET_BYTES, PATH_PROBE_BARE_BYTES, PATH_PROBE_SMALL_BYTES};
 
 const A: usize = 0;
 const B: usize = 1;
@@ -77,6 +77,8 @@ struct End {
     left: BTreeMap<NodeId, MonotonicTime>,
     sent: BTreeMap<u64, MonotonicTime>,
     came_back: BTreeMap<NodeId, MonotonicTime>,
+    /// The relay and size of each probe.
+    probes: Vec<(u64, u32)>,
     received: Vec<MonotonicTime>,
 }
 
@@ -108,6 +110,7 @@ impl World {
             left: BTreeMap::new(),
             sent: BTreeMap::new(),
             came_back: BTreeMap::new(),
+            probes: Vec::new(),
             received: Vec::new(),
         };
         let mut world = Self {
@@ -148,7 +151,7 @@ impl World {
     fn event(&mut self, end: usize, event: Event) {
         let before = self.ends[end].circuit.path().generation;
         let candidates: BTreeSet<NodeId> =
-            self.relays.keys().copied().filter(|relay| self.ends[end].circuit.candidate(self.now, *relay)).collect();
+            self.relays.keys().copied().filter(|relay| self.ends[end].circuit.candidate(*relay)).collect();
         let echoed = match event {
             Event::ProbeAnswered { relay, .. } => Some(relay),
             _ => None,
@@ -160,6 +163,7 @@ impl World {
             match effect {
                 Effect::Probe { relay, sequence, bytes } => {
                     self.ends[end].sent.insert(sequence, self.now);
+                    self.ends[end].probes.push((relay.0, bytes));
                     let path = self.ends[end].circuit.path();
                     self.send(end, relay, path, What::Probe { sequence, bytes });
                 }
@@ -303,7 +307,8 @@ impl World {
         }
         let it = &self.ends[end];
         let (in_flight, acknowledged) = (it.stamp > it.acked || it.miscounts, it.acknowledged);
-        let counters = TransportCounters { in_flight, acknowledged, sent: it.stamp, round_trip: None };
+        let traffic = it.stamp + it.received.len() as u64;
+        let counters = TransportCounters { in_flight, acknowledged, sent: it.stamp, traffic, round_trip: None };
         self.event(end, Event::Tick(counters));
     }
 
@@ -604,6 +609,7 @@ fn nearer_means_30_percent_and_5_ms_of_the_same_moments() {
         world.relay(relay).delay = [Duration::from_micros(round_trip_us / 2); 2];
     };
     world.relay(7).loses_probe = Some(10);
+    world.talk(A, ms(500));
     world.run(Duration::from_mins(10));
     assert_eq!(world.moves(A), 0, "18 against 20 ms, every tenth probe lost");
     for round_trip in [15_100, 14_100] {
@@ -618,6 +624,70 @@ fn nearer_means_30_percent_and_5_ms_of_the_same_moments() {
     delay(&mut world, 7, 3_000);
     world.run(Duration::from_mins(1));
     assert_eq!(world.moves(A), 1, "3 against 6 ms: half, but only 3 ms");
+}
+
+/// Two ends that have had no traffic for a minute, with their probes so far forgotten.
+fn at_rest(relays: &[(u64, u64)]) -> World {
+    let mut world = World::new(relays);
+    world.run(Duration::from_mins(1));
+    for end in &mut world.ends {
+        end.probes.clear();
+    }
+    world
+}
+
+#[test]
+fn a_circuit_at_rest_sends_nothing_and_needs_no_tick() {
+    let mut world = at_rest(&[(7, 1), (8, 1), (9, 1)]);
+    world.run(Duration::from_mins(1));
+    for end in &world.ends {
+        assert_eq!((end.probes.len(), end.circuit.next_due(world.now)), (0, MonotonicTime::NEVER));
+        assert!(end.circuit.channels(world.now).iter().all(|channel| channel.candidate));
+    }
+}
+
+#[test]
+fn one_message_costs_each_end_one_round_of_bare_probes() {
+    let mut world = at_rest(&[(7, 1), (8, 1)]);
+    world.talk(A, Duration::from_hours(1));
+    world.run(Duration::from_mins(1));
+    for end in &world.ends {
+        assert_eq!(end.probes, [(7, PATH_PROBE_BARE_BYTES), (8, PATH_PROBE_BARE_BYTES)]);
+    }
+}
+
+#[test]
+fn at_rest_only_a_relay_in_doubt_is_probed_until_it_answers() {
+    let mut world = at_rest(&[(7, 1), (8, 1)]);
+    world.kill(8);
+    world.event(A, Event::RelayInDoubt { relay: NodeId(8) });
+    world.run(ms(10_000));
+    assert!(!world.ends[A].circuit.candidate(NodeId(8)));
+    world.relay(8).dead = [false; 2];
+    world.run(ms(3_000));
+    assert!(world.ends[A].circuit.can_move_to(NodeId(8)));
+    assert!(world.ends[A].probes.iter().all(|(relay, _)| *relay == 8));
+    assert_eq!(world.ends[A].circuit.next_due(world.now), MonotonicTime::NEVER);
+}
+
+// RP-12
+#[test]
+fn a_circuit_at_rest_looks_for_a_nearer_relay_when_a_session_has_changed() {
+    let mut world = at_rest(&[(7, 1), (8, 2)]);
+    world.relay(7).delay = [ms(20); 2];
+    world.event(A, Event::RoundTripChanged);
+    world.run(ms(10_000));
+    assert_eq!((world.on(A), world.on(B)), (8, 8));
+}
+
+// No tick follows a keepalive, so the next one may bring an acknowledgement from long ago.
+#[test]
+fn an_old_acknowledgement_does_not_revive_a_lost_relay() {
+    let mut world = at_rest(&[(7, 1)]);
+    world.event(A, Event::SessionLost { relay: NodeId(7) });
+    world.ends[A].acknowledged += 1;
+    world.run(ms(100));
+    assert!(world.ends[A].circuit.has_no_relay());
 }
 
 // With an even number of relays, the probes of each have only even numbers, or only odd ones.

@@ -14,7 +14,10 @@ use std::{
 
 use postroad_cluster::{
     id::NodeId,
-    limits::{CIRCUIT_LINGER, CIRCUIT_TICK, PATH_CHECKS_PER_SECOND, PATH_PROBE_ANSWERS_PER_SECOND, RESEND_BUFFER_AGE},
+    limits::{
+        CIRCUIT_KEEPALIVE, CIRCUIT_KEEPALIVE_ACCEPTING, CIRCUIT_LINGER, CIRCUIT_TICK, PATH_CHECKS_PER_SECOND,
+        PATH_PROBE_ANSWERS_PER_SECOND, RESEND_BUFFER_AGE,
+    },
     relays::circuit::{Circuit, Event, MoveReason, TransportCounters},
 };
 use postroad_core::time::MonotonicTime;
@@ -23,7 +26,7 @@ use quinn::udp::Transmit;
 use self::path::Inner;
 use super::{
     ChannelSpec, CircuitError, CircuitKey, CircuitSpec, CircuitStatus, UsableChannel, batching, common::Common,
-    status::CircuitCounters,
+    frames::QuicCounters, status::CircuitCounters,
 };
 use crate::{
     congestion::CongestionFeedback,
@@ -32,51 +35,6 @@ use crate::{
 
 /// The relay number of a path without a relay.
 const NO_RELAY: u64 = u64::MAX;
-
-/// What a circuit's socket reads from its connection. It may lock the connection, so the socket calls it only where it
-/// holds no lock of its own.
-pub trait QuicCounters: Send + Sync {
-    /// The round trip that QUIC measures.
-    fn round_trip(&self) -> Duration;
-    /// Frames sent so far that must be acknowledged.
-    fn eliciting_frames(&self) -> u64;
-    /// Whether the connection is closed, so that nothing will come back.
-    fn closed(&self) -> bool;
-}
-
-impl QuicCounters for quinn::Connection {
-    fn round_trip(&self) -> Duration {
-        self.rtt()
-    }
-
-    fn eliciting_frames(&self) -> u64 {
-        // All frames but ACK, CONNECTION_CLOSE and padding, which quinn does not count.
-        let frames = self.stats().frame_tx;
-        let seldom = u64::from(frames.handshake_done)
-            + frames.ack_frequency
-            + frames.crypto
-            + frames.immediate_ack
-            + frames.new_connection_id
-            + frames.new_token
-            + frames.path_challenge
-            + frames.path_response
-            + frames.ping
-            + frames.retire_connection_id;
-        let flow = frames.data_blocked
-            + frames.max_data
-            + frames.max_stream_data
-            + frames.max_streams_bidi
-            + frames.max_streams_uni
-            + frames.stream_data_blocked
-            + frames.streams_blocked_bidi
-            + frames.streams_blocked_uni;
-        seldom + flow + frames.datagram + frames.reset_stream + frames.stop_sending + frames.stream
-    }
-
-    fn closed(&self) -> bool {
-        self.close_reason().is_some()
-    }
-}
 
 /// One circuit.
 pub(super) struct SocketCircuit {
@@ -143,6 +101,10 @@ impl SocketCircuit {
 
     pub(super) const fn packet_bytes(&self) -> u32 {
         self.spec.packet_bytes
+    }
+
+    pub(super) fn keepalive(&self) -> Duration {
+        if self.spec.me < self.spec.key.peer { CIRCUIT_KEEPALIVE } else { CIRCUIT_KEEPALIVE_ACCEPTING }
     }
 
     pub(super) fn feedback(&self) -> Arc<CongestionFeedback> {
@@ -215,7 +177,7 @@ impl SocketCircuit {
 
     pub(super) fn move_to(&self, relay: NodeId, reason: MoveReason) -> Result<(), CircuitError> {
         let inner = self.lock();
-        if inner.circuit.path().relay == Some(relay) || !inner.circuit.can_move_to(self.common.clock.now(), relay) {
+        if inner.circuit.path().relay == Some(relay) || !inner.circuit.can_move_to(relay) {
             return Err(CircuitError::NoCandidate);
         }
         self.handle(inner, Event::MoveTo { relay, reason });
@@ -245,26 +207,26 @@ impl SocketCircuit {
         if closed {
             self.disconnect();
         }
-        let frames = source.as_ref().map(|source| source.eliciting_frames());
+        let last_sent = self.feedback.last_sent();
+        let frames = source.as_ref().map(|source| source.frames());
         let round_trip = source.as_ref().map(|source| source.round_trip());
         let now = self.common.clock.now();
         let mut inner = self.lock();
-        let in_flight = inner.in_flight(frames) && !closed;
+        let in_flight =
+            inner.in_flight.update(frames, self.feedback.in_flight(), self.feedback.idle_count()) && !closed;
         inner.round_trip = round_trip.or(inner.round_trip);
         let acknowledged = self.feedback.acknowledged();
-        inner.handle(
-            now,
-            Event::Tick(TransportCounters { in_flight, acknowledged, sent: frames.unwrap_or(0), round_trip }),
-        );
+        let (sent, traffic) = frames.map_or((0, 0), |frames| (frames.eliciting, frames.streams));
+        inner.handle(now, Event::Tick(TransportCounters { in_flight, acknowledged, sent, traffic, round_trip }));
         inner.pump(now);
         let age = round_trip.unwrap_or(Duration::ZERO) * 4 + RESEND_BUFFER_AGE;
         inner.resend_buffer.prune(now, age, self.feedback.largest_acknowledged());
         self.publish(&inner);
         let mut due = inner.next_due(now).min(MonotonicTime(self.leaves.load(Ordering::Acquire)));
         drop(inner);
-        self.ticking.store(in_flight, Ordering::Release);
-        // Something may have been sent since the counters were read.
-        if !in_flight && !closed && self.feedback.in_flight() {
+        // A send since the counters were read has scheduled no tick. A swap, unlike a store, makes that send visible here.
+        self.ticking.swap(in_flight, Ordering::AcqRel);
+        if !in_flight && !closed && self.feedback.last_sent() != last_sent {
             self.ticking.store(true, Ordering::Release);
             due = due.min(now.saturating_add(CIRCUIT_TICK));
         }

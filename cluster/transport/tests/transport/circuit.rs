@@ -7,7 +7,7 @@ use postroad_cluster::{
     relays::circuit::MoveReason,
 };
 use postroad_transport::{
-    node_socket::{CircuitError, CircuitEvent, CircuitKey, CircuitSpec, NodeSocket, QuicCounters},
+    node_socket::{CircuitError, CircuitEvent, CircuitKey, CircuitSpec, FrameCounts, NodeSocket, QuicCounters},
     packet::{Header, PacketType},
 };
 use tokio::time::Instant;
@@ -331,7 +331,8 @@ async fn idle_circuits_stay_open_and_leave_dead_relays() {
     let place = world.place(world.relay(circuit.id));
     assert_eq!(place, 0);
     world.kill_relay(place);
-    pause(5_000).await;
+    // These nodes have no sessions, which would tell sooner, so the next keepalive does.
+    pause(11_000).await;
     assert_eq!(world.relay(circuit.id), NodeId(12));
     pause(600_000).await;
     assert!(circuit.connections[0].close_reason().is_none());
@@ -434,9 +435,9 @@ impl QuicCounters for AsksBack {
         Duration::from_millis(1)
     }
 
-    fn eliciting_frames(&self) -> u64 {
+    fn frames(&self) -> FrameCounts {
         self.ask();
-        1
+        FrameCounts { eliciting: 1, ..FrameCounts::default() }
     }
 
     fn closed(&self) -> bool {

@@ -15,6 +15,7 @@ use crate::{
     congestion::CongestionFeedback,
     node_socket::{
         common::{Common, RateLimit},
+        frames::InFlight,
         status::{ChannelSpec, CircuitCounters, CircuitEvent, CircuitSpec, UsableChannel},
     },
     packet::{FLAG_RESEND, HEADER_BYTES, Header, PROBE_BODY_BYTES, PacketType, PathKey, expand_generation},
@@ -71,9 +72,7 @@ pub(super) struct Inner {
     hold: MonotonicTime,
     pumped: MonotonicTime,
     checks: RateLimit,
-    frames: u64,
-    frames_at_clear: Option<u64>,
-    clears: u64,
+    pub(super) in_flight: InFlight,
     scratch: Vec<u8>,
     effects: Vec<Effect>,
 }
@@ -103,25 +102,10 @@ impl Inner {
             hold: MonotonicTime::ZERO,
             pumped: MonotonicTime::ZERO,
             checks: RateLimit::default(),
-            frames: 0,
-            frames_at_clear: None,
-            clears: 0,
+            in_flight: InFlight::default(),
             scratch: Vec::new(),
             effects: Vec::new(),
         }
-    }
-
-    /// Whether something that must be acknowledged is under way: the feedback reports it, and such frames were counted
-    /// since everything was last acknowledged.
-    pub(super) fn in_flight(&mut self, frames: Option<u64>) -> bool {
-        let (in_flight, clears) = (self.feedback.in_flight(), self.feedback.idle_count());
-        if clears != self.clears {
-            self.clears = clears;
-            self.frames_at_clear = Some(self.frames);
-        }
-        let Some(frames) = frames else { return in_flight };
-        self.frames = frames;
-        in_flight && self.frames_at_clear.is_none_or(|before| frames > before)
     }
 
     pub(super) fn next_due(&self, now: MonotonicTime) -> MonotonicTime {

@@ -1,0 +1,52 @@
+//! Notices that a relay has become much nearer or farther, by the pings of the session with it. Circuits at rest measure
+//! nothing themselves, so this tells them when to compare their relays again.
+
+use core::time::Duration;
+use std::collections::VecDeque;
+
+use crate::{limits::SESSION_PINGS_FOR_CHANGE, relays::assignment::is_near_enough};
+
+/// The round trips of one node's pings to one relay.
+#[derive(Clone, Debug, Default)]
+pub struct RoundTripWatch {
+    recent: VecDeque<Duration>,
+    /// The median at the last change.
+    usual: Option<Duration>,
+}
+
+impl RoundTripWatch {
+    /// Adds a measurement. True once for each lasting change that is large enough to move a circuit (RP-12).
+    pub fn note(&mut self, round_trip: Duration) -> bool {
+        self.recent.push_back(round_trip);
+        if self.recent.len() < SESSION_PINGS_FOR_CHANGE {
+            return false;
+        }
+        let mut sorted = Vec::from(self.recent.clone());
+        self.recent.pop_front();
+        sorted.sort_unstable();
+        let (shortest, median, longest) = (sorted[0], sorted[sorted.len() / 2], sorted[sorted.len() - 1]);
+        let usual = self.usual.get_or_insert(median);
+        let has_changed = !is_near_enough(shortest, *usual) || !is_near_enough(*usual, longest);
+        if has_changed {
+            *usual = median;
+        }
+        has_changed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // RP-12
+    #[test]
+    fn only_a_large_and_lasting_change_is_reported_and_only_once() {
+        let mut watch = RoundTripWatch::default();
+        let steps =
+            [(20, 30, 0), (90, 6, 0), (20, 1, 0), (27, 30, 0), (30, 30, 1), (22, 30, 0), (6, 30, 1), (2, 30, 0)];
+        for (ms, pings, expected) in steps {
+            let changes = (0..pings).filter(|_| watch.note(Duration::from_millis(ms))).count();
+            assert_eq!(changes, expected, "{pings} pings of {ms} ms");
+        }
+    }
+}

@@ -1,0 +1,237 @@
+//! A fleet at rest: what its nodes send, and that silence costs no failover and hides no dead link.
+
+use std::{
+    net::SocketAddr,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use postroad_actors::status::Status;
+use postroad_cluster::{id::Role, limits::FLOW_WAIT_DEFAULT_SECONDS};
+use postroad_simulations::{
+    network::{Datagram, PathCondition},
+    world::HostPlan,
+};
+use postroad_transport::{
+    network::Network as _,
+    packet::{self, Header, PacketType},
+};
+use tokio::time::{Instant, sleep};
+
+use crate::support::{End, FAR_PORT, Fleet, Flow, NEAR_PORT, ended, ms, run, seconds, until, within};
+
+/// Longer than a circuit measures its relays after a change.
+const COMES_TO_REST: Duration = seconds(40);
+
+/// Long enough for two renewals of the snapshot's lease.
+const COUNTED: Duration = seconds(120);
+
+/// The headers of IPv4 and UDP, which a provider bills too.
+const HEADERS_BYTES: u64 = 28;
+
+/// What one host has sent.
+#[derive(Clone, Copy, Debug, Default)]
+struct Sent {
+    packets: u64,
+    bytes: u64,
+    /// Probes of circuits, and answers to them.
+    probes: u64,
+}
+
+/// Counts what hosts send once the fleet has come to rest.
+async fn sent_at_rest<const N: usize>(fleet: &Fleet, hosts: [usize; N]) -> [Sent; N] {
+    sleep(COMES_TO_REST).await;
+    let addresses = hosts.map(|index| fleet.world.hosts[index].host.ip());
+    let counts = Arc::new(Mutex::new([Sent::default(); N]));
+    let counting = Arc::clone(&counts);
+    fleet.world.fabric.tamper(Some(Box::new(move |datagram: Datagram| {
+        if let Some(place) = addresses.iter().position(|address| *address == datagram.from.ip()) {
+            let packet_type = Header::parse(&datagram.bytes).map(|header| header.packet_type);
+            let sent = &mut counting.lock().unwrap()[place];
+            sent.packets += 1;
+            sent.bytes += datagram.bytes.len() as u64 + HEADERS_BYTES;
+            sent.probes += u64::from(matches!(packet_type, Some(PacketType::Probe | PacketType::Echo)));
+        }
+        vec![datagram]
+    })));
+    sleep(COUNTED).await;
+    fleet.world.fabric.tamper(None);
+    *counts.lock().unwrap()
+}
+
+/// Prints a row of the table, and returns whether it keeps its limits for a second.
+fn is_quiet(what: &str, sent: Sent, bytes_max: u64, packets_max: u64) -> bool {
+    let seconds = COUNTED.as_secs();
+    let Sent { packets, bytes, probes } = sent;
+    println!("{what}: {} B/s, {:.1} packets/s, {probes} probes", bytes / seconds, packets as f64 / seconds as f64);
+    bytes <= bytes_max * seconds && packets <= packets_max * seconds && probes == 0
+}
+
+async fn join(fleet: &mut Fleet, name: &'static str) -> usize {
+    let index = fleet.world.add(HostPlan { name, role: Role::Node });
+    fleet.world.join(index).await.unwrap();
+    index
+}
+
+#[test]
+fn a_node_without_links_or_with_an_idle_one_sends_little() {
+    run(|| async {
+        let mut fleet = Fleet::new(400, PathCondition::default(), 2).await;
+        let alone = join(&mut fleet, "alone").await;
+        let [alone, web, db] = sent_at_rest(&fleet, [alone, fleet.web, fleet.db]).await;
+        let rows = [
+            is_quiet("no link", alone, 1_000, 15),
+            is_quiet("one idle link, consumer", web, 1_200, 16),
+            is_quiet("one idle link, target", db, 1_200, 16),
+        ];
+        assert_eq!(rows, [true; 3]);
+    });
+}
+
+#[test]
+fn a_node_with_20_idle_peers_and_100_idle_connections_sends_little() {
+    run(|| async {
+        let mut fleet = Fleet::new(401, PathCondition::default(), 2).await;
+        let mut consumers = vec![fleet.web];
+        for number in 1..20 {
+            let name: &'static str = format!("web-{number}").leak();
+            let consumer = join(&mut fleet, name).await;
+            fleet.world.link(name, &[consumer], NEAR_PORT, fleet.db, FAR_PORT).await.unwrap();
+            consumers.push(consumer);
+        }
+        sleep(seconds(10)).await;
+        let mut flows = Vec::new();
+        for (number, consumer) in (0..100).zip(consumers.iter().cycle()) {
+            let host = &fleet.world.hosts[*consumer];
+            let near = host.applications.tcp_connect(SocketAddr::new(host.host.ip(), NEAR_PORT)).await.unwrap();
+            let far = within("the target gets the connection", seconds(1), fleet.accept()).await;
+            let mut flow = Flow { near, far, number };
+            flow.echo().await;
+            flows.push(flow);
+        }
+        let [db] = sent_at_rest(&fleet, [fleet.db]).await;
+        assert!(is_quiet("20 idle peers, 100 idle connections", db, 2_000, 20));
+        assert!(fleet.status(fleet.db).circuits.len() >= 40, "each peer has a circuit at two relays");
+        for flow in &mut flows {
+            within("an idle connection still works", ms(50), flow.echo()).await;
+        }
+    });
+}
+
+// RP-1. The relay dies at that moment, before a session's ping is overdue, before the session ends, and long before.
+#[test]
+fn the_first_message_after_a_silence_hardly_waits_for_a_dead_relay() {
+    for icmp in [false, true] {
+        run(move || async move {
+            let mut fleet = Fleet::new(402, PathCondition { icmp, ..PathCondition::default() }, 2).await;
+            let mut flow = fleet.open().await;
+            for dead_ms in [0, 700, 1_700, 3_000, 60_000] {
+                for _ in 0..2 {
+                    // Each end speaks first in turn.
+                    std::mem::swap(&mut flow.near, &mut flow.far);
+                    sleep(COMES_TO_REST).await;
+                    let relay = fleet.current_relay();
+                    fleet.crash(relay);
+                    sleep(ms(dead_ms)).await;
+                    let took = within("the message is answered", seconds(5), flow.echo()).await;
+                    println!("ICMP {icmp}, dead for {dead_ms} ms: answered after {took:?}");
+                    assert!(took < ms(150), "ICMP {icmp}, dead for {dead_ms} ms: {took:?}");
+                    fleet.start(relay).await;
+                    fleet.settled().await;
+                }
+            }
+        });
+    }
+}
+
+// RP-1
+#[test]
+fn the_first_connection_after_a_silence_hardly_waits_for_a_dead_relay() {
+    for (icmp, relay) in [(false, 0), (false, 1), (false, 2), (true, 0), (true, 1), (true, 2)] {
+        run(move || async move {
+            let mut fleet = Fleet::new(403, PathCondition { icmp, ..PathCondition::default() }, 2).await;
+            sleep(COMES_TO_REST).await;
+            fleet.crash(fleet.relays[relay]);
+            let began = Instant::now();
+            fleet.open().await;
+            assert!(began.elapsed() < ms(150), "ICMP {icmp}, relay {relay}: {:?}", began.elapsed());
+        });
+    }
+}
+
+// R6: only the sessions tell circuits at rest of it.
+#[test]
+fn circuits_at_rest_leave_a_relay_that_is_cut_off_within_5_s() {
+    for (is_consumer, is_outward) in [(true, true), (true, false), (false, true), (false, false)] {
+        run(move || async move {
+            let fleet = Fleet::new(404, PathCondition::default(), 2).await;
+            sleep(COMES_TO_REST).await;
+            let (node, relay) = (if is_consumer { fleet.web } else { fleet.db }, fleet.current_relay());
+            let (from, to) = if is_outward { (node, relay) } else { (relay, node) };
+            fleet.cut(from, to, true);
+            let id = fleet.id(relay);
+            let has_left = |end: usize| {
+                fleet.circuits(end).iter().all(|circuit| {
+                    circuit.relay != Some(id) && circuit.channels.iter().all(|it| it.relay != id || !it.candidate)
+                })
+            };
+            until("both ends have left it", seconds(5), || has_left(fleet.web) && has_left(fleet.db)).await;
+        });
+    }
+}
+
+// RP-12
+#[test]
+fn circuits_at_rest_leave_a_relay_that_has_become_far() {
+    run(|| async {
+        let fleet = Fleet::new(405, PathCondition::default(), 2).await;
+        sleep(COMES_TO_REST).await;
+        let relay = fleet.current_relay();
+        for node in [fleet.web, fleet.db] {
+            let (node, relay) = (fleet.world.hosts[node].host, fleet.world.hosts[relay].host);
+            fleet.world.fabric.set(relay, node, PathCondition { delay: ms(30), ..PathCondition::default() });
+        }
+        let id = fleet.id(relay);
+        let is_left = || fleet.circuits(fleet.web).iter().all(|circuit| circuit.relay != Some(id));
+        until("no circuit uses it", seconds(20), || is_left() && !fleet.assigned_relays().contains(&id)).await;
+    });
+}
+
+// The target's host dies, or the relays keep their sessions and forward nothing. The consumer is asked, and the control node.
+#[test]
+fn status_names_a_link_that_dies_at_rest_within_30_s() {
+    for (host_dies, asks_consumer) in [(true, true), (true, false), (false, true), (false, false)] {
+        run(move || async move {
+            let mut fleet = Fleet::new(406, PathCondition::default(), 2).await;
+            sleep(COMES_TO_REST).await;
+            let is_named = |fleet: &Fleet| {
+                let status: Status = if asks_consumer { fleet.status(fleet.web) } else { fleet.fleet_status() };
+                status.problems.iter().any(|problem| problem.code == "LINK_DOWN" && problem.subject == "link sql")
+            };
+            assert!(!is_named(&fleet));
+            if host_dies {
+                fleet.crash(fleet.db);
+            } else {
+                fleet.world.fabric.tamper(Some(Box::new(|datagram: Datagram| {
+                    if packet::is_channel_packet(datagram.bytes[0]) { Vec::new() } else { vec![datagram] }
+                })));
+            }
+            let took = until("the link is named", seconds(30), || is_named(&fleet)).await;
+            println!("host dies: {host_dies}, on the consumer: {asks_consumer}: named after {took:?}");
+        });
+    }
+}
+
+// RP-1
+#[test]
+fn an_idle_connection_whose_peer_is_gone_waits_and_is_then_reset() {
+    run(|| async {
+        let mut fleet = Fleet::new(407, PathCondition::default(), 2).await;
+        let mut flow = fleet.open().await;
+        sleep(COMES_TO_REST).await;
+        fleet.crash(fleet.db);
+        let (began, wait) = (Instant::now(), seconds(FLOW_WAIT_DEFAULT_SECONDS));
+        assert_eq!(within("it ends", wait + seconds(5), ended(&mut *flow.near.read)).await, End::Reset);
+        assert!(began.elapsed() >= wait, "{:?}", began.elapsed());
+    });
+}
