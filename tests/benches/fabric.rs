@@ -1,10 +1,12 @@
 //! Compares the cost and speed of the fabric with other tools for the same purpose, in one run on one machine.
 //!
 //! `cargo bench --bench fabric` measures everything; `cargo bench --bench fabric -- bulk exchange` only the named steps
-//! of `bulk`, `exchange`, `connections`, `idle`, `stall`, `moves`, `lanes` and `tcp`, which repeats the last three in a network
-//! without UDP; with `quick` each step is short. Results are the CPU seconds of each tool's processes and ratios to HAProxy's in
-//! the same round: elapsed time depends on what else runs on the machine.
+//! of `bulk`, `exchange`, `connections`, `idle`, `scale`, `stall`, `moves`, `lanes` and `tcp`, which repeats the last three in a
+//! network without UDP; with `quick` each step is short. Results are the CPU seconds of each tool's processes and ratios to
+//! HAProxy's in the same round: elapsed time depends on what else runs on the machine.
 
+#[path = "fabric/cluster.rs"]
+mod cluster;
 #[path = "fabric/gaps.rs"]
 mod gaps;
 #[path = "fabric/lanes.rs"]
@@ -18,6 +20,8 @@ mod moves;
 #[allow(dead_code, reason = "tests share it")]
 #[path = "../support/networks.rs"]
 mod networks;
+#[path = "fabric/rest.rs"]
+mod rest;
 #[path = "fabric/rounds.rs"]
 mod rounds;
 #[allow(dead_code, reason = "the tests need the rest")]
@@ -31,6 +35,8 @@ mod steps;
 mod support;
 #[path = "fabric/tools.rs"]
 mod tools;
+#[path = "fabric/usage.rs"]
+mod usage;
 
 use std::{net::SocketAddr, process::ExitCode, sync::Arc};
 
@@ -38,6 +44,7 @@ use tokio::{net::TcpListener, runtime::Runtime};
 
 use gaps::Packets;
 use networks::Networks;
+use rest::Rest;
 use steps::{Comparison, Size};
 use support::{process::program, report::Report};
 use tools::Starter;
@@ -49,7 +56,7 @@ const COMPARISONS: [&str; 4] = ["bulk", "exchange", "connections", "idle"];
 const FAILOVERS: [&str; 3] = ["stall", "moves", "lanes"];
 
 fn main() -> ExitCode {
-    let steps = [&COMPARISONS[..], &FAILOVERS, &["tcp"]].concat();
+    let steps = [&COMPARISONS[..], &FAILOVERS, &["scale", "tcp"]].concat();
     support::arguments::run(&steps, |chosen, is_quick| run(chosen, if is_quick { Size::QUICK } else { Size::FULL }))
 }
 
@@ -58,9 +65,18 @@ fn run(chosen: &[&str], size: Size) -> Result<(), String> {
     if chosen.iter().any(|step| COMPARISONS.contains(step)) {
         compare(chosen, size, &mut report)?;
     }
+    if chosen.contains(&"idle") {
+        report = in_namespace(report, move |_, report| at_rest(size, |rest| rest.nodes(report)))?;
+    }
+    if chosen.contains(&"scale") {
+        report = in_namespace(report, move |_, report| at_rest(size, |rest| rest.fleets(report)))?;
+    }
     fail_over(chosen, size, Packets::OverUdp, &mut report)?;
     if chosen.contains(&"tcp") {
-        report = without_udp(size, report)?;
+        report = in_namespace(report, move |networks, report| {
+            networks.block_udp(0, true);
+            fail_over(&FAILOVERS, size, Packets::OverTcp, report)
+        })?;
     }
     report.finish();
     Ok(())
@@ -83,19 +99,32 @@ fn fail_over(chosen: &[&str], size: Size, packets: Packets, report: &mut Report)
     Ok(())
 }
 
-/// All failovers in a network namespace whose firewall drops UDP.
-fn without_udp(size: Size, mut report: Report) -> Result<Report, String> {
+/// Measures in a network namespace of its own, whose firewall it may use.
+fn in_namespace(
+    mut report: Report,
+    measure: impl FnOnce(Networks, &mut Report) -> Result<(), String> + Send + 'static,
+) -> Result<Report, String> {
     let (Some(_), Some(_)) = (program("ip")?, program("nft")?) else { return Ok(report) };
     let Some(made) = Networks::make(1) else { return Ok(report) };
-    made.networks.block_udp(0, true);
-    made.networks.on(0, move || fail_over(&FAILOVERS, size, Packets::OverTcp, &mut report).map(|()| report))
+    let networks = made.networks;
+    networks.on(0, move || measure(networks, &mut report).map(|()| report))
+}
+
+fn at_rest(size: Size, measure: impl FnOnce(&Rest<'_>) -> Result<(), String>) -> Result<(), String> {
+    // Not 127.0.0.1, where the packets of ssh are counted.
+    let (runtime, target) = begin_at("127.2.0.1:0")?;
+    measure(&Rest { runtime: &runtime, target, size })
 }
 
 /// The runtime of the applications, and their target.
 fn begin() -> Result<(Runtime, SocketAddr), String> {
+    begin_at("127.0.0.1:0")
+}
+
+fn begin_at(address: &str) -> Result<(Runtime, SocketAddr), String> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let runtime = runtime.map_err(|error| format!("no runtime: {error}"))?;
-    let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).map_err(|error| format!("no port: {error}"))?;
+    let listener = runtime.block_on(TcpListener::bind(address)).map_err(|error| format!("no port: {error}"))?;
     let target = listener.local_addr().map_err(|error| error.to_string())?;
     runtime.spawn(load::serve(Arc::new(listener)));
     Ok((runtime, target))

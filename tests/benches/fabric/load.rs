@@ -233,3 +233,10 @@ pub(crate) async fn idle(to: SocketAddr, count: usize) -> io::Result<Vec<TcpStre
     }
     Ok(open)
 }
+
+/// Exchanges one message over each of these connections at once, and returns how long the slowest took.
+pub(crate) async fn use_each(open: Vec<TcpStream>) -> io::Result<Duration> {
+    let began = Instant::now();
+    let tasks: JoinSet<_> = open.into_iter().map(|mut stream| async move { turn(&mut stream).await }).collect();
+    tasks.join_all().await.into_iter().collect::<io::Result<()>>().map(|()| began.elapsed())
+}

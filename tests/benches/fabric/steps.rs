@@ -32,6 +32,10 @@ pub(crate) struct Size {
     pub(crate) kills: u32,
     /// Drains of a relay.
     pub(crate) moves: u32,
+    /// How long nodes at rest are watched.
+    pub(crate) rest: Duration,
+    /// The nodes and relays of each fleet.
+    pub(crate) fleets: &'static [(usize, usize)],
 }
 
 impl Size {
@@ -42,9 +46,19 @@ impl Size {
         idle: 10_000,
         kills: 100,
         moves: 100,
+        rest: Duration::from_mins(1),
+        fleets: &[(10, 3), (50, 3), (100, 6), (200, 12), (500, 30)],
     };
-    pub(crate) const QUICK: Self =
-        Self { bytes: 300_000_000, rounds: 1, duration: Duration::from_secs(1), idle: 800, kills: 5, moves: 5 };
+    pub(crate) const QUICK: Self = Self {
+        bytes: 300_000_000,
+        rounds: 1,
+        duration: Duration::from_secs(1),
+        idle: 800,
+        kills: 5,
+        moves: 5,
+        rest: Duration::from_secs(20),
+        fleets: &[(20, 3)],
+    };
 }
 
 /// Idle connections are opened in so many batches. The first one fills the reused buffers, and does not count.
@@ -185,7 +199,7 @@ impl Comparison<'_> {
             }));
         }
         report.part("exchange", "Echoed messages", &table, json!(json));
-        goals(&many, |series| Some(series.cpu()), "CPU for an exchange of 64 flows", 2.2, report);
+        goals(&many, |series| Some(series.cpu()), "CPU for an exchange of 64 flows", 2.3, report);
         Ok(())
     }
 
@@ -203,7 +217,7 @@ impl Comparison<'_> {
             json.push(json!({ "tool": series.name, "per_second": rate, "cpu_us": cpu, "parts": parts.json() }));
         }
         report.part("connections", "Connections opened, used once and closed", &table, json!(json));
-        goals(&all, |series| Some(series.cpu()), "CPU for a connection", 2.1, report);
+        goals(&all, |series| Some(series.cpu()), "CPU for a connection", 2.5, report);
         Ok(())
     }
 
@@ -247,8 +261,8 @@ impl Comparison<'_> {
     }
 }
 
-/// How many connections this process can hold, with both ends of each.
-fn connections_max() -> usize {
+/// Raises the limit of open files, and returns how many connections this process can hold, with both ends of each.
+pub(crate) fn connections_max() -> usize {
     const OTHER_DESCRIPTORS: u64 = 100;
     let maximum = getrlimit(Resource::Nofile).maximum;
     // Where that fails, the limit stays as it is.

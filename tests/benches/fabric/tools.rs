@@ -260,6 +260,7 @@ pub(crate) fn ssh(directory: &Path, target: SocketAddr) -> Result<Option<Tool>, 
     let mut command = Command::new(client);
     command.args(["-N", "-F", "none", "-c", "aes128-gcm@openssh.com", "-o", "ExitOnForwardFailure=yes", "-i"]);
     command.arg(file("user")).args(["-o", &format!("UserKnownHostsFile={}", file("known").display())]);
+    command.args(["-o", "ServerAliveInterval=15"]);
     command.args(["-L", &format!("{near}:{target}"), "-p", &door.port().to_string(), "127.0.0.1"]);
     let mut near_end = Process::start("ssh", &mut command, &file("client.log"))?;
     near_end.listens(near, START_WITHIN)?;

@@ -35,8 +35,17 @@ pub(crate) fn exact_cpu_seconds(pids: &[u32]) -> f64 {
 
 /// Resident memory of these processes and their descendants, in bytes.
 pub(crate) fn resident_bytes(pids: &[u32]) -> u64 {
+    memory(pids, "VmRSS:")
+}
+
+/// The same without the pages of files, such as the program, which processes share and the kernel can drop.
+pub(crate) fn own_bytes(pids: &[u32]) -> u64 {
+    memory(pids, "RssAnon:")
+}
+
+fn memory(pids: &[u32], field: &str) -> u64 {
     let all = all();
-    all.keys().filter(|pid| descends(&all, **pid, pids)).filter_map(|pid| resident(*pid)).sum()
+    all.keys().filter(|pid| descends(&all, **pid, pids)).filter_map(|pid| status_bytes(*pid, field)).sum()
 }
 
 fn all() -> BTreeMap<u32, Stat> {
@@ -67,8 +76,8 @@ fn parse(line: &str) -> Option<Stat> {
     Some(Stat { parent: fields.get(1)?.parse().ok()?, ticks })
 }
 
-fn resident(pid: u32) -> Option<u64> {
+fn status_bytes(pid: u32, field: &str) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    let line = status.lines().find_map(|line| line.strip_prefix(field))?;
     Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)
 }

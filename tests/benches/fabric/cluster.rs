@@ -1,0 +1,177 @@
+//! A cluster of real nodes that grows while it runs. It needs a network namespace of its own: every node has its own
+//! loopback address there, by which the firewall counts what the node sends.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    path::PathBuf,
+    process::Command,
+    thread,
+    time::{Duration, Instant},
+};
+
+use postroad::demo::fleet::write_private;
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::{support::process::Process, tools::said};
+
+const POSTROAD: &str = env!("CARGO_BIN_EXE_postroad");
+
+const RELAY_PORT: u16 = 7_000;
+
+/// The port of the first link. Each link has its own.
+const LINK_PORT: u16 = 10_000;
+
+/// How long a node may take to answer after its start, and a new link to carry a connection.
+const READY_WITHIN: Duration = Duration::from_mins(1);
+
+/// A node, by the order in which it joined.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Node(usize);
+
+impl Node {
+    /// The only control node, which has a relay too.
+    pub(crate) const LEADER: Self = Self(0);
+
+    pub(crate) fn address(self) -> Ipv4Addr {
+        Ipv4Addr::new(127, 1, (self.0 / 250) as u8, (self.0 % 250) as u8 + 1)
+    }
+
+    fn name(self) -> String {
+        format!("n{}", self.0)
+    }
+
+    fn relay_address(self) -> String {
+        format!("{}:{RELAY_PORT}", self.address())
+    }
+}
+
+pub(crate) struct Cluster {
+    processes: Vec<Process>,
+    fingerprint: String,
+    links: u16,
+    directory: TempDir,
+}
+
+impl Cluster {
+    /// Starts the control node.
+    pub(crate) fn found() -> Result<Self, String> {
+        let directory = tempfile::tempdir().map_err(|error| format!("no directory: {error}"))?;
+        let mut cluster = Self { processes: Vec::new(), fingerprint: String::new(), links: 0, directory };
+        let [authority, passphrase] = ["authority", "passphrase"].map(|name| cluster.directory.path().join(name));
+        write_private(&passphrase, "a cluster for one benchmark").map_err(|failure| said(&failure))?;
+        let first = Node::LEADER;
+        cluster.configure(first, true)?;
+        let mut init = cluster.command(first);
+        init.args(["init", "bench", "--name", &first.name(), "--advertise", &first.relay_address()]);
+        let created = answer(init.arg("--authority").arg(authority).arg("--passphrase-file").arg(passphrase))?;
+        cluster.fingerprint = text(&created, "fingerprint")?;
+        cluster.start(first)?;
+        until("the control node leads", || cluster.token("node").map(drop))?;
+        Ok(cluster)
+    }
+
+    pub(crate) fn add_relay(&mut self) -> Result<Node, String> {
+        self.add("relay")
+    }
+
+    pub(crate) fn add_node(&mut self) -> Result<Node, String> {
+        self.add("node")
+    }
+
+    /// Adds a link to `target`, and returns the address at which `from` accepts its connections.
+    pub(crate) fn link(&mut self, from: Node, to: Node, target: SocketAddr) -> Result<SocketAddr, String> {
+        self.links += 1;
+        let listen = SocketAddr::from((from.address(), LINK_PORT + self.links));
+        let (from, to) = (format!("{}={listen}", from.name()), format!("{}={target}", to.name()));
+        let name = format!("l{}", self.links);
+        answer(self.command(Node::LEADER).args(["link", "add", &name, "--from", &from, "--to", &to]))?;
+        Ok(listen)
+    }
+
+    pub(crate) fn pid(&self, node: Node) -> u32 {
+        self.processes[node.0].pid()
+    }
+
+    pub(crate) fn pids(&self) -> Vec<u32> {
+        self.processes.iter().map(Process::pid).collect()
+    }
+
+    pub(crate) fn kill(&mut self, node: Node) {
+        self.processes[node.0].kill();
+    }
+
+    fn add(&mut self, role: &str) -> Result<Node, String> {
+        let node = Node(self.processes.len());
+        self.configure(node, role == "relay")?;
+        let mut join = self.command(node);
+        join.args(["join", "--name", &node.name(), "--seed", &Node::LEADER.relay_address()]);
+        answer(join.args(["--fingerprint", &self.fingerprint]).env("POSTROAD_JOIN_TOKEN", self.token(role)?))?;
+        self.start(node)?;
+        Ok(node)
+    }
+
+    fn token(&self, role: &str) -> Result<String, String> {
+        text(&answer(self.command(Node::LEADER).args(["token", "create", "--role", role]))?, "token")
+    }
+
+    fn configure(&self, node: Node, is_relay: bool) -> Result<(), String> {
+        let (name, relay) = (node.name(), node.relay_address());
+        let mut lines = vec![format!("node.name = \"{name}\""), format!("listen.outbound = \"{}:0\"", node.address())];
+        lines.push(format!("console.listen = \"{}:9440\"", node.address()));
+        if is_relay {
+            lines.extend(["listen.relay", "relay.advertised"].map(|key| format!("{key} = \"{relay}\"")));
+            lines.extend(["host", "power", "network"].map(|kind| format!("domain.{kind} = \"{kind}-{name}\"")));
+        }
+        write_private(&self.file(node, "toml"), &lines.join("\n")).map_err(|failure| said(&failure))
+    }
+
+    fn start(&mut self, node: Node) -> Result<(), String> {
+        let started = Process::start(&node.name(), self.command(node).arg("node"), &self.file(node, "log"))?;
+        self.processes.push(started);
+        Ok(())
+    }
+
+    fn command(&self, node: Node) -> Command {
+        let mut command = Command::new(POSTROAD);
+        command.arg("--config").arg(self.file(node, "toml")).arg("--data").arg(self.file(node, "data"));
+        command
+    }
+
+    fn file(&self, node: Node, extension: &str) -> PathBuf {
+        self.directory.path().join(node.name()).with_extension(extension)
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        // Hundreds of orderly stops, one after the other, would take minutes.
+        self.processes.iter_mut().for_each(Process::kill);
+    }
+}
+
+/// Repeats `attempt` until it succeeds.
+pub(crate) fn until<T>(what: &str, mut attempt: impl FnMut() -> Result<T, String>) -> Result<T, String> {
+    let limit = Instant::now() + READY_WITHIN;
+    loop {
+        match attempt() {
+            Err(reason) if Instant::now() > limit => return Err(format!("waited in vain until {what}: {reason}")),
+            Err(_) => thread::sleep(Duration::from_millis(10)),
+            done => return done,
+        }
+    }
+}
+
+/// Runs a command, and returns the data of its answer.
+fn answer(command: &mut Command) -> Result<Value, String> {
+    let output = command.arg("--json").output().map_err(|error| format!("cannot run postroad: {error}"))?;
+    let mut envelope: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+    envelope.get_mut("data").map(Value::take).ok_or_else(|| {
+        let words: Vec<_> = command.get_args().skip(4).collect();
+        format!("postroad {words:?} failed: {envelope} {}", String::from_utf8_lossy(&output.stderr))
+    })
+}
+
+fn text(answer: &Value, key: &str) -> Result<String, String> {
+    answer[key].as_str().map(str::to_owned).ok_or_else(|| format!("an answer has no {key}"))
+}
