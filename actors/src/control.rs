@@ -1,9 +1,11 @@
 //! The control plane, as a capability of a node: its connections to control nodes, and its member of their Raft group.
 //!
 //! - [`context`]: what its actors share
-//! - `connections`: the connections to control nodes, over which snapshots come and reports go
+//! - `connections`: the connections to control nodes, over which snapshots come; `reporting`: how reports go
 //! - `leader`: what only the leader does; `level`: how the format level rises
-//! - [`service`]: what a control node answers; `inbound`: to whom, and how much; `signer`: how it signs
+//! - [`service`]: what a control node answers; `inbound`: to whom, and how much; `joining`: hosts that join
+//! - `poll`: when it sends a snapshot; `publisher`: how it builds one; `signer`: how it signs
+//! - `reports`: what it keeps of reports; `forward`: how it passes them to the leader
 //! - [`client`]: how control nodes call each other; [`remote`]: how one node reads a page of another, or has it act
 //! - `certificate`: how a node gets its next certificate
 //! - `log_trace`: trace spans of entries of the Raft log
@@ -14,15 +16,21 @@ pub mod client;
 mod component;
 mod connections;
 pub mod context;
+mod forward;
 mod inbound;
+mod joining;
 mod leader;
 mod level;
 mod log_trace;
+mod poll;
 mod problems;
+mod publisher;
 pub mod remote;
+mod reporting;
+mod reports;
 pub mod service;
 mod signer;
 pub mod status;
 
-pub use self::context::ControlContext;
 pub(crate) use self::log_trace::record_applied_entries;
+pub use self::{context::ControlContext, publisher::SnapshotCounts};

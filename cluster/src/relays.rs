@@ -11,6 +11,7 @@ pub mod lane;
 pub mod link;
 pub mod peer;
 pub mod peer_links;
+pub mod ranking;
 pub mod rebalance;
 pub mod revocation;
 pub mod round_trip;

@@ -18,6 +18,7 @@ use crate::{
         drain::{LoadReport, RelayLoad},
         target_health::TargetFailure,
     },
+    shared::Shared,
 };
 
 macro_rules! fleet_report {
@@ -89,6 +90,16 @@ impl LoadReport for FleetReport {
     }
 }
 
+impl LoadReport for Shared<FleetReport> {
+    fn snapshot(&self) -> Version {
+        self.snapshot
+    }
+
+    fn load(&self, relay: NodeId) -> RelayLoad {
+        FleetReport::load(self, relay)
+    }
+}
+
 /// A link's listener that a consumer could not open.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListenFailure {
@@ -120,7 +131,7 @@ mod tests {
         let last = NodeId(u64::MAX);
         let circuit = CircuitReport { peer: last, circuit: CircuitId(u64::MAX), relay: Some(last), flows: u64::MAX };
         let reason = |length: usize| Err("x".repeat(length));
-        let relays = (0..SESSIONS_MAX as u64).map(|relay| (NodeId(relay), reason(1_000))).collect();
+        let relays = (0..SESSIONS_MAX as u64).map(|relay| (NodeId(relay), reason(250))).collect();
         let circuits = vec![circuit; REPORT_CIRCUITS_MAX];
         let mut report = FleetReport { relays, circuits, ..FleetReport::default() };
         assert_eq!(report.check_size(), Ok(()));

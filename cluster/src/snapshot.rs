@@ -69,6 +69,10 @@ impl Message for SignedSnapshot {
     const NAME: &'static str = "signed snapshot";
 }
 
+impl Message for RelayPolicy {
+    const NAME: &'static str = "relay policy";
+}
+
 macro_rules! node_snapshot {
     ($first:ident: $first_module:ident::$first_name:ident, $($field:ident: $module:ident::$name:ident,)*) => {
         /// Everything that one node needs, complete: what is not in it does not exist.

@@ -25,6 +25,7 @@ use crate::{
 
 mod audit;
 mod capability;
+pub mod changes;
 mod epochs;
 mod level;
 mod link;

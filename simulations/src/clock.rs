@@ -34,6 +34,9 @@ struct Shared {
     paused_until: Mutex<Option<Instant>>,
     suspended_ns: AtomicU64,
     wall_set_ms: AtomicI64,
+    wake_ups: AtomicU64,
+    /// When the last timer fired.
+    woken: AtomicU64,
 }
 
 /// One node's clock; clones show the same time.
@@ -45,7 +48,14 @@ impl SimClock {
     #[must_use]
     pub fn new(world: Instant, skew: Skew) -> Self {
         let (paused_until, suspended_ns, wall_set_ms) = (Mutex::new(None), AtomicU64::new(0), AtomicI64::new(0));
-        Self(Arc::new(Shared { world, skew, paused_until, suspended_ns, wall_set_ms }))
+        let (wake_ups, woken) = (AtomicU64::new(0), AtomicU64::new(0));
+        Self(Arc::new(Shared { world, skew, paused_until, suspended_ns, wall_set_ms, wake_ups, woken }))
+    }
+
+    /// At how many moments this clock's timers have fired so far. QUIC's own timers are not among them.
+    #[must_use]
+    pub fn wake_ups(&self) -> u64 {
+        self.0.wake_ups.load(Ordering::Relaxed)
     }
 
     /// Freezes the node until `end`: its timers fire late, as after a SIGSTOP.
@@ -110,6 +120,10 @@ impl Clock for SimClock {
             }
             while let Some(end) = clock.paused_until().filter(|end| *end > Instant::now()) {
                 tokio::time::sleep_until(end).await;
+            }
+            let now = clock.now().0;
+            if clock.0.woken.swap(now, Ordering::Relaxed) != now {
+                clock.0.wake_ups.fetch_add(1, Ordering::Relaxed);
             }
         })
     }

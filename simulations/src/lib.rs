@@ -18,6 +18,7 @@
 //! | `balancer.rs`     | a world of its own: database balancers over nodes that fail over          |
 //! | `mesh.rs`         | a mesh of many servers that probe each other, without the rest of a node    |
 //! | `lease.rs`        | the lease of one workload among voters, nodes and keepers                 |
+//! | `scale.rs`        | a fleet of any size, and what its traffic, changes and failures cost      |
 //! | `sweep.rs`        | many seeds, one world on each processor                                   |
 //! | `shrink.rs`       | shrinks a failing scenario                                                |
 //! | `event_log.rs`    | what happened, line by line                                               |
@@ -42,6 +43,7 @@ pub mod recording;
 pub mod replicas;
 pub mod report;
 pub mod run;
+pub mod scale;
 pub mod scenario;
 pub mod shrink;
 pub mod sweep;

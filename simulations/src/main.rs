@@ -18,6 +18,7 @@ use postroad_simulations::{
     recording,
     report::{Report, replay},
     run::{age, run},
+    scale,
     scenario::Scenario,
     shrink::shrink,
     sweep::sweep,
@@ -66,6 +67,13 @@ enum Verb {
     },
     /// Judges a mesh of many servers while things fail, and prints what came of it. Example: `simulations mesh crashes`
     Mesh(Mesh),
+    /// Counts what a fleet costs at rest, for a new link and after a relay's death, and fails if a goal is missed.
+    /// Example: `simulations scale 200`
+    Scale {
+        /// How many nodes the fleet has that is compared with one of 50.
+        #[arg(default_value_t = 500, value_parser = clap::value_parser!(u16).range(50..=500))]
+        nodes: u16,
+    },
     /// Looks for two replicas of a workload in random worlds of the lease protocol. Example: `simulations lease 10000`
     Lease {
         /// How many worlds.
@@ -132,6 +140,7 @@ fn main() -> ExitCode {
         Verb::Sweep { count, first, options } => many(first, count, options),
         Verb::Meta { seed } => compare(seed),
         Verb::Mesh(options) => Ok(judge_mesh(&options)),
+        Verb::Scale { nodes } => compare_sizes(usize::from(nodes)),
         Verb::Lease { count, first, defects: true, .. } => Ok(find_defects(first, count)),
         Verb::Lease { count, first, defect, .. } => Ok(search_leases(first, count, defect)),
     };
@@ -265,6 +274,19 @@ fn judge_mesh(options: &Mesh) -> bool {
     let outcomes = mesh::run_all(&all.map(plan).collect::<Vec<_>>());
     print!("{}", table::text(&outcomes));
     outcomes.iter().all(|outcome| outcome.missed_bounds().is_empty())
+}
+
+fn compare_sizes(nodes: usize) -> Result<bool, String> {
+    let mut sizes = vec![50, nodes];
+    sizes.dedup();
+    let columns =
+        sizes.into_iter().map(|nodes| scale::measure(scale::Size::of(nodes))).collect::<Result<Vec<_>, _>>()?;
+    print!("{}", scale::table::text(&columns));
+    let missed = scale::table::missed_goals(&columns);
+    for goal in &missed {
+        println!("missed: {goal}");
+    }
+    Ok(missed.is_empty())
 }
 
 fn search_leases(first: u64, count: u64, defect: Option<lease::Defect>) -> bool {

@@ -11,7 +11,7 @@ use std::{
 use postroad_core::{
     behavior::{Behavior, Event as _, Turn},
     context::{self, ContextGuard, TraceContext},
-    limits::{MAILBOX_BATCH, PUBLISH_EVERY},
+    limits::{MAILBOX_BATCH, PUBLISH_BURST, PUBLISH_EVERY},
     supervision::Exit,
     time::{MonotonicTime, WallTime},
     trace::TraceId,
@@ -132,7 +132,8 @@ pub(crate) struct Running<B: Behavior, P: EffectHandler<B>> {
     /// The last turn, and whether the mailbox does not know of its end yet.
     finished: Option<FinishedTurn>,
     unreported: bool,
-    published_at: Option<MonotonicTime>,
+    /// From when the state may be published again.
+    publishes_from: MonotonicTime,
     /// The behavior has had turns since it was published.
     unpublished: bool,
     publish_set: bool,
@@ -286,10 +287,9 @@ impl<B: Behavior, P: EffectHandler<B>> Running<B, P> {
         })
     }
 
-    /// Publishes the state if the published one is old, or for nothing if there is a copy already.
+    /// Publishes the state unless that was done too often lately, and always if there is a copy already.
     fn publish_if_due(&mut self, copy: Option<Arc<B>>, now: MonotonicTime) {
-        let old = self.published_at.is_none_or(|at| now.duration_since(at) >= PUBLISH_EVERY);
-        if old || copy.is_some() {
+        if self.publishes_from <= now || copy.is_some() {
             self.publish(copy, now);
         }
     }
@@ -302,17 +302,17 @@ impl<B: Behavior, P: EffectHandler<B>> Running<B, P> {
             // The next turn begins after this.
             finished.at = at;
         }
-        self.published_at = Some(now);
+        let earliest = MonotonicTime(now.0.saturating_sub((PUBLISH_EVERY * (PUBLISH_BURST - 1)).as_nanos() as u64));
+        self.publishes_from = self.publishes_from.clamp(earliest, now).saturating_add(PUBLISH_EVERY);
         self.unpublished = false;
     }
 
-    /// An actor that falls idle right after a publication publishes once more, when that is due.
+    /// An actor that falls idle with an unpublished state publishes once more, when that is due.
     fn publish_later(&mut self, myself: &ActorRef<Message>) {
         if !self.unpublished || self.publish_set {
             return;
         }
-        let due = self.published_at.unwrap_or(MonotonicTime::ZERO).saturating_add(PUBLISH_EVERY);
-        let (sleep, myself) = (self.entry().clock.sleep_until(due), myself.clone());
+        let (sleep, myself) = (self.entry().clock.sleep_until(self.publishes_from), myself.clone());
         self.entry().publish_later(async move {
             sleep.await;
             // Fails only for an actor that is ending, which publishes by itself.
@@ -385,7 +385,7 @@ impl<B: Behavior, P: EffectHandler<B>> Actor for ActorLoop<B, P> {
             effects: Vec::new(),
             finished: None,
             unreported: false,
-            published_at: None,
+            publishes_from: MonotonicTime::ZERO,
             unpublished: true,
             publish_set: false,
         })

@@ -236,6 +236,8 @@ async fn send_to_leader(context: &ControlContext, command: Command) -> Result<Ou
                         Ok(ControlResponse::Outcome(outcome)) => return Ok(outcome),
                         Ok(ControlResponse::Refused(refusal)) => return Err(refusal),
                         Ok(_) => no_leader(&format!("{leader} is no longer the leader"), "Try again in a few seconds"),
+                        // It was not sent, as happens when many hosts join at once.
+                        Err(error) if error.failure == CallFailure::Busy => no_leader(&error.to_string(), "Try again"),
                         Err(error) => return Err(unknown(leader, &error)),
                     }
                 }

@@ -46,6 +46,10 @@ impl Component for ControlContext {
     }
 
     fn apply(self: &Arc<Self>, before: Option<&ActiveSnapshot>, after: &ActiveSnapshot) {
+        // The leader waits to hear how drains and new relays affect this node.
+        if before.is_some_and(|before| before.content.relays != after.content.relays) {
+            self.report_soon.notify_waiters();
+        }
         let addresses = &after.content.controls;
         if before.is_some_and(|before| before.content.controls == *addresses) {
             return;

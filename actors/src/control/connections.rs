@@ -1,31 +1,30 @@
-//! The actor of this node's connections to control nodes: fetches snapshots over them and reports facts.
+//! The actor of this node's connections to control nodes: fetches snapshots over them.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use postroad_cluster::{
-    command::Command,
     control::{
         connections::{ControlConnections, Effect, Event},
-        wire::control::{ControlRequest, ControlResponse},
+        wire::{
+            control::{ControlRequest, ControlResponse},
+            update::{ContentDigest, SnapshotPoll, SnapshotUpdate},
+        },
     },
     id::{NodeId, Role, Version},
-    limits::{
-        CALL_TIMEOUT, DIAL_TIMEOUT, POLICY_LEASE_RENEW_INTERVAL, REASON_BYTES_MAX, REPORT_INTERVAL,
-        REPORT_INTERVAL_DRAINING, SNAPSHOT_POLL,
-    },
+    limits::{CALL_TIMEOUT, DIAL_TIMEOUT, POLICY_LEASE_RENEW_INTERVAL, REASON_BYTES_MAX, SNAPSHOT_POLL},
     node,
     printable::cleaned,
     refusal::code,
-    snapshot::{SignedSnapshot, SnapshotHeader},
+    snapshot::{HeldSnapshot, SignedSnapshot, SnapshotHeader},
 };
 use postroad_core::{
     codec,
     context::{ContextGuard, TraceContext},
     level::Level,
-    time::Clock,
+    limits::MESSAGE_BYTES_MAX,
     trace::TraceId,
 };
-use postroad_runtime::{actor::EffectHandler, handle::Handle};
+use postroad_runtime::{actor::EffectHandler, handle::Handle, locks::lock};
 use postroad_transport::{
     connection::{CloseCode, Connection},
     endpoint::{ExpectedPeer, transport},
@@ -34,8 +33,8 @@ use postroad_transport::{
 
 use crate::{
     addresses,
-    context::{RefusedSnapshot, STOPPING_REASON},
-    control::{ControlContext, client::is_removal, remote},
+    context::RefusedSnapshot,
+    control::{ControlContext, client::is_removal, remote, reporting::report},
     dial,
     ports::sleep,
     snapshot,
@@ -111,24 +110,44 @@ const SNAPSHOT_AWAITED: Duration = Duration::from_secs(1);
 async fn fetch(context: &Arc<ControlContext>, connection: &Connection) -> String {
     // This control node is not asked for that one again (CA-7).
     let mut refused = Version(0);
+    let mut wants_whole = false;
     loop {
+        let overtaken = context.node.next_snapshot();
         let present = context.node.held_snapshot();
         let held = present.as_ref().map_or(Version(0), |held| held.active.header.version);
-        let request = ControlRequest::SnapshotAfter {
-            have: held.max(refused),
-            content_hash: present.filter(|held| held.signed.is_some()).map(|held| held.active.header.content_hash),
-        };
+        let base = present.filter(|held| held.signed.is_some() && !wants_whole);
+        let request = poll(context, connection, held.max(refused), base.as_ref());
         let asked = context.node.now();
-        let answer = connection.call::<ControlRequest, ControlResponse>(&request, SNAPSHOT_POLL).await;
+        let answer = tokio::select! {
+            biased;
+            // The other control node has sent it, so this one need not.
+            () = overtaken, if matches!(request, ControlRequest::SnapshotPoll(_)) => continue,
+            answer = connection.call::<ControlRequest, ControlResponse>(&request, SNAPSHOT_POLL) => answer,
+        };
         // There is a new one at least that often.
         let awaited = context.node.now().duration_since(asked) >= SNAPSHOT_AWAITED;
         let age_max = if awaited { Duration::ZERO } else { POLICY_LEASE_RENEW_INTERVAL * 2 };
         match answer {
             Ok(ControlResponse::Snapshot(signed)) => {
-                refused = take(context, connection, &signed, held, age_max, None).await.unwrap_or_default();
+                refused =
+                    take(context, connection, &signed, held, age_max, Origin::default()).await.unwrap_or_default();
             }
             Ok(ControlResponse::SnapshotTraced { trace, signed }) => {
-                refused = take(context, connection, &signed, held, age_max, Some(trace)).await.unwrap_or_default();
+                let origin = Origin { trace: Some(trace), digest: None };
+                refused = take(context, connection, &signed, held, age_max, origin).await.unwrap_or_default();
+            }
+            Ok(ControlResponse::SnapshotUpdate(update)) => {
+                let SnapshotUpdate { mut signed, delta, digest, trace } = *update;
+                if let Some(delta) = &delta {
+                    signed.content = base.and_then(|base| delta.apply(&base.signed?, MESSAGE_BYTES_MAX));
+                }
+                wants_whole = delta.is_some() && signed.content.is_none();
+                if wants_whole {
+                    sleep(&*context.node.clock, CALL_TIMEOUT / 10).await;
+                    continue;
+                }
+                let origin = Origin { trace, digest: Some(digest) };
+                refused = take(context, connection, &signed, held, age_max, origin).await.unwrap_or_default();
             }
             Ok(ControlResponse::Unchanged) => {}
             Ok(ControlResponse::Refused(refusal)) => {
@@ -144,6 +163,32 @@ async fn fetch(context: &Arc<ControlContext>, connection: &Connection) -> String
     }
 }
 
+/// The request for the next snapshot, of a node that has the content of `base`. While the control node that signed it is
+/// connected, the other one is a spare: the same content has other bytes there, and would have to be sent whole.
+fn poll(
+    context: &ControlContext,
+    connection: &Connection,
+    have: Version,
+    base: Option<&HeldSnapshot>,
+) -> ControlRequest {
+    let content_hash = base.map(|held| held.active.header.content_hash);
+    if context.level().min(connection.level()) == Level::FIRST {
+        return ControlRequest::SnapshotAfter { have, content_hash };
+    }
+    let digest = lock(&context.digest).filter(|(hash, _)| Some(*hash) == content_hash).map(|(_, digest)| digest);
+    let signer = base.and_then(|held| held.active.signer);
+    let is_spare =
+        signer.is_some_and(|signer| signer != connection.node() && context.connections().contains_key(&signer));
+    ControlRequest::SnapshotPoll(SnapshotPoll { have, content_hash, digest, is_spare })
+}
+
+/// What comes with a snapshot, outside of its signature.
+#[derive(Clone, Copy, Default)]
+struct Origin {
+    trace: Option<TraceId>,
+    digest: Option<ContentDigest>,
+}
+
 /// Verifies a snapshot and passes it to the node's actor, as part of the trace of its changes. Returns its version if it
 /// is refused for good.
 async fn take(
@@ -152,7 +197,7 @@ async fn take(
     signed: &SignedSnapshot,
     held: Version,
     age_max: Duration,
-    trace: Option<TraceId>,
+    Origin { trace, digest }: Origin,
 ) -> Option<Version> {
     let refused = {
         let _during = ContextGuard::new(TraceContext { trace, by: Some(connection.node().to_string().into()) });
@@ -161,6 +206,7 @@ async fn take(
                 let node = addresses::node(&context.node.registry);
                 // The node's actor sets it too; setting it here makes the next request ask for a newer one.
                 let event = node::Event::Snapshot { accepted: Box::new((*accepted.active).clone()) };
+                *lock(&context.digest) = digest.map(|digest| (accepted.active.header.content_hash, digest));
                 context.node.set_snapshot_if_newer(accepted);
                 if let Some(node) = node {
                     let _ = node.send(event);
@@ -183,49 +229,6 @@ async fn take(
 fn note_refused(context: &ControlContext, reason: &str, is_newer: bool) {
     if context.node.set_refused_snapshot(RefusedSnapshot { reason: reason.to_owned(), is_newer }) {
         tracing::warn!(reason, "snapshot refused, the last good one stays in use");
-    }
-}
-
-/// Sends the node's reports periodically. Returns why that ended.
-async fn report(context: &Arc<ControlContext>, connection: &Connection) -> String {
-    let mut wait = CALL_TIMEOUT / 10;
-    let soon = context.report_soon.notified();
-    tokio::pin!(soon);
-    loop {
-        tokio::select! {
-            biased;
-            () = soon.as_mut() => sleep(&*context.node.clock, CALL_TIMEOUT / 30).await,
-            () = sleep(&*context.node.clock, wait) => {}
-        }
-        // What changes while this report is under way is in the next one, and that is due at once.
-        soon.set(context.report_soon.notified());
-        soon.as_mut().enable();
-        let Some(reporter) = context.reporter() else { return STOPPING_REASON.to_owned() };
-        let request = match (connection.level(), reporter.report()) {
-            (Level::FIRST, report) => ControlRequest::Report(report),
-            (_, report) => ControlRequest::AnnouncedReport { release: context.node.settings.release.clone(), report },
-        };
-        let answer = connection.call_at::<_, ControlResponse>(context.level(), &request, CALL_TIMEOUT).await;
-        if let Err(error) = answer {
-            return error.to_string();
-        }
-        for action in reporter.proposals() {
-            let (at, proposer) = (context.node.clock.wall(), context.node.me);
-            let command = Box::new(Command { at, proposer, expected: None, action });
-            let request = ControlRequest::Propose { command };
-            let proposed = connection.call_at::<_, ControlResponse>(context.level(), &request, CALL_TIMEOUT).await;
-            // Without a majority it is proposed again with the next report.
-            tracing::debug!(?proposed, "proposed a change that this node has observed");
-        }
-        // Soon after a change, so that a new relay is ready within a second; less often otherwise.
-        let relays = context.node.snapshot().map(|accepted| accepted.content.relays.clone()).unwrap_or_default();
-        let drains = relays.values().any(|view| view.draining);
-        let pending = relays.values().any(|view| !view.ready);
-        wait = match (drains, pending) {
-            (true, _) => REPORT_INTERVAL_DRAINING,
-            (false, true) => REPORT_INTERVAL / 5,
-            _ => REPORT_INTERVAL,
-        };
     }
 }
 

@@ -8,17 +8,21 @@ use std::{
 };
 
 use postroad_cluster::{
-    control::releases::{Announced, Announcements, Releases},
+    control::{
+        releases::{Announced, Announcements, Releases},
+        wire::update::ContentDigest,
+    },
     id::NodeId,
+    report::FleetReport,
 };
-use postroad_core::level::Level;
+use postroad_core::{level::Level, time::MonotonicTime};
 use postroad_raft::Consensus;
 use postroad_runtime::locks::{lock, read, write};
 use postroad_transport::connection::Connection;
 use tokio::sync::Notify;
 
-use super::{client::ControlClient, service::ApiHandler};
-use crate::{component::Reporter, context::NodeContext};
+use super::{client::ControlClient, reports::ReportQueue, service::ApiHandler};
+use crate::{addresses, component::Reporter, context::NodeContext};
 
 /// What the actors of the control plane share.
 pub struct ControlContext {
@@ -36,6 +40,12 @@ pub struct ControlContext {
     removed: Notify,
     /// The releases that this control node has heard of.
     pub(super) releases: Mutex<Releases>,
+    /// The reports that this control node has to forward to the leader.
+    pub(super) reports: ReportQueue,
+    /// Through which control node a report of this node has last reached the leader, and when it was made.
+    pub(super) last_delivery: Mutex<Option<(NodeId, MonotonicTime)>>,
+    /// The hash of the last content that came with a digest, and that digest.
+    pub(super) digest: Mutex<Option<([u8; 32], ContentDigest)>>,
 }
 
 impl fmt::Debug for ControlContext {
@@ -62,6 +72,9 @@ impl ControlContext {
             report_soon,
             removed: Notify::new(),
             releases: Mutex::default(),
+            reports: ReportQueue::default(),
+            last_delivery: Mutex::default(),
+            digest: Mutex::default(),
         });
         context.client.set_node(&context);
         context
@@ -83,6 +96,13 @@ impl ControlContext {
         let mut announced = lock(&self.releases).announced(self.node.now());
         announced.insert(self.node.me, Announced::now(self.node.settings.release.clone()));
         announced
+    }
+
+    /// The last report of each node, if this node leads.
+    pub(super) fn fleet_reports(&self) -> Option<BTreeMap<NodeId, FleetReport>> {
+        self.consensus.as_ref().filter(|consensus| consensus.is_leader())?;
+        let (leader, _) = addresses::leader(&self.node.registry)?.published()?;
+        Some(leader.reports.iter().map(|(node, report)| (*node, FleetReport::clone(report))).collect())
     }
 
     /// The control nodes say that this node was removed from the cluster.

@@ -7,6 +7,7 @@ use std::{
 };
 
 use postroad_cluster::{
+    control::wire::update::SnapshotPoll,
     id::{NodeId, Version},
     limits::{
         CONTROL_CONNECTIONS_PER_NODE_MAX, PAGE_REQUESTS_MAX, PAGES_PER_NODE_MAX, PROPOSALS_PER_NODE_MAX,
@@ -85,6 +86,8 @@ pub(crate) struct LastSnapshot {
 pub(crate) struct NodeShare {
     pages: Semaphore,
     snapshot: tokio::sync::Mutex<LastSnapshot>,
+    /// Its last poll, which says what it has.
+    pub(super) poll: Mutex<Option<SnapshotPoll>>,
     /// When it has proposed something lately.
     proposals: tokio::sync::Mutex<VecDeque<MonotonicTime>>,
 }
@@ -94,6 +97,7 @@ impl Default for NodeShare {
         Self {
             pages: Semaphore::new(PAGES_PER_NODE_MAX),
             snapshot: tokio::sync::Mutex::default(),
+            poll: Mutex::default(),
             proposals: tokio::sync::Mutex::default(),
         }
     }
@@ -116,7 +120,7 @@ impl NodeShare {
     }
 
     /// Begins a proposal, which ends when the guard is dropped. A node proposes what concerns itself, one thing at a
-    /// time and seldom; each costs all control nodes a write and all nodes a snapshot.
+    /// time and seldom; each costs all control nodes a write and a check of all snapshots.
     ///
     /// # Errors
     /// `TOO_MANY`, if another one is under way or there were too many lately.

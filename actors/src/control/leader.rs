@@ -15,7 +15,7 @@ use postroad_core::{
 use postroad_raft::Consensus;
 use postroad_runtime::{actor::EffectHandler, handle::Handle};
 
-use crate::control::{ControlContext, level, log_trace};
+use crate::control::{ControlContext, forward, level, log_trace};
 
 type Me = Handle<Leader>;
 
@@ -84,13 +84,14 @@ async fn follow(consensus: Consensus, me: Me) {
         let leading = leadership.get();
         let term = (leading.leader == Some(consensus.me())).then_some(leading.term);
         let _ = me.send(Event::LeadershipChanged { term });
-        let state = consensus.state();
+        // The next entry would have to copy a state that is still held.
         {
-            let trace = log_trace::newest_trace(&consensus, reported, state.version.0);
+            let state = consensus.state();
+            let trace = consensus.newest_trace(reported, state.version.0);
             let _during = ContextGuard::new(TraceContext { trace, by: Some("log".into()) });
             let _ = me.send(agreed(&state, &consensus));
+            reported = state.version.0;
         }
-        reported = state.version.0;
         tokio::select! {
             biased;
             alive = leadership.changed() => if !alive { return },
@@ -118,6 +119,7 @@ impl EffectHandler<Leader> for LeaderHandler {
     fn on_start(&mut self, me: &Me) -> Option<Event> {
         me.spawn(follow(self.consensus.clone(), me.clone()));
         me.spawn(level::raise_when_due(Arc::clone(&self.context), self.consensus.clone()));
+        me.spawn(forward::forward_reports(Arc::clone(&self.context), self.consensus.clone()));
         let (consensus, back) = (self.consensus.clone(), me.clone());
         me.spawn(async move {
             let why = consensus.stopped().await;

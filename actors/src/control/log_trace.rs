@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use postroad_cluster::command::{Command, Outcome};
-use postroad_core::{context, trace::TraceId};
+use postroad_core::context;
 use postroad_raft::{Consensus, ProposeError};
 
 use super::ControlContext;
@@ -56,10 +56,4 @@ pub(crate) async fn record_applied_entries(context: Arc<ControlContext>, consens
             return;
         }
     }
-}
-
-/// The trace of the newest entry after `have` and up to `version`, if one was traced.
-pub(crate) fn newest_trace(consensus: &Consensus, have: u64, version: u64) -> Option<TraceId> {
-    let mut entries = consensus.traced_after(have).into_iter();
-    entries.rfind(|entry| entry.index <= version && !entry.refused).map(|entry| entry.trace)
 }

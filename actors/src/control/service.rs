@@ -1,44 +1,45 @@
-//! What a control node answers: snapshots, certificates, commands, facts and joins.
+//! What a control node answers: snapshots, certificates, commands and reports.
 
-use std::{collections::BTreeSet, future::Future, pin::Pin, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, future::Future, pin::Pin, sync::Arc};
 
 use postroad_cluster::{
-    command::{Action, Command, Enrolment, Outcome},
+    command::{Action, Command, Outcome},
     control::{
         leader,
         releases::Release,
         wire::{
             control::{ControlRequest, ControlResponse},
-            join::JoinResponse,
+            update::{ForwardedReport, SnapshotPoll, SnapshotUpdate},
         },
     },
-    id::{NodeId, PublicKeyBytes, Role, TokenId, Version},
-    limits::{CERTIFICATE_LIFETIME, VERSION_AHEAD_MAX},
+    id::{NodeId, PublicKeyBytes, Role, Version},
+    limits::{CERTIFICATE_LIFETIME, REPORT_FORWARD_TIMEOUT},
     refusal::{Code, Refusal, code},
     report::FleetReport,
     state::NodeRecord,
 };
 use postroad_core::{
+    codec,
     level::Level,
     time::{Clock as _, MonotonicTime},
 };
 use postroad_runtime::locks::lock;
-use postroad_transport::{
-    connection::Connection,
-    endpoint::Joiner,
-    join::{JoinOutcome, JoinService, JoinSubject, handle_join},
-};
-use postroad_trust::{Issuer, PeerIdentity, PublicKey, Subject, TokenVerifier};
+use postroad_transport::connection::Connection;
+use postroad_trust::{Issuer, PeerIdentity, PublicKey, Subject};
 
 use crate::{
     addresses,
     control::{
         ControlContext, client,
-        inbound::{InboundConnections, LastSnapshot, NodeShare},
+        inbound::{InboundConnections, NodeShare},
         log_trace,
+        poll::Waiter,
+        publisher::{Publisher, SnapshotCounts},
         remote::{self, RemoteCall, RemoteResponse},
+        reports::PreviousReports,
         signer::Signer,
     },
+    ports::sleep,
 };
 
 /// Handles API requests that come over the control protocol.
@@ -65,15 +66,31 @@ fn may_read(peer: &PeerIdentity, api: Option<&dyn ApiHandler>, path: &str) -> bo
         || api.is_some_and(|api| !api.is_for_operators(path))
 }
 
+/// The answer where this node does not lead, or has not reached the leader.
+const NO_LEADER: ControlResponse = ControlResponse::NoLeader { leader: None };
+
 /// The service of a control node.
 pub struct ControlService {
     pub(crate) context: Arc<ControlContext>,
     inbound: InboundConnections,
+    publisher: Publisher,
+}
+
+/// What belongs to one connection of a peer.
+struct Caller {
+    /// The highest format level that it reads.
+    reads: Level,
+    share: Arc<NodeShare>,
+    reports: PreviousReports,
 }
 
 impl ControlService {
     pub(crate) fn new(context: Arc<ControlContext>) -> Arc<Self> {
-        Arc::new(Self { context, inbound: InboundConnections::default() })
+        Arc::new(Self { context, inbound: InboundConnections::default(), publisher: Publisher::default() })
+    }
+
+    pub fn snapshot_counts(&self) -> SnapshotCounts {
+        self.publisher.counts()
     }
 
     /// Reads a console page of any node.
@@ -107,12 +124,12 @@ impl ControlService {
 
     /// Answers a peer's requests until its connection ends.
     pub(crate) async fn serve(self: Arc<Self>, connection: Connection) {
-        let (peer, reads) = (connection.peer(), connection.level());
-        let share = self.inbound.add(&connection, self.context.node.now());
+        let (peer, share) = (connection.peer(), self.inbound.add(&connection, self.context.node.now()));
+        let caller = Arc::new(Caller { reads: connection.level(), share, reports: PreviousReports::default() });
         let of = Arc::clone(&self);
         let handler = move |request: ControlRequest, deadline: MonotonicTime| {
-            let (service, peer, share) = (Arc::clone(&of), peer.get().clone(), Arc::clone(&share));
-            async move { service.answer(&peer, reads, &share, request, deadline).await }
+            let (service, peer, caller) = (Arc::clone(&of), peer.get().clone(), Arc::clone(&caller));
+            async move { service.answer(&peer, &caller, request, deadline).await }
         };
         connection.serve_until::<ControlRequest, ControlResponse, _, _>(handler).await;
         self.inbound.remove(&connection);
@@ -121,28 +138,39 @@ impl ControlService {
     async fn answer(
         &self,
         peer: &PeerIdentity,
-        reads: Level,
-        share: &NodeShare,
+        caller: &Caller,
         request: ControlRequest,
         deadline: MonotonicTime,
     ) -> ControlResponse {
         if let Err(refusal) = self.check_key(peer) {
             return ControlResponse::Refused(refusal);
         }
-        if reads == Level::FIRST {
+        if caller.reads == Level::FIRST {
             // An older leader sends no report here, and a node that has gone back is known before its first one.
             self.note_release(peer.node, &Release::unannounced());
         }
-        let control = peer.roles.contains(&Role::Control);
+        let (control, share) = (peer.roles.contains(&Role::Control), &*caller.share);
         match request {
             ControlRequest::SnapshotAfter { have, content_hash } => {
-                self.snapshot_after(peer.node, reads, share, have, content_hash, deadline).await
+                let poll = SnapshotPoll { have, content_hash, digest: None, is_spare: false };
+                self.snapshot(peer.node, caller, poll, false, deadline).await
             }
+            ControlRequest::SnapshotPoll(poll) => self.snapshot(peer.node, caller, poll, true, deadline).await,
             ControlRequest::CertificateRenew { public } => self.certificate(peer, public),
             ControlRequest::Propose { command } => self.proposed(peer, share, *command).await,
-            ControlRequest::Report(report) => self.reported(peer.node, Release::unannounced(), report).await,
+            ControlRequest::Report(report) => {
+                self.reported_whole(peer.node, share, Release::unannounced(), report).await
+            }
             ControlRequest::AnnouncedReport { release, report } => {
-                self.reported(peer.node, release.cleaned(), report).await
+                self.reported_whole(peer.node, share, release, report).await
+            }
+            ControlRequest::ReportUpdate { release, report } => match caller.reports.next(peer.node, &report) {
+                Ok(report) => self.reported(peer.node, share, release, report).await,
+                Err(refusal) => ControlResponse::Refused(refusal),
+            },
+            ControlRequest::ReportsForward(reports) if control => self.forwarded(&caller.reports, reports),
+            ControlRequest::FleetReports if control => {
+                self.context.fleet_reports().map_or(NO_LEADER, ControlResponse::FleetReports)
             }
             ControlRequest::AnnouncedReportForward { from, release, report } if control => {
                 self.note_release(from, &release);
@@ -188,7 +216,7 @@ impl ControlService {
     /// Checks that the peer has the key that its node joined with. Any control node's issuing key can certify another
     /// key for that number; a control node's own certificate is beyond that, and may be newer than the state here.
     fn check_key(&self, peer: &PeerIdentity) -> Result<(), Refusal> {
-        if peer.roles.contains(&Role::Control) || self.key_of(peer.node)? == peer.public {
+        if peer.roles.contains(&Role::Control) || PublicKey(self.record(peer.node)?.public) == peer.public {
             return Ok(());
         }
         let message = format!("{} joined with a different key", peer.node);
@@ -221,7 +249,7 @@ impl ControlService {
         Ok(Signer { node: self.context.node.me, key: keys.snapshot, key_signature })
     }
 
-    fn issuer(&self) -> Result<Issuer, Refusal> {
+    pub(super) fn issuer(&self) -> Result<Issuer, Refusal> {
         self.signer()?;
         let stored = self.context.node.stored_identity();
         let issuer = stored.issuing().and_then(|keys| keys.certified_issuer(&stored.cluster));
@@ -233,13 +261,12 @@ impl ControlService {
         }
     }
 
-    async fn snapshot_after(
+    async fn snapshot(
         &self,
-        recipient: NodeId,
-        reads: Level,
-        share: &NodeShare,
-        have: Version,
-        content_hash: Option<[u8; 32]>,
+        node: NodeId,
+        caller: &Caller,
+        poll: SnapshotPoll,
+        takes_deltas: bool,
         deadline: MonotonicTime,
     ) -> ControlResponse {
         let Some(consensus) = &self.context.consensus else { return ControlResponse::Refused(client::not_control()) };
@@ -247,37 +274,18 @@ impl ControlService {
             Ok(signer) => signer,
             Err(refusal) => return ControlResponse::Refused(refusal),
         };
-        // A round trip earlier, so that the answer arrives in time.
-        let margin = Duration::from_millis(500);
-        let limit =
-            self.context.node.clock.sleep_until(MonotonicTime(deadline.0.saturating_sub(margin.as_nanos() as u64)));
-        tokio::pin!(limit);
-        let mut applied = consensus.applied();
-        loop {
-            let version = consensus.state().version;
-            // What is far ahead is of a removed control node: it counts as nothing, and the node has to hear of that.
-            let have = if have.0 > version.0 + VERSION_AHEAD_MAX { Version(0) } else { have };
-            if version > have {
-                let mut last = share.snapshot(&*self.context.node.clock, have).await;
-                let state = consensus.state();
-                if reads < state.level {
-                    let (level, needs) = (state.level, state.level.releases());
-                    let message = format!("the cluster is at format level {level}, which needs {needs}");
-                    return refused(code::LEVEL_UNSUPPORTED, &message, "Upgrade this node");
-                }
-                *last = LastSnapshot { at: self.context.node.now(), version: state.version };
-                let traced = log_trace::newest_trace(consensus, have.0, state.version.0);
-                return match (signer.snapshot(&state, recipient, content_hash).map(Box::new), traced) {
-                    (Some(signed), Some(trace)) => ControlResponse::SnapshotTraced { trace, signed },
-                    (Some(signed), None) => ControlResponse::Snapshot(signed),
-                    (None, _) => refused(code::NODE_UNKNOWN, "this node was removed from the cluster", "Join again"),
-                };
+        let (reads, share, publisher, clock) =
+            (caller.reads, &*caller.share, &self.publisher, &*self.context.node.clock);
+        *lock(&share.poll) = Some(poll);
+        let waiter = Waiter { node, reads, takes_deltas, share, consensus, publisher, signer, clock };
+        match waiter.answer(poll, deadline).await {
+            Ok(Some(update)) if takes_deltas => ControlResponse::SnapshotUpdate(Box::new(update)),
+            Ok(Some(SnapshotUpdate { signed, trace: Some(trace), .. })) => {
+                ControlResponse::SnapshotTraced { trace, signed: Box::new(signed) }
             }
-            tokio::select! {
-                biased;
-                alive = applied.changed() => if !alive { return ControlResponse::Unchanged },
-                () = &mut limit => return ControlResponse::Unchanged,
-            }
+            Ok(Some(update)) => ControlResponse::Snapshot(Box::new(update.signed)),
+            Ok(None) => ControlResponse::Unchanged,
+            Err(refusal) => ControlResponse::Refused(refusal),
         }
     }
 
@@ -293,7 +301,12 @@ impl ControlService {
         }
     }
 
-    fn issue(&self, node: NodeId, roles: BTreeSet<Role>, public: PublicKeyBytes) -> Result<Vec<Vec<u8>>, Refusal> {
+    pub(super) fn issue(
+        &self,
+        node: NodeId,
+        roles: BTreeSet<Role>,
+        public: PublicKeyBytes,
+    ) -> Result<Vec<Vec<u8>>, Refusal> {
         let subject = Subject { node, roles, lifetime: CERTIFICATE_LIFETIME };
         self.issuer()?
             .issue(&subject, PublicKey(public), self.context.node.clock.wall(), &*self.context.node.entropy)
@@ -332,24 +345,72 @@ impl ControlService {
         }
     }
 
-    async fn reported(&self, from: NodeId, release: Release, report: FleetReport) -> ControlResponse {
+    async fn reported_whole(
+        &self,
+        from: NodeId,
+        share: &NodeShare,
+        release: Release,
+        report: FleetReport,
+    ) -> ControlResponse {
         if let Err(refusal) = report.check_size() {
             tracing::debug!(%from, %refusal, "a report was refused");
             return ControlResponse::Refused(refusal);
         }
+        // A lost report does no harm: the next one follows.
+        self.reported(from, share, release, report).await;
+        ControlResponse::Done
+    }
+
+    /// Passes a report to the leader, and answers `Done` if the leader has it.
+    async fn reported(
+        &self,
+        from: NodeId,
+        share: &NodeShare,
+        release: Release,
+        mut report: FleetReport,
+    ) -> ControlResponse {
+        let (context, release) = (&self.context, release.cleaned());
         self.note_release(from, &release);
-        let leader = self.context.consensus.as_ref().and_then(|consensus| consensus.leadership().get().leader);
-        match leader {
-            Some(leader) if leader == self.context.node.me => return self.to_leader_actor(from, report),
-            Some(leader) => {
-                let request = |level| match level {
-                    Level::FIRST => Some(ControlRequest::ReportForward { from, report }),
-                    _ => Some(ControlRequest::AnnouncedReportForward { from, release, report }),
-                };
-                // A lost report does no harm: the next one follows.
-                let _ = self.context.client.ask_with(leader, request, client::LEADER_TIMEOUT).await;
+        let Some(consensus) = &context.consensus else { return NO_LEADER };
+        // A node gets no snapshot for entries that do not concern it, so it is as current as if it had.
+        let poll = lock(&share.poll).filter(|poll| poll.have == report.snapshot);
+        if let Some(version) = poll.and_then(|poll| self.publisher.confirm(consensus, from, &poll)) {
+            report.snapshot = report.snapshot.max(version);
+        }
+        let Some(leader) = consensus.leadership().get().leader else { return NO_LEADER };
+        if leader == context.node.me {
+            return self.to_leader_actor(from, report);
+        }
+        let delivery = async {
+            if context.level() > Level::FIRST {
+                return context.reports.add(from, release, codec::encode_at(context.level(), &report)).await.is_ok();
             }
-            None => {}
+            let request = |level| match level {
+                Level::FIRST => Some(ControlRequest::ReportForward { from, report }),
+                _ => Some(ControlRequest::AnnouncedReportForward { from, release, report }),
+            };
+            matches!(context.client.ask_with(leader, request, client::LEADER_TIMEOUT).await, Ok(ControlResponse::Done))
+        };
+        tokio::select! {
+            biased;
+            is_delivered = delivery => if is_delivered { ControlResponse::Done } else { NO_LEADER },
+            () = sleep(&*context.node.clock, REPORT_FORWARD_TIMEOUT) => NO_LEADER,
+        }
+    }
+
+    fn forwarded(&self, previous: &PreviousReports, reports: Vec<ForwardedReport>) -> ControlResponse {
+        let Some(group) = self.context.group().filter(|group| group.is_leader()) else { return NO_LEADER };
+        let state = group.state();
+        for ForwardedReport { from, release, report } in
+            reports.into_iter().filter(|it| state.nodes.contains_key(&it.from))
+        {
+            match previous.next(from, &report) {
+                Ok(report) => {
+                    self.note_release(from, &release);
+                    self.to_leader_actor(from, report);
+                }
+                Err(refusal) => return ControlResponse::Refused(refusal),
+            }
         }
         ControlResponse::Done
     }
@@ -380,81 +441,9 @@ impl ControlService {
         })
     }
 
-    /// Answers a host that has no valid certificate.
-    pub(crate) async fn join(self: Arc<Self>, joiner: Joiner) {
-        let from = joiner.remote_address();
-        match handle_join(joiner, &*self).await {
-            JoinOutcome::Answered { subject: JoinSubject::Token(token), refused: None, .. } => {
-                tracing::info!(%from, %token, "node joined");
-            }
-            JoinOutcome::Answered { subject: JoinSubject::Node(node), refused: None, .. } => {
-                tracing::info!(%from, %node, "renewed the expired certificate of a node");
-            }
-            JoinOutcome::Answered { subject, refused: Some(code), .. } => {
-                tracing::warn!(%from, %subject, %code, "a join was refused");
-            }
-            JoinOutcome::Nothing => tracing::debug!(%from, "join connection closed without a request"),
-        }
-    }
-
-    async fn enrolled(&self, token: TokenId, enrolment: Enrolment) -> Result<JoinResponse, Refusal> {
-        // Before anything is committed: a control node that cannot issue must not use up a token.
-        self.issuer()?;
-        let public = enrolment.public;
-        let Outcome::Enrolled { node, roles } = self.propose(Action::Enrol { token, enrolment }, None).await? else {
-            return Err(Refusal::new(code::OUTCOME_UNKNOWN, "the join had an unexpected outcome", "Try again"));
-        };
-        self.welcome(node, roles, public)
-    }
-
-    fn renewed(&self, node: NodeId) -> Result<JoinResponse, Refusal> {
-        let record = self.record(node)?;
-        self.welcome(node, record.roles, record.public)
-    }
-
-    fn welcome(&self, node: NodeId, roles: BTreeSet<Role>, public: PublicKeyBytes) -> Result<JoinResponse, Refusal> {
-        let chain = self.issue(node, roles.clone(), public)?;
-        let state = self.context.consensus.as_ref().ok_or_else(client::not_control)?.state();
-        Ok(JoinResponse::Welcome {
-            cluster: self.context.node.cluster.clone(),
-            node,
-            roles,
-            chain,
-            authorities: state.authorities.clone(),
-            controls: state.controls(),
-        })
-    }
-
-    fn record(&self, node: NodeId) -> Result<NodeRecord, Refusal> {
+    pub(super) fn record(&self, node: NodeId) -> Result<NodeRecord, Refusal> {
         let state = self.context.consensus.as_ref().ok_or_else(client::not_control)?.state();
         state.node(node).cloned()
-    }
-}
-
-impl JoinService for ControlService {
-    fn verifier(&self, token: TokenId) -> Result<TokenVerifier, Refusal> {
-        let state = self.context.consensus.as_ref().ok_or_else(client::not_control)?.state();
-        let record = state.tokens.get(&token).ok_or_else(|| {
-            let hint = "Create a token: postroad token create --role node";
-            Refusal::new(code::TOKEN_UNKNOWN, "this cluster did not create this token, or no longer remembers it", hint)
-        })?;
-        Ok(TokenVerifier::from_bytes(record.verifier.0))
-    }
-
-    async fn enrol(&self, token: TokenId, enrolment: Enrolment) -> JoinResponse {
-        self.enrolled(token, enrolment).await.unwrap_or_else(JoinResponse::Refused)
-    }
-
-    fn level(&self) -> Level {
-        self.context.level()
-    }
-
-    fn key_of(&self, node: NodeId) -> Result<PublicKey, Refusal> {
-        Ok(PublicKey(self.record(node)?.public))
-    }
-
-    fn renew(&self, node: NodeId) -> JoinResponse {
-        self.renewed(node).unwrap_or_else(JoinResponse::Refused)
     }
 }
 

@@ -6,11 +6,9 @@ use postroad_cluster::{
         grant::{Grant, SignedGrant},
         revocation::{RevocationList, SignedRevocations},
     },
-    snapshot::SignedSnapshot,
-    state::{ClusterState, snapshot::SnapshotSigner},
+    snapshot::{SignedSnapshot, SnapshotHeader},
 };
-use postroad_core::codec;
-use postroad_trust::{SigningKey, content_hash, sign_grant, sign_revocations, sign_snapshot};
+use postroad_trust::{SigningKey, sign_grant, sign_revocations, sign_snapshot};
 
 /// The keys with which a certified control node signs.
 pub(super) struct Signer {
@@ -23,31 +21,15 @@ pub(super) struct Signer {
 }
 
 impl Signer {
-    /// The recipient's snapshot of `state`, without the content if its hash is the one that the recipient has. None if
-    /// the recipient is no node of the cluster.
-    pub(super) fn snapshot(
-        &self,
-        state: &ClusterState,
-        recipient: NodeId,
-        known: Option<[u8; 32]>,
-    ) -> Option<SignedSnapshot> {
-        let content = state.snapshot_for(recipient, &mut Signing(self))?;
-        let content = codec::encode(&content);
-        let hash = content_hash(&content);
-        let header = state.header_for(recipient, hash)?;
-        let content = (known != Some(hash)).then_some(content);
-        Some(sign_snapshot(&self.key, self.node, self.key_signature.clone(), &header, content))
-    }
-}
-
-struct Signing<'a>(&'a Signer);
-
-impl SnapshotSigner for Signing<'_> {
-    fn grant(&mut self, grant: &Grant) -> SignedGrant {
-        sign_grant(&self.0.key, self.0.node, grant)
+    pub(super) fn snapshot(&self, header: &SnapshotHeader, content: Option<Vec<u8>>) -> SignedSnapshot {
+        sign_snapshot(&self.key, self.node, self.key_signature.clone(), header, content)
     }
 
-    fn revocations(&mut self, list: &RevocationList) -> SignedRevocations {
-        sign_revocations(&self.0.key, self.0.node, self.0.key_signature.clone(), list)
+    pub(super) fn grant(&self, grant: &Grant) -> SignedGrant {
+        sign_grant(&self.key, self.node, grant)
+    }
+
+    pub(super) fn revocations(&self, list: &RevocationList) -> SignedRevocations {
+        sign_revocations(&self.key, self.node, self.key_signature.clone(), list)
     }
 }

@@ -1,11 +1,12 @@
 //! The control plane's part of `status`: who votes, who leads, who lags, and who is connected.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use postroad_cluster::{
     control::{
         connections::{ControlNode, Phase},
         releases::{self, Announcements, Release},
+        wire::control::{ControlRequest, ControlResponse},
     },
     id::{Name, NodeId, Role},
     limits::REPORT_STALE,
@@ -238,13 +239,34 @@ fn view(consensus: &Consensus, seen: &ProblemAges, now: WallTime) -> ControlView
 
 /// What only the leader knows, if this node leads.
 pub fn leader_facts(context: &ControlContext, seen: &ProblemAges) -> Option<LeaderFacts> {
+    let summary = leader_summary(context, seen)?;
+    Some(LeaderFacts { reports: context.fleet_reports()?, ..summary })
+}
+
+/// The same without the reports.
+pub fn leader_summary(context: &ControlContext, seen: &ProblemAges) -> Option<LeaderFacts> {
     let consensus = context.consensus.as_ref().filter(|consensus| consensus.is_leader())?;
     let (leader, _) = addresses::leader(&context.node.registry)?.published()?;
     let now = context.node.now();
     let silent = |(node, heard): (&NodeId, &MonotonicTime)| (*node, now.duration_since(*heard).as_millis() as u64);
     let silent_ms = leader.heard.iter().map(silent).collect();
     let control = view(consensus, seen, context.node.wall());
-    Some(LeaderFacts { control, reports: leader.reports.clone(), silent_ms, releases: context.announced() })
+    Some(LeaderFacts { control, reports: BTreeMap::new(), silent_ms, releases: context.announced() })
+}
+
+/// The same as [`leader_facts`] from the leader's `summary`, on another control node. The reports come by a request of
+/// their own, since they take five times as many bytes in JSON.
+pub async fn facts_from_leader(
+    context: &ControlContext,
+    summary: impl Future<Output = Option<LeaderFacts>>,
+    within: Duration,
+) -> Option<LeaderFacts> {
+    let leader = context.consensus.as_ref()?.leader().filter(|leader| *leader != context.node.me)?;
+    let (facts, reports) =
+        tokio::join!(biased; summary, context.client.ask(leader, &ControlRequest::FleetReports, within));
+    let (Some(mut facts), Ok(ControlResponse::FleetReports(reports))) = (facts, reports) else { return None };
+    facts.silent_ms.retain(|node, _| reports.contains_key(node));
+    Some(LeaderFacts { reports, ..facts })
 }
 
 pub(super) fn status(context: &ControlContext, input: &StatusInput<'_>) -> Status {

@@ -9,7 +9,7 @@ use std::{
 
 use postroad_cluster::{
     id::{CircuitId, LinkId, NodeId},
-    limits::{FLOWS_PER_CIRCUIT, TUNNELS_WAITING_MAX},
+    limits::{FLOWS_PER_CIRCUIT, TUNNELS_WAITING_MAX, TURNS_WITHIN},
     refusal::{Code, Refusal},
     relays::{
         admission_cache::AdmissionCache,
@@ -19,6 +19,7 @@ use postroad_cluster::{
     },
     snapshot::ActiveSnapshot,
 };
+use postroad_core::time::MonotonicTime;
 use postroad_runtime::locks::lock;
 use postroad_transport::{
     connection::Connection,
@@ -46,6 +47,7 @@ pub(crate) fn round_trips<'a>(
 pub struct Circuits {
     established: Mutex<BTreeMap<CircuitKey, Arc<Circuit>>>,
     changed: Notify,
+    recheck: Arc<Notify>,
     refusals: Mutex<RelayBackoff>,
     /// The links that they serve, and the snapshot that those are of.
     links: Mutex<(Weak<ActiveSnapshot>, Arc<PeerLinks>)>,
@@ -58,6 +60,8 @@ pub struct Circuit {
     pub connection: Connection,
     used: Mutex<Used>,
     emptied: Notify,
+    /// See [`Circuits::recheck`].
+    recheck: Arc<Notify>,
     admission_cache: Mutex<AdmissionCache>,
 }
 
@@ -69,6 +73,8 @@ struct Used {
     /// How many the other end may have open, if that was raised.
     allowed: u64,
     closing: bool,
+    /// When a flow that this end had opened last ended.
+    flow_ended: Option<MonotonicTime>,
 }
 
 /// Counts a stream of a circuit until dropped: the circuit is not closed as surplus meanwhile.
@@ -108,6 +114,7 @@ impl Drop for StreamGuard {
         used.admitted -= u64::from(self.admitted);
         if used.streams == 0 {
             self.circuit.emptied.notify_waiters();
+            self.circuit.recheck.notify_waiters();
         }
     }
 }
@@ -163,8 +170,9 @@ impl Circuit {
         act(&mut lock(&self.admission_cache))
     }
 
-    fn streams(&self) -> u64 {
-        lock(&self.used).streams
+    /// A flow that this end opened has ended.
+    pub(crate) fn note_flow_ended(&self, now: MonotonicTime) {
+        lock(&self.used).flow_ended = Some(now);
     }
 
     fn serves(&self) -> bool {
@@ -174,15 +182,27 @@ impl Circuit {
 
 impl Circuits {
     pub(crate) fn up(&self, key: CircuitKey, connection: Connection) -> Arc<Circuit> {
-        let (used, admission_cache) = (Mutex::default(), Mutex::default());
-        let circuit = Arc::new(Circuit { key, connection, used, emptied: Notify::new(), admission_cache });
+        let (used, admission_cache, recheck) = (Mutex::default(), Mutex::default(), Arc::clone(&self.recheck));
+        let circuit = Arc::new(Circuit { key, connection, used, emptied: Notify::new(), recheck, admission_cache });
         lock(&self.established).insert(key, Arc::clone(&circuit));
         self.changed.notify_waiters();
+        self.recheck();
         circuit
     }
 
     pub(crate) fn down(&self, key: CircuitKey) {
         lock(&self.established).remove(&key);
+        self.recheck();
+    }
+
+    /// Has the pairs check which relays take their new connections, because something that decides this has changed.
+    pub(crate) fn recheck(&self) {
+        self.recheck.notify_waiters();
+    }
+
+    /// Completes at the first [`Circuits::recheck`] after this call.
+    pub(crate) fn recheck_wanted(&self) -> tokio::sync::futures::Notified<'_> {
+        self.recheck.notified()
     }
 
     /// A circuit by its key.
@@ -257,6 +277,7 @@ impl RelaysContext {
 
     /// A relay has refused a link's tunnel (RP-21). The texts are stable (RP-22, RP-62).
     pub(crate) fn relay_refused(&self, relay: NodeId, link: LinkId, refusal: &Refusal) {
+        self.circuits.recheck();
         match lock(&self.circuits.refusals).refused(self.node.now(), relay, link, refusal.code) {
             Some(RefusalLog::First) => {
                 tracing::warn!(%relay, %link, %refusal, "relay refuses new tunnels: trying others first");
@@ -275,18 +296,21 @@ impl RelaysContext {
 
     fn candidate(
         &self,
+        now: MonotonicTime,
         circuit: &Circuit,
         status: Option<&CircuitStatus>,
         round_trips: &BTreeMap<NodeId, Option<Duration>>,
         link: LinkId,
     ) -> CircuitCandidate {
         let relay = status.and_then(current_relay);
+        let Used { streams, flow_ended, .. } = *lock(&circuit.used);
         CircuitCandidate {
             circuit: circuit.key.circuit,
             relay,
             round_trip: relay.and_then(|relay| round_trips.get(&relay).copied().flatten()),
             away: relay.map_or(Some(RelayExclusion::NoRelay), |relay| self.exclusion(relay, link)),
-            flows: circuit.streams(),
+            flows: streams,
+            has_just_ended_flow: flow_ended.is_some_and(|ended| now.duration_since(ended) < TURNS_WITHIN),
         }
     }
 
@@ -305,12 +329,12 @@ impl RelaysContext {
         let known: Vec<Option<CircuitStatus>> =
             circuits.iter().map(|circuit| self.socket.status(circuit.key).ok()).collect();
         let round_trips = round_trips(known.iter().flatten());
-        let both = circuits.iter().zip(&known);
+        let (both, now) = (circuits.iter().zip(&known), self.node.now());
         let candidate = |(circuit, status): (&Arc<Circuit>, &Option<CircuitStatus>)| {
-            self.candidate(circuit, status.as_ref(), &round_trips, link)
+            self.candidate(now, circuit, status.as_ref(), &round_trips, link)
         };
         let candidates: Vec<CircuitCandidate> = both.map(candidate).collect();
-        let choice = assignment::choose_circuit(&candidates)?;
+        let choice = assignment::choose_circuit(now, &candidates)?;
         let chosen = circuits.into_iter().find(|circuit| circuit.key.circuit == choice.circuit)?;
         Some((choice, chosen.reserve_stream()?))
     }

@@ -62,6 +62,7 @@ impl Component for RelaysContext {
     }
 
     fn apply(self: &Arc<Self>, before: Option<&ActiveSnapshot>, after: &ActiveSnapshot) {
+        self.circuits.recheck();
         // Those of a control node that was removed do not count any more.
         let same = |before: &ActiveSnapshot| {
             before.content.revoked_nodes == after.content.revoked_nodes
@@ -88,7 +89,8 @@ impl Component for RelaysContext {
         let measured = self.sessions().into_iter();
         report.relays = measured.filter_map(|(relay, session)| Some((relay, Ok(session.round_trip_us?)))).collect();
         if let Some(accepted) = self.node.snapshot() {
-            for relay in accepted.content.relays.keys() {
+            let is_dialled = |relay: &&NodeId| addresses::session(&self.node.registry, **relay).is_some();
+            for relay in accepted.content.relays.keys().filter(is_dialled) {
                 report.relays.entry(*relay).or_insert_with(|| Err("no session is established".to_owned()));
             }
         }
@@ -135,6 +137,11 @@ impl RelaysContext {
             Change::SessionStart { relay, address } => self.session_start(relay, address),
             Change::SessionTarget { relay, address } => self.session_target(relay, address),
             Change::SessionStop { relay } => self.remove(SESSIONS, &session_id(relay)),
+            Change::SessionPace { seconds } => {
+                for session in addresses::sessions(&self.node.registry) {
+                    let _ = session.send(session::Event::Pace { seconds });
+                }
+            }
             Change::Drain { relay } => {
                 tracing::info!(%relay, draining = self.is_draining(relay), "relay drain state changed");
                 self.apply_drain(relay);

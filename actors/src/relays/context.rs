@@ -13,7 +13,7 @@ use std::{
 
 use postroad_cluster::{
     id::{Generation, LinkId, NodeId, Version},
-    limits::{FLOW_WAIT_DEFAULT_SECONDS, SNAPSHOT_CHECK_INTERVAL},
+    limits::{FLOW_WAIT_DEFAULT_SECONDS, SESSION_DISTANCE_STEP, SNAPSHOT_CHECK_INTERVAL},
     relays::{
         drain::{self, DrainNotice},
         grant::SignedGrant,
@@ -90,6 +90,8 @@ pub struct RelaySession {
     pub address: SocketAddr,
     /// The last round-trip time of its pings, in microseconds.
     pub round_trip_us: Option<u64>,
+    /// Its shortest round trip since the last lasting change, which jitter does not move.
+    pub distance: Duration,
     pub(super) leases: Arc<LeaseCalls>,
 }
 
@@ -173,10 +175,17 @@ impl RelaysContext {
         write(&self.applied).remove(&relay);
     }
 
-    pub(super) fn session_round_trip(&self, relay: NodeId, round_trip_us: u64) {
-        if let Some(session) = write(&self.sessions).get_mut(&relay) {
+    /// Notes a ping's round trip. Returns whether the relay's distance has changed by enough to matter.
+    pub(super) fn session_round_trip(&self, relay: NodeId, round_trip_us: u64, has_changed: bool) -> bool {
+        let round_trip = Duration::from_micros(round_trip_us);
+        write(&self.sessions).get_mut(&relay).is_some_and(|session| {
             session.round_trip_us = Some(round_trip_us);
-        }
+            let is_news = has_changed || round_trip + SESSION_DISTANCE_STEP <= session.distance;
+            if is_news {
+                session.distance = round_trip;
+            }
+            is_news
+        })
     }
 
     /// The first generation of a new session actor, above those of its predecessor.
@@ -187,6 +196,7 @@ impl RelaysContext {
     /// A relay has reported which revocations it has applied.
     pub(super) fn relay_applied(&self, relay: NodeId, version: Version) {
         write(&self.applied).insert(relay, version);
+        self.circuits.recheck();
     }
 
     /// The version of the revocations that each relay with a session has applied.
@@ -254,6 +264,7 @@ impl RelaysContext {
             // One that was removed meanwhile has nothing to move.
             let _ = self.socket.channel_set_draining(key, relay, draining);
         }
+        self.circuits.recheck();
         self.report_soon.notify_waiters();
     }
 

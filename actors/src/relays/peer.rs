@@ -1,6 +1,7 @@
 //! The actor of one pair of nodes: manages the circuits to a peer and their channels in the node's socket.
 
 mod assignment;
+mod selection;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,6 +34,7 @@ use crate::{
     relays::{
         RelaysContext,
         flow::{closing, target},
+        session,
     },
 };
 
@@ -203,6 +205,7 @@ impl PeerHandler {
         }
         // The pair assumes that the circuit has moved, which may have failed: the next check reports where it is.
         self.check_state.again();
+        self.context.circuits.recheck();
     }
 
     /// Closes a surplus circuit, unless a stream was opened on it meanwhile.
@@ -254,9 +257,17 @@ pub(crate) async fn dispatch_events(
             }
             CircuitEvent::Challenged { from, challenge } => {
                 prove_address(&context, from, challenge);
+                // The other relays do not know the new address either.
+                for relay in context.sessions().into_keys() {
+                    session::doubt(&context, relay);
+                }
                 continue;
             }
-            CircuitEvent::ChannelProven { .. } | CircuitEvent::ChannelSilent { .. } => continue,
+            CircuitEvent::ChannelSilent { relay, .. } => {
+                session::doubt(&context, relay);
+                continue;
+            }
+            CircuitEvent::ChannelProven { .. } => continue,
         };
         if let Some(peer) = addresses::peer(&context.node.registry, key.peer) {
             let _ = peer.send(event);
@@ -365,9 +376,12 @@ impl EffectHandler<Peer> for PeerHandler {
 
     fn on_start(&mut self, me: &Me) -> Option<Event> {
         if self.context.node.me < self.peer {
-            let checks =
-                assignment::run_checks(Arc::clone(&self.context), self.peer, Arc::clone(&self.check_state), me.clone());
-            me.spawn(checks);
+            let mut ranking = selection::Ranking::default();
+            if let Some(ranked) = ranking.update(&self.context, self.peer) {
+                let _ = me.send(ranked);
+            }
+            let (context, state) = (Arc::clone(&self.context), Arc::clone(&self.check_state));
+            me.spawn(assignment::run_checks(context, self.peer, state, ranking, me.clone()));
         }
         for relay in self.context.sessions().into_keys() {
             let _ = me.send(Event::RelayUp { relay });

@@ -16,6 +16,7 @@ use super::RelaysContext;
 /// What is wrong with them.
 pub(super) fn apply(context: &RelaysContext, signed: &SignedRevocations) -> Result<(), TrustError> {
     end_flows(context, context.revoked.accept(&context.node, signed)?.as_ref());
+    context.circuits.recheck();
     Ok(())
 }
 

@@ -12,11 +12,11 @@ use postroad_cluster::{
         drain::DrainNotice,
         peer,
         round_trip::RoundTripWatch,
-        session::{Effect, Event, Session, Timer},
+        session::{Effect, Event, Session, Timer, pace},
         wire::session::{NodeRequest, NodeResponse, RelayRequest, RelayResponse},
     },
 };
-use postroad_core::time::Clock as _;
+use postroad_core::{level::Level, time::Clock as _};
 use postroad_runtime::{
     actor::EffectHandler,
     handle::{Handle, SendError},
@@ -162,12 +162,17 @@ impl SessionHandler {
         });
     }
 
-    fn ping(&self, number: u64, sequence: u64, me: &Me) {
+    fn ping(&self, number: u64, ping: NodeRequest, me: &Me) {
         let Some(connection) = self.context.node.connections.get(number) else { return };
+        let ping = match ping {
+            // A relay of an earlier release keeps the session alive by its own pings.
+            NodeRequest::RarePing { .. } if connection.level() == Level::FIRST => NodeRequest::Ping { sequence: 0 },
+            ping => ping,
+        };
         let clock = Arc::clone(&self.context.node.clock);
         let begin = clock.now();
         let work = async move {
-            match connection.call::<NodeRequest, NodeResponse>(&NodeRequest::Ping { sequence }, CALL_TIMEOUT).await {
+            match connection.call::<NodeRequest, NodeResponse>(&ping, CALL_TIMEOUT).await {
                 Ok(_) => {
                     let round_trip_us = clock.now().duration_since(begin).as_micros() as u64;
                     Event::Pong { connection: number, round_trip_us }
@@ -182,15 +187,17 @@ impl SessionHandler {
         me.spawn_for_event(CALL_TIMEOUT, Event::Silent { connection: number }, work);
     }
 
-    fn up(&self, number: u64) {
+    fn up(&mut self, number: u64) {
         let Some(connection) = self.context.node.connections.get(number) else { return };
         let address = connection.remote_address();
         if let Some(view) = self.context.relay(self.relay) {
             connection.set_peer_name(view.name);
         }
         tracing::info!(relay = %self.relay, %address, "session established");
-        self.context
-            .session_up(self.relay, RelaySession { connection, address, round_trip_us: None, leases: Arc::default() });
+        let distance = connection.quinn().rtt();
+        self.round_trips = RoundTripWatch::new(distance);
+        let session = RelaySession { connection, address, round_trip_us: None, distance, leases: Arc::default() };
+        self.context.session_up(self.relay, session);
         for peer in addresses::peers(&self.context.node.registry) {
             let _ = peer.send(peer::Event::RelayUp { relay: self.relay });
         }
@@ -218,6 +225,13 @@ impl SessionHandler {
             // Losing it does no harm: the relay also forgets it with the session.
             let _ = connection.call::<NodeRequest, NodeResponse>(&request, CALL_TIMEOUT).await;
         });
+    }
+}
+
+/// Has a session that is pinged rarely check its relay within a second.
+pub(super) fn doubt(context: &RelaysContext, relay: NodeId) {
+    if let Some(session) = addresses::session(&context.node.registry, relay) {
+        let _ = session.send(Event::Doubt);
     }
 }
 
@@ -311,7 +325,8 @@ impl EffectHandler<Session> for SessionHandler {
                 let request = NodeRequest::Unregister { link, generation };
                 self.registrations.send(&self.context, connection, link, request, me);
             }
-            Effect::Ping { connection, sequence } => self.ping(connection, sequence, me),
+            Effect::Ping { connection, sequence } => self.ping(connection, NodeRequest::Ping { sequence }, me),
+            Effect::RarePing { connection, seconds } => self.ping(connection, NodeRequest::RarePing { seconds }, me),
             Effect::PingOverdue { connection } => {
                 if let Some(connection) = self.context.node.connections.get(connection) {
                     self.context.socket.ping_overdue(self.relay, connection.remote_address());
@@ -322,14 +337,21 @@ impl EffectHandler<Session> for SessionHandler {
             Effect::Applied { version } => self.context.relay_applied(self.relay, version),
             Effect::Goodbye { connection, session } => self.tell(connection, NodeRequest::Goodbye { session }, me),
             Effect::Close { connection, reason } => self.close(connection, &reason),
+            Effect::StartTimer { timer: timer @ Timer::Ping, after_ms } => {
+                let at = pace::next_ping(me.now(), Duration::from_millis(after_ms), self.context.node.me, self.relay);
+                me.set_timer(at, timer_key(timer), Event::Timer(timer));
+            }
             Effect::StartTimer { timer, after_ms } => {
                 me.set_timer_after(Duration::from_millis(after_ms), timer_key(timer), Event::Timer(timer));
             }
             Effect::Up { connection } => self.up(connection),
             Effect::Down { reason } => self.down(&reason),
             Effect::Measured { round_trip_us } => {
-                self.context.session_round_trip(self.relay, round_trip_us);
-                if self.round_trips.note(Duration::from_micros(round_trip_us)) {
+                let has_changed = self.round_trips.note(Duration::from_micros(round_trip_us));
+                if self.context.session_round_trip(self.relay, round_trip_us, has_changed) {
+                    self.context.circuits.recheck();
+                }
+                if has_changed {
                     self.context.socket.round_trip_changed();
                 }
             }
@@ -341,6 +363,8 @@ impl EffectHandler<Session> for SessionHandler {
         let _ = me.send(Event::Endpoints { wanted });
         let version = self.context.revoked.look(|revocations| revocations.version);
         let _ = me.send(Event::Revocations { version });
+        let seconds = pace::ping_seconds(self.context.node.snapshot()?.content.relays.len());
+        let _ = me.send(Event::Pace { seconds });
         let address = self.context.relay(self.relay)?.address;
         Some(Event::Target { address })
     }

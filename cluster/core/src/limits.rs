@@ -65,6 +65,10 @@ pub const JOURNAL_BYTES_MAX: usize = 64 << 10;
 /// costs a copy.
 pub const PUBLISH_EVERY: Duration = Duration::from_millis(100);
 
+/// How often in a row an actor that was idle may publish its state at once. A timer's event and the answer that follows it
+/// then need no further wake-up to be published.
+pub const PUBLISH_BURST: u32 = 4;
+
 /// Restarts that are remembered for each actor.
 pub const RESTART_HISTORY_MAX: usize = 16;
 

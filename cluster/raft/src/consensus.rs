@@ -22,7 +22,7 @@ use postroad_cluster::{
     control::wire::raft::{RaftRequest, RaftResponse},
     id::NodeId,
     limits,
-    state::ClusterState,
+    state::{ClusterState, changes::LastChanges},
 };
 use postroad_core::{codec, level::Level, time::Clock, trace::TraceId};
 use serde::Serialize;
@@ -295,11 +295,24 @@ impl Consensus {
         self.0.state_machine.state()
     }
 
+    /// The same, with the last entries that matter to a node's snapshot.
+    #[must_use]
+    pub fn state_for(&self, node: NodeId) -> (Arc<ClusterState>, LastChanges) {
+        self.0.state_machine.state_for(node)
+    }
+
     /// The last entries that this member has applied and that were part of a trace, oldest first, after the one at
     /// `index`; at most [`limits::TRACED_ENTRIES_MAX`], and none from before its start.
     #[must_use]
     pub fn traced_after(&self, index: u64) -> Vec<TracedEntry> {
         self.0.state_machine.traced_after(index)
+    }
+
+    /// The trace of the newest entry after `have` and up to `version`, if one was traced.
+    #[must_use]
+    pub fn newest_trace(&self, have: u64, version: u64) -> Option<TraceId> {
+        let mut entries = self.traced_after(have).into_iter();
+        entries.rfind(|entry| entry.index <= version && !entry.refused).map(|entry| entry.trace)
     }
 
     /// Notifies of each applied entry.

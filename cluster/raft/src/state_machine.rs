@@ -17,7 +17,10 @@ use postroad_cluster::{
     control::wire::raft::LogPosition,
     id::{NodeId, Version},
     limits::{RAFT_SNAPSHOT_BYTES_MAX, TRACED_ENTRIES_MAX},
-    state::ClusterState,
+    state::{
+        ClusterState,
+        changes::{Changes, LastChanges},
+    },
 };
 use postroad_core::{codec, trace::TraceId};
 use postroad_store::StateStore;
@@ -72,6 +75,7 @@ struct Shared {
 #[derive(Default)]
 struct Present {
     state: Arc<ClusterState>,
+    changes: Changes,
     last: Option<LogId>,
     membership: StoredMembership,
     /// The last entries that are part of a trace, oldest first, bounded. No entry depends on them.
@@ -102,6 +106,11 @@ impl StateMachine {
         Arc::clone(&self.present().state)
     }
 
+    pub(crate) fn state_for(&self, node: NodeId) -> (Arc<ClusterState>, LastChanges) {
+        let present = self.present();
+        (Arc::clone(&present.state), present.changes.of(&present.state, node))
+    }
+
     pub(crate) fn store(&self) -> &StateStore {
         &self.0.store
     }
@@ -128,7 +137,8 @@ impl StateMachine {
                 let Proposal { command, trace, .. } = proposal;
                 let (index, kind) = (entry.log_id.index, command.action.kind());
                 // The state is copied only if a reader still holds it.
-                let outcome = Arc::make_mut(&mut present.state).apply(index, *command);
+                let Present { state, changes, .. } = &mut *present;
+                let outcome = changes.apply(Arc::make_mut(state), index, *command);
                 if let Some(trace) = trace {
                     let refused = outcome.refusal().is_some();
                     present.remember(TracedEntry { index, trace, kind, refused });
@@ -265,6 +275,7 @@ impl RaftStateMachine<Types> for StateMachine {
         let membership = meta.last_membership.clone();
         let mut present = self.present();
         (present.state, present.last, present.membership) = (Arc::clone(&state), Some(last), membership);
+        present.changes = Changes::unknown_until(state.version);
         drop(present);
         self.publish(last, &state);
         if let Some(observer) = &self.0.observer {

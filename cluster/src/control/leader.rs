@@ -15,6 +15,7 @@ use crate::{
     limits::{DRAIN_REPORTED_AFTER, POLICY_LEASE_RENEW_INTERVAL},
     relays::drain::{self, Drain},
     report::FleetReport,
+    shared::Shared,
 };
 
 /// How soon a failed renewal is repeated. After a long stop all leases have ended, and links refuse until one succeeds.
@@ -28,7 +29,7 @@ pub struct Leader {
     /// Since when it leads, or led last.
     pub since: WallTime,
     /// The newest report of each node.
-    pub reports: BTreeMap<NodeId, FleetReport>,
+    pub reports: BTreeMap<NodeId, Shared<FleetReport>>,
     /// When each report arrived.
     pub heard: BTreeMap<NodeId, MonotonicTime>,
     /// Relays by number, as agreed: whether ready.
@@ -37,7 +38,7 @@ pub struct Leader {
     pub pending_since: BTreeMap<NodeId, Version>,
     /// Relays about which a command is under way.
     pub proposed: BTreeMap<NodeId, bool>,
-    /// Nodes that are not removed; reports of others are forgotten.
+    /// Nodes that are not removed, in order; reports of others are forgotten.
     pub nodes: Vec<NodeId>,
     /// Control nodes that are no members of the group yet, with their addresses.
     pub missing_members: BTreeMap<NodeId, String>,
@@ -243,14 +244,14 @@ impl Behavior for Leader {
                 self.relays = relays;
                 self.missing_members = strangers;
                 let nodes = &self.nodes;
-                self.reports.retain(|from, _| nodes.contains(from));
-                self.heard.retain(|from, _| nodes.contains(from));
+                self.reports.retain(|from, _| nodes.binary_search(from).is_ok());
+                self.heard.retain(|from, _| nodes.binary_search(from).is_ok());
                 self.verify(effects);
                 self.teach(effects);
             }
             Event::Reported { from, report } => {
-                if self.nodes.contains(&from) {
-                    self.reports.insert(from, *report);
+                if self.nodes.binary_search(&from).is_ok() {
+                    self.reports.insert(from, Shared::from(*report));
                     self.heard.insert(from, turn.now);
                     self.verify(effects);
                     self.teach(effects);

@@ -3,3 +3,4 @@
 pub mod control;
 pub mod join;
 pub mod raft;
+pub mod update;

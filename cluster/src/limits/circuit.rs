@@ -16,6 +16,10 @@ pub const CIRCUIT_LINGER: Duration = Duration::from_millis(100);
 /// The tick of a circuit's failover while data is in flight: a tenth of the shortest silence that counts.
 pub const CIRCUIT_TICK: Duration = Duration::from_millis(5);
 
+/// Packets that a circuit's end may receive before it acknowledges them at once; QUIC's default is one. Waiting lets the
+/// acknowledgement travel with the application's answer. More would stall a path whose losses keep the window small.
+pub const CIRCUIT_UNACKNOWLEDGED_PACKETS_MAX: u32 = 3;
+
 /// The shortest silence that makes a relay suspect. QUIC delays acknowledgements by up to 25 ms, so a lower limit
 /// flaps.
 pub const ACK_TIMEOUT_MIN: Duration = Duration::from_millis(50);
@@ -93,11 +97,22 @@ pub const PATH_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// two relays ([`PATH_PROBE_PAIRS`]) that begins after [`MOVE_COOLDOWN`].
 pub const PATH_PROBE_ROUNDS_AFTER_CHANGE: u8 = 16;
 
+/// How often a circuit at rest probes a channel in doubt before the pauses begin to double: enough to find out whether its
+/// relay is too small.
+pub const PATH_PROBES_BEFORE_BACKOFF: u32 = 8;
+
+/// The longest pause between such probes. Traffic ends the pause, and a relay that restarts gets a new channel at once.
+pub const PATH_PROBE_BACKOFF_MAX: Duration = Duration::from_secs(32);
+
 /// The size of a probe that only measures the round trip: its number, and room for the peer's tag.
 pub const PATH_PROBE_BARE_BYTES: u32 = 16;
 
 /// Quick probes on a channel that is new or has missed one.
 pub const PATH_PROBE_BURST: u8 = 5;
+
+/// A circuit without a relay skips quick probes while a channel has this many under way. Their answers may be waiting in
+/// the queue of a slow uplink, which further probes would fill.
+pub const PATH_PROBES_AWAITED_MAX: usize = 3;
 
 /// The distance between quick probes.
 pub const PATH_PROBE_BURST_INTERVAL: Duration = Duration::from_millis(100);

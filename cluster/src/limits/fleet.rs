@@ -80,8 +80,22 @@ pub const DRAIN_REPORTED_AFTER: Duration = Duration::from_millis(1_500);
 /// How often a node reports to the control nodes.
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How often a node reports while a relay drains, so that people can watch the progress.
+/// How often a node reports while a draining relay carries something for it, so that people can watch the progress.
 pub const REPORT_INTERVAL_DRAINING: Duration = Duration::from_millis(400);
+
+/// How often a node checks whether it has reached a pending relay, so that a new relay is ready within about a second.
+pub const REPORT_INTERVAL_PENDING: Duration = Duration::from_secs(1);
+
+/// The head start of a node's main control connection, for snapshots and for reports. It covers a round trip between
+/// continents, so the spare connection acts only when the main one has failed.
+pub const SPARE_DELAY: Duration = Duration::from_millis(300);
+
+/// How long a control node waits for the leader to take a forwarded report. The node's own request must not time out
+/// meanwhile, or the death of a leader would make every node dial again.
+pub const REPORT_FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The bytes after which a control node adds no further report to one message for the leader: those of about 500 nodes.
+pub const REPORT_BATCH_BYTES_MAX: usize = 512 << 10;
 
 /// A node that has not reported for this long counts as unreachable: three reports in a row are missing.
 pub const REPORT_STALE: Duration = Duration::from_secs(15);

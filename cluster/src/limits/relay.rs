@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use super::CALLS_PER_PEER_MAX;
+use super::{CALLS_PER_PEER_MAX, SESSIONS_MAX};
 
 /// QUIC bytes that wait between a relay's switch and its endpoint.
 pub const SWITCH_QUEUE_BYTES: usize = 4 << 20;
@@ -21,7 +21,7 @@ pub const CHALLENGE_INTERVAL: Duration = Duration::from_millis(500);
 pub const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The most address challenges that a node answers in a second. Each relay sends at most two, so more are forged.
-pub const CHALLENGE_ANSWERS_PER_SECOND: u32 = 32;
+pub const CHALLENGE_ANSWERS_PER_SECOND: u32 = 2 * SESSIONS_MAX as u32;
 
 /// The most channels of one session at a relay.
 pub const SESSION_CHANNELS_MAX: usize = 4_096;
@@ -90,8 +90,11 @@ pub const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a relay keeps the registrations of a node that announced its restart (RP-34).
 pub const RESTART_GRACE: Duration = Duration::from_secs(15);
 
-/// After how much silence a relay drops a session (RP-33).
+/// After how much silence a relay pings a node whose own pings are due each second: one of them is missing by then.
+pub const RELAY_PINGS_AFTER: Duration = Duration::from_millis(1_500);
+
+/// After how much silence a relay drops such a session (RP-33). A node that pings rarely has as long to answer the relay's ping.
 pub const SESSION_SILENCE_MAX: Duration = Duration::from_millis(3_500);
 
-/// How often a relay checks its sessions and waiting requests. Its timeouts fire at most this much late.
+/// The shortest time between two checks of a relay's sessions and waiting requests. Its timeouts fire at most this much late.
 pub const RELAY_SWEEP_INTERVAL: Duration = Duration::from_millis(250);

@@ -18,13 +18,23 @@ pub const CHANNELS_OF_A_CIRCUIT_MAX: usize = 8;
 /// Relays that receive a link's new connections by default (RP-10).
 pub const SPREAD_DEFAULT: u8 = 2;
 
+/// A pair's circuits take turns for new flows if a flow has ended within this time. Flows that follow each other more
+/// slowly would share no packets anyway.
+pub const TURNS_WITHIN: Duration = Duration::from_millis(2);
+
+/// How long the turn of one circuit lasts: much longer than a short flow, and too short to show in a relay's load.
+pub const TURN_DURATION: Duration = Duration::from_millis(100);
+
+/// How many more flows than another a circuit may have in its turn, so that a burst of lasting flows is still spread.
+pub const TURN_FLOWS_AHEAD_MAX: u64 = 16;
+
 /// Relays whose round trip is within this percentage of the nearest relay's count as equally near (RP-12).
 pub const PRIMARY_PERCENT: u32 = 20;
 
 /// Relays whose round trip is within this time of the nearest relay's count as equally near (RP-12).
 pub const PRIMARY_DURATION: Duration = Duration::from_millis(3);
 
-/// How often the dialling end checks which relays take a pair's new connections.
+/// How often the dialling end checks which relays take a pair's new connections, while anything changes.
 pub const SPREAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Checks in a row that must agree before new connections move to other relays, so that a flapping relay causes no new

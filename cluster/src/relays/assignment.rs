@@ -6,13 +6,14 @@
 use core::{fmt, time::Duration};
 use std::collections::{BTreeMap, BTreeSet};
 
+use postroad_core::time::MonotonicTime;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     id::{CircuitId, NodeId},
     limits::{
         NEARER_DURATION, NEARER_PERCENT, PRIMARY_DURATION, PRIMARY_PERCENT, SPREAD_CHECKS_STABLE, SPREAD_DEFAULT,
-        SPREAD_MAX,
+        SPREAD_MAX, TURN_DURATION, TURN_FLOWS_AHEAD_MAX,
     },
 };
 
@@ -25,6 +26,10 @@ pub struct PairRelay {
     pub away: Option<RelayExclusion>,
     /// Relays that share a failure domain with it.
     pub shares: BTreeSet<NodeId>,
+    /// Whether it carries a circuit of the pair already. Choosing an equally near relay instead would cost one more.
+    pub carries: bool,
+    /// Its place in the pair's ranking, which decides among equally near relays of a large pool; 0 in a small pool.
+    pub place: usize,
 }
 
 /// Why nothing new opens over a relay unless there is no other; the worst reason is last.
@@ -73,7 +78,7 @@ pub fn round_trips(
 }
 
 /// Whether a relay at this round trip shares the primary role with the closest (RP-12).
-fn is_near(round_trip: Duration, closest: Duration) -> bool {
+pub(super) fn is_near(round_trip: Duration, closest: Duration) -> bool {
     round_trip <= closest + (closest * PRIMARY_PERCENT / 100).max(PRIMARY_DURATION)
 }
 
@@ -99,7 +104,9 @@ pub fn assign_relays(before: &[NodeId], paths: &BTreeMap<NodeId, PairRelay>, spr
         let free = usable.iter().filter(|(relay, duration)| !chosen.contains(relay) && is_near(**duration, closest));
         let shared =
             |relay: &NodeId| paths.get(relay).is_some_and(|path| chosen.iter().any(|it| path.shares.contains(it)));
-        let Some((_, _, next)) = free.map(|(relay, duration)| (shared(relay), *duration, *relay)).min() else { break };
+        let place = |relay: &NodeId| paths.get(relay).map(|path| (path.place, !path.carries));
+        let ranked = free.map(|(relay, duration)| (shared(relay), place(relay), *duration, *relay));
+        let Some((.., next)) = ranked.min() else { break };
         chosen.push(next);
     }
     chosen.sort_unstable();
@@ -151,6 +158,8 @@ pub struct CircuitCandidate {
     pub away: Option<RelayExclusion>,
     /// Flows that it carries already.
     pub flows: u64,
+    /// Whether one of its flows has ended a moment ago.
+    pub has_just_ended_flow: bool,
 }
 
 /// The circuit that serves a new flow.
@@ -174,6 +183,11 @@ pub enum CircuitChoiceReason {
     },
     /// No circuit is over a relay that takes new connections: this one is the last resort.
     LastResort(RelayExclusion),
+    /// Flows open and end in quick succession, and it was the turn of this circuit among so many.
+    Turn {
+        /// How many take turns.
+        of: usize,
+    },
 }
 
 impl fmt::Display for CircuitChoiceReason {
@@ -181,6 +195,7 @@ impl fmt::Display for CircuitChoiceReason {
         match self {
             Self::Only => f.write_str("the only circuit over a relay that takes new connections"),
             Self::Fewest { of } => write!(f, "the fewest flows of {of} circuits over near relays"),
+            Self::Turn { of } => write!(f, "its turn for short flows among {of} circuits over near relays"),
             Self::LastResort(exclusion) => {
                 write!(f, "no circuit is over a relay that takes new connections: {}", exclusion.describe())
             }
@@ -190,8 +205,11 @@ impl fmt::Display for CircuitChoiceReason {
 
 /// The circuit for a new flow: of those over near relays that take new connections, the one with the fewest flows;
 /// without any, the one with the mildest reason against it.
+///
+/// While flows open and end in quick succession, the circuits take turns by time instead. The relays' load is as even,
+/// and flows that open together share their packets.
 #[must_use]
-pub fn choose_circuit(candidates: &[CircuitCandidate]) -> Option<CircuitChoice> {
+pub fn choose_circuit(now: MonotonicTime, candidates: &[CircuitCandidate]) -> Option<CircuitChoice> {
     let good = |it: &&CircuitCandidate| it.away.is_none();
     let closest = candidates.iter().filter(good).filter_map(|it| it.round_trip).min();
     // A circuit that was not measured yet, because it has just moved, counts as near.
@@ -200,7 +218,15 @@ pub fn choose_circuit(candidates: &[CircuitCandidate]) -> Option<CircuitChoice> 
     };
     let rank = |it: &&CircuitCandidate| (it.away, !near(it), it.flows, it.round_trip, it.circuit);
     let chosen = candidates.iter().min_by_key(rank)?;
-    let of = candidates.iter().filter(good).filter(|it| near(it)).count();
+    let eligible = || candidates.iter().filter(good).filter(|it| near(it));
+    let of = eligible().count();
+    if of > 1
+        && eligible().any(|it| it.has_just_ended_flow)
+        && let Some(next) = eligible().nth((now.0 / TURN_DURATION.as_nanos() as u64) as usize % of)
+        && next.flows <= chosen.flows + TURN_FLOWS_AHEAD_MAX
+    {
+        return Some(CircuitChoice { circuit: next.circuit, relay: next.relay, why: CircuitChoiceReason::Turn { of } });
+    }
     let why = match (chosen.away, of) {
         (Some(exclusion), _) => CircuitChoiceReason::LastResort(exclusion),
         (None, 1) => CircuitChoiceReason::Only,
@@ -292,12 +318,15 @@ mod tests {
             round_trip,
             away: exclusion,
             flows,
+            has_just_ended_flow: false,
         }
     }
 
     #[test]
     fn the_emptiest_near_circuit_is_chosen_with_a_reason() {
-        let why = |list: &[CircuitCandidate]| choose_circuit(list).map(|served| (served.circuit.0, served.why));
+        let why = |list: &[CircuitCandidate]| {
+            choose_circuit(MonotonicTime::ZERO, list).map(|served| (served.circuit.0, served.why))
+        };
         assert_eq!(why(&[]), None);
         assert_eq!(why(&[candidate(1, 10, None, 5)]), Some((1, CircuitChoiceReason::Only)));
         let two = [candidate(1, 10, None, 5), candidate(2, 11, None, 4)];
@@ -311,6 +340,29 @@ mod tests {
         assert_eq!(why(&none), Some((2, CircuitChoiceReason::LastResort(RelayExclusion::Refuses))));
         let moved = [CircuitCandidate { round_trip: None, ..candidate(1, 0, None, 0) }, candidate(2, 4, None, 1)];
         assert_eq!(why(&moved), Some((1, CircuitChoiceReason::Fewest { of: 2 })));
+    }
+
+    #[test]
+    fn circuits_take_turns_for_short_flows_unless_one_is_far_ahead() {
+        let at = |turn: u32, flows: u64| {
+            let busy = CircuitCandidate { has_just_ended_flow: true, ..candidate(1, 10, None, flows) };
+            let list = [busy, candidate(2, 11, None, 0), candidate(3, 40, None, 0)];
+            let choice = choose_circuit(MonotonicTime::ZERO.saturating_add(TURN_DURATION * turn), &list).unwrap();
+            (choice.circuit.0, choice.why)
+        };
+        let turn = CircuitChoiceReason::Turn { of: 2 };
+        assert_eq!([at(0, 8), at(1, 8), at(2, 8)], [(1, turn), (2, turn), (1, turn)]);
+        assert_eq!(at(0, TURN_FLOWS_AHEAD_MAX + 1), (2, CircuitChoiceReason::Fewest { of: 2 }));
+    }
+
+    // RP-10: otherwise the pair's first circuit would stay beside `spread` others for as long as it is used.
+    #[test]
+    fn a_near_relay_that_carries_a_circuit_already_is_chosen() {
+        let mut four = paths(&[(1, 10), (2, 12), (3, 11), (4, 40)]);
+        for relay in [2, 4] {
+            four.get_mut(&NodeId(relay)).unwrap().carries = true;
+        }
+        assert_eq!(chosen(&[], &four, 2), [1, 2]);
     }
 
     #[test]

@@ -7,6 +7,7 @@ use crate::{
     limits::SESSIONS_MAX,
     relays::{
         grant::SignedGrant,
+        session::pace::ping_seconds,
         view::{LinkView, RelayView},
     },
 };
@@ -28,6 +29,8 @@ pub enum Change {
     },
     /// End the session with this relay for good.
     SessionStop { relay: NodeId },
+    /// Ping each relay at another interval, because the pool has another size.
+    SessionPace { seconds: u8 },
     /// A relay began to drain, or is back in service.
     Drain { relay: NodeId },
     /// Register these endpoints on every relay.
@@ -70,6 +73,10 @@ pub fn changes(me: NodeId, before: Option<Wanted<'_>>, after: Wanted<'_>) -> Vec
     let (no_relays, no_links) = (BTreeMap::new(), BTreeMap::new());
     let old = before.unwrap_or(Wanted { relays: &no_relays, links: &no_links });
     let mut changes = session_changes(old.relays, after.relays);
+    let seconds = ping_seconds(after.relays.len());
+    if seconds != ping_seconds(old.relays.len()) {
+        changes.push(Change::SessionPace { seconds });
+    }
     let drained_before = |relay: &NodeId| old.relays.get(relay).is_some_and(|view| view.draining);
     let drains = after.relays.iter().filter(|(relay, view)| view.draining != drained_before(relay));
     changes.extend(drains.map(|(relay, _)| Change::Drain { relay: *relay }));
@@ -191,6 +198,18 @@ mod tests {
         ] {
             assert!(ended.contains(&wanted), "{wanted:?} in {ended:?}");
         }
+    }
+
+    // RP-7
+    #[test]
+    fn a_relay_that_joins_a_large_pool_is_dialled_and_slows_the_pings() {
+        let (view, none) = (relays("fra:9443", false).remove(&NodeId(2)).unwrap(), BTreeMap::new());
+        let before: BTreeMap<_, _> = (1..=30).map(|relay| (NodeId(relay), view.clone())).collect();
+        let mut after = before.clone();
+        after.insert(NodeId(31), RelayView { ready: false, ..view });
+        let of = |relays| Wanted { relays, links: &none };
+        let start = Change::SessionStart { relay: NodeId(31), address: "fra:9443".into() };
+        assert_eq!(changes(ME, Some(of(&before)), of(&after)), [start, Change::SessionPace { seconds: 11 }]);
     }
 
     // RP-40

@@ -5,7 +5,7 @@
 //! wins, so that both directions end on one relay.
 //!
 //! Probes follow use. A round over all channels follows each second with traffic, and some rounds follow each change.
-//! Otherwise the circuit rests: it probes only channels in doubt, and without those it needs no tick.
+//! Otherwise the circuit rests: it probes only channels in doubt, less and less often, and needs no other tick.
 
 mod channel;
 mod choice;
@@ -28,6 +28,7 @@ use crate::{
     id::{Generation, NodeId},
     limits::{
         CIRCUIT_TICK, DUPLICATE_SEND_MAX, PATH_PROBE_INTERVAL, PATH_PROBE_MISSES_MAX, PATH_PROBE_ROUNDS_AFTER_CHANGE,
+        PATH_PROBES_AWAITED_MAX,
     },
 };
 
@@ -139,8 +140,8 @@ impl Circuit {
 
     /// When the next round of probes is due.
     fn round_due(&self) -> MonotonicTime {
-        let has_work = self.channels.values().any(|channel| !self.rests() || channel.is_in_doubt());
-        if has_work { self.round_at } else { MonotonicTime::NEVER }
+        let due = |channel: &Channel| if self.rests() { channel.next_recheck() } else { MonotonicTime::ZERO };
+        self.channels.values().map(due).min().unwrap_or(MonotonicTime::NEVER).max(self.round_at)
     }
 
     /// Every channel, in order of relays.
@@ -409,8 +410,8 @@ impl Circuit {
             if stranded && self.failure_detector.in_flight {
                 channel.burst(now);
             }
-            let quick = channel.burst_due(now);
-            let in_round = round.is_some() && (!rests || channel.is_in_doubt());
+            let quick = channel.burst_due(now) && (!stranded || channel.awaited() < PATH_PROBES_AWAITED_MAX);
+            let in_round = round.is_some() && (!rests || channel.recheck_due(now));
             if channel.connected && (in_round || quick) {
                 self.probe(now, relay, round, effects);
             }

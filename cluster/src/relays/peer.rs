@@ -6,6 +6,7 @@
 
 mod circuit;
 mod event;
+mod selection;
 #[cfg(test)]
 mod tests;
 
@@ -16,9 +17,11 @@ use serde::{Deserialize, Serialize};
 pub use self::{
     circuit::{Channel, ChannelPhase, PairCircuit},
     event::{ChannelTokens, CircuitSummary, Effect, Event, Timer},
+    selection::Selection,
 };
 use postroad_core::{
     behavior::{Behavior, Turn},
+    codec::Since,
     retry,
 };
 
@@ -52,6 +55,9 @@ pub struct Peer {
     /// The upper half of the numbers of all circuits of this incarnation of the dialling end: by it the other end
     /// tells a further circuit from one of a node that has restarted.
     pub(crate) incarnation: Option<u32>,
+    /// Which relays of a large pool get its channels.
+    #[serde(default, with = "Since::<2>")]
+    pub selection: Selection,
 }
 
 /// The incarnation of the dialling end that a circuit is from.
@@ -62,7 +68,7 @@ const fn incarnation_of(circuit: CircuitId) -> u64 {
 impl Peer {
     /// A pair without circuits.
     #[must_use]
-    pub const fn new(me: NodeId, peer: NodeId) -> Self {
+    pub fn new(me: NodeId, peer: NodeId) -> Self {
         Self {
             me,
             peer,
@@ -73,6 +79,7 @@ impl Peer {
             refusals: 0,
             last_error: None,
             incarnation: None,
+            selection: Selection::default(),
         }
     }
 
@@ -415,6 +422,9 @@ impl Behavior for Peer {
                 }
             }
             Event::Timer(timer) => self.timer(turn, timer, effects),
+            Event::Ranked { order, channels } => self.ranked(order, channels, effects),
+            Event::ChannelWanted { relay, circuit } => _ = self.selection.requested.insert(circuit, relay),
         }
+        self.select_channels(effects);
     }
 }

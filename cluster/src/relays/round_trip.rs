@@ -11,10 +11,16 @@ use crate::{limits::SESSION_PINGS_FOR_CHANGE, relays::assignment::is_near_enough
 pub struct RoundTripWatch {
     recent: VecDeque<Duration>,
     /// The median at the last change.
-    usual: Option<Duration>,
+    usual: Duration,
 }
 
 impl RoundTripWatch {
+    /// Begins with the round trip of a handshake, so that a change during the first, perhaps rare, pings is noticed too.
+    #[must_use]
+    pub const fn new(usual: Duration) -> Self {
+        Self { recent: VecDeque::new(), usual }
+    }
+
     /// Adds a measurement. True once for each lasting change that is large enough to move a circuit (RP-12).
     pub fn note(&mut self, round_trip: Duration) -> bool {
         self.recent.push_back(round_trip);
@@ -25,10 +31,9 @@ impl RoundTripWatch {
         self.recent.pop_front();
         sorted.sort_unstable();
         let (shortest, median, longest) = (sorted[0], sorted[sorted.len() / 2], sorted[sorted.len() - 1]);
-        let usual = self.usual.get_or_insert(median);
-        let has_changed = !is_near_enough(shortest, *usual) || !is_near_enough(*usual, longest);
+        let has_changed = !is_near_enough(shortest, self.usual) || !is_near_enough(self.usual, longest);
         if has_changed {
-            *usual = median;
+            self.usual = median;
         }
         has_changed
     }
@@ -41,7 +46,7 @@ mod tests {
     // RP-12
     #[test]
     fn only_a_large_and_lasting_change_is_reported_and_only_once() {
-        let mut watch = RoundTripWatch::default();
+        let mut watch = RoundTripWatch::new(Duration::from_millis(20));
         let steps =
             [(20, 30, 0), (90, 6, 0), (20, 1, 0), (27, 30, 0), (30, 30, 1), (22, 30, 0), (6, 30, 1), (2, 30, 0)];
         for (ms, pings, expected) in steps {

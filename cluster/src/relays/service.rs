@@ -46,6 +46,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_core::{
     behavior::{Behavior, ReplyId, Turn},
+    codec::Since,
     time::{MonotonicTime, WallTime},
 };
 use serde::{Deserialize, Serialize};
@@ -60,6 +61,7 @@ use crate::{
         view::RelayPolicy,
         wire::session::{NodeRequest, NodeResponse, RelayRequest, RelayResponse},
     },
+    shared::Shared,
     verified::Verified,
 };
 
@@ -104,6 +106,9 @@ pub struct Relay {
     waiting: BTreeMap<u64, PendingRequest>,
     last_waiting: u64,
     sweeping: bool,
+    /// When the timer of the next sweep runs out.
+    #[serde(default, with = "Since::<2>")]
+    next_sweep: MonotonicTime,
 }
 
 /// The active policy of a relay.
@@ -117,11 +122,12 @@ pub struct ActivePolicy {
     /// When the lease ends, on this node's monotonic clock, fixed when the snapshot came: a jump of the wall clock
     /// neither prolongs nor ends it.
     pub until: MonotonicTime,
-    pub policy: RelayPolicy,
+    /// Shared, because the relay's state is copied for each publication, and a policy has thousands of routes.
+    pub policy: Shared<RelayPolicy>,
     /// When the relay disconnects what its drain has left, on the same clock.
     pub disconnects: Option<MonotonicTime>,
     /// The pairs of nodes that a live route connects, the lower one first.
-    pairs: BTreeSet<(NodeId, NodeId)>,
+    pairs: Shared<BTreeSet<(NodeId, NodeId)>>,
 }
 
 /// Counters since the start, for status and metrics.
@@ -176,9 +182,10 @@ impl Behavior for Relay {
         match event {
             Event::Policy { cluster, version, issued, ends, policy } => {
                 let until = turn.now.saturating_add(ends.since(turn.wall));
-                let pairs = pairs(&policy);
+                let pairs = pairs(&policy).into();
                 let disconnects = policy.drain.map(|drain| turn.now.saturating_add(drain.ends.since(turn.wall)));
-                let held = ActivePolicy { cluster, version, issued, until, policy: *policy, disconnects, pairs };
+                let held =
+                    ActivePolicy { cluster, version, issued, until, policy: (*policy).into(), disconnects, pairs };
                 self.policy_came(turn, held, effects);
             }
             Event::Revoked { revocations } => {
@@ -195,6 +202,7 @@ impl Behavior for Relay {
             Event::GrantVerified { waiting, grant } => self.checked(turn, waiting, grant, effects),
             Event::Timer(Timer::Sweep) => self.sweep(turn, effects),
         }
+        self.sweep_in_time(turn.now, effects);
     }
 }
 
@@ -254,10 +262,10 @@ impl Relay {
         };
         let node = connection.node;
         match request {
+            NodeRequest::Ping { .. } => self.pinged(asker, 1, effects),
+            NodeRequest::RarePing { seconds } => self.pinged(asker, seconds, effects),
             // The packet switch checks the proof itself.
-            NodeRequest::Ping { .. } | NodeRequest::AddressProof { .. } => {
-                self.reply(asker.reply, NodeResponse::Done, effects);
-            }
+            NodeRequest::AddressProof { .. } => self.reply(asker.reply, NodeResponse::Done, effects),
             NodeRequest::Goodbye { session } => self.goodbye(turn, asker, session, effects),
             NodeRequest::Hello { .. } => self.attempt(turn, asker, request, grant, effects),
             _ if connection.session.is_none() => {

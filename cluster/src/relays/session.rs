@@ -1,11 +1,13 @@
 //! A node's session with one relay: when to dial, what to register, and when the relay counts as reachable.
 
 mod event;
+pub mod pace;
 
 use std::collections::BTreeMap;
 
 use postroad_core::{
     behavior::{Behavior, Turn},
+    codec::Since,
     retry,
 };
 use serde::{Deserialize, Serialize};
@@ -13,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     id::{Generation, LinkId, NodeId, Version},
     limits::{
-        REGISTER_RETRY_MAX, REGISTER_RETRY_MIN, REVOCATION_FORWARD_DELAY_MIN, REVOCATION_FORWARD_JITTER,
-        SESSION_PING_INTERVAL, SESSION_RETRY_MAX, SESSION_RETRY_MIN,
+        LARGE_POOL_RETRY_MIN, REGISTER_RETRY_MAX, REGISTER_RETRY_MIN, REVOCATION_FORWARD_DELAY_MIN,
+        REVOCATION_FORWARD_JITTER, SESSION_PING_INTERVAL, SESSION_RETRY_MAX, SESSION_RETRY_MIN,
     },
     refusal::Refusal,
     relays::grant::SignedGrant,
@@ -50,6 +52,9 @@ pub struct Session {
     pub applied: Version,
     /// The newest of this node's revocations.
     pub revocations: Version,
+    /// The seconds between two pings in a large pool; nothing where the relay is pinged each second.
+    #[serde(default, with = "Since::<2>")]
+    pub rare_ping_seconds: Option<u8>,
 }
 
 /// The phase of a session.
@@ -102,6 +107,7 @@ impl Session {
             awaits_pong: false,
             applied: Version(0),
             revocations: Version(0),
+            rare_ping_seconds: None,
         }
     }
 
@@ -139,7 +145,8 @@ impl Session {
         for endpoint in self.endpoints.values_mut() {
             endpoint.registered = None;
         }
-        let wait = retry::backoff(&turn, self.failures, SESSION_RETRY_MIN, SESSION_RETRY_MAX);
+        let first = if self.rare_ping_seconds.is_some() { LARGE_POOL_RETRY_MIN } else { SESSION_RETRY_MIN };
+        let wait = retry::backoff(&turn, self.failures, first, SESSION_RETRY_MAX);
         effects.push(Effect::StartTimer { timer: Timer::Retry, after_ms: wait.as_millis() as u64 });
     }
 
@@ -249,6 +256,13 @@ impl Session {
         }
     }
 
+    /// Sends a rare ping with the node's next ones. While a ping is unanswered, the next follows within a second anyway.
+    fn ping_soon(&self, effects: &mut Vec<Effect>) {
+        if self.is_up() && !self.awaits_pong && self.rare_ping_seconds.is_some() {
+            effects.push(Effect::StartTimer { timer: Timer::Ping, after_ms: 0 });
+        }
+    }
+
     fn timer(&mut self, timer: Timer, effects: &mut Vec<Effect>) {
         match (timer, self.phase) {
             (Timer::Retry, Phase::Waiting) => self.dial(effects),
@@ -258,7 +272,10 @@ impl Session {
                 }
                 self.awaits_pong = true;
                 self.pings += 1;
-                effects.push(Effect::Ping { connection, sequence: self.pings });
+                effects.push(match self.rare_ping_seconds {
+                    Some(seconds) => Effect::RarePing { connection, seconds },
+                    None => Effect::Ping { connection, sequence: self.pings },
+                });
                 effects.push(start_ping());
             }
             (Timer::ForwardRevocations, Phase::Up { connection }) if self.applied < self.revocations => {
@@ -337,6 +354,9 @@ impl Behavior for Session {
                     self.round_trip_us = Some(round_trip_us);
                     self.awaits_pong = false;
                     effects.push(Effect::Measured { round_trip_us });
+                    if let Some(seconds) = self.rare_ping_seconds {
+                        effects.push(Effect::StartTimer { timer: Timer::Ping, after_ms: u64::from(seconds) * 1_000 });
+                    }
                 }
             }
             Event::Silent { connection } => {
@@ -353,6 +373,14 @@ impl Behavior for Session {
             Event::Applied { version, revocations } => self.applied(turn, version, revocations, effects),
             Event::Leave => self.leave(effects),
             Event::Timer(timer) => self.timer(timer, effects),
+            Event::Pace { seconds } => {
+                let rare = Some(seconds).filter(|seconds| *seconds > 1);
+                if rare != self.rare_ping_seconds {
+                    self.ping_soon(effects);
+                    self.rare_ping_seconds = rare;
+                }
+            }
+            Event::Doubt => self.ping_soon(effects),
         }
     }
 }

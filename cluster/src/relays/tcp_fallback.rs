@@ -6,8 +6,9 @@ use core::time::Duration;
 use postroad_core::time::MonotonicTime;
 
 use crate::limits::{
-    DIAL_RETRY_MAX, DIAL_RETRY_MIN, TCP_LINGER, TCP_SILENCE_MAX, UDP_FLAPS_WITHIN, UDP_PROBE_INTERVAL_MAX,
-    UDP_PROBE_INTERVAL_MIN, UDP_PROBE_TIMEOUT, UDP_SILENCE_MAX,
+    DIAL_RETRY_MAX, DIAL_RETRY_MIN, FALLBACK_ACK_WITHIN, FALLBACK_TICK, TCP_LINGER, TCP_SILENCE_MAX,
+    TCP_STREAM_IDLE_MAX, UDP_FLAPS_WITHIN, UDP_PROBE_INTERVAL_MAX, UDP_PROBE_INTERVAL_MIN, UDP_PROBE_TIMEOUT,
+    UDP_SILENCE_MAX,
 };
 
 /// How one address is reached.
@@ -16,6 +17,10 @@ pub struct TcpFallback {
     phase: Phase,
     /// Since when nothing has come back of what was sent.
     unanswered: Option<MonotonicTime>,
+    /// When the last packet was sent.
+    sent: MonotonicTime,
+    /// Until when a packet may be a bare acknowledgement of the last one that came back.
+    acknowledges_until: MonotonicTime,
     /// Whether only the answer to a probe counts: a firewall that lets no UDP out may still let it in.
     is_suspected: bool,
     /// From when UDP is given up until it works again.
@@ -118,12 +123,35 @@ impl TcpFallback {
         matches!(self.phase, Phase::Udp) && self.blocked.is_none()
     }
 
+    /// Whether [`Event::Tick`] is needed. One unanswered packet needs none, because QUIC repeats whatever matters.
+    #[must_use]
+    pub fn needs_ticks(&self) -> bool {
+        self.is_overdue() || self.is_suspected || !matches!(self.phase, Phase::Udp | Phase::Tcp { .. })
+    }
+
+    /// Whether packets were still sent well after the first unanswered one.
+    fn is_overdue(&self) -> bool {
+        self.unanswered.is_some_and(|since| self.sent.duration_since(since) >= FALLBACK_TICK)
+    }
+
     /// Takes an event, and returns what follows from it.
     pub fn on(&mut self, now: MonotonicTime, event: Event) -> Option<Effect> {
+        let unused = now.duration_since(self.sent);
         match event {
             Event::Sent => {
-                self.unanswered.get_or_insert(now);
+                // A packet that was never repeated has needed no answer.
+                if unused > TCP_SILENCE_MAX && !self.is_overdue() {
+                    self.unanswered = None;
+                }
+                self.sent = now;
+                if now >= self.acknowledges_until {
+                    self.unanswered.get_or_insert(now);
+                }
                 self.follow(now)
+            }
+            // Otherwise a relay that the node no longer uses would be dialled over TCP for ever.
+            Event::Tick | Event::Disconnected if unused >= TCP_STREAM_IDLE_MAX => {
+                (core::mem::take(self).phase != Phase::Udp).then_some(Effect::Disconnect)
             }
             Event::Tick => self.follow(now).or_else(|| self.is_suspected.then_some(Effect::Probe)),
             Event::Suspected { silence } if self.is_idle() => {
@@ -138,7 +166,7 @@ impl TcpFallback {
                 self.return_to_udp(now);
                 None
             }
-            Event::ReceivedUdp | Event::ProbeAnswered => self.heard_over_udp(),
+            Event::ReceivedUdp | Event::ProbeAnswered => self.heard_over_udp(now),
             Event::ReceivedTcp => self.heard_over_tcp(now),
             Event::Connected => Some(self.connected(now)),
             Event::Disconnected => self.disconnected(now),
@@ -186,6 +214,7 @@ impl TcpFallback {
     /// A host that answers over UDP as soon as over TCP was silent itself, which does not count against the network.
     fn return_to_udp(&mut self, now: MonotonicTime) {
         (self.phase, self.unanswered) = (Phase::Returning { until: now.saturating_add(TCP_LINGER) }, None);
+        self.acknowledges_until = now;
         match self.blocked.and_then(|blocked| blocked.tcp_answered) {
             Some(answered) if now.duration_since(answered) > UDP_PROBE_TIMEOUT => self.returned = Some(now),
             _ => self.blocked = None,
@@ -196,12 +225,16 @@ impl TcpFallback {
     fn heard_over_tcp(&mut self, now: MonotonicTime) -> Option<Effect> {
         let blocked = self.blocked.as_mut().filter(|_| matches!(self.phase, Phase::Tcp { .. }))?;
         (self.unanswered, self.failures) = (None, 0);
+        self.acknowledges_until = now.saturating_add(FALLBACK_ACK_WITHIN);
         let is_first = blocked.tcp_answered.is_none();
         blocked.tcp_answered.get_or_insert(now);
         is_first.then_some(Effect::Probe)
     }
 
-    fn heard_over_udp(&mut self) -> Option<Effect> {
+    fn heard_over_udp(&mut self, now: MonotonicTime) -> Option<Effect> {
+        if !matches!(self.phase, Phase::Tcp { .. }) {
+            self.acknowledges_until = now.saturating_add(FALLBACK_ACK_WITHIN);
+        }
         match self.phase {
             // Perhaps only the other direction works.
             Phase::Tcp { .. } => None,
@@ -398,6 +431,37 @@ mod tests {
             play(&mut fallback, &[(now, Event::Tick, Some(Effect::Repeat))]);
             assert!(fallback.uses_tcp(false));
         }
+    }
+
+    #[test]
+    fn pings_that_are_answered_need_no_tick_and_no_tcp() {
+        for (mut fallback, received) in [(TcpFallback::default(), Event::ReceivedUdp), (blocked(), Event::ReceivedTcp)]
+        {
+            // The acknowledgement of each pong stays unanswered for more than a second.
+            for start in [3_000, 4_100, 5_200] {
+                for (after, event) in [(0, Event::Sent), (10, received), (35, Event::Sent)] {
+                    play(&mut fallback, &[(start + after, event, None)]);
+                    assert!(!fallback.needs_ticks(), "{fallback:?}");
+                }
+            }
+            play(&mut fallback, &[(6_300, Event::Sent, None), (6_600, Event::Sent, None)]);
+            assert!(fallback.needs_ticks(), "a packet was repeated: {fallback:?}");
+        }
+    }
+
+    #[test]
+    fn an_address_that_is_no_longer_used_is_not_dialled() {
+        let mut dead = TcpFallback::default();
+        let steps = [
+            (0, Event::Sent, None),
+            (1_000, Event::Sent, Some(Effect::Connect)),
+            (1_001, Event::Disconnected, None),
+            (21_000, Event::Tick, None),
+        ];
+        play(&mut dead, &steps);
+        let mut behind_firewall = blocked();
+        play(&mut behind_firewall, &[(22_000, Event::Disconnected, Some(Effect::Disconnect))]);
+        assert_eq!([dead, behind_firewall], [TcpFallback::default(); 2]);
     }
 
     #[test]

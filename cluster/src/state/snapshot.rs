@@ -5,8 +5,11 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
+use postroad_core::codec;
+
 use super::{ClusterState, LinkRecord, NodeRecord};
 use crate::{
+    capability::Capability as _,
     command::LinkSpec,
     id::{LinkId, NodeId, Role},
     limits::SPREAD_DEFAULT,
@@ -16,7 +19,7 @@ use crate::{
         view::{LinkView, PolicyRoute, RelayPolicy, RelayView},
     },
     snapshot::{NodeSnapshot, NodeView, SnapshotHeader},
-    workload::{self, links::ReplicaLink},
+    workload::{self, Workload, links::ReplicaLink},
 };
 
 /// Signs what a snapshot carries, for its recipient and for those to whom it forwards that.
@@ -27,6 +30,14 @@ pub trait SnapshotSigner {
     fn revocations(&mut self, list: &RevocationList) -> SignedRevocations;
 }
 
+/// The links of each node in one state, so that a snapshot costs no more than the links in it.
+#[derive(Clone, Debug, Default)]
+pub struct LinkIndex {
+    of_node: BTreeMap<NodeId, Vec<LinkId>>,
+    /// The state has no records of these.
+    to_replicas: BTreeMap<LinkId, LinkRecord>,
+}
+
 impl ClusterState {
     /// Everything that `recipient` needs, complete; `None` if it is not a node. `sign` signs its grants and the
     /// revocations.
@@ -34,17 +45,48 @@ impl ClusterState {
     /// The content depends on the state and the signer alone and not on the version, so that renewing the leases makes
     /// a new header over the same content, until the grants themselves are renewed.
     pub fn snapshot_for(&self, recipient: NodeId, sign: &mut dyn SnapshotSigner) -> Option<NodeSnapshot> {
+        let own = self.own_part(&self.link_index(), recipient, &mut |grant| sign.grant(grant))?;
+        Some(NodeSnapshot {
+            policy: own.policy.as_ref().map(|_| self.policy(recipient)),
+            revocations: self.revocations_to_sign().map(|list| sign.revocations(&list)),
+            ..own
+        })
+    }
+
+    #[must_use]
+    pub fn link_index(&self) -> LinkIndex {
+        let mut index = LinkIndex::default();
+        for (link, record) in self.all_links() {
+            for end in record.spec.consumers.keys().chain([&record.spec.target]) {
+                index.of_node.entry(*end).or_default().push(link);
+            }
+            if let Cow::Owned(record) = record {
+                index.to_replicas.insert(link, record);
+            }
+        }
+        index
+    }
+
+    /// A node's snapshot without the large parts that many nodes have in common: the revocations, and the nodes and routes
+    /// of a relay's policy. `index` must be that of this state.
+    pub fn own_part(
+        &self,
+        index: &LinkIndex,
+        recipient: NodeId,
+        sign: &mut dyn FnMut(&Grant) -> SignedGrant,
+    ) -> Option<NodeSnapshot> {
         self.cluster.as_ref()?;
         let me = self.nodes.get(&recipient)?;
         let mut peers = BTreeMap::new();
         let mut links = BTreeMap::new();
-        for (link, record) in self.all_links().filter(|(_, record)| concerns(record, recipient)) {
-            for peer in ends_beyond(&record, recipient) {
+        for link in index.of_node.get(&recipient).into_iter().flatten() {
+            let record = index.to_replicas.get(link).or_else(|| self.links.get(link))?;
+            for peer in ends_beyond(record, recipient) {
                 if let Some(record) = self.nodes.get(&peer) {
-                    peers.insert(peer, record.view());
+                    peers.entry(peer).or_insert_with(|| record.view());
                 }
             }
-            links.insert(link, self.link_view(recipient, link, &record, sign));
+            links.insert(*link, self.link_view(recipient, *link, record, sign));
         }
         for (own, listen) in workload::links::accepting(&self.workloads, recipient) {
             links.entry(own.link).or_insert_with(|| own_link(&own)).listen = listen.cloned();
@@ -58,15 +100,21 @@ impl ClusterState {
             relays: self.relays(),
             peers,
             links,
-            policy: me.roles.contains(&Role::Relay).then(|| self.policy(recipient)),
+            policy: me.roles.contains(&Role::Relay).then(|| RelayPolicy { drain: me.drain, ..Default::default() }),
             flow_wait_seconds: self.flow_wait_seconds(),
-            revocations: self.revocations_to_sign().map(|list| sign.revocations(&list)),
             ..NodeSnapshot::new(me.view())
         };
         self.show_capabilities(recipient, &mut snapshot);
         let own = self.database_epochs.iter().filter(|(balancer, _)| snapshot.balancers.contains_key(*balancer));
         snapshot.database_epochs = own.map(|(balancer, epochs)| (balancer.clone(), epochs.clone())).collect();
         Some(snapshot)
+    }
+
+    /// A node's view of the workloads, encoded. It may depend on any part of the state, so [`super::changes::Changes`]
+    /// does not cover it.
+    #[must_use]
+    pub fn workload_view(&self, node: NodeId) -> Vec<u8> {
+        codec::encode_at(self.level, &Workload::view(&self.workloads, node, self))
     }
 
     /// The revocations as they are signed; `None` while there are none.
@@ -143,7 +191,7 @@ impl ClusterState {
         recipient: NodeId,
         link: LinkId,
         record: &LinkRecord,
-        sign: &mut dyn SnapshotSigner,
+        sign: &mut dyn FnMut(&Grant) -> SignedGrant,
     ) -> LinkView {
         let spec = &record.spec;
         let target = spec.target == recipient;
@@ -159,7 +207,7 @@ impl ClusterState {
             target: spec.target,
             target_address: target.then(|| spec.target_address.clone()),
             spread: spec.spread,
-            grants: grants.map(|grant| sign.grant(&grant)).collect(),
+            grants: grants.map(|grant| sign(&grant)).collect(),
         }
     }
 
@@ -211,10 +259,6 @@ impl NodeRecord {
             domain: self.domain.clone(),
         }
     }
-}
-
-fn concerns(record: &LinkRecord, node: NodeId) -> bool {
-    record.spec.target == node || record.spec.consumers.contains_key(&node)
 }
 
 /// The nodes with which this one would have a circuit for the link: consumers connect to the target, not to each

@@ -26,6 +26,7 @@ use crate::{
     },
 };
 
+mod changes;
 mod links;
 
 const HOUR: u64 = 3_600_000;

@@ -22,7 +22,9 @@ use postroad_cluster::{
     control::wire::{
         control::{ControlRequest, ControlResponse},
         join::{JoinRequest, JoinResponse},
+        update::{ContentDigest, ForwardedReport, SnapshotPoll, SnapshotUpdate},
     },
+    delta::DeltaEncoder,
     failure_domain::FailureDomain,
     health::{
         HealthAction,
@@ -911,6 +913,7 @@ fn sessions_and_flows(golden: &mut Golden) {
         golden.check(&format!("session.node.response.{text}"), &response);
     }
     golden.check_since(Level(2), "session.node.request.leases", &NodeRequest::Leases { requests: vec![vec![1, 2]] });
+    golden.check_since(Level(2), "session.node.request.rare_ping", &NodeRequest::RarePing { seconds: 10 });
     let responses = vec![Ok(vec![1, 2]), Err("no".to_owned())];
     golden.check_since(Level(2), "session.node.response.leases", &NodeResponse::Leases { responses });
     let requests = [
@@ -979,6 +982,26 @@ fn level_2(golden: &mut Golden) {
     golden.check("control.request.announced_report", &ControlRequest::AnnouncedReport { release, report });
 }
 
+fn updates(golden: &mut Golden) {
+    let (level, digest, mut encoder) = (Level(2), ContentDigest([7; 32]), DeltaEncoder::fine());
+    let (new, kept) = (encoder.encode(&[1, 2]), encoder.encode(&[1, 2]));
+    let release = Release { version: "0.2.0".to_owned(), level };
+    let poll = SnapshotPoll { have: Version(9), content_hash: Some([6; 32]), digest: Some(digest), is_spare: true };
+    let forwarded = ForwardedReport { from: NodeId(3), release: release.clone(), report: kept.clone() };
+    for (name, request) in [
+        ("snapshot_poll", ControlRequest::SnapshotPoll(poll)),
+        ("report_update", ControlRequest::ReportUpdate { release, report: new }),
+        ("reports_forward", ControlRequest::ReportsForward(vec![forwarded])),
+        ("fleet_reports", ControlRequest::FleetReports),
+    ] {
+        golden.check_since(level, &format!("control.request.{name}"), &request);
+    }
+    let update = SnapshotUpdate { signed: signed_snapshot(), delta: Some(kept), digest, trace: None };
+    golden.check_since(level, "control.response.snapshot_update", &ControlResponse::SnapshotUpdate(Box::new(update)));
+    let reports = ControlResponse::FleetReports([(NodeId(3), FleetReport::default())].into());
+    golden.check_since(level, "control.response.fleet_reports", &reports);
+}
+
 #[test]
 fn every_message_keeps_its_bytes() {
     let mut golden = Golden::new();
@@ -991,6 +1014,7 @@ fn every_message_keeps_its_bytes() {
     state(&mut golden);
     snapshots_and_grants(&mut golden);
     control(&mut golden);
+    updates(&mut golden);
     joining(&mut golden);
     sessions_and_flows(&mut golden);
     level_2(&mut golden);

@@ -4,6 +4,7 @@
 //! both directions have ended cleanly, dropping its future included, resets both sides.
 
 use std::{
+    cell::Cell,
     fmt,
     future::poll_fn,
     io::{self, IoSlice},
@@ -40,6 +41,12 @@ pub const RESET_BY_APPLICATION: u32 = 0x10;
 
 /// The stream's code for a flow that this node has given up.
 pub const RESET_BY_NODE: u32 = 0x11;
+
+thread_local! {
+    /// An empty read buffer that the flows of a thread share. Allocating one for each small message would cost more than
+    /// copying the message.
+    static SPARE_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
 
 /// The bytes of a flow, readable from anywhere.
 #[derive(Debug)]
@@ -348,13 +355,14 @@ async fn on_stream(
             }
             readable = poll_fn(|context| read.poll_readable(context)) => readable.map_err(|error| tcp_reset(&error))?,
         }
-        // The buffer exists only as long as there is something to read.
-        let mut buffer = Vec::new();
+        // The flow has a buffer only as long as there is something to read.
+        let mut buffer = SPARE_BUFFER.take();
         while !opening.as_ref().is_some_and(OpeningLane::is_finished) {
             buffer.reserve_exact(FLOW_READ_BYTES);
             let count = match read.try_read_behind(&mut buffer) {
                 Ok(0) => {
-                    drop((buffer, opening));
+                    SPARE_BUFFER.set(buffer);
+                    drop(opening);
                     return finish(send, stopped).await.map(|()| None);
                 }
                 Ok(count) => count,
@@ -373,6 +381,7 @@ async fn on_stream(
                 yield_now().await;
             }
         }
+        SPARE_BUFFER.set(buffer);
     }
 }
 
@@ -425,11 +434,16 @@ async fn downstream(
         let Some(first) = first else {
             return poll_fn(|context| write.poll_shutdown(context)).await.map_err(|error| tcp_reset(&error));
         };
+        // A small message is one chunk, and needs no list.
+        let Some(second) = at_once(recv.read_chunk(usize::MAX, true)).await.transpose()?.flatten() else {
+            write_all(write, &mut [first.bytes], counters).await?;
+            continue;
+        };
         let mut chunks = vec![Bytes::new(); FLOW_CHUNKS];
-        chunks[0] = first.bytes;
-        let more = at_once(recv.read_chunks(&mut chunks[1..])).await;
-        let count = more.transpose()?.flatten().unwrap_or(0);
-        write_all(write, &mut chunks[..=count], counters).await?;
+        (chunks[0], chunks[1]) = (first.bytes, second.bytes);
+        let more = at_once(recv.read_chunks(&mut chunks[2..])).await;
+        let count = 2 + more.transpose()?.flatten().unwrap_or(0);
+        write_all(write, &mut chunks[..count], counters).await?;
     }
 }
 

@@ -32,17 +32,20 @@ use postroad_cluster::{
     id::{ChannelToken, NodeId},
     limits::{
         CIRCUIT_CHANNELS_MAX, CIRCUIT_EVENTS, CIRCUIT_IDLE_EXTRA, CIRCUIT_PACKET_BYTES, CIRCUIT_ROUND_TRIP_UNKNOWN,
-        CIRCUIT_SEND_WINDOW_BYTES, CIRCUITS_MAX, FLOW_WINDOW_BYTES, RECEIVE_PAYLOADS, SESSION_PING_INTERVAL,
-        SESSIONS_MAX, TUNNELS_WAITING_MAX,
+        CIRCUIT_SEND_WINDOW_BYTES, CIRCUIT_UNACKNOWLEDGED_PACKETS_MAX, CIRCUITS_MAX, FLOW_WINDOW_BYTES,
+        RECEIVE_PAYLOADS, SESSION_PING_INTERVAL, SESSIONS_MAX, TUNNELS_WAITING_MAX,
     },
     relays::circuit::{Circuit, Event, MoveReason},
 };
 use postroad_core::time::{Clock, Entropy, MonotonicTime};
 use quinn::{
-    AsyncUdpSocket, TransportConfig, UdpPoller, VarInt,
+    AckFrequencyConfig, AsyncUdpSocket, TransportConfig, UdpPoller, VarInt,
     udp::{RecvMeta, Transmit},
 };
-use tokio::{sync::mpsc, task::JoinSet};
+use tokio::{
+    sync::{Notify, futures::Notified, mpsc},
+    task::JoinSet,
+};
 
 use self::{circuit::SocketCircuit, common::Common, receive::Receiver, schedule::Schedule};
 pub use self::{
@@ -145,6 +148,7 @@ impl NodeSocket {
             clock,
             schedule: Schedule::default(),
             events,
+            paths_changed: Notify::new(),
             plain_lost: AtomicU64::new(0),
             receive_errors: AtomicU64::new(0),
             events_lost: AtomicU64::new(0),
@@ -354,6 +358,11 @@ impl NodeSocket {
         Some(self.common.clock.now().duration_since(since))
     }
 
+    /// Completes once any circuit probes or moves after this call. Until then, what they know of their relays stays the same.
+    pub fn paths_changed(&self) -> Notified<'_> {
+        self.common.paths_changed.notified()
+    }
+
     /// The state of a circuit.
     pub fn status(&self, key: CircuitKey) -> Result<CircuitStatus, CircuitError> {
         Ok(self.cell(key)?.status())
@@ -389,7 +398,11 @@ fn circuit_transport(packet_bytes: u32, flow_wait: Duration) -> TransportConfig 
     let mut config = TransportConfig::default();
     let size = u16::try_from(packet_bytes).unwrap_or(CIRCUIT_PACKET_BYTES as u16);
     let idle = (flow_wait + CIRCUIT_IDLE_EXTRA).min(Duration::from_hours(7 * 24));
+    let mut acks = AckFrequencyConfig::default();
+    // A packet out of order is still acknowledged at once, so that losses are found as early as by default.
+    acks.ack_eliciting_threshold(CIRCUIT_UNACKNOWLEDGED_PACKETS_MAX.into()).reordering_threshold(VarInt::from_u32(1));
     config
+        .ack_frequency_config(Some(acks))
         .mtu_discovery_config(None)
         .initial_mtu(size)
         .initial_rtt(CIRCUIT_ROUND_TRIP_UNKNOWN)

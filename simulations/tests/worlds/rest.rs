@@ -18,7 +18,7 @@ use postroad_transport::{
 };
 use tokio::time::{Instant, sleep};
 
-use crate::support::{End, FAR_PORT, Fleet, Flow, NEAR_PORT, ended, ms, run, seconds, until, within};
+use crate::support::{AMS, End, FAR_PORT, Fleet, Flow, NEAR_PORT, ended, ms, run, seconds, until, within};
 
 /// Longer than a circuit measures its relays after a change.
 const COMES_TO_REST: Duration = seconds(40);
@@ -36,6 +36,8 @@ struct Sent {
     bytes: u64,
     /// Probes of circuits, and answers to them.
     probes: u64,
+    /// Moments at which its timers fired.
+    wake_ups: u64,
 }
 
 /// Counts what hosts send once the fleet has come to rest.
@@ -54,17 +56,27 @@ async fn sent_at_rest<const N: usize>(fleet: &Fleet, hosts: [usize; N]) -> [Sent
         }
         vec![datagram]
     })));
+    let wake_ups = |place: usize| fleet.world.hosts[hosts[place]].clock.wake_ups();
+    let before: [u64; N] = std::array::from_fn(wake_ups);
     sleep(COUNTED).await;
     fleet.world.fabric.tamper(None);
-    *counts.lock().unwrap()
+    let counts = *counts.lock().unwrap();
+    std::array::from_fn(|place| Sent { wake_ups: wake_ups(place) - before[place], ..counts[place] })
 }
 
 /// Prints a row of the table, and returns whether it keeps its limits for a second.
-fn is_quiet(what: &str, sent: Sent, bytes_max: u64, packets_max: u64) -> bool {
+fn is_quiet(what: &str, sent: Sent, bytes_max: u64, packets_max: u64, wake_ups_max: u64) -> bool {
     let seconds = COUNTED.as_secs();
-    let Sent { packets, bytes, probes } = sent;
-    println!("{what}: {} B/s, {:.1} packets/s, {probes} probes", bytes / seconds, packets as f64 / seconds as f64);
-    bytes <= bytes_max * seconds && packets <= packets_max * seconds && probes == 0
+    let Sent { packets, bytes, probes, wake_ups } = sent;
+    let [packet_rate, wake_up_rate] = [packets, wake_ups].map(|count| count as f64 / seconds as f64);
+    println!(
+        "{what}: {} B/s, {packet_rate:.1} packets/s, {probes} probes, {wake_up_rate:.1} wake-ups/s",
+        bytes / seconds
+    );
+    bytes <= bytes_max * seconds
+        && packets <= packets_max * seconds
+        && probes == 0
+        && wake_ups <= wake_ups_max * seconds
 }
 
 async fn join(fleet: &mut Fleet, name: &'static str) -> usize {
@@ -78,13 +90,19 @@ fn a_node_without_links_or_with_an_idle_one_sends_little() {
     run(|| async {
         let mut fleet = Fleet::new(400, PathCondition::default(), 2).await;
         let alone = join(&mut fleet, "alone").await;
-        let [alone, web, db] = sent_at_rest(&fleet, [alone, fleet.web, fleet.db]).await;
+        // The pair's first circuit is surplus, and closes after a minute. Nothing acknowledges its last packet.
+        let [closing] = sent_at_rest(&fleet, [fleet.web]).await;
+        assert!(closing.probes <= 12, "{closing:?}");
+        let hosts = [alone, fleet.web, fleet.db, fleet.relays[1], AMS];
+        let [alone, web, db, relay, control] = sent_at_rest(&fleet, hosts).await;
         let rows = [
-            is_quiet("no link", alone, 1_000, 15),
-            is_quiet("one idle link, consumer", web, 1_200, 16),
-            is_quiet("one idle link, target", db, 1_200, 16),
+            is_quiet("no link", alone, 1_000, 15, 2),
+            is_quiet("one idle link, consumer", web, 1_200, 16, 2),
+            is_quiet("one idle link, target", db, 1_200, 16, 2),
+            is_quiet("a relay of 6 nodes", relay, 3_000, 40, 4),
+            is_quiet("their control node", control, 3_000, 40, 6),
         ];
-        assert_eq!(rows, [true; 3]);
+        assert_eq!(rows, [true; 5]);
     });
 }
 
@@ -110,7 +128,7 @@ fn a_node_with_20_idle_peers_and_100_idle_connections_sends_little() {
             flows.push(flow);
         }
         let [db] = sent_at_rest(&fleet, [fleet.db]).await;
-        assert!(is_quiet("20 idle peers, 100 idle connections", db, 2_000, 20));
+        assert!(is_quiet("20 idle peers, 100 idle connections", db, 2_000, 20, 7));
         assert!(fleet.status(fleet.db).circuits.len() >= 40, "each peer has a circuit at two relays");
         for flow in &mut flows {
             within("an idle connection still works", ms(50), flow.echo()).await;

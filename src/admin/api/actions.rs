@@ -139,6 +139,7 @@ impl ApiState {
         let circuit = call.parameter.parse().map_err(|_| Failure::usage("the circuit is not a number"))?;
         let (peer, relay) = (NodeId(number("peer")?), NodeId(number("relay")?));
         let key = CircuitKey { peer, circuit: CircuitId(circuit) };
+        self.relays().open_channel(key, relay).await;
         let socket = &self.relays().socket;
         let gone = |_| Failure::not_found("CIRCUIT_UNKNOWN", "the circuit has closed meanwhile");
         socket.move_to(key, relay, MoveReason::Assigned).map_err(gone)?;

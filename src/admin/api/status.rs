@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use postroad_actors::{
-    control::status::{ControlView, LeaderFacts, leader_facts},
+    control::status::{ControlView, LeaderFacts, facts_from_leader, leader_facts, leader_summary},
     problem::Problem,
     relays::status::{Relays, Session},
     status::{self, Status},
@@ -12,6 +12,7 @@ use postroad_cluster::{
     control::wire::control::{ControlRequest, ControlResponse},
     id::NodeId,
 };
+use postroad_core::level::Level;
 use postroad_host::{api::exchange, output::errors::Failure};
 use postroad_runtime::inspect::ROWS_SECONDS;
 use tokio::time::timeout;
@@ -99,16 +100,19 @@ impl ApiState {
     }
 
     /// What only the leader knows.
-    async fn leader(&self, _: &ApiRequest) -> ApiResult {
-        let facts = leader_facts(self.control(), &self.seen);
+    async fn leader(&self, call: &ApiRequest) -> ApiResult {
+        let find = if call.filters().get("reports") == "none" { leader_summary } else { leader_facts };
+        let facts = find(self.control(), &self.seen);
         facts.map(data).ok_or_else(|| Failure::unreachable("this node does not lead"))
     }
 
     /// What only the leader knows, from any control node; nothing if it does not answer.
     pub(super) async fn facts(&self) -> Option<LeaderFacts> {
+        let ask = |path| async move { tolerant::known(&self.get_from_leader(path).await?.ok()?.data).ok() };
         match leader_facts(self.control(), &self.seen) {
             Some(facts) => Some(facts),
-            None => tolerant::known(&self.get_from_leader("/api/leader").await?.ok()?.data).ok(),
+            None if self.control().level() == Level::FIRST => ask("/api/leader").await,
+            None => facts_from_leader(self.control(), ask("/api/leader?reports=none"), FACTS_TIMEOUT).await,
         }
     }
 

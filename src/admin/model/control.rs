@@ -71,7 +71,7 @@ pub struct NodePolicyAge {
     pub node: String,
     /// The version of its snapshot.
     pub version: Option<u64>,
-    /// Versions behind the newest that any node has.
+    /// Versions behind the newest that any node has. A node that lacks only entries which do not concern it is not behind.
     pub behind: Option<u64>,
     pub issued: Option<WallTime>,
     pub lease_ends: Option<WallTime>,
@@ -141,7 +141,7 @@ pub fn group(overview: &Overview, terms: Vec<Term>) -> Group {
     });
     let voters = voters.collect();
     let newest = overview.cards.iter().filter_map(|card| card.heard.stats.as_ref()?.watch.snapshot).max();
-    let policies = overview.cards.iter().filter_map(|card| policy(card, newest, overview.now)).collect();
+    let policies = overview.cards.iter().filter_map(|card| policy(card, newest, overview)).collect();
     let suspicions =
         overview.relays.list.iter().filter(|relay| !relay.unreachable_from.is_empty()).map(|relay| RelayReachability {
             relay: relay.name.clone(),
@@ -153,19 +153,24 @@ pub fn group(overview: &Overview, terms: Vec<Term>) -> Group {
     Group { cluster: overview.cluster.clone(), now: overview.now, view, voters, terms, policies, suspicions }
 }
 
-fn policy(card: &NodeCard, newest: Option<u64>, now: WallTime) -> Option<NodePolicyAge> {
+/// The problems of a node that misses changes.
+const BEHIND: [&str; 3] = ["NODE_SNAPSHOT_BEHIND", "NODE_LEVEL_BEHIND", "NODE_SILENT"];
+
+fn policy(card: &NodeCard, newest: Option<u64>, overview: &Overview) -> Option<NodePolicyAge> {
     let stats = card.heard.stats.as_ref()?;
-    let watch = &stats.watch;
+    let (watch, subject) = (&stats.watch, format!("node {}", card.name));
+    let mut problems = overview.problems.iter().filter(|problem| problem.subject == subject);
+    let is_behind = card.silent() || problems.any(|problem| BEHIND.contains(&problem.code.as_str()));
     Some(NodePolicyAge {
         node: card.name.clone(),
         version: watch.snapshot,
-        behind: newest.zip(watch.snapshot).map(|(newest, own)| newest.saturating_sub(own)),
+        behind: newest.zip(watch.snapshot).map(|(newest, own)| if is_behind { newest.saturating_sub(own) } else { 0 }),
         issued: watch.snapshot_issued,
         lease_ends: watch.lease_ends,
         certificate_expires: watch.certificate_expires,
         certificate_renews: watch.certificate_renews,
         certificate_failure: watch.certificate_failure.clone(),
-        clock_ms: card.heard.clock_ahead_ms(now).unwrap_or_default(),
+        clock_ms: card.heard.clock_ahead_ms(overview.now).unwrap_or_default(),
         silent: card.silent(),
     })
 }

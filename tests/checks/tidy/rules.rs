@@ -214,7 +214,7 @@ pub(crate) const ORDER: &[Order] = &[
     Order {
         source: "cluster/src/",
         layers: &[
-            "id limits mutation printable setting verified",
+            "delta id limits mutation printable setting shared verified",
             "refusal",
             "address failure_domain histogram vote",
             "capability",
@@ -306,7 +306,7 @@ pub(crate) const ORDER: &[Order] = &[
             "checks scenario",
             "balancer report",
             "run",
-            "shrink sweep",
+            "scale shrink sweep",
         ],
         why: "a world knows nothing of what is done to it and checked in it",
     },

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use postroad_core::limits::{ACTOR_ASKS_MAX, ACTOR_TASKS_MAX, JOURNAL_CHECKPOINT_EVERY, MAILBOX_BATCH};
+use postroad_core::limits::{ACTOR_ASKS_MAX, ACTOR_TASKS_MAX, JOURNAL_CHECKPOINT_EVERY, MAILBOX_BATCH, PUBLISH_BURST};
 
 use crate::{
     handle::{AskError, Handle, SendError},
@@ -35,6 +35,20 @@ async fn events_are_handled_in_order_and_published() {
     assert_eq!((actor.last_kind.as_deref(), actor.status), (Some("add"), Status::Alive));
     assert_eq!((actor.kind.as_str(), actor.supervisor.as_deref()), ("probe", Some("node")));
     assert_eq!(root.registry().view("node").unwrap().children, ["node/p"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_actor_publishes_a_few_events_at_once_and_the_rest_later() {
+    let (root, probe) = one(MailboxLimits::default()).await;
+    pass_ms(1_000).await;
+    for _ in 0..=PUBLISH_BURST {
+        probe.send(TestEvent::Add(1)).unwrap();
+    }
+    rest().await;
+    let total = || root.registry().state("node/p").unwrap().state["total"].clone();
+    assert_eq!(total(), PUBLISH_BURST);
+    pass_ms(110).await;
+    assert_eq!(total(), PUBLISH_BURST + 1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -130,6 +130,7 @@ async fn carry(
     let (Some((send, recv)), Some(tcp)) = (stream.take(), held.0.take()) else { return Ok(FlowEnd::Finished) };
     let lanes = FlowLanes::new(context, stream_guard.circuit(), &send);
     let end = pump_after(tcp, send, recv, ahead.unsent(), counters, Some(&lanes)).await;
+    stream_guard.circuit().note_flow_ended(context.node.now());
     if let FlowEnd::PeerReset(code) = end {
         let code = ResetCode::from_number(code);
         if code != ResetCode::PeerReset {

@@ -10,16 +10,16 @@ use std::{
 
 use postroad_cluster::{
     id::{CircuitId, NodeId},
-    limits::SPREAD_CHECK_INTERVAL,
+    limits::{SPREAD_CHECK_INTERVAL, SPREAD_CHECKS_STABLE},
     relays::{
-        assignment::{PairRelay, RelayAssignment},
+        assignment::{PairRelay, RelayAssignment, RelayExclusion},
         peer::{CircuitSummary, Event},
     },
 };
 use postroad_core::time::{Clock as _, MonotonicTime};
 use postroad_transport::node_socket::CircuitStatus;
 
-use super::Me;
+use super::{Me, selection::Ranking};
 use crate::relays::{
     RelaysContext,
     circuits::{Circuit, round_trips},
@@ -37,21 +37,52 @@ impl CheckState {
 
 type CircuitSummaries = BTreeMap<CircuitId, CircuitSummary>;
 
-/// Checks once a second, and notifies the pair when its relays or circuits have changed.
-pub(super) async fn run_checks(context: Arc<RelaysContext>, peer: NodeId, state: Arc<CheckState>, me: Me) {
+/// Notifies the pair when its relays or circuits have changed. It checks once a second for a while after each change of
+/// what decides that, and sleeps otherwise.
+pub(super) async fn run_checks(
+    context: Arc<RelaysContext>,
+    peer: NodeId,
+    state: Arc<CheckState>,
+    mut ranking: Ranking,
+    me: Me,
+) {
     let mut assignment = RelayAssignment::default();
     let mut reported: Option<(Vec<NodeId>, CircuitSummaries)> = None;
     loop {
-        context.node.clock.sleep_until(next_check(context.node.now())).await;
-        let established = established(&context, peer);
-        assignment.update(&pair_relays(&context, peer, &established), context.spread(peer));
-        let circuits = established.iter().map(|(circuit, details)| (*circuit, details.summary()));
-        let now = (assignment.chosen().to_vec(), circuits.collect());
-        if state.0.swap(false, Ordering::Relaxed) || reported.as_ref() != Some(&now) {
-            let _ = me.send(Event::Assigned { relays: now.0.clone(), circuits: now.1.clone() });
-            reported = Some(now);
+        let (paths_changed, recheck_wanted) = (context.socket.paths_changed(), context.circuits.recheck_wanted());
+        let mut is_refused = false;
+        // One more than must agree, because the first may come before the answer to a probe.
+        for _ in 0..=SPREAD_CHECKS_STABLE {
+            context.node.clock.sleep_until(next_check(context.node.now())).await;
+            if let Some(ranked) = ranking.update(&context, peer) {
+                let _ = me.send(ranked);
+            }
+            let established = established(&context, peer);
+            let relays = pair_relays(&context, peer, &established, &ranking);
+            is_refused |= relays.values().any(|relay| relay.away == Some(RelayExclusion::Refuses));
+            assignment.update(&relays, context.spread(peer));
+            let circuits = established.iter().map(|(circuit, details)| (*circuit, details.summary()));
+            let now = (assignment.chosen().to_vec(), circuits.collect());
+            if state.0.swap(false, Ordering::Relaxed) || reported.as_ref() != Some(&now) {
+                let _ = me.send(Event::Assigned { relays: now.0.clone(), circuits: now.1.clone() });
+                reported = Some(now);
+            }
+        }
+        // Nothing announces the end of a refusal's backoff, or that a relay has become stale.
+        if !is_refused && !is_revocation_pending(&context) {
+            tokio::select! {
+                biased;
+                () = paths_changed => {}
+                () = recheck_wanted => {}
+            }
         }
     }
+}
+
+/// Whether a relay has yet to apply a revocation, and is not stale for it yet.
+fn is_revocation_pending(context: &RelaysContext) -> bool {
+    let now = context.node.clock.wall();
+    context.applied().into_values().any(|applied| context.revoked.look(|all| all.outstanding(applied, now).0 > 0))
 }
 
 /// All pairs are checked at the same moments, so that a node wakes up once for them, however many peers it has.
@@ -88,6 +119,7 @@ fn pair_relays(
     context: &RelaysContext,
     peer: NodeId,
     established: &BTreeMap<CircuitId, EstablishedCircuit>,
+    ranking: &Ranking,
 ) -> BTreeMap<NodeId, PairRelay> {
     let round_trips = round_trips(established.values().map(|it| &it.status));
     let links = context.peer_links();
@@ -95,6 +127,8 @@ fn pair_relays(
         round_trip,
         away: context.exclusion_for_links(relay, links.with(peer)),
         shares: shares(context, relay),
+        carries: established.values().any(|circuit| circuit.summary().relay == Some(relay)),
+        place: ranking.place(relay),
     };
     round_trips.into_iter().map(|(relay, round_trip)| (relay, pair_relay(relay, round_trip))).collect()
 }

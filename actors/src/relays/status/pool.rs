@@ -16,7 +16,7 @@ use postroad_core::time::WallTime;
 use serde::{Deserialize, Serialize};
 
 use super::reach;
-use crate::{component::StatusInput, relays::RelaysContext};
+use crate::{addresses, component::StatusInput, relays::RelaysContext};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -224,7 +224,8 @@ pub(super) fn relays(context: &RelaysContext, input: &StatusInput<'_>) -> Relays
         }
         let record = state.and_then(|state| state.nodes.get(&id));
         // A node that does not know the reports of others counts what it reaches itself.
-        let missed_here = state.is_none() && context.session(id).is_none();
+        let is_dialled = || addresses::session(&context.node.registry, id).is_some();
+        let missed_here = state.is_none() && context.session(id).is_none() && is_dialled();
         Relay {
             state: relay_state(&relay, missed_here || unreachable.contains(&id)),
             reason: record.map(|record| record.ready_reason.clone()).unwrap_or_default(),

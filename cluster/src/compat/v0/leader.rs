@@ -42,7 +42,7 @@ impl From<Leader> for live::Leader {
         Self {
             term: old.term,
             since: old.since,
-            reports: convert_values(old.reports),
+            reports: convert_values(convert_values::<_, _, crate::report::FleetReport>(old.reports)),
             heard: old.heard,
             relays: old.relays,
             proposed: old.proposed,

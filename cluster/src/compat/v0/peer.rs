@@ -43,6 +43,7 @@ impl From<Peer> for live::Peer {
             refusals: old.refusals,
             last_error: old.last_error,
             incarnation: old.incarnation,
+            selection: live::Selection::default(),
         }
     }
 }

@@ -48,6 +48,7 @@ impl From<Session> for live::Session {
             applied: old.applied,
             revocations: old.revocations,
             awaits_pong: false,
+            rare_ping_seconds: None,
         }
     }
 }

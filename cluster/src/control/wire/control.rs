@@ -1,11 +1,17 @@
 //! Messages of the control protocol (`postroad-control/LEVEL`): from any node to a control node, and among control nodes.
 
+use std::collections::BTreeMap;
+
 use postroad_core::{codec::Message, trace::TraceId};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     command::{Command, Outcome},
-    control::releases::{Announcements, Release},
+    control::{
+        releases::{Announcements, Release},
+        wire::update::{ForwardedReport, SnapshotPoll, SnapshotUpdate},
+    },
+    delta::Delta,
     id::{NodeId, PublicKeyBytes, Version},
     refusal::Refusal,
     report::FleetReport,
@@ -76,6 +82,19 @@ pub enum ControlRequest {
     AnnouncedReportForward { from: NodeId, release: Release, report: FleetReport },
     /// The releases that a control node has heard of; between control nodes, on connections of level 2 and above.
     Releases,
+    /// Takes the place of `SnapshotAfter` from level 2 on. Entries that do not concern the caller leave it waiting.
+    SnapshotPoll(SnapshotPoll),
+    /// Takes the place of `AnnouncedReport` from level 2 on. The answer is `Done` once the leader has the report, and
+    /// `Refused` if the report has to be sent whole.
+    ReportUpdate {
+        release: Release,
+        /// From the previous report on this connection.
+        report: Delta,
+    },
+    /// The same in place of `AnnouncedReportForward`, for many nodes at once.
+    ReportsForward(Vec<ForwardedReport>),
+    /// The last report of each node; from another control node to the leader, from level 2 on.
+    FleetReports,
 }
 
 /// A control node's answer.
@@ -118,6 +137,10 @@ pub enum ControlResponse {
     },
     /// The answer to [`ControlRequest::Releases`].
     Releases(Announcements),
+    /// The answer to [`ControlRequest::SnapshotPoll`].
+    SnapshotUpdate(Box<SnapshotUpdate>),
+    /// The answer to [`ControlRequest::FleetReports`].
+    FleetReports(BTreeMap<NodeId, FleetReport>),
 }
 
 impl Message for ControlResponse {

@@ -10,10 +10,10 @@ use crate::{
     id::NodeId,
     limits::{
         CIRCUIT_TICK, FAILOVER_FALSE_POSITIVES_PER_BILLION, FAILOVER_LOST_PROBES_MAX, FAILOVER_LOST_PROBES_MIN,
-        PATH_PROBE_BARE_BYTES, PATH_PROBE_BURST, PATH_PROBE_BURST_INTERVAL, PATH_PROBE_FULL_MISSES,
-        PATH_PROBE_LOSS_SAMPLES, PATH_PROBE_PAIRS, PATH_PROBE_ROUNDS_KEPT, PATH_PROBE_SMALL_BYTES,
-        PATH_PROBE_TIMEOUT_MAX, PATH_PROBE_TIMEOUT_MIN, PATH_PROBE_TIMEOUT_UNKNOWN, SELECTIVE_DROP_PENALTY_MAX,
-        SELECTIVE_DROP_PENALTY_MIN,
+        PATH_PROBE_BACKOFF_MAX, PATH_PROBE_BARE_BYTES, PATH_PROBE_BURST, PATH_PROBE_BURST_INTERVAL,
+        PATH_PROBE_FULL_MISSES, PATH_PROBE_INTERVAL, PATH_PROBE_LOSS_SAMPLES, PATH_PROBE_PAIRS, PATH_PROBE_ROUNDS_KEPT,
+        PATH_PROBE_SMALL_BYTES, PATH_PROBE_TIMEOUT_MAX, PATH_PROBE_TIMEOUT_MIN, PATH_PROBE_TIMEOUT_UNKNOWN,
+        PATH_PROBES_BEFORE_BACKOFF, SELECTIVE_DROP_PENALTY_MAX, SELECTIVE_DROP_PENALTY_MIN,
     },
 };
 
@@ -64,6 +64,9 @@ pub(super) struct Channel {
     last_probe_bytes: u32,
     /// The newest probe of full size, until it has come back.
     size_in_doubt: Option<u64>,
+    /// The probes at rest since the channel came into doubt, and when the next one is due.
+    rechecks: u32,
+    recheck_at: MonotonicTime,
     /// Whether the relay carries small packets only.
     pub(super) too_small: bool,
     burst_left: u8,
@@ -92,8 +95,26 @@ impl Channel {
     }
 
     /// Whether the channel has yet to prove that it carries packets of full size. It is then probed even at rest.
-    pub(super) fn is_in_doubt(&self) -> bool {
+    fn is_in_doubt(&self) -> bool {
         self.connected && (!self.candidate() || self.size_in_doubt.is_some() || self.too_small)
+    }
+
+    /// When a circuit at rest probes the channel next.
+    pub(super) fn next_recheck(&self) -> MonotonicTime {
+        if self.is_in_doubt() { self.recheck_at } else { MonotonicTime::NEVER }
+    }
+
+    /// Counts a probe at rest if it is due.
+    pub(super) fn recheck_due(&mut self, now: MonotonicTime) -> bool {
+        if self.next_recheck() > now {
+            return false;
+        }
+        self.rechecks = self.rechecks.saturating_add(1);
+        if let Some(doublings) = self.rechecks.checked_sub(PATH_PROBES_BEFORE_BACKOFF) {
+            let pause = PATH_PROBE_INTERVAL.saturating_mul(2 << doublings.min(16));
+            self.recheck_at = now.saturating_add(pause.min(PATH_PROBE_BACKOFF_MAX));
+        }
+        true
     }
 
     /// The round trip for choices that last, and for people.
@@ -104,6 +125,11 @@ impl Channel {
     /// When the newest probe that came back was sent.
     pub(super) const fn proven(&self) -> Option<MonotonicTime> {
         self.proven
+    }
+
+    /// Probes that are under way and not yet overdue.
+    pub(super) fn awaited(&self) -> usize {
+        self.outstanding.values().filter(|sent| !sent.overdue).count()
     }
 
     /// Probes lost since the last one that came back.
@@ -207,6 +233,9 @@ impl Channel {
             self.size_in_doubt = self.size_in_doubt.filter(|newest| *newest > sequence);
         } else if self.small_since.is_none() && sent.bytes >= PATH_PROBE_SMALL_BYTES {
             self.small_since = Some(sent.at);
+        }
+        if !self.is_in_doubt() {
+            (self.rechecks, self.recheck_at) = (0, MonotonicTime::ZERO);
         }
         self.variation = match self.round_trip {
             Some(smooth) => (self.variation * 3 + smooth.abs_diff(took)) / 4,

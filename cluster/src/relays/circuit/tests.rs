@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::*;
-use crate::limits::{CIRCUIT_PACKET_BYTES, PATH_PROBE_BARE_BYTES, PATH_PROBE_SMALL_BYTES};
+use crate::limits::{CIRCUIT_PACKET_BYTES, PATH_PROBE_BACKOFF_MAX, PATH_PROBE_BARE_BYTES, PATH_PROBE_SMALL_BYTES};
 
 const A: usize = 0;
 const B: usize = 1;
@@ -661,13 +661,29 @@ fn at_rest_only_a_relay_in_doubt_is_probed_until_it_answers() {
     let mut world = at_rest(&[(7, 1), (8, 1)]);
     world.kill(8);
     world.event(A, Event::RelayInDoubt { relay: NodeId(8) });
-    world.run(ms(10_000));
+    world.run(ms(5_000));
     assert!(!world.ends[A].circuit.candidate(NodeId(8)));
     world.relay(8).dead = [false; 2];
     world.run(ms(3_000));
     assert!(world.ends[A].circuit.can_move_to(NodeId(8)));
     assert!(world.ends[A].probes.iter().all(|(relay, _)| *relay == 8));
     assert_eq!(world.ends[A].circuit.next_due(world.now), MonotonicTime::NEVER);
+}
+
+#[test]
+fn a_relay_that_is_too_small_or_forwards_nothing_is_probed_less_and_less() {
+    for (bytes, is_dead) in [(PATH_PROBE_SMALL_BYTES, false), (u32::MAX, true)] {
+        let mut world = World::new(&[(7, 1), (8, 1)]);
+        (world.relay(8).bytes, world.relay(8).dead) = (bytes, [is_dead; 2]);
+        world.run(Duration::from_mins(2));
+        world.ends[A].probes.clear();
+        world.run(PATH_PROBE_BACKOFF_MAX * 4);
+        assert_eq!(world.ends[A].probes.len(), 4, "dead: {is_dead}");
+        (world.relay(8).bytes, world.relay(8).dead) = (u32::MAX, [false; 2]);
+        // Every other probe is small.
+        world.run(PATH_PROBE_BACKOFF_MAX * 2 + ms(100));
+        assert!(world.ends[A].circuit.can_move_to(NodeId(8)), "dead: {is_dead}");
+    }
 }
 
 // RP-12
@@ -700,6 +716,7 @@ fn either_of_two_relays_is_found_too_small() {
         let channel = &world.ends[A].circuit.channels(world.now)[place];
         assert!(channel.too_small && channel.candidate, "{channel:?}");
         world.relay(relay).bytes = CIRCUIT_PACKET_BYTES;
+        world.talk(A, ms(500));
         world.run(Duration::from_secs(5));
         assert!(!world.ends[A].circuit.channels(world.now)[place].too_small, "{relay} was repaired");
     }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{ChannelTokens, Effect, Peer, Timer};
 use crate::{
     id::{CircuitId, NodeId},
-    limits::{CHANNEL_RETRY_MAX, CHANNEL_RETRY_MIN, CHANNELS_OF_A_CIRCUIT_MAX, CIRCUIT_IDLE_TIMEOUT},
+    limits::{CHANNEL_RETRY_MIN, CHANNELS_OF_A_CIRCUIT_MAX, CIRCUIT_IDLE_TIMEOUT},
 };
 
 /// One circuit of the pair.
@@ -70,11 +70,11 @@ impl PairCircuit {
         self.channels.iter().filter(|(_, channel)| channel.added).map(|(relay, _)| *relay)
     }
 
-    fn wants(&self, relay: NodeId) -> bool {
+    fn wants(&self, relay: NodeId, is_small_pool: bool) -> bool {
         if self.waits {
             return self.assigned_relay == Some(relay);
         }
-        self.channels.contains_key(&relay) || self.channels.len() < CHANNELS_OF_A_CIRCUIT_MAX
+        self.channels.contains_key(&relay) || is_small_pool && self.channels.len() < CHANNELS_OF_A_CIRCUIT_MAX
     }
 }
 
@@ -82,7 +82,7 @@ impl Peer {
     /// Requests a channel of a circuit from a relay, if the circuit is to have one there.
     pub(super) fn ask(&mut self, relay: NodeId, circuit: CircuitId, effects: &mut Vec<Effect>) {
         let Some(known) = self.circuits.get_mut(&circuit) else { return };
-        if self.relays.contains(&relay) && known.wants(relay) {
+        if self.relays.contains(&relay) && known.wants(relay, self.selection.order.is_empty()) {
             known.channels.entry(relay).or_default().phase = ChannelPhase::Asked;
             effects.push(Effect::ChannelOpen { relay, circuit });
         }
@@ -106,12 +106,13 @@ impl Peer {
         reason: String,
         effects: &mut Vec<Effect>,
     ) {
+        let longest = self.channel_retry_max(relay, circuit);
         let known = self.circuits.get_mut(&circuit).filter(|_| self.relays.contains(&relay));
         let Some(channel) = known.and_then(|known| known.channels.get_mut(&relay)) else { return };
         channel.refusals = channel.refusals.saturating_add(1);
         channel.refusal = Some(reason);
         channel.phase = ChannelPhase::Waiting;
-        let wait = retry::backoff(&turn, channel.refusals, CHANNEL_RETRY_MIN, CHANNEL_RETRY_MAX);
+        let wait = retry::backoff(&turn, channel.refusals, CHANNEL_RETRY_MIN, longest);
         let timer = Timer::Channel(relay, circuit);
         effects.push(Effect::StartTimer { timer, after_ms: wait.as_millis() as u64 });
     }

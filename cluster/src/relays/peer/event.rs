@@ -101,6 +101,18 @@ pub enum Event {
     },
     /// A timer has run out.
     Timer(Timer),
+    /// The order in which relays get the pair's channels has changed.
+    Ranked {
+        /// The best relay first; empty in a small pool.
+        order: Vec<NodeId>,
+        /// How many channels each circuit is to have.
+        channels: usize,
+    },
+    /// An operator moves a circuit to a relay, where it may have no channel yet.
+    ChannelWanted {
+        relay: NodeId,
+        circuit: CircuitId,
+    },
 }
 
 /// The timers of a pair.
@@ -184,6 +196,8 @@ impl postroad_core::behavior::Event for Event {
             Self::CloseAgreed { .. } => "close-agreed",
             Self::CloseRejected { .. } => "close-rejected",
             Self::Timer(_) => "timer",
+            Self::Ranked { .. } => "ranked",
+            Self::ChannelWanted { .. } => "channel-wanted",
         }
     }
 

@@ -1,12 +1,15 @@
 //! What the relay service keeps of connections, registrations, channels and requests. What is done with each is in the
 //! file of its name.
 
-use postroad_core::{behavior::ReplyId, time::MonotonicTime};
+use core::time::Duration;
+
+use postroad_core::{behavior::ReplyId, codec::Since, time::MonotonicTime};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
 use super::event::{ChannelEnd, GrantVerification};
 use crate::{
     id::{CircuitId, Generation, NodeId, PublicKeyBytes},
+    limits::{RELAY_PINGS_AFTER, SESSION_SILENCE_MAX},
     refusal::Refusal,
     relays::wire::session::{NodeRequest, NodeResponse},
 };
@@ -27,6 +30,31 @@ pub struct Connection {
     pub pings: u64,
     /// Its requests that were not answered yet.
     pub owed: u32,
+    /// The seconds between the node's pings, if it has announced that they are rare.
+    #[serde(default, with = "Since::<2>")]
+    pub rare_ping_seconds: Option<u8>,
+}
+
+impl Connection {
+    /// The silence that shows that one of the node's pings is missing.
+    fn silence_before_ping(&self) -> Duration {
+        RELAY_PINGS_AFTER * self.rare_ping_seconds.map_or(1, u32::from)
+    }
+
+    /// The silence that ends the connection.
+    pub(super) fn silence_max(&self) -> Duration {
+        self.silence_before_ping() + SESSION_SILENCE_MAX.saturating_sub(RELAY_PINGS_AFTER)
+    }
+
+    /// When the relay pings the node unless it hears from it: once in each silence, because QUIC repeats a lost ping.
+    pub(super) fn ping_due(&self) -> Option<MonotonicTime> {
+        let is_unasked = self.session.is_some() && self.pinged <= self.last_activity;
+        is_unasked.then(|| self.last_activity.saturating_add(self.silence_before_ping()))
+    }
+
+    pub(super) fn drop_due(&self) -> MonotonicTime {
+        self.last_activity.saturating_add(self.silence_max())
+    }
 }
 
 /// A registered endpoint.

@@ -1,13 +1,13 @@
 //! Connections and sessions: which nodes are connected, which have reconnected, and which have fallen silent.
 
-use postroad_core::behavior::Turn;
+use postroad_core::{behavior::Turn, time::MonotonicTime};
 
 use super::{ActivePolicy, Asked, AskedFor, Asker, Connection, Effect, Relay, Step, Timer, absent, ended};
 use crate::{
     id::{Generation, NodeId, PublicKeyBytes},
     limits::{
-        POLICY_TIMEOUT, RELAY_CONNECTIONS_PER_NODE_MAX, RELAY_SESSIONS_MAX, RELAY_SWEEP_INTERVAL, RESTART_GRACE,
-        SESSION_PING_INTERVAL, SESSION_SILENCE_MAX,
+        POLICY_TIMEOUT, RELAY_CONNECTIONS_PER_NODE_MAX, RELAY_PINGS_AFTER, RELAY_SESSIONS_MAX, RELAY_SWEEP_INTERVAL,
+        RESTART_GRACE, SESSION_PING_SECONDS_MAX,
     },
     refusal::{Refusal, code},
     relays::wire::session::NodeResponse,
@@ -29,9 +29,25 @@ impl Relay {
             return effects.push(Effect::CloseSession { connection, reason });
         }
         let now = turn.now;
-        let known = Connection { node, public, session: None, last_activity: now, pinged: now, pings: 0, owed: 0 };
+        let known = Connection {
+            node,
+            public,
+            session: None,
+            last_activity: now,
+            pinged: now,
+            pings: 0,
+            owed: 0,
+            rare_ping_seconds: None,
+        };
         self.connections.insert(connection, known);
-        self.keep_sweeping(effects);
+    }
+
+    /// A node's ping says when the next one follows. Only an established session may ping rarely.
+    pub(super) fn pinged(&mut self, asker: Asker, seconds: u8, effects: &mut Vec<Effect>) {
+        if let Some(known) = self.connections.get_mut(&asker.connection).filter(|known| known.session.is_some()) {
+            known.rare_ping_seconds = (seconds > 1).then_some(seconds.min(SESSION_PING_SECONDS_MAX));
+        }
+        self.reply(asker.reply, NodeResponse::Done, effects);
     }
 
     pub(super) fn record_activity(&mut self, turn: Turn, connection: u64) {
@@ -156,19 +172,19 @@ impl Relay {
         }
     }
 
-    /// Closes silent sessions (RP-33), pings the others, and refuses what has waited long enough.
+    /// Pings sessions that have fallen silent, closes those that stay so (RP-33), and refuses what has waited long enough.
     pub(super) fn sweep(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
         self.sweeping = false;
-        let silent = |known: &Connection| turn.now.duration_since(known.last_activity) >= SESSION_SILENCE_MAX;
-        let dropped = self.connections.iter().filter(|(_, known)| silent(known)).map(|(connection, _)| *connection);
-        for connection in dropped.collect::<Vec<_>>() {
-            let reason = format!("nothing came from the node for {} ms", SESSION_SILENCE_MAX.as_millis());
+        let dropped = self.connections.iter().filter(|(_, known)| known.drop_due() <= turn.now);
+        let dropped = dropped.map(|(connection, known)| (*connection, known.silence_max()));
+        for (connection, silence) in dropped.collect::<Vec<_>>() {
+            let reason = format!("nothing came from the node for {} ms", silence.as_millis());
             self.counters.dropped += 1;
             self.end(connection, &reason, effects);
             effects.push(Effect::CloseSession { connection, reason });
         }
         for (connection, known) in &mut self.connections {
-            if known.session.is_some() && turn.now.duration_since(known.pinged) >= SESSION_PING_INTERVAL {
+            if known.ping_due().is_some_and(|due| due <= turn.now) {
                 known.pinged = turn.now;
                 known.pings += 1;
                 effects.push(Effect::Ping { connection: *connection, sequence: known.pings });
@@ -177,15 +193,31 @@ impl Relay {
         self.expire_registrations(turn.now);
         self.disconnect_drained(turn.now, effects);
         self.waiting_sweep(turn, effects);
-        self.keep_sweeping(effects);
     }
 
-    /// Sweeps as long as there is something to sweep.
-    pub(super) fn keep_sweeping(&mut self, effects: &mut Vec<Effect>) {
-        if !self.sweeping && (!self.connections.is_empty() || !self.registrations.is_empty()) {
-            self.sweeping = true;
-            effects.push(Effect::StartTimer { timer: Timer::Sweep, after_ms: RELAY_SWEEP_INTERVAL.as_millis() as u64 });
+    /// Sets the timer of the next sweep, as long as there is something to sweep: for the first deadline, or sooner once a
+    /// request waits. No session gets a new deadline that is nearer than [`RELAY_PINGS_AFTER`], so the timer is never late.
+    pub(super) fn sweep_in_time(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
+        let soonest = now.saturating_add(RELAY_SWEEP_INTERVAL);
+        let is_in_time = self.sweeping && (self.waiting.is_empty() || self.next_sweep <= soonest);
+        if is_in_time || self.connections.is_empty() && self.registrations.is_empty() {
+            return;
         }
+        let due = self.first_deadline(now).unwrap_or(MonotonicTime(u64::MAX));
+        self.sweeping = true;
+        self.next_sweep = due.clamp(soonest, now.saturating_add(RELAY_PINGS_AFTER));
+        let after_ms = self.next_sweep.duration_since(now).as_nanos().div_ceil(1_000_000) as u64;
+        effects.push(Effect::StartTimer { timer: Timer::Sweep, after_ms });
+    }
+
+    fn first_deadline(&self, now: MonotonicTime) -> Option<MonotonicTime> {
+        if !self.waiting.is_empty() {
+            return Some(now);
+        }
+        let sessions = self.connections.values().map(|known| known.ping_due().unwrap_or_else(|| known.drop_due()));
+        let held = self.registrations.values().filter_map(|known| known.held_until);
+        let drain = self.policy.as_ref().and_then(|held| held.disconnects).filter(|ends| *ends > now);
+        sessions.chain(held).chain(drain).min()
     }
 }
 

@@ -97,7 +97,14 @@ impl Bench {
         Turn { now: self.now, wall: WallTime(WALL + self.now.0 / 1_000_000), random: 7 }
     }
 
+    /// The effects of an event, without the timer of the next sweep.
     fn on(&mut self, event: Event) -> Vec<Effect> {
+        let mut effects = self.timed(event);
+        effects.retain(|effect| !matches!(effect, Effect::StartTimer { .. }));
+        effects
+    }
+
+    fn timed(&mut self, event: Event) -> Vec<Effect> {
         let before = self.relay.clone();
         let mut effects = Vec::new();
         if let Event::Request { reply, .. } = &event {
@@ -118,7 +125,7 @@ impl Bench {
             self.now = self.now.saturating_add(Duration::from_millis(250)).min(until);
             effects.extend(self.on(Event::Timer(Timer::Sweep)));
         }
-        effects.retain(|effect| !matches!(effect, Effect::Ping { .. } | Effect::StartTimer { .. }));
+        effects.retain(|effect| !matches!(effect, Effect::Ping { .. }));
         effects
     }
 
@@ -448,20 +455,55 @@ fn a_silent_node_is_dropped_and_its_tunnels_too() {
     assert_eq!(bench.relay.counters.dropped, 1);
 }
 
+// RP-33
 #[test]
-fn sessions_are_pinged_each_second_and_sweeping_ends_with_them() {
+fn only_silent_sessions_are_pinged_and_each_sweep_is_at_the_first_deadline() {
     let mut bench = Bench::new();
-    bench.now = bench.now.saturating_add(Duration::from_secs(1));
-    let effects = bench.on(Event::Timer(Timer::Sweep));
     let ping = |connection| Effect::Ping { connection, sequence: 1 };
-    let sweep = Effect::StartTimer { timer: Timer::Sweep, after_ms: 250 };
-    assert_eq!(effects, [ping(11), ping(12), sweep]);
-    bench.now = bench.now.saturating_add(Duration::from_millis(250));
-    assert!(!bench.on(Event::Timer(Timer::Sweep)).iter().any(|effect| matches!(effect, Effect::Ping { .. })));
-    for connection in [11, 12] {
+    let sweep = |after_ms| Effect::StartTimer { timer: Timer::Sweep, after_ms };
+    let steps = [
+        (1_000, &[12][..], vec![sweep(500)]),
+        (500, &[], vec![ping(11), sweep(1_000)]),
+        (900, &[], vec![sweep(250)]),
+        (250, &[12], vec![sweep(850)]),
+        (100, &[11, 12], vec![sweep(1_500)]),
+    ];
+    for (step, (ms, heard, effects)) in steps.into_iter().enumerate() {
+        bench.now = bench.now.saturating_add(Duration::from_millis(ms));
+        bench.hear(heard);
+        assert_eq!(bench.timed(Event::Timer(Timer::Sweep)), effects, "step {step}");
+    }
+    let stranger = Event::Connected { connection: 13, node: NodeId(9), public: [9; 32] };
+    assert_eq!(bench.timed(stranger), []);
+    bench.ask(13, hello(1), GrantVerification::Absent);
+    assert_eq!(bench.relay.next_sweep.duration_since(bench.now), Duration::from_millis(250), "a request waits");
+    for connection in [11, 12, 13] {
         bench.on(Event::Disconnected { connection, reason: "gone".to_owned() });
     }
-    assert_eq!(bench.on(Event::Timer(Timer::Sweep)), []);
+    assert_eq!(bench.timed(Event::Timer(Timer::Sweep)), []);
+}
+
+#[test]
+fn a_node_that_pings_rarely_may_be_silent_for_longer_within_a_limit() {
+    let rare = |seconds| NodeRequest::RarePing { seconds };
+    let cases = [
+        (11, vec![rare(10)], 17_000),
+        (11, vec![rare(255)], 20_000),
+        (11, vec![rare(0)], 3_500),
+        (11, vec![rare(10), NodeRequest::Ping { sequence: 1 }], 3_500),
+        (13, vec![rare(10)], 3_500),
+    ];
+    for (connection, pings, silence_ms) in cases {
+        let mut bench = Bench::new();
+        bench.connect(13, NodeId(4));
+        for ping in &pings {
+            bench.ask(connection, ping.clone(), GrantVerification::Absent);
+        }
+        bench.wait(silence_ms - 250);
+        assert!(bench.relay.connections.contains_key(&connection), "{pings:?} on {connection}");
+        bench.wait(250);
+        assert!(!bench.relay.connections.contains_key(&connection), "{pings:?} on {connection}");
+    }
 }
 
 #[test]
@@ -719,6 +761,7 @@ fn any_request() -> impl Strategy<Value = (NodeRequest, u8)> {
     let request = prop_oneof![
         3 => (1_u64..6).prop_map(hello),
         1 => Just(NodeRequest::Ping { sequence: 1 }),
+        1 => any::<u8>().prop_map(|seconds| NodeRequest::RarePing { seconds }),
         4 => (link(), generation()).prop_map(|(link, generation)| NodeRequest::Register { link, generation, grant: signed() }),
         1 => (link(), generation()).prop_map(|(link, generation)| NodeRequest::Unregister { link, generation }),
         3 => (circuit(), node()).prop_map(|(circuit, peer)| NodeRequest::ChannelOpen { circuit, peer }),

@@ -75,6 +75,13 @@ pub enum Event {
     Leave,
     /// A timer has run out.
     Timer(Timer),
+    /// The size of the pool has changed how often the relay is to be pinged.
+    Pace {
+        /// The time between two pings.
+        seconds: u8,
+    },
+    /// The relay may be unreachable, or may not know this node's new address: a rare ping should not wait for its turn.
+    Doubt,
 }
 
 /// The timers of a session.
@@ -82,7 +89,7 @@ pub enum Event {
 pub enum Timer {
     /// Dial again.
     Retry,
-    /// Send the next ping.
+    /// Send the next ping, at the moment that [`super::pace::next_ping`] gives.
     Ping,
     /// Register again what was refused.
     Register,
@@ -146,6 +153,8 @@ pub enum Effect {
     Down { reason: String },
     /// A ping has had no answer until the next one: have the socket find out whether UDP still gets to the relay.
     PingOverdue { connection: u64 },
+    /// Ping the relay, and tell it in how many seconds the next ping follows.
+    RarePing { connection: u64, seconds: u8 },
 }
 
 impl postroad_core::behavior::Event for Event {
@@ -164,6 +173,8 @@ impl postroad_core::behavior::Event for Event {
             Self::Applied { .. } => "applied",
             Self::Leave => "leave",
             Self::Timer(_) => "timer",
+            Self::Pace { .. } => "pace",
+            Self::Doubt => "doubt",
         }
     }
 
@@ -172,6 +183,8 @@ impl postroad_core::behavior::Event for Event {
             Self::Target { .. } => DeliveryClass::Latest { key: 0 },
             Self::Endpoints { .. } => DeliveryClass::Latest { key: 1 },
             Self::Revocations { .. } => DeliveryClass::Latest { key: 2 },
+            Self::Pace { .. } => DeliveryClass::Latest { key: 3 },
+            Self::Doubt => DeliveryClass::Latest { key: 4 },
             _ => DeliveryClass::Internal,
         }
     }

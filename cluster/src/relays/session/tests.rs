@@ -59,6 +59,47 @@ fn a_ping_is_overdue_when_the_next_one_is_sent() {
 }
 
 #[test]
+fn a_rarely_pinged_session_is_pinged_soon_when_in_doubt_and_each_second_until_it_answers() {
+    let mut session = up();
+    let ping_in = |after_ms| Effect::StartTimer { timer: Timer::Ping, after_ms };
+    let ping = || Effect::RarePing { connection: 1, seconds: 10 };
+    let pong = || Event::Pong { connection: 1, round_trip_us: 5 };
+    let measured = || Effect::Measured { round_trip_us: 5 };
+    let steps = [
+        (Event::Doubt, vec![]),
+        (Event::Pace { seconds: 10 }, vec![]),
+        (Event::Timer(Timer::Ping), vec![ping(), ping_in(1_000)]),
+        (pong(), vec![measured(), ping_in(10_000)]),
+        (Event::Pace { seconds: 10 }, vec![]),
+        (Event::Doubt, vec![ping_in(0)]),
+        (Event::Timer(Timer::Ping), vec![ping(), ping_in(1_000)]),
+        (Event::Doubt, vec![]),
+        (Event::Timer(Timer::Ping), vec![Effect::PingOverdue { connection: 1 }, ping(), ping_in(1_000)]),
+        (pong(), vec![measured(), ping_in(10_000)]),
+        (Event::Pace { seconds: 1 }, vec![ping_in(0)]),
+        (Event::Timer(Timer::Ping), vec![Effect::Ping { connection: 1, sequence: 4 }, ping_in(1_000)]),
+        (pong(), vec![measured()]),
+    ];
+    for (step, (event, effects)) in steps.into_iter().enumerate() {
+        assert_eq!(on(&mut session, event), effects, "step {step}");
+    }
+}
+
+// R14
+#[test]
+fn the_nodes_of_a_large_pool_do_not_dial_a_lost_relay_together() {
+    let mut per_tenth_second = BTreeMap::<u64, usize>::new();
+    for random in 0..500 {
+        let (mut session, mut effects) = (up(), Vec::new());
+        on(&mut session, Event::Pace { seconds: 10 });
+        session.on(Turn { random, ..Turn::default() }, Event::Silent { connection: 1 }, &mut effects);
+        let Some(Effect::StartTimer { timer: Timer::Retry, after_ms }) = effects.last() else { panic!("{effects:?}") };
+        *per_tenth_second.entry(after_ms / 100).or_default() += 1;
+    }
+    assert!(per_tenth_second.values().all(|dials| *dials < crate::limits::HANDSHAKES_RETRY), "{per_tenth_second:?}");
+}
+
+#[test]
 fn what_belongs_to_an_old_connection_changes_nothing() {
     let mut session = up();
     let before = session.clone();

@@ -17,7 +17,7 @@ pub enum NodeRequest {
         /// The generation of this session: boots of the node in the upper half, sessions since in the lower.
         session: Generation,
     },
-    /// Proof of life, each second.
+    /// Proof of life; the next one follows in a second.
     Ping {
         /// Counts up.
         sequence: u64,
@@ -96,6 +96,11 @@ pub enum NodeRequest {
         /// At most [`crate::limits::LEASE_BATCH_MAX`].
         requests: Vec<Vec<u8>>,
     },
+    /// Proof of life in a large pool. It is sent only to relays that read format level 2.
+    RarePing {
+        /// When the next one follows; more than [`crate::limits::SESSION_PING_SECONDS_MAX`] counts as that.
+        seconds: u8,
+    },
 }
 
 carries_traces!(NodeRequest, "session request of a node");
@@ -147,7 +152,7 @@ impl Message for NodeResponse {
 /// A request of a relay to a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RelayRequest {
-    /// Proof of life, each second.
+    /// Asks a node that has been silent for proof of life. Relays of earlier releases ask each second.
     Ping {
         /// Counts up.
         sequence: u64,

@@ -20,24 +20,26 @@ const WINDOW_BYTES: u32 = (STREAMS + ONE_WAY_STREAMS) * STREAM_WINDOW_BYTES;
 /// The same of a peer that nobody has checked yet: anybody may connect, and a join request has 8 KiB.
 const UNCHECKED_WINDOW_BYTES: u32 = 32 << 10;
 
-/// How often either end shows that it is alive when nothing else does.
-const KEEP_ALIVE: Duration = Duration::from_secs(1);
+/// When a connection without traffic sends a keepalive, and when it ends.
+struct Liveness {
+    keep_alive: Duration,
+    idle_ms: u32,
+}
 
-/// The idle timeout of sessions (RP-33): a dead host is dropped after about 3.5 s. A host whose process is slow keeps
-/// its session, since the transport acknowledges.
-const SESSION_IDLE_MS: u32 = 3_500;
+/// Pings watch a session (RP-33). QUIC's own timers stay beyond the longest pause between two of them.
+const SESSION: Liveness = Liveness { keep_alive: Duration::from_secs(20), idle_ms: 30_000 };
 
-/// The idle timeout of the other connections: nothing moves when one ends, so it may be longer.
-const CONTROL_IDLE_MS: u32 = 5_000;
+/// The other connections have no pings. Nothing moves when one ends, so it may outlast a session's silence.
+const CONTROL: Liveness = Liveness { keep_alive: Duration::from_secs(1), idle_ms: 5_000 };
 
 /// The timeouts and windows of a connection, for code that does not name the library.
 pub type Transport = TransportConfig;
 
-fn with_idle(idle_ms: u32, window_bytes: u32) -> Arc<TransportConfig> {
+fn with_idle(liveness: &Liveness, window_bytes: u32) -> Arc<TransportConfig> {
     let mut config = TransportConfig::default();
     config
-        .max_idle_timeout(Some(VarInt::from_u32(idle_ms).into()))
-        .keep_alive_interval(Some(KEEP_ALIVE))
+        .max_idle_timeout(Some(VarInt::from_u32(liveness.idle_ms).into()))
+        .keep_alive_interval(Some(liveness.keep_alive))
         // A lost first packet is sent again after about 0.3 s, not 1 s.
         .initial_rtt(Duration::from_millis(100))
         // 1,200 bytes pass everywhere; messages gain nothing from more, and the packets' lengths stay constant.
@@ -53,18 +55,18 @@ fn with_idle(idle_ms: u32, window_bytes: u32) -> Arc<TransportConfig> {
 
 /// For a session that this node dials (`postroad-relay/1`).
 pub fn session() -> Arc<TransportConfig> {
-    with_idle(SESSION_IDLE_MS, WINDOW_BYTES)
+    with_idle(&SESSION, WINDOW_BYTES)
 }
 
 /// For a connection to a control node that this node dials (`postroad-control/1`), and for joining.
 pub fn control() -> Arc<TransportConfig> {
-    with_idle(CONTROL_IDLE_MS, WINDOW_BYTES)
+    with_idle(&CONTROL, WINDOW_BYTES)
 }
 
 /// For the connections that a listening endpoint accepts, whatever their protocol: the dialler's idle timeout counts
-/// where it is shorter. Their window is small until [`open_window`].
+/// where it is shorter, and the dialler's keepalives are enough. Their window is small until [`open_window`].
 pub fn listener() -> Arc<TransportConfig> {
-    with_idle(CONTROL_IDLE_MS, UNCHECKED_WINDOW_BYTES)
+    with_idle(&SESSION, UNCHECKED_WINDOW_BYTES)
 }
 
 /// Lets a peer whose certificate was checked send as much as any.

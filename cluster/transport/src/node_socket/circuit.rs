@@ -45,6 +45,8 @@ pub(super) struct SocketCircuit {
     feedback: Arc<CongestionFeedback>,
     /// Whether a tick is scheduled for what was sent.
     ticking: AtomicBool,
+    /// Whether its connection has ended. Nothing acknowledges the last packets then, which is no reason to probe.
+    closed: AtomicBool,
     /// The current path, for receivers: only packets of another one take the lock.
     generation: AtomicU64,
     relay: AtomicU64,
@@ -78,6 +80,7 @@ impl SocketCircuit {
             address,
             feedback,
             ticking: AtomicBool::new(false),
+            closed: AtomicBool::new(false),
             generation: AtomicU64::new(0),
             relay: AtomicU64::new(NO_RELAY),
             received: AtomicU64::new(0),
@@ -143,12 +146,14 @@ impl SocketCircuit {
 
     pub(super) fn connected(&self, counters: Arc<dyn QuicCounters>, key: PathKey) {
         *self.quic.lock().unwrap_or_else(PoisonError::into_inner) = Some(counters);
+        self.closed.store(false, Ordering::Release);
         let mut inner = self.lock();
         inner.key = Some(key);
         self.handle(inner, Event::Connected);
     }
 
     pub(super) fn disconnect(&self) {
+        self.closed.store(true, Ordering::Release);
         // Dropped after the lock: it may be the last handle of the connection.
         let counters = self.quic.lock().unwrap_or_else(PoisonError::into_inner).take();
         drop(counters);
@@ -203,10 +208,10 @@ impl SocketCircuit {
     /// The circuit's tick: counters first, since the connection's lock must not be taken under ours.
     pub(super) fn tick(&self) {
         let source = self.quic.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let closed = source.as_ref().is_some_and(|source| source.closed());
-        if closed {
+        if source.as_ref().is_some_and(|source| source.closed()) {
             self.disconnect();
         }
+        let closed = self.closed.load(Ordering::Acquire);
         let last_sent = self.feedback.last_sent();
         let frames = source.as_ref().map(|source| source.frames());
         let round_trip = source.as_ref().map(|source| source.round_trip());

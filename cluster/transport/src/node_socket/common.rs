@@ -12,7 +12,7 @@ use std::{
 use postroad_cluster::{id::Challenge, limits::CHALLENGE_ANSWERS_PER_SECOND};
 use postroad_core::time::{Clock, MonotonicTime};
 use quinn::udp::Transmit;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 use super::{schedule::Schedule, status::CircuitEvent};
 use crate::{
@@ -33,6 +33,8 @@ pub(super) struct Common {
     pub(super) ipv6: bool,
     pub(super) schedule: Schedule,
     pub(super) events: mpsc::Sender<CircuitEvent>,
+    /// Some circuit has probed, moved, or changed its mind about a relay.
+    pub(super) paths_changed: Notify,
     pub(super) plain_lost: AtomicU64,
     pub(super) receive_errors: AtomicU64,
     pub(super) events_lost: AtomicU64,

@@ -22,7 +22,7 @@ use postroad_core::time::{Clock, Entropy, MonotonicTime};
 use quinn::udp::{RecvMeta, Transmit};
 use tokio::{
     runtime::Handle,
-    sync::mpsc,
+    sync::{Notify, mpsc},
     task::{AbortHandle, JoinHandle},
 };
 
@@ -54,6 +54,8 @@ struct Shared {
     /// Which of the two is read first, in turn, so that neither starves the other.
     tcp_first: AtomicBool,
     peers: Mutex<BTreeMap<SocketAddr, Peer>>,
+    /// Some address needs ticks.
+    ticks_needed: Notify,
 }
 
 /// An address to which packets are sent.
@@ -115,6 +117,7 @@ impl OutboundSocket {
             disconnected,
             tcp_first: AtomicBool::default(),
             peers: Mutex::default(),
+            ticks_needed: Notify::new(),
         };
         let shared = Arc::new(shared);
         Self { ticker: tokio::spawn(tick(Arc::clone(&shared))), shared }
@@ -123,10 +126,8 @@ impl OutboundSocket {
     /// Finds out whether UDP gets to an address, whatever comes from there; it may not have for so long.
     pub(crate) fn suspect(&self, address: SocketAddr, silence: Duration) {
         let (shared, address) = (&self.shared, canonical(address));
-        if let Some(peer) = shared.peers().get_mut(&address)
-            && let Some(effect) = peer.fallback.on(shared.clock.now(), Event::Suspected { silence })
-        {
-            shared.carry_out(address, peer, effect);
+        if let Some(peer) = shared.peers().get_mut(&address) {
+            shared.handle(shared.clock.now(), address, peer, Event::Suspected { silence });
         }
     }
 
@@ -139,6 +140,22 @@ impl OutboundSocket {
 impl Shared {
     fn peers(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, Peer>> {
         self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn handle(self: &Arc<Self>, now: MonotonicTime, address: SocketAddr, peer: &mut Peer, event: Event) {
+        if let Some(effect) = peer.fallback.on(now, event) {
+            self.carry_out(address, peer, effect);
+        }
+        if peer.fallback.needs_ticks() {
+            self.ticks_needed.notify_one();
+        }
+        if !peer.is_logged_as_tcp && peer.fallback.blocked_since().is_some() {
+            peer.is_logged_as_tcp = true;
+            tracing::warn!(%address, "UDP gets no answer, so packets travel over TCP");
+        } else if peer.is_logged_as_tcp && peer.fallback.is_idle() && event == Event::ReceivedUdp {
+            peer.is_logged_as_tcp = false;
+            tracing::info!(%address, "packets travel over UDP again");
+        }
     }
 
     fn carry_out(self: &Arc<Self>, address: SocketAddr, peer: &mut Peer, effect: Effect) {
@@ -182,9 +199,7 @@ impl Shared {
         if outbox.is_some() {
             peer.outbox = outbox.cloned();
         }
-        if let Some(effect) = peer.fallback.on(self.clock.now(), event) {
-            self.carry_out(address, peer, effect);
-        }
+        self.handle(self.clock.now(), address, peer, event);
         true
     }
 
@@ -197,29 +212,21 @@ impl Shared {
             let is_answer =
                 peer.probe.take_if(|probe| probe.is_answered_by(&buffer[..meta.len.min(buffer.len())])).is_some();
             let event = if is_answer { Event::ProbeAnswered } else { Event::ReceivedUdp };
-            if let Some(effect) = peer.fallback.on(now, event) {
-                self.carry_out(address, peer, effect);
-            }
+            self.handle(now, address, peer, event);
         }
     }
 }
 
-/// Lets every address have what is due, also while nothing is sent.
+/// Ticks for as long as some address needs that, and sleeps otherwise.
 async fn tick(shared: Arc<Shared>) {
     loop {
+        shared.ticks_needed.notified().await;
         let now = shared.clock.now();
         shared.clock.sleep_until(now.saturating_add(FALLBACK_TICK)).await;
         let (now, mut peers) = (shared.clock.now(), shared.peers());
         for (address, peer) in &mut *peers {
-            if let Some(effect) = peer.fallback.on(now, Event::Tick) {
-                shared.carry_out(*address, peer, effect);
-            }
-            if !peer.is_logged_as_tcp && peer.fallback.blocked_since().is_some() {
-                peer.is_logged_as_tcp = true;
-                tracing::warn!(%address, "UDP gets no answer, so packets travel over TCP");
-            } else if peer.is_logged_as_tcp && peer.fallback.is_idle() {
-                peer.is_logged_as_tcp = false;
-                tracing::info!(%address, "packets travel over UDP again");
+            if peer.fallback.needs_ticks() {
+                shared.handle(now, *address, peer, Event::Tick);
             }
         }
     }
@@ -266,9 +273,7 @@ impl UdpSocket for OutboundSocket {
         }
         let has_room = peers.len() < FALLBACK_ADDRESSES_MAX || peers.contains_key(&address);
         let outbox = has_room.then(|| peers.entry(address).or_default()).and_then(|peer| {
-            if let Some(effect) = peer.fallback.on(shared.clock.now(), Event::Sent) {
-                shared.carry_out(address, peer, effect);
-            }
+            shared.handle(shared.clock.now(), address, peer, Event::Sent);
             let first = transmit.contents.first().copied().unwrap_or_default();
             if packet::begins_connection(first) && transmit.contents.len() <= BEGINNING_BYTES_MAX {
                 peer.beginning.0.clear();

@@ -4,10 +4,14 @@ use std::sync::{Arc, Mutex};
 
 use postroad_actors::context::NodeContext;
 use postroad_cluster::{
-    control::wire::control::{ControlRequest, ControlResponse},
+    control::wire::{
+        control::{ControlRequest, ControlResponse},
+        update::SnapshotPoll,
+    },
     id::Version,
     media::table::Table,
     media::view::MediaView,
+    report::FleetReport,
     snapshot::{ActiveSnapshot, NodeSnapshot, SignedSnapshot, VERSION_JUMP_MAX},
 };
 use postroad_core::codec;
@@ -32,17 +36,21 @@ struct Exchange {
     next: Option<SignedSnapshot>,
     asked_after: Version,
     reported: Option<String>,
+    /// The last report, to which the next one refers.
+    report: Vec<u8>,
 }
 
 async fn answer(exchange: Arc<Mutex<Exchange>>, request: ControlRequest) -> ControlResponse {
     tokio::time::sleep(ms(100)).await;
     let mut exchange = exchange.lock().unwrap();
     match request {
-        ControlRequest::SnapshotAfter { have, .. } => {
+        ControlRequest::SnapshotPoll(SnapshotPoll { have, .. }) => {
             exchange.asked_after = have;
             return exchange.next.take().map(Box::new).map_or(ControlResponse::Unchanged, ControlResponse::Snapshot);
         }
-        ControlRequest::AnnouncedReport { report, .. } => {
+        ControlRequest::ReportUpdate { report, .. } => {
+            exchange.report = report.apply(&exchange.report, usize::MAX).expect("it follows the last report");
+            let report: FleetReport = codec::decode(&exchange.report).unwrap();
             exchange.reported = report.media.balancer.and_then(|it| it.refused_snapshot);
         }
         _ => {}

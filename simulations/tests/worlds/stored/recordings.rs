@@ -17,9 +17,11 @@ const BEHAVIORS: [&str; 2] = [
 /// proves that its bytes mean what they meant.
 const CHANGED: &[(&str, &str, &str)] = &[
     ("ce361c7", "planner", "that release left the policies and placements of workloads out of the recording"),
+    ("ce361c7", "relay", "a relay pings only silent sessions, and sweeps at its first deadline"),
     ("eb353e5", "database", "a balancer remembers the epochs on its disk"),
     ("eb353e5", "peer", "a pair opens no further circuit for larger packets"),
     ("eb353e5", "prober", "the next probe is planned when one begins, and not when it ends"),
+    ("eb353e5", "relay", "a relay pings only silent sessions, and sweeps at its first deadline"),
     ("eb353e5", "session", "a ping without an answer is reported"),
 ];
 

@@ -124,6 +124,9 @@ impl Inner {
         self.circuit.on(now, event, &mut effects);
         // Headers first: an effect may send.
         self.rewrite_paths();
+        if !effects.is_empty() {
+            self.common.paths_changed.notify_waiters();
+        }
         for effect in effects.drain(..) {
             self.apply(now, &effect);
         }

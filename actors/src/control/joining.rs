@@ -1,0 +1,92 @@
+//! What a control node answers to hosts without a valid certificate: they join, or return by their key.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use postroad_cluster::{
+    command::{Action, Enrolment, Outcome},
+    control::wire::join::JoinResponse,
+    id::{NodeId, PublicKeyBytes, Role, TokenId},
+    refusal::{Refusal, code},
+};
+use postroad_core::level::Level;
+use postroad_transport::{
+    endpoint::Joiner,
+    join::{JoinOutcome, JoinService, JoinSubject, handle_join},
+};
+use postroad_trust::{PublicKey, TokenVerifier};
+
+use super::{client, service::ControlService};
+
+impl ControlService {
+    /// Answers a host that has no valid certificate.
+    pub(crate) async fn join(self: Arc<Self>, joiner: Joiner) {
+        let from = joiner.remote_address();
+        match handle_join(joiner, &*self).await {
+            JoinOutcome::Answered { subject: JoinSubject::Token(token), refused: None, .. } => {
+                tracing::info!(%from, %token, "node joined");
+            }
+            JoinOutcome::Answered { subject: JoinSubject::Node(node), refused: None, .. } => {
+                tracing::info!(%from, %node, "renewed the expired certificate of a node");
+            }
+            JoinOutcome::Answered { subject, refused: Some(code), .. } => {
+                tracing::warn!(%from, %subject, %code, "a join was refused");
+            }
+            JoinOutcome::Nothing => tracing::debug!(%from, "join connection closed without a request"),
+        }
+    }
+
+    async fn enrolled(&self, token: TokenId, enrolment: Enrolment) -> Result<JoinResponse, Refusal> {
+        // Before anything is committed: a control node that cannot issue must not use up a token.
+        self.issuer()?;
+        let public = enrolment.public;
+        let Outcome::Enrolled { node, roles } = self.propose(Action::Enrol { token, enrolment }, None).await? else {
+            return Err(Refusal::new(code::OUTCOME_UNKNOWN, "the join had an unexpected outcome", "Try again"));
+        };
+        self.welcome(node, roles, public)
+    }
+
+    fn renewed(&self, node: NodeId) -> Result<JoinResponse, Refusal> {
+        let record = self.record(node)?;
+        self.welcome(node, record.roles, record.public)
+    }
+
+    fn welcome(&self, node: NodeId, roles: BTreeSet<Role>, public: PublicKeyBytes) -> Result<JoinResponse, Refusal> {
+        let chain = self.issue(node, roles.clone(), public)?;
+        let state = self.context.consensus.as_ref().ok_or_else(client::not_control)?.state();
+        Ok(JoinResponse::Welcome {
+            cluster: self.context.node.cluster.clone(),
+            node,
+            roles,
+            chain,
+            authorities: state.authorities.clone(),
+            controls: state.controls(),
+        })
+    }
+}
+
+impl JoinService for ControlService {
+    fn verifier(&self, token: TokenId) -> Result<TokenVerifier, Refusal> {
+        let state = self.context.consensus.as_ref().ok_or_else(client::not_control)?.state();
+        let record = state.tokens.get(&token).ok_or_else(|| {
+            let hint = "Create a token: postroad token create --role node";
+            Refusal::new(code::TOKEN_UNKNOWN, "this cluster did not create this token, or no longer remembers it", hint)
+        })?;
+        Ok(TokenVerifier::from_bytes(record.verifier.0))
+    }
+
+    async fn enrol(&self, token: TokenId, enrolment: Enrolment) -> JoinResponse {
+        self.enrolled(token, enrolment).await.unwrap_or_else(JoinResponse::Refused)
+    }
+
+    fn level(&self) -> Level {
+        self.context.level()
+    }
+
+    fn key_of(&self, node: NodeId) -> Result<PublicKey, Refusal> {
+        Ok(PublicKey(self.record(node)?.public))
+    }
+
+    fn renew(&self, node: NodeId) -> JoinResponse {
+        self.renewed(node).unwrap_or_else(JoinResponse::Refused)
+    }
+}

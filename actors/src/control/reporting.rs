@@ -1,0 +1,112 @@
+//! Sends this node's reports over a connection to a control node.
+
+use std::time::Duration;
+
+use postroad_cluster::{
+    command::{Action, Command},
+    control::wire::control::{ControlRequest, ControlResponse},
+    delta::DeltaEncoder,
+    limits::{CALL_TIMEOUT, REPORT_INTERVAL, REPORT_INTERVAL_DRAINING, REPORT_INTERVAL_PENDING, SPARE_DELAY},
+    report::FleetReport,
+    snapshot::NodeSnapshot,
+};
+use postroad_core::{codec, level::Level};
+use postroad_runtime::locks::lock;
+use postroad_transport::connection::{CallError, Connection};
+
+use super::ControlContext;
+use crate::{context::STOPPING_REASON, ports::sleep};
+
+/// Sends a report periodically, unless the other connection does, and whenever the leader should know something soon.
+/// Returns why that ended.
+pub(super) async fn report(context: &ControlContext, connection: &Connection) -> String {
+    let node = &context.node;
+    let (mut encoder, mut wait, mut due) = (DeltaEncoder::fine(), CALL_TIMEOUT / 10, node.now());
+    // The first report is always sent, and so is the one after an urgent one, which says that nothing is left.
+    let mut is_owed = true;
+    let soon = context.report_soon.notified();
+    tokio::pin!(soon);
+    loop {
+        tokio::select! {
+            biased;
+            () = soon.as_mut() => {
+                is_owed = true;
+                sleep(&*node.clock, CALL_TIMEOUT / 30).await;
+            }
+            () = sleep(&*node.clock, wait) => {}
+        }
+        // What changes while this report is under way is in the next one, and that is due at once.
+        soon.set(context.report_soon.notified());
+        soon.as_mut().enable();
+        let Some(reporter) = context.reporter() else { return STOPPING_REASON.to_owned() };
+        let by_other = lock(&context.last_delivery).filter(|(control, _)| *control != connection.node());
+        if let Some((_, at)) = by_other {
+            due = due.max(at.saturating_add(REPORT_INTERVAL + SPARE_DELAY));
+        }
+        let (now, snapshot) = (node.now(), node.snapshot());
+        let watched = snapshot.filter(|it| it.content.relays.values().any(|relay| relay.draining || !relay.ready));
+        is_owed |= now >= due;
+        let report = (is_owed || watched.is_some()).then(|| reporter.report());
+        let urgency = report.as_ref().zip(watched.as_ref()).and_then(|(report, it)| urgency(report, &it.content));
+        if let Some(report) = report.filter(|_| is_owed || urgency.is_some()) {
+            match send(context, connection, &mut encoder, report).await {
+                Ok(true) => *lock(&context.last_delivery) = Some((connection.node(), now)),
+                Ok(false) => {}
+                Err(error) => return error.to_string(),
+            }
+            propose(context, connection, reporter.proposals()).await;
+            due = now.saturating_add(REPORT_INTERVAL);
+        }
+        is_owed = urgency.is_some();
+        let look_again = urgency.or(watched.map(|_| REPORT_INTERVAL_PENDING));
+        wait = look_again.unwrap_or(Duration::MAX).min(due.duration_since(node.now()));
+    }
+}
+
+/// How soon the next report should follow, if the leader is waiting for what this one says: that a draining relay still
+/// carries something, or that a pending relay was reached.
+fn urgency(report: &FleetReport, snapshot: &NodeSnapshot) -> Option<Duration> {
+    let mut relays = snapshot.relays.iter();
+    if relays.clone().any(|(relay, view)| view.draining && report.loads.contains_key(relay)) {
+        return Some(REPORT_INTERVAL_DRAINING);
+    }
+    let is_reached = relays.any(|(relay, view)| !view.ready && report.relays.get(relay).is_some_and(Result::is_ok));
+    is_reached.then_some(REPORT_INTERVAL_PENDING)
+}
+
+/// Returns whether the control node has confirmed that the leader has the report. At level 1 it never does.
+async fn send(
+    context: &ControlContext,
+    connection: &Connection,
+    encoder: &mut DeltaEncoder,
+    report: FleetReport,
+) -> Result<bool, CallError> {
+    let (level, release) = (context.level(), &context.node.settings.release);
+    if level.min(connection.level()) == Level::FIRST {
+        let request = match connection.level() {
+            Level::FIRST => ControlRequest::Report(report),
+            _ => ControlRequest::AnnouncedReport { release: release.clone(), report },
+        };
+        return connection.call_at::<_, ControlResponse>(level, &request, CALL_TIMEOUT).await.map(|_| false);
+    }
+    let bytes = codec::encode_at(level, &report);
+    // The second attempt has the whole report, for a control node that lacks the previous one.
+    for _ in 0..2 {
+        let request = ControlRequest::ReportUpdate { release: release.clone(), report: encoder.encode(&bytes) };
+        match connection.call_at(level, &request, CALL_TIMEOUT).await? {
+            ControlResponse::Refused(_) => encoder.reset(),
+            answer => return Ok(answer == ControlResponse::Done),
+        }
+    }
+    Ok(false)
+}
+
+async fn propose(context: &ControlContext, connection: &Connection, actions: Vec<Action>) {
+    for action in actions {
+        let command = Box::new(Command { at: context.node.wall(), proposer: context.node.me, expected: None, action });
+        let request = ControlRequest::Propose { command };
+        let proposed = connection.call_at::<_, ControlResponse>(context.level(), &request, CALL_TIMEOUT).await;
+        // Without a majority it is proposed again with the next report.
+        tracing::debug!(?proposed, "proposed a change that this node has observed");
+    }
+}

@@ -1,0 +1,119 @@
+//! The reports at a control node: the previous ones that deltas refer to, and those that wait to be forwarded.
+
+use std::{collections::BTreeMap, sync::Mutex};
+
+use postroad_cluster::{
+    control::releases::Release,
+    delta::Delta,
+    id::NodeId,
+    limits::{REPORT_BATCH_BYTES_MAX, REPORT_BYTES_MAX},
+    refusal::{Refusal, code},
+    report::FleetReport,
+};
+use postroad_core::codec;
+use postroad_runtime::locks::lock;
+use tokio::sync::{Notify, oneshot};
+
+/// The last report of each node that has come over one connection, encoded.
+#[derive(Debug, Default)]
+pub(super) struct PreviousReports(Mutex<BTreeMap<NodeId, Vec<u8>>>);
+
+impl PreviousReports {
+    /// The next report of a node.
+    ///
+    /// # Errors
+    /// If the delta does not lead to a report of an allowed size. The sender then repeats the whole report.
+    pub(super) fn next(&self, node: NodeId, delta: &Delta) -> Result<FleetReport, Refusal> {
+        let mut all = lock(&self.0);
+        let bytes = delta.apply(&all.remove(&node).unwrap_or_default(), REPORT_BYTES_MAX);
+        let Some((report, bytes)) = bytes.and_then(|bytes| Some((codec::decode(&bytes).ok()?, bytes))) else {
+            let found = format!("the report of {node} does not follow the previous one, or is too large");
+            return Err(Refusal::new(code::OTHER, found, "Check that both nodes run the same release"));
+        };
+        all.insert(node, bytes);
+        Ok(report)
+    }
+}
+
+/// A report on its way to the leader.
+pub(super) struct QueuedReport {
+    pub(super) from: NodeId,
+    pub(super) release: Release,
+    pub(super) bytes: Vec<u8>,
+    /// Is sent to once the leader has the report.
+    pub(super) delivered: oneshot::Sender<()>,
+}
+
+/// The reports that wait to be forwarded: the newest of each node, so the size of the fleet bounds them.
+#[derive(Default)]
+pub(super) struct ReportQueue {
+    waiting: Mutex<BTreeMap<NodeId, QueuedReport>>,
+    added: Notify,
+}
+
+impl ReportQueue {
+    /// Adds a report. It is left out once the receiver is dropped, since the leader would take it for a fresh one.
+    pub(super) fn add(&self, from: NodeId, release: Release, bytes: Vec<u8>) -> oneshot::Receiver<()> {
+        let (delivered, receiver) = oneshot::channel();
+        lock(&self.waiting).insert(from, QueuedReport { from, release, bytes, delivered });
+        self.added.notify_one();
+        receiver
+    }
+
+    /// Waits for reports, and takes as many as one message should carry.
+    pub(super) async fn take(&self) -> Vec<QueuedReport> {
+        loop {
+            let batch = self.take_waiting();
+            if !batch.is_empty() {
+                return batch;
+            }
+            self.added.notified().await;
+        }
+    }
+
+    fn take_waiting(&self) -> Vec<QueuedReport> {
+        let (mut waiting, mut batch, mut bytes) = (lock(&self.waiting), Vec::new(), 0);
+        while bytes < REPORT_BATCH_BYTES_MAX
+            && let Some((_, report)) = waiting.pop_first()
+        {
+            if !report.delivered.is_closed() {
+                bytes += report.bytes.len();
+                batch.push(report);
+            }
+        }
+        batch
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use postroad_cluster::delta::DeltaEncoder;
+
+    use super::*;
+
+    #[test]
+    fn a_batch_has_the_newest_awaited_report_of_each_node_up_to_its_size() {
+        let queue = ReportQueue::default();
+        let add = |node, bytes| queue.add(NodeId(node), Release::unannounced(), vec![0; bytes]);
+        let _awaited = [add(1, 5), add(1, 6), add(3, REPORT_BATCH_BYTES_MAX), add(4, 7)];
+        drop(add(2, 5));
+        let take = || queue.take_waiting().iter().map(|it| (it.from.0, it.bytes.len())).collect::<Vec<_>>();
+        assert_eq!(take(), [(1, 6), (3, REPORT_BATCH_BYTES_MAX)]);
+        assert_eq!(take(), [(4, 7)]);
+        assert_eq!(take(), []);
+    }
+
+    #[test]
+    fn a_report_after_a_lost_one_is_refused_until_it_comes_whole() {
+        let (previous, mut encoder) = (PreviousReports::default(), DeltaEncoder::fine());
+        let relays = (0..30).map(|relay| (NodeId(relay), Ok(relay * 977))).collect();
+        let report = FleetReport { relays, ..FleetReport::default() };
+        let bytes = codec::encode(&report);
+        encoder.encode(&bytes);
+        assert!(previous.next(NodeId(1), &encoder.encode(&bytes)).is_err());
+        encoder.reset();
+        for _ in 0..2 {
+            assert_eq!(previous.next(NodeId(1), &encoder.encode(&bytes)).as_ref(), Ok(&report));
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Deltas: the bytes of a message, written as its differences from the previous message.
+//!
+//! The sender cuts each message into chunks at places that the content itself decides, so that an insertion changes only
+//! the chunks around it (content-defined chunking, Muthitacharoen, Chen and Mazières 2001). It remembers only the hashes
+//! of the chunks, and knows nothing of the message's shape.
+
+use serde::{Deserialize, Serialize};
+
+/// A message, for a receiver that has the previous one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Delta {
+    pieces: Vec<Piece>,
+    /// The hash of the whole message. It finds a wrong previous message, and is no protection against a forger.
+    hash: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Piece {
+    /// Bytes of the previous message.
+    Kept {
+        at: u32,
+        length: u32,
+    },
+    New(Vec<u8>),
+}
+
+impl Delta {
+    /// The message. There is none if the sender had another previous message in mind, or if it exceeds `bytes_max`.
+    #[must_use]
+    pub fn apply(&self, previous: &[u8], bytes_max: usize) -> Option<Vec<u8>> {
+        let mut message = Vec::new();
+        for piece in &self.pieces {
+            let bytes = match piece {
+                Piece::Kept { at, length } => previous.get(*at as usize..)?.get(..*length as usize)?,
+                Piece::New(bytes) => bytes,
+            };
+            if message.len() + bytes.len() > bytes_max {
+                return None;
+            }
+            message.extend_from_slice(bytes);
+        }
+        (hash(&message) == self.hash).then_some(message)
+    }
+}
+
+/// What a sender remembers of its previous message.
+#[derive(Clone, Debug)]
+pub struct DeltaEncoder {
+    /// A chunk ends with a chance of one in 2 to this power at each byte.
+    bits: u32,
+    /// The hash and the place of each chunk, in the order of the hashes.
+    chunks: Vec<(u64, u32)>,
+}
+
+impl DeltaEncoder {
+    /// For small messages with scattered changes: chunks have about 20 bytes.
+    #[must_use]
+    pub const fn fine() -> Self {
+        Self { bits: 4, chunks: Vec::new() }
+    }
+
+    /// For large messages with few changes: chunks have about 160 bytes, so a tenth of the message's size is kept.
+    #[must_use]
+    pub const fn coarse() -> Self {
+        Self { bits: 7, chunks: Vec::new() }
+    }
+
+    /// Forgets the previous message, so that any receiver can apply the next delta.
+    pub fn reset(&mut self) {
+        self.chunks.clear();
+    }
+
+    /// The delta from the previous message to this one, which then is the previous one.
+    pub fn encode(&mut self, message: &[u8]) -> Delta {
+        let (mut pieces, mut chunks, mut begin) = (Vec::new(), Vec::new(), 0);
+        while begin < message.len() {
+            let chunk = self.first_chunk(&message[begin..]);
+            let (key, more) = (hash(chunk), chunk.len() as u32);
+            let known = self.chunks.binary_search_by_key(&key, |(key, _)| *key).ok().map(|found| self.chunks[found].1);
+            match (known, pieces.last_mut()) {
+                (Some(next), Some(Piece::Kept { at, length })) if *at + *length == next => *length += more,
+                (Some(at), _) => pieces.push(Piece::Kept { at, length: more }),
+                (None, Some(Piece::New(bytes))) => bytes.extend_from_slice(chunk),
+                (None, _) => pieces.push(Piece::New(chunk.to_vec())),
+            }
+            chunks.push((key, begin as u32));
+            begin += chunk.len();
+        }
+        chunks.sort_unstable();
+        self.chunks = chunks;
+        Delta { pieces, hash: hash(message) }
+    }
+
+    fn first_chunk<'a>(&self, bytes: &'a [u8]) -> &'a [u8] {
+        let (shortest, longest) = (1 << (self.bits - 2), bytes.len().min(8 << self.bits));
+        let mut window = 0_u32;
+        for (at, byte) in bytes[..longest].iter().enumerate() {
+            // Each byte leaves the window after 16 more.
+            window = (window << 2).wrapping_add((u32::from(*byte) + 1).wrapping_mul(0x9E37_79B1));
+            if at >= shortest && window.leading_zeros() >= self.bits {
+                return &bytes[..=at];
+            }
+        }
+        &bytes[..longest]
+    }
+}
+
+/// FNV-1a (Fowler, Noll, Vo).
+fn hash(bytes: &[u8]) -> u64 {
+    bytes.iter().fold(0xCBF2_9CE4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01B3))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{collection::vec, prelude::*};
+
+    use super::*;
+
+    fn new_bytes(delta: &Delta) -> usize {
+        delta.pieces.iter().map(|piece| if let Piece::New(bytes) = piece { bytes.len() } else { 0 }).sum()
+    }
+
+    fn table(rows: u32) -> Vec<u8> {
+        (0..rows).flat_map(|row| [row.to_le_bytes(), (row * 7 % 500).to_le_bytes()]).flatten().collect()
+    }
+
+    #[test]
+    fn an_insertion_costs_the_chunks_around_it_whatever_the_size() {
+        for rows in [400, 40_000] {
+            let (mut encoder, before) = (DeltaEncoder::coarse(), table(rows));
+            assert_eq!(new_bytes(&encoder.encode(&before)), before.len());
+            let mut after = before.clone();
+            after.insert(before.len() / 2, 200);
+            let delta = encoder.encode(&after);
+            assert!(new_bytes(&delta) < 1_000 && delta.pieces.len() <= 3, "{rows}: {delta:?}");
+            assert_eq!(delta.apply(&before, usize::MAX), Some(after.clone()));
+            assert_eq!(encoder.encode(&after).pieces, [Piece::Kept { at: 0, length: after.len() as u32 }]);
+        }
+    }
+
+    #[test]
+    fn a_delta_does_not_apply_to_another_message_or_beyond_the_limit() {
+        let (mut encoder, message) = (DeltaEncoder::fine(), table(100));
+        encoder.encode(&message);
+        let delta = encoder.encode(&message);
+        assert_eq!(delta.apply(&message[1..], usize::MAX), None);
+        assert_eq!(delta.apply(&vec![0; message.len()], usize::MAX), None);
+        assert_eq!(delta.apply(&message, message.len() - 1), None);
+        encoder.reset();
+        assert_eq!(encoder.encode(&message).apply(&[], message.len()), Some(message));
+    }
+
+    proptest! {
+        #[test]
+        fn a_receiver_gets_every_message_of_a_series(messages in vec(vec(0_u8..3, 0..600), 1..5)) {
+            let (mut encoder, mut previous) = (DeltaEncoder::fine(), Vec::new());
+            for message in messages {
+                prop_assert_eq!(encoder.encode(&message).apply(&previous, usize::MAX), Some(message.clone()));
+                previous = message;
+            }
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! The order in which a pair of nodes takes the relays of a large pool for its channels.
+
+use core::time::Duration;
+
+use postroad_core::behavior::Turn;
+
+use crate::{
+    failure_domain::{FailureDomain, Independence},
+    id::NodeId,
+    relays::assignment::{is_near, is_near_enough},
+};
+
+/// A relay as the dialling end of a pair knows it.
+#[derive(Clone, Copy, Debug)]
+pub struct RankedRelay<'a> {
+    pub relay: NodeId,
+    /// The usual round trip of the session with it; nothing without a session.
+    pub distance: Option<Duration>,
+    /// Whether it takes new connections of the pair.
+    pub is_usable: bool,
+    pub domain: &'a FailureDomain,
+}
+
+/// The relays, best first: usable ones before others, and near ones before far ones. A hash of the pair orders those that
+/// are equally near, so that pairs spread over them and a lost relay changes only its own pairs (RP-13).
+///
+/// The first `channels` get a channel. `before` is the previous order, whose first relays jitter does not replace (RP-12).
+#[must_use]
+pub fn rank(pair: [NodeId; 2], relays: &[RankedRelay<'_>], channels: usize, before: &[NodeId]) -> Vec<NodeId> {
+    let held = &before[..channels.min(before.len())];
+    let mut left = relays.to_vec();
+    left.sort_by_key(|it| hash(pair, it.relay));
+    let mut order = Vec::new();
+    while let Some(closest) = left.iter().filter(|it| it.is_usable).filter_map(|it| it.distance).min() {
+        let is_next = |it: &mut RankedRelay<'_>| {
+            let counts_as_near = if held.contains(&it.relay) { is_near_enough } else { is_near };
+            it.is_usable && it.distance.is_some_and(|distance| counts_as_near(distance, closest))
+        };
+        order.extend(left.extract_if(.., is_next));
+    }
+    include_another_domain(&mut order, channels);
+    order.iter().chain(&left).map(|it| it.relay).collect()
+}
+
+/// Gives the last channel to a relay that would outlive the first one, if none of the others would (RP-11).
+fn include_another_domain(order: &mut [RankedRelay<'_>], channels: usize) {
+    let Some(first) = order.first().map(|it| it.domain) else { return };
+    let is_apart = |it: &RankedRelay<'_>| !matches!(first.independence(it.domain), Independence::Shares(_));
+    if let Some(place) = order.iter().position(is_apart).filter(|place| channels > 1 && *place >= channels) {
+        order[channels - 1..=place].rotate_right(1);
+    }
+}
+
+fn hash(pair: [NodeId; 2], relay: NodeId) -> u64 {
+    let mix = |random, node: &NodeId| Turn { random, ..Turn::default() }.random_below(node.0, u64::MAX);
+    [pair[0], pair[1], relay].iter().fold(0, mix)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    const PAIR: [NodeId; 2] = [NodeId(100), NodeId(101)];
+
+    /// Relays from 1 on, at these milliseconds.
+    fn pool<'a>(distances: &[u64], domain: &'a FailureDomain) -> Vec<RankedRelay<'a>> {
+        let relay = |(relay, ms): (u64, &u64)| RankedRelay {
+            relay: NodeId(relay),
+            distance: Some(Duration::from_millis(*ms)),
+            is_usable: true,
+            domain,
+        };
+        (1..).zip(distances).map(relay).collect()
+    }
+
+    fn sorted(relays: &[NodeId]) -> Vec<u64> {
+        let mut relays: Vec<u64> = relays.iter().map(|relay| relay.0).collect();
+        relays.sort_unstable();
+        relays
+    }
+
+    // RP-11, RP-40
+    #[test]
+    fn near_relays_come_first_and_unusable_ones_last() {
+        let domain = FailureDomain::default();
+        let mut relays = pool(&[90, 10, 40, 11, 42, 12, 1, 1], &domain);
+        relays[6].is_usable = false;
+        relays[7].distance = None;
+        let order = rank(PAIR, &relays, 4, &[]);
+        let groups = [&order[..3], &order[3..5], &order[5..6], &order[6..]].map(sorted);
+        assert_eq!(groups, [vec![2, 4, 6], vec![3, 5], vec![1], vec![7, 8]]);
+    }
+
+    // RP-13
+    #[test]
+    fn pairs_spread_evenly_and_a_lost_relay_changes_only_its_own_place() {
+        let domain = FailureDomain::default();
+        let relays = pool(&[10; 30], &domain);
+        let mut pairs_of = BTreeMap::<NodeId, usize>::new();
+        for pair in (0..4_000).map(|link| [NodeId(31 + link / 8), NodeId(32 + link / 8 + link % 8)]) {
+            let mut order = rank(pair, &relays, 4, &[]);
+            for relay in &order[..2] {
+                *pairs_of.entry(*relay).or_default() += 1;
+            }
+            order.retain(|relay| *relay != NodeId(1));
+            assert_eq!(rank(pair, &relays[1..], 4, &[]), order);
+        }
+        assert!(pairs_of.len() == 30 && pairs_of.values().all(|pairs| (200..340).contains(pairs)), "{pairs_of:?}");
+    }
+
+    // RP-12
+    #[test]
+    fn a_relay_keeps_its_channel_until_it_is_much_farther() {
+        let domain = FailureDomain::default();
+        let mut relays = pool(&[10; 8], &domain);
+        let before = rank(PAIR, &relays, 4, &[]);
+        for (ms, keeps) in [(14, true), (16, false)] {
+            relays[before[0].0 as usize - 1].distance = Some(Duration::from_millis(ms));
+            assert_eq!(rank(PAIR, &relays, 4, &before)[..4].contains(&before[0]), keeps, "{ms} ms");
+        }
+    }
+
+    // RP-11
+    #[test]
+    fn a_spare_is_in_another_failure_domain_even_if_that_is_far() {
+        let domain = |power: &str| FailureDomain { power: power.parse().ok(), ..FailureDomain::default() };
+        let (here, there) = (domain("here"), domain("there"));
+        let mut relays = pool(&[1, 1, 1, 1, 1, 1, 80, 30], &here);
+        (relays[6].domain, relays[7].domain) = (&there, &there);
+        let order = rank(PAIR, &relays, 4, &[]);
+        assert_eq!((order[3], order[7]), (NodeId(8), NodeId(7)));
+    }
+}

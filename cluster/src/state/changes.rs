@@ -1,0 +1,94 @@
+//! Which nodes' snapshots each entry may have changed, so that control nodes need not build the others again.
+
+use std::collections::BTreeMap;
+
+use super::ClusterState;
+use crate::{
+    capabilities::CapabilityAction,
+    command::{Action, Command, Outcome},
+    id::{NodeId, Role, Version},
+};
+
+/// The last entries that may have changed snapshots. Each control node keeps its own, in memory only.
+#[derive(Clone, Debug, Default)]
+pub struct Changes {
+    lease: Version,
+    everybody: Version,
+    relays: Version,
+    /// Only those that are newer than `everybody`.
+    nodes: BTreeMap<NodeId, Version>,
+}
+
+/// The last entries that matter to one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LastChanges {
+    /// No later entry has changed the content of its snapshot, except for [`ClusterState::workload_view`].
+    pub content: Version,
+    /// The last entry that has renewed or changed the leases.
+    pub lease: Version,
+}
+
+/// Whose snapshots an action may change.
+enum Reach {
+    Nobody,
+    RelaysAnd(Vec<NodeId>),
+    Everybody,
+}
+
+fn reach(action: &Action) -> Reach {
+    match action {
+        Action::TokenCreate { .. }
+        | Action::TokenCreateFor { .. }
+        | Action::TokenRevoke { .. }
+        | Action::AuditNote { .. }
+        | Action::Capability(CapabilityAction::Alert(_))
+        | Action::PolicyLeaseRenew => Reach::Nobody,
+        Action::LinkAdd { link, .. } => Reach::RelaysAnd(link.consumers.keys().copied().chain([link.target]).collect()),
+        _ => Reach::Everybody,
+    }
+}
+
+impl Changes {
+    /// Those of a state whose history is unknown.
+    #[must_use]
+    pub fn unknown_until(version: Version) -> Self {
+        Self { lease: version, everybody: version, ..Self::default() }
+    }
+
+    /// Applies a command as [`ClusterState::apply`] does, and notes whom it concerns.
+    pub fn apply(&mut self, state: &mut ClusterState, index: u64, command: Command) -> Outcome {
+        let reach = reach(&command.action);
+        let renews = matches!(command.action, Action::PolicyLeaseRenew | Action::TimeReset | Action::SettingSet { .. });
+        // Now and then a renewal also issues the grants again, or forgets revocations.
+        let ageing = |state: &ClusterState| (state.grants_issued, state.revocations.routes.len());
+        let (before, aged) = (state.version, ageing(state));
+        let outcome = state.apply(index, command);
+        let version = state.version;
+        if version == before {
+            return outcome;
+        }
+        if renews {
+            self.lease = version;
+        }
+        match if aged == ageing(state) { reach } else { Reach::Everybody } {
+            Reach::Nobody => {}
+            Reach::RelaysAnd(nodes) => {
+                self.relays = version;
+                self.nodes.extend(nodes.into_iter().map(|node| (node, version)));
+            }
+            Reach::Everybody => {
+                self.everybody = version;
+                self.nodes.clear();
+            }
+        }
+        outcome
+    }
+
+    /// Those that matter to a node of `state`.
+    #[must_use]
+    pub fn of(&self, state: &ClusterState, node: NodeId) -> LastChanges {
+        let is_relay = state.nodes.get(&node).is_some_and(|record| record.roles.contains(&Role::Relay));
+        let own = self.nodes.get(&node).copied().unwrap_or(self.everybody);
+        LastChanges { content: if is_relay { own.max(self.relays) } else { own }, lease: self.lease }
+    }
+}

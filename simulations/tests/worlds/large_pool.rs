@@ -1,0 +1,284 @@
+//! Pools of more than five relays, where sessions are pinged rarely and a circuit has channels through a few relays.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use postroad_actors::relays::status::RelayState;
+use postroad_cluster::{
+    command::Action,
+    id::{NodeId, Role},
+    limits::SESSION_RETRY_MAX,
+    relays::circuit::MoveReason,
+};
+use postroad_core::level::Level;
+use postroad_simulations::{
+    checks::relays::session_of,
+    network::{Datagram, PathCondition},
+    world::{HostPlan, World},
+};
+use tokio::time::sleep;
+
+use crate::support::{AMS, FAR_PORT, Fleet, NEAR_PORT, ms, run, seconds, until, within};
+
+/// The default spread and two spares.
+const CHANNELS: usize = 4;
+
+async fn join(world: &mut World, name: String, role: Role) -> usize {
+    let index = world.add(HostPlan { name: name.leak(), role });
+    world.join(index).await.unwrap();
+    index
+}
+
+/// Adds relays to a running fleet, and waits until all are ready.
+async fn grow(fleet: &mut Fleet, relays: usize) {
+    for number in fleet.relays.len()..relays {
+        let relay = join(&mut fleet.world, format!("relay-{number}"), Role::Relay).await;
+        fleet.relays.push(relay);
+    }
+    let has_all = |node: usize| fleet.node(node).relays().sessions().len() == relays;
+    let are_ready = |node: usize| {
+        let accepted = fleet.node(node).context().snapshot().unwrap();
+        accepted.content.relays.values().all(|relay| relay.ready)
+    };
+    until("all relays are ready", seconds(20), || {
+        [fleet.web, fleet.db].iter().all(|it| has_all(*it) && are_ready(*it))
+    })
+    .await;
+}
+
+async fn pool(seed: u64, relays: usize) -> Fleet {
+    let mut fleet = Fleet::new(seed, PathCondition::default(), 2).await;
+    grow(&mut fleet, relays).await;
+    settles(&fleet, "the circuits have their channels", seconds(10), |relays| relays.len() == CHANNELS).await;
+    fleet
+}
+
+/// The hosts of the proven channels of each circuit between `web` and `db`, at both ends.
+fn channels(fleet: &Fleet) -> Vec<BTreeSet<usize>> {
+    let of_node = |node: usize| {
+        let socket = &fleet.node(node).relays().socket;
+        let circuits = socket.circuits().into_iter().filter_map(|key| socket.status(key).ok());
+        circuits.filter(|circuit| circuit.connected).collect::<Vec<_>>()
+    };
+    let circuits = [fleet.web, fleet.db].into_iter().flat_map(of_node);
+    let hosts = circuits.map(|circuit| {
+        let proven = circuit.channels.iter().filter(|channel| channel.candidate);
+        proven.filter_map(|channel| fleet.world.index_of(channel.relay)).collect()
+    });
+    hosts.collect()
+}
+
+/// Waits until the channels of every circuit are as wanted.
+async fn settles(fleet: &Fleet, what: &str, limit: Duration, is_right: impl Fn(&BTreeSet<usize>) -> bool) {
+    for _ in 0..limit.as_millis() / 100 {
+        let circuits = channels(fleet);
+        if circuits.len() >= 2 && circuits.iter().all(&is_right) {
+            return;
+        }
+        sleep(ms(100)).await;
+    }
+    panic!("not within {limit:?}: {what}: {:?} of {:?}\n{:#?}", channels(fleet), fleet.relays, fleet.pair());
+}
+
+/// The bytes, with the headers of IPv4 and UDP, of the datagrams that are sent in this time and match.
+async fn bytes_sent(fleet: &Fleet, time: Duration, matches: impl Fn(&Datagram) -> bool + Send + 'static) -> u64 {
+    let bytes = Arc::new(Mutex::new(0));
+    let counting = Arc::clone(&bytes);
+    fleet.world.fabric.tamper(Some(Box::new(move |datagram: Datagram| {
+        if matches(&datagram) {
+            *counting.lock().unwrap() += datagram.bytes.len() as u64 + 28;
+        }
+        vec![datagram]
+    })));
+    sleep(time).await;
+    fleet.world.fabric.tamper(None);
+    *bytes.lock().unwrap()
+}
+
+// RP-7: a relay beyond the sixteenth becomes ready too.
+#[test]
+fn a_node_at_rest_exchanges_as_little_with_18_relays_as_with_three() {
+    run(|| async {
+        let mut fleet = Fleet::new(410, PathCondition::default(), 2).await;
+        let web = fleet.world.hosts[fleet.web].host.ip();
+        let mut rates = Vec::new();
+        for relays in [3, 18] {
+            grow(&mut fleet, relays).await;
+            sleep(seconds(30)).await;
+            let is_of_web = move |datagram: &Datagram| datagram.from.ip() == web || datagram.to.ip() == web;
+            rates.push(bytes_sent(&fleet, seconds(30), is_of_web).await / 30);
+        }
+        println!("sent and received with 3 and 18 relays: {rates:?} B/s");
+        assert!(rates[1] <= rates[0] * 5 / 4, "{rates:?}");
+        for relay in &fleet.relays {
+            assert_eq!(fleet.service(*relay).counters.dropped, 0);
+        }
+        let status = fleet.fleet_status();
+        assert_eq!((status.relays.ready, status.problems.len()), (18, 0), "{:#?}", status.problems);
+
+        fleet.crash(fleet.db);
+        let is_named = || fleet.status(fleet.web).problems.iter().any(|problem| problem.code == "LINK_DOWN");
+        println!("a dead link is named after {:?}", until("the link is named", seconds(30), is_named).await);
+    });
+}
+
+// R6, R14
+#[test]
+fn a_dead_relay_is_left_at_once_and_replaced_and_not_dialled_once_removed() {
+    run(|| async {
+        let mut fleet = pool(411, 12).await;
+        let mut flow = fleet.open().await;
+        if fleet.current_relay() == AMS {
+            fleet.world.propose(Action::RelayDrain { relay: fleet.id(AMS), draining: true }).await.unwrap();
+        }
+        sleep(seconds(20)).await;
+        let (relay, id) = (fleet.current_relay(), fleet.id(fleet.current_relay()));
+        fleet.crash(relay);
+        let slowest = flow.busy(ms(4_900)).await;
+        assert!(slowest < ms(150), "{slowest:?}");
+        assert!(!fleet.session_is_up(fleet.web, relay), "the node that has lost a message knows it");
+        let is_replaced = |relays: &BTreeSet<usize>| relays.len() == CHANNELS && !relays.contains(&relay);
+        settles(&fleet, "another relay has its channels", seconds(5), is_replaced).await;
+        let state = || fleet.fleet_status().relays.list.into_iter().find(|known| known.id == id).map(|it| it.state);
+        until("the fleet knows", seconds(15), || state() == Some(RelayState::Unreachable)).await;
+
+        fleet.world.propose(Action::NodeRemove { node: id }).await.unwrap();
+        sleep(seconds(10)).await;
+        let address = fleet.world.hosts[relay].host.ip();
+        assert_eq!(bytes_sent(&fleet, SESSION_RETRY_MAX * 2, move |datagram| datagram.to.ip() == address).await, 0);
+        within("the flow lives", ms(50), flow.echo()).await;
+    });
+}
+
+// RP-1, R9
+#[test]
+fn two_nodes_find_their_few_common_relays_without_the_control_node() {
+    run(|| async {
+        let mut fleet = pool(412, 12).await;
+        let mut flow = fleet.open().await;
+        fleet.crash(AMS);
+        // The worst case: every relay that the pair has chosen is lost to one of the two.
+        let used: BTreeSet<usize> = channels(&fleet).into_iter().flatten().chain([AMS]).collect();
+        let others = fleet.relays.iter().copied().filter(|relay| !used.contains(relay));
+        let common: BTreeSet<usize> = others.take(3).collect();
+        for relay in fleet.relays.iter().filter(|relay| !common.contains(relay)) {
+            fleet.cut_both(if relay % 2 == 0 { fleet.web } else { fleet.db }, *relay, true);
+        }
+        println!("the flow went on after {:?}", within("the flow goes on", seconds(10), flow.echo()).await);
+        settles(&fleet, "all common relays are used", seconds(20), |relays| *relays == common).await;
+
+        // RP-34
+        sleep(seconds(30)).await;
+        fleet.world.stop(fleet.db).await;
+        sleep(seconds(5)).await;
+        fleet.start(fleet.db).await;
+        settles(&fleet, "the restarted node is found", seconds(4), |relays| *relays == common).await;
+        fleet.open().await;
+    });
+}
+
+// RP-11, RP-40
+#[test]
+fn channels_go_to_near_relays_and_leave_draining_ones_and_follow_an_operator() {
+    run(|| async {
+        let mut fleet = pool(413, 12).await;
+        let near: BTreeSet<usize> = fleet.relays[8..].iter().copied().collect();
+        for relay in &fleet.relays[..8] {
+            for node in [fleet.web, fleet.db] {
+                let (node, relay) = (fleet.world.hosts[node].host, fleet.world.hosts[*relay].host);
+                fleet.world.fabric.set(relay, node, PathCondition { delay: ms(30), ..PathCondition::default() });
+            }
+        }
+        settles(&fleet, "the near relays are found at rest", seconds(60), |relays| *relays == near).await;
+
+        let mut flow = fleet.open().await;
+        for relay in &near {
+            fleet.world.propose(Action::RelayDrain { relay: fleet.id(*relay), draining: true }).await.unwrap();
+        }
+        let slowest = flow.busy(seconds(3)).await;
+        assert!(slowest < ms(200) && !near.contains(&fleet.current_relay()), "{slowest:?}");
+        let has_left = |relays: &BTreeSet<usize>| relays.len() == CHANNELS && relays.is_disjoint(&near);
+        settles(&fleet, "the draining relays have no channels", seconds(10), has_left).await;
+
+        let used: BTreeSet<usize> = channels(&fleet).into_iter().flatten().collect();
+        let unused = *fleet.relays[..8].iter().find(|relay| !used.contains(relay)).unwrap();
+        let relays = fleet.node(fleet.web).relays();
+        let key = relays.flows.views()[0].circuit.unwrap();
+        relays.open_channel(key, fleet.id(unused)).await;
+        relays.socket.move_to(key, fleet.id(unused), MoveReason::Assigned).unwrap();
+        flow.busy(seconds(5)).await;
+        assert_eq!(fleet.current_relay(), unused);
+    });
+}
+
+#[test]
+fn all_relays_learn_a_new_address_without_waiting_for_their_pings() {
+    run(|| async {
+        let mut fleet = pool(416, 15).await;
+        let mut flow = fleet.open().await;
+        let (web, outside) = (fleet.world.hosts[fleet.web].host.ip(), SocketAddr::from(([10, 0, 250, 1], 4_000)));
+        let mut inside = None;
+        fleet.world.fabric.tamper(Some(Box::new(move |datagram: Datagram| match inside {
+            _ if datagram.from.ip() == web => {
+                inside = Some(datagram.from);
+                vec![Datagram { from: outside, ..datagram }]
+            }
+            Some(to) if datagram.to == outside => vec![Datagram { to, ..datagram }],
+            _ if datagram.to.ip() == web => Vec::new(),
+            _ => vec![datagram],
+        })));
+        within("the flow goes on from the new address", seconds(3), flow.echo()).await;
+        let knows = |relay: &usize| {
+            let session = fleet.service(*relay).sessions[&fleet.id(fleet.web)];
+            fleet.node(*relay).context().connections.get(session).is_some_and(|it| it.remote_address() == outside)
+        };
+        until("every relay knows it", seconds(2), || fleet.relays.iter().all(knows)).await;
+    });
+}
+
+// RP-13
+#[test]
+fn pairs_spread_over_the_whole_pool() {
+    run(|| async {
+        let mut fleet = pool(414, 12).await;
+        let mut nodes = Vec::new();
+        for number in 0..7 {
+            let node = join(&mut fleet.world, format!("node-{number}"), Role::Node).await;
+            if !nodes.is_empty() {
+                fleet.world.link(&format!("to-{number}"), &nodes, NEAR_PORT + number, node, FAR_PORT).await.unwrap();
+            }
+            nodes.push(node);
+        }
+        sleep(seconds(15)).await;
+        let mut ends = BTreeMap::<NodeId, usize>::new();
+        for circuit in nodes.iter().flat_map(|node| fleet.status(*node).circuits) {
+            assert_eq!(circuit.channels.len(), CHANNELS, "{circuit:#?}");
+            *ends.entry(circuit.relay.unwrap()).or_default() += 1;
+        }
+        let all: usize = ends.values().sum();
+        assert!(all >= 21 * 2 * 2 && ends.len() >= 10 && ends.values().all(|count| *count <= all / 5), "{ends:?}");
+    });
+}
+
+#[test]
+fn sessions_with_a_relay_of_an_earlier_release_last() {
+    run(|| async {
+        let mut world = World::new(415, PathCondition::default(), None);
+        world.add(HostPlan { name: "ams", role: Role::Control });
+        world.install(AMS, Level::FIRST);
+        world.init_cluster(AMS).await.unwrap();
+        for number in 1..12 {
+            join(&mut world, format!("relay-{number}"), Role::Relay).await;
+        }
+        sleep(seconds(30)).await;
+        for host in &world.hosts {
+            let session = session_of(host, world.hosts[AMS].id.unwrap()).unwrap();
+            assert!(session.is_up() && session.rare_ping_seconds == Some(4), "{session:?}");
+            assert!(session.round_trip_us.is_some() && session.last_error.is_none(), "{session:?}");
+        }
+    });
+}
