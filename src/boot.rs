@@ -119,7 +119,7 @@ fn replica_runner(config: &Config) -> Result<Option<Arc<dyn ReplicaRunner>>, Fai
     if !is_host && !replicas::directory(data).exists() {
         return Ok(None);
     }
-    Ok(Some(Arc::new(SystemReplicaRunner::open(data, is_host)?)))
+    Ok(Some(Arc::new(SystemReplicaRunner::open(data, is_host)?.allowing(config.workload.users.clone()))))
 }
 
 /// The number of this boot of the host: times of two boots cannot be compared.

@@ -3,15 +3,17 @@
 
 use std::{
     collections::BTreeMap,
+    convert::Infallible,
     fmt,
-    future::ready,
+    future::{pending, ready},
+    net::SocketAddr,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use postroad_actors::ports::replica::{
-    EndFuture, FindFuture, FoundReplica, HostUsage, OutputFuture, ReplicaEnd, ReplicaHandle, ReplicaRunner,
-    ReplicaStart, StopKill,
+    EndFuture, FindFuture, FoundReplica, HostUsage, OutcomeFuture, OutputFuture, OutputPart, ReplicaEnd, ReplicaHandle,
+    ReplicaRunner, ReplicaSecret, ReplicaStart, StopKill,
 };
 use postroad_cluster::{
     id::Name,
@@ -22,15 +24,26 @@ use postroad_cluster::{
             keeper::{Effect, Event, Keeper, Order, Phase},
         },
         limits::OUTLIVES_NODE,
+        settings::ProcessSignal,
     },
 };
 use postroad_core::{
     behavior::{Behavior as _, Turn},
     time::{Clock as _, MonotonicTime},
 };
-use tokio::sync::{Notify, mpsc};
+use postroad_transport::network::Network as _;
+use tokio::{
+    sync::{Notify, mpsc},
+    task::JoinSet,
+};
 
-use crate::{clock::SimClock, network::Host};
+pub use self::program::{Defect, SimProgram};
+use crate::{
+    clock::SimClock,
+    network::{Host, SimNetwork},
+};
+
+mod program;
 
 /// How long a program takes to stop when it is asked to.
 const ENDS_AFTER: Duration = Duration::from_millis(300);
@@ -49,6 +62,23 @@ struct Truth {
     ends_after: Option<Duration>,
     /// How many replicas were killed before they had stopped.
     killed: usize,
+    /// The network of each host since its node last started.
+    networks: BTreeMap<Host, SimNetwork>,
+    /// What replicas have written.
+    output: BTreeMap<(Host, Name), Vec<String>>,
+}
+
+/// The truth about a replica that runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SeenReplica {
+    pub host: Host,
+    pub epoch: Epoch,
+    pub command: Vec<String>,
+    /// Whether it has no defect now.
+    pub is_well: bool,
+    /// The reload signals that it has got.
+    pub reloads: Vec<ProcessSignal>,
+    pub secrets: Vec<ReplicaSecret>,
 }
 
 /// What runs the replicas of one host.
@@ -66,6 +96,13 @@ struct ReplicaProcess {
     epoch: Epoch,
     /// What it was started with.
     command: Vec<String>,
+    secrets: Vec<ReplicaSecret>,
+    clock: SimClock,
+    /// Its defect, and when that begins.
+    defect: Mutex<Option<(Defect, MonotonicTime)>>,
+    reloads: Mutex<Vec<ProcessSignal>>,
+    /// Tells it that its host has a new network.
+    has_network: Notify,
     orders: mpsc::UnboundedSender<Signal>,
     end: Mutex<Option<ReplicaEnd>>,
     has_ended: Notify,
@@ -96,13 +133,50 @@ impl fmt::Debug for SimReplicaRunner {
     }
 }
 
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 impl SimReplicas {
     fn truth(&self) -> MutexGuard<'_, Truth> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
-    pub(crate) fn on(&self, host: Host, clock: SimClock) -> SimReplicaRunner {
+    /// What runs the replicas for a node that starts. Its start has closed all sockets of the host, so the replicas
+    /// that still run listen again.
+    pub(crate) fn on(&self, host: Host, clock: SimClock, network: SimNetwork) -> SimReplicaRunner {
+        let mut truth = self.truth();
+        truth.networks.insert(host, network);
+        for (_, replica) in truth.running.iter().filter(|((of, _), _)| *of == host) {
+            replica.0.has_network.notify_one();
+        }
         SimReplicaRunner { replicas: self.clone(), host, clock }
+    }
+
+    /// All replicas of the workload that run.
+    #[must_use]
+    pub fn all(&self, workload: &Name) -> Vec<SeenReplica> {
+        let truth = self.truth();
+        let running = truth.running.iter().filter(|((_, name), _)| name == workload);
+        let seen = running.map(|((host, _), replica)| SeenReplica {
+            host: *host,
+            epoch: replica.0.epoch,
+            command: replica.0.command.clone(),
+            is_well: replica.defect().is_none(),
+            reloads: lock(&replica.0.reloads).clone(),
+            secrets: replica.0.secrets.clone(),
+        });
+        seen.collect()
+    }
+
+    /// Gives the replica that runs on a host a defect from now on, or heals it. The next replica there is not affected.
+    pub fn afflict(&self, workload: &Name, host: Host, defect: Option<Defect>) {
+        if let Some(replica) = self.truth().running.get(&(host, workload.clone())) {
+            *lock(&replica.0.defect) = defect.map(|defect| (defect, replica.0.clock.now()));
+            if defect == Some(Defect::Crash) {
+                replica.signal(Signal::Exit);
+            }
+        }
     }
 
     /// The host on which a replica of the workload runs, with its epoch and what it was started with.
@@ -173,6 +247,21 @@ impl SimReplicas {
 }
 
 impl SimReplica {
+    /// The defect that it has now.
+    fn defect(&self) -> Option<Defect> {
+        let defect = *lock(&self.0.defect);
+        defect.filter(|(_, from)| *from <= self.0.clock.now()).map(|(defect, _)| defect)
+    }
+
+    fn crashes_at(&self) -> MonotonicTime {
+        let defect = *lock(&self.0.defect);
+        defect.filter(|(defect, _)| *defect == Defect::Crash).map_or(MonotonicTime::NEVER, |(_, from)| from)
+    }
+
+    fn check_runs(&self) -> Result<(), String> {
+        if lock(&self.0.end).is_some() { Err("the replica has stopped".to_owned()) } else { Ok(()) }
+    }
+
     fn signal(&self, signal: Signal) {
         // Who has stopped hears nothing more.
         let _ = self.0.orders.send(signal);
@@ -180,7 +269,7 @@ impl SimReplica {
 
     fn end(&self, cause: Cause, failure: Option<&str>, kill: Option<StopKill>) {
         let end = ReplicaEnd { cause, failure: failure.map(str::to_owned), kill };
-        *self.0.end.lock().unwrap_or_else(PoisonError::into_inner) = Some(end);
+        *lock(&self.0.end) = Some(end);
         self.0.has_ended.notify_waiters();
     }
 }
@@ -203,12 +292,32 @@ impl ReplicaHandle for SimReplica {
         Box::pin(async move {
             loop {
                 let ended = replica.has_ended.notified();
-                if let Some(end) = replica.end.lock().unwrap_or_else(PoisonError::into_inner).clone() {
+                if let Some(end) = lock(&replica.end).clone() {
                     return end;
                 }
                 ended.await;
             }
         })
+    }
+
+    fn check(&self, _command: Vec<String>, timeout: Duration) -> OutcomeFuture {
+        let replica = self.clone();
+        Box::pin(async move {
+            replica.check_runs()?;
+            match replica.defect() {
+                None => Ok(()),
+                Some(Defect::Crash | Defect::Unhealthy) => Err("the command exited with status 1".to_owned()),
+                Some(Defect::Hang) => {
+                    replica.0.clock.sleep_until(replica.0.clock.now().saturating_add(timeout)).await;
+                    Err(format!("the command did not finish within {} s", timeout.as_secs_f64()))
+                }
+            }
+        })
+    }
+
+    fn reload(&self, signal: ProcessSignal) -> OutcomeFuture {
+        let replica = self.clone();
+        Box::pin(async move { replica.check_runs().map(|()| lock(&replica.0.reloads).push(signal)) })
     }
 }
 
@@ -219,9 +328,21 @@ impl ReplicaRunner for SimReplicaRunner {
 
     fn start(&self, start: ReplicaStart) -> Arc<dyn ReplicaHandle> {
         let (orders, heard) = mpsc::unbounded_channel();
-        let ReplicaStart { workload, epoch, program, deadline } = start;
-        let process =
-            ReplicaProcess { epoch, command: program.command, orders, end: Mutex::default(), has_ended: Notify::new() };
+        let ReplicaStart { workload, epoch, program, deadline, secrets } = start;
+        let simulated = SimProgram::of(&program.command);
+        let defect_from = self.clock.now().saturating_add(simulated.after);
+        let process = ReplicaProcess {
+            epoch,
+            command: program.command,
+            secrets,
+            clock: self.clock.clone(),
+            defect: Mutex::new(simulated.defect_on(self.host).map(|defect| (defect, defect_from))),
+            reloads: Mutex::default(),
+            has_network: Notify::new(),
+            orders,
+            end: Mutex::default(),
+            has_ended: Notify::new(),
+        };
         let replica = SimReplica(Arc::new(process));
         match Keeper::new(self.clock.now(), deadline) {
             None => replica.end(Cause::Kept, Some("its lease ends too soon"), None),
@@ -229,7 +350,16 @@ impl ReplicaRunner for SimReplicaRunner {
                 // A lease is shorter.
                 let has_lease = deadline.until < self.clock.now().saturating_add(OUTLIVES_NODE / 2);
                 self.note_start(&workload, &replica, has_lease);
-                tokio::spawn(self.clone().keep(workload, replica.clone(), keeper, heard));
+                self.write(&workload, &replica, "starts");
+                let keeping = self.clone().keep(workload, replica.clone(), keeper, heard);
+                let serving = self.clone().serve(replica.clone(), simulated);
+                tokio::spawn(async move {
+                    tokio::select! {
+                        biased;
+                        () = keeping => {}
+                        never = serving => match never {},
+                    }
+                });
             }
         }
         Arc::new(replica)
@@ -246,8 +376,13 @@ impl ReplicaRunner for SimReplicaRunner {
         Box::pin(ready(Ok(found.collect())))
     }
 
-    fn output(&self, _workload: &Name, _after: Option<u64>) -> OutputFuture {
-        Box::pin(ready(Ok(None)))
+    fn output(&self, workload: &Name, after: Option<u64>) -> OutputFuture {
+        let truth = self.replicas.truth();
+        let part = truth.output.get(&(self.host, workload.clone())).map(|lines| OutputPart {
+            position: lines.len() as u64,
+            lines: lines.iter().skip(after.unwrap_or(0) as usize).cloned().collect(),
+        });
+        Box::pin(ready(Ok(part)))
     }
 }
 
@@ -264,6 +399,39 @@ impl SimReplicaRunner {
         truth.running.insert((self.host, workload.clone()), replica.clone());
     }
 
+    /// Adds a line to the output of a replica.
+    fn write(&self, workload: &Name, replica: &SimReplica, what: &str) {
+        let line = format!("{} {what}", SimProgram::of(&replica.0.command).version);
+        self.replicas.truth().output.entry((self.host, workload.clone())).or_default().push(line);
+    }
+
+    /// The program's port, which closes with all its connections when this is dropped.
+    async fn serve(self, replica: SimReplica, program: SimProgram) -> Infallible {
+        let Some(port) = program.port else { return pending().await };
+        let body = format!("{} {}", program.version, self.host.0);
+        loop {
+            let network = self.replicas.truth().networks[&self.host].clone();
+            // This fails while the host's node is dead.
+            let listener = network.tcp_listen(SocketAddr::new(self.host.ip(), port));
+            let accepting = async {
+                let mut connections = JoinSet::new();
+                while let Ok(listener) = &listener
+                    && let Ok(tcp) = listener.accept().await
+                {
+                    while connections.try_join_next().is_some() {}
+                    let replica = replica.clone();
+                    connections.spawn(program::answer(tcp, body.clone(), move || replica.defect()));
+                }
+                pending::<()>().await;
+            };
+            tokio::select! {
+                biased;
+                () = replica.0.has_network.notified() => {}
+                () = accepting => {}
+            }
+        }
+    }
+
     /// The keeper's process.
     async fn keep(
         self,
@@ -272,7 +440,7 @@ impl SimReplicaRunner {
         mut keeper: Keeper,
         mut heard: mpsc::UnboundedReceiver<Signal>,
     ) {
-        let (mut due, mut ends) = (self.clock.now(), MonotonicTime::NEVER);
+        let (mut due, mut ends) = (self.clock.now(), replica.crashes_at());
         let (mut effects, mut was_asked) = (Vec::new(), false);
         let (mut kill_timer, mut stands_still, mut kill) = (keeper.killed_at(due), false, None);
         while self.clock.now() < ends {
@@ -298,8 +466,9 @@ impl SimReplicaRunner {
             (kill, kill_timer) = (StopKill::of(before, keeper.phase, now), keeper.killed_at(now));
             for effect in effects.drain(..) {
                 match effect {
+                    Effect::Terminate if replica.defect() == Some(Defect::Hang) => {}
                     Effect::Terminate => {
-                        ends = now.saturating_add(self.replicas.truth().ends_after.unwrap_or(ENDS_AFTER));
+                        ends = ends.min(now.saturating_add(self.replicas.truth().ends_after.unwrap_or(ENDS_AFTER)));
                     }
                     Effect::Kill => {
                         ends = now;
@@ -310,6 +479,7 @@ impl SimReplicaRunner {
             }
             was_asked = keeper.phase > Phase::Running;
         }
+        self.write(&workload, &replica, if was_asked { "stops" } else { "crashes" });
         self.replicas.truth().running.remove(&(self.host, workload));
         if was_asked {
             replica.end(Cause::Kept, None, kill);

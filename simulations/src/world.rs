@@ -224,7 +224,8 @@ impl World {
             let network = network.clone();
             Arc::new(Fenced { inner, network }) as Arc<dyn Observer>
         });
-        let replicas = host.runs_workloads.then(|| Arc::new(self.replicas.on(host.host, host.clock.clone())));
+        let replicas =
+            host.runs_workloads.then(|| Arc::new(self.replicas.on(host.host, host.clock.clone(), network.clone())));
         let ports = Ports {
             clock: Arc::new(host.clock.clone()),
             entropy: Arc::new(SimEntropy::new(entropy_seed)),

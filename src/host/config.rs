@@ -162,10 +162,12 @@ pub struct Health {
 }
 
 /// Workloads on this host.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Workload {
     /// Whether it runs any.
     pub run: bool,
+    /// The only users that they may have, each perhaps with a colon and a further group.
+    pub users: Option<Vec<String>>,
 }
 
 /// Where a value comes from.
@@ -430,7 +432,11 @@ fn config(settings: &[Setting]) -> Config {
             dns_zone: text(settings, "health", "dns_zone").map(str::to_owned),
             dns_name_servers: text(settings, "health", "dns_name_servers").map(str::to_owned),
         },
-        workload: Workload { run: text(settings, "workload", "run") == Some("on") },
+        workload: Workload {
+            run: text(settings, "workload", "run") == Some("on"),
+            users: text(settings, "workload", "users")
+                .map(|list| list.split([',', ' ']).filter(|user| !user.is_empty()).map(str::to_owned).collect()),
+        },
         http: http::read(settings),
         media: media::read(settings),
         alert: alert::read(settings),

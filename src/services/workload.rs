@@ -8,25 +8,33 @@
 //! - [`activation`]: keepers that systemd starts, each as a unit of its own
 //! - `containment`: the ways to hold a replica together
 //! - `first_process`: how a replica's first process comes to be where it belongs
+//! - `init`: what that process does while the replica runs
+//! - `launch`: how the program gets its user (`account`), its variables (`environment_file`) and its [`secret_files`]
+//! - `check`: how the command of a health check runs, and leaves nothing behind
 //! - `kill_timer`: how the kernel stops the replica of a keeper that stands still
 //! - `script`: why the system did not execute a script
-//! - `stop_signal`: how all processes of a replica get their time to stop
-//! - `connection`, `cgroup`, `process`, `output_log`: parts of these
+//! - `connection`, `cgroup`, `process`, `signals`, `output_log`: parts of these
 
+mod account;
 pub mod activation;
 mod cgroup;
+mod check;
 mod connection;
 mod containment;
+mod environment_file;
 mod first_process;
+mod init;
 mod keeper;
 mod kill_timer;
+mod launch;
 pub mod message;
 pub mod output_log;
 mod process;
 pub mod replicas;
 pub mod runner;
 mod script;
-mod stop_signal;
+pub mod secret_files;
+mod signals;
 
 use std::{ffi::OsString, process::ExitCode};
 

@@ -15,7 +15,7 @@ use std::{
 };
 
 use postroad::workload::{
-    message::{ContainmentKind, ReplicaEnd, ReplicaLabel, ReplicaSpec, StartError},
+    message::{ContainmentKind, ProcessSetup, ReplicaEnd, ReplicaLabel, ReplicaSpec, StartError},
     replicas::{Replicas, RunningReplica},
 };
 use postroad_cluster::workload::{
@@ -35,6 +35,8 @@ use tempfile::TempDir;
 use tokio::time::sleep;
 
 use crate::support::{skip::skip, turn};
+
+mod setup;
 
 /// Not measured: ends a wait that would fail anyway.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -125,6 +127,7 @@ impl Host {
             deadline,
             limits: Limits::default(),
             containments: vec![kind],
+            setup: ProcessSetup::default(),
         }
     }
 
@@ -171,7 +174,8 @@ impl Host {
         assert!(left.is_empty(), "{left:?}");
         let files = || fs::read_dir(self.directory()).unwrap().flatten();
         wait_until("only the output is left", || {
-            files().all(|file| file.file_name().to_string_lossy().contains(".log"))
+            let is_empty = |directory: PathBuf| fs::read_dir(directory).is_ok_and(|mut files| files.next().is_none());
+            files().all(|file| file.file_name().to_string_lossy().contains(".log") || is_empty(file.path()))
         })
         .await;
         let directory = self.directory().canonicalize().unwrap();

@@ -27,6 +27,7 @@ mod behind;
 mod clients;
 mod commands;
 mod fleet;
+mod keepers;
 mod outage;
 mod package;
 mod releases;

@@ -12,6 +12,7 @@ use postroad_cluster::{
             keeper::{Deadline, Order, Phase},
         },
         record::ProgramSpec,
+        settings::ProcessSignal,
         view::KILLED,
     },
 };
@@ -56,6 +57,30 @@ pub struct ReplicaStart {
     pub program: ProgramSpec,
     /// How long it may run.
     pub deadline: Deadline,
+    /// The values of the secrets that the program names.
+    pub secrets: Vec<ReplicaSecret>,
+}
+
+/// A secret in the clear, on its way to a replica.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaSecret {
+    pub place: SecretPlace,
+    pub value: Vec<u8>,
+}
+
+impl fmt::Debug for ReplicaSecret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ReplicaSecret").field("place", &self.place).finish_non_exhaustive()
+    }
+}
+
+/// Where a replica finds a secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SecretPlace {
+    /// The name of a file in the replica's own directory of secrets, without a slash.
+    File(String),
+    /// The name of an environment variable.
+    Variable(String),
 }
 
 /// A replica that runs since an earlier run of the node.
@@ -80,7 +105,18 @@ pub trait ReplicaHandle: Send + Sync + fmt::Debug {
 
     /// Completes when nothing of the replica is left and nothing can start in its place.
     fn ended(&self) -> EndFuture;
+
+    /// Runs a health check's command inside the replica, with its user, directory and environment. The check passes if
+    /// the command exits with status 0 within the timeout. Nothing that the command has started is left afterwards.
+    fn check(&self, command: Vec<String>, timeout: Duration) -> OutcomeFuture;
+
+    /// Sends a signal to the replica's program, and not to the processes that the program has started.
+    fn reload(&self, signal: ProcessSignal) -> OutcomeFuture;
 }
+
+/// Whether a request to a replica has succeeded, or else a sentence that says why not. It completes within a bounded
+/// time, also if the replica has stopped. Nothing is requested until the future is polled.
+pub type OutcomeFuture = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 
 /// What a host says of a replica together with all that it has started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -125,6 +161,6 @@ impl StopKill {
 impl fmt::Display for StopKill {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let why = if self.is_timeout { "at the end of its stop timeout" } else { "since its lease ended first" };
-        write!(f, "{KILLED} {:.0} s after SIGTERM, {why}", self.after.as_secs_f64())
+        write!(f, "{KILLED} {:.0} s after its stop signal, {why}", self.after.as_secs_f64())
     }
 }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use postroad_cluster::refusal::Kind;
-use postroad_services::workload::activation::SOCKET_VARIABLE;
+use postroad_services::workload::{activation::SOCKET_VARIABLE, secret_files::RUNTIME_DIRECTORY};
 
 use super::syntax;
 
@@ -244,6 +244,9 @@ StandardInput=socket
 StandardOutput=journal
 User={user}
 UMask=0077
+# This directory stays empty. Each replica mounts its own secrets on it.
+RuntimeDirectory={RUNTIME_DIRECTORY}
+RuntimeDirectoryPreserve=yes
 # The keeper makes a cgroup for the replica, and sets its limits there.
 Delegate=yes
 TasksMax=infinity

@@ -288,8 +288,20 @@ pub const KEYS: &[Key] = &[
         kind: Kind::Choice(&["off", "on"]),
         default: Some("off"),
         example: "on",
-        summary: "Whether this host runs the cluster's workloads, as the user that runs the node.",
+        summary: "Whether this host runs the cluster's workloads. A workload that names no user runs as the \
+                  node's user.",
         reason: "with this on, anyone who administers the cluster can run any program on this host",
+    },
+    Key {
+        section: "workload",
+        name: "users",
+        kind: Kind::Text,
+        default: None,
+        example: "www-data, redis",
+        summary: "The only users that workloads may have on this host, as names or numbers separated by commas. \
+                  USER:GROUP also allows a group that the user is not in. If unset, a node that runs as root allows \
+                  every user. Any other node can give workloads only its own user.",
+        reason: "a node needs root to change users, and the cluster's administrators need not be root on this host",
     },
     http::LISTEN,
     http::LISTEN_TLS,

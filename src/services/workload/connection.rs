@@ -1,6 +1,6 @@
-//! The connection between a node and a keeper: messages as lines, both ways.
+//! The connections between a node, a keeper and the processes that it starts: messages as lines, both ways.
 
-use std::io;
+use std::io::{self, BufRead, Write};
 
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
@@ -29,6 +29,18 @@ pub(super) struct Outgoing(OwnedWriteHalf);
 pub(super) fn split(stream: UnixStream) -> (Incoming, Outgoing) {
     let (read, write) = stream.into_split();
     (Incoming(BufReader::new(read).lines()), Outgoing(write))
+}
+
+/// Sends a message, and waits until there is room for it.
+pub(super) fn say(mut to: impl Write, message: &impl Serialize) -> io::Result<()> {
+    to.write_all(line(message).as_bytes())
+}
+
+/// Waits for what the other side says, or for its end.
+pub(super) fn hear<T: DeserializeOwned>(from: &mut impl BufRead) -> io::Result<T> {
+    let mut line = String::new();
+    from.read_line(&mut line)?;
+    read(&line).ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
 }
 
 impl Incoming {

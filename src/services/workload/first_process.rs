@@ -7,43 +7,43 @@
 //! |---|---|
 //! | which process will execute the program | the [`ReplicaSpec`], once no other process stands between them |
 //! | that all is ready | go |
-//! | nothing, and closes the connection: the program runs | |
+//! | whether the program was executed | the node's requests, which `init` answers |
 //!
-//! Instead of each it may say an error, and stops.
+//! Instead of the first two it may say an error, and stops.
 
 use std::{
     fs,
-    io::{self, BufRead, BufReader, PipeWriter, Write},
-    net::Shutdown,
+    io::{self, BufReader, PipeWriter},
     os::{
         fd::{AsFd, OwnedFd},
         unix::net::UnixStream,
     },
-    path::Path,
-    process::{Command, ExitCode, Stdio},
+    process::{Command, ExitCode},
     time::Duration,
 };
 
+use postroad_cluster::workload::settings::ProcessSignal;
 use rustix::{
     fs::Mode,
-    io::Errno,
     mount::{MountFlags, MountPropagationFlags, mount, mount_change},
     process::{
-        Pid, Resource, Rlimit, Signal, WaitOptions, WaitStatus, getegid, geteuid, getrlimit, kill_process,
-        set_parent_process_death_signal, setrlimit, umask, wait,
+        Pid, Resource, Rlimit, Signal, getegid, geteuid, getrlimit, kill_process, set_parent_process_death_signal,
+        setrlimit, umask,
     },
     thread::{
         CapabilitySet, CapabilitySets, UnshareFlags, capabilities, clear_ambient_capability_set,
-        configure_capability_in_ambient_set, disable_transparent_huge_pages, set_capabilities,
+        configure_capability_in_ambient_set, set_capabilities,
     },
 };
-use serde::{Serialize, de::DeserializeOwned};
+use serde::de::DeserializeOwned;
 
 use super::{
-    message::{ReplicaSpec, line, read},
-    process::{KEEPER, OWN_PROGRAM},
-    script,
-    stop_signal::StopSignal,
+    check,
+    connection::{hear, say},
+    init, launch,
+    message::ReplicaSpec,
+    process::{KEEPER, OWN_PROGRAM, reap},
+    signals::{stop_ignoring, system_signal},
 };
 
 /// How long it may take to prepare a replica. It takes milliseconds; a host that needs longer has other troubles.
@@ -89,7 +89,7 @@ impl FirstProcess {
         self.pid
     }
 
-    /// Has it execute the program. Why that failed comes back on the stream, or else its end.
+    /// Has it execute the program. Its [`FirstReport`](super::message::FirstReport)s come back on the stream.
     pub(super) fn execute(&self) -> io::Result<UnixStream> {
         say(&self.stream, &())?;
         self.stream.try_clone()
@@ -109,32 +109,12 @@ impl FirstProcess {
 
     /// Takes dead children off the kernel's list; whether the keeper has no child any more.
     pub(super) fn reap(&mut self) -> bool {
-        loop {
-            match wait(WaitOptions::NOHANG) {
-                Ok(Some((pid, status))) if pid == self.pid => self.status = Some(exit_status(status)),
-                Ok(Some(_)) | Err(Errno::INTR) => {}
-                Ok(None) => return false,
-                Err(error) => return error == Errno::CHILD,
+        reap(|pid, status| {
+            if pid == self.pid {
+                self.status = Some(status);
             }
-        }
+        })
     }
-}
-
-/// As shells have it.
-fn exit_status(status: WaitStatus) -> u8 {
-    let signal = || status.terminating_signal().map(|signal| 128 + signal);
-    status.exit_status().or_else(signal).and_then(|status| status.try_into().ok()).unwrap_or(u8::MAX)
-}
-
-fn say(mut to: &UnixStream, message: &impl Serialize) -> io::Result<()> {
-    to.write_all(line(message).as_bytes())
-}
-
-/// What the other side says, or that it has gone.
-fn hear<T: DeserializeOwned>(from: &mut impl BufRead) -> io::Result<T> {
-    let mut line = String::new();
-    from.read_line(&mut line)?;
-    read(&line).ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
 }
 
 /// What the first process says to the keeper's last message.
@@ -142,12 +122,14 @@ fn answer<T: DeserializeOwned>(stream: &UnixStream) -> io::Result<T> {
     hear::<Result<T, String>>(&mut BufReader::new(stream))?.map_err(io::Error::other)
 }
 
-/// The first process itself, or the one that starts it.
+/// The first process itself, the one that starts it, or one that it starts.
 pub(super) fn run(part: &str) -> ExitCode {
     let Ok(keeper) = io::stdin().as_fd().try_clone_to_owned().map(UnixStream::from) else { return ExitCode::FAILURE };
     let result = match part {
         ENTER => enter(&keeper),
-        INIT => own_proc().and_then(|()| init(&keeper)),
+        INIT => own_proc().and_then(|()| run_replica(&keeper)),
+        launch::PART => launch::run(&keeper),
+        check::PART => check::run(&keeper),
         _ => Err(io::Error::other("only a keeper starts this")),
     };
     result.map_or_else(
@@ -171,6 +153,8 @@ fn enter(keeper: &UnixStream) -> io::Result<u8> {
     if unshare(UnshareFlags::NEWPID).is_err() {
         enter_as_user()?;
     }
+    // `nohup` has the node ignore SIGHUP, and a shell's `&` has it ignore SIGINT and SIGQUIT.
+    stop_ignoring(&ProcessSignal::ALL.map(system_signal))?;
     let init = Command::new(OWN_PROGRAM).args([KEEPER, INIT]).spawn()?;
     say(keeper, &Ok::<_, String>(init.id()))?;
     Ok(0)
@@ -217,40 +201,20 @@ fn own_proc() -> io::Result<()> {
     })
 }
 
-/// Runs the replica until its program stops. Then this process stops, and the kernel kills all others of the namespace.
-fn init(keeper: &UnixStream) -> io::Result<u8> {
-    let mut command = wait_for_start(keeper)?;
-    let replica = command.spawn().map_err(|error| script::explain(Path::new(command.get_program()), error))?;
-    let stop = StopSignal::keep()?;
-    keeper.shutdown(Shutdown::Both)?;
-    loop {
-        match wait(WaitOptions::empty()) {
-            Ok(Some((pid, status))) if pid.as_raw_nonzero().get().cast_unsigned() == replica.id() => {
-                stop.wait_for_others();
-                return Ok(exit_status(status));
-            }
-            Ok(_) | Err(Errno::INTR) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-}
-
-/// Completes when the keeper says go. From then on the kernel kills this process when the keeper stops.
-fn wait_for_start(keeper: &UnixStream) -> io::Result<Command> {
+/// Runs the replica when the keeper says go, until its program stops. Then this process stops, and the kernel kills all
+/// others of the namespace. The kernel also kills this process when the keeper stops.
+fn run_replica(keeper: &UnixStream) -> io::Result<u8> {
     let mut from_keeper = BufReader::new(keeper);
     let replica: ReplicaSpec = hear(&mut from_keeper)?;
     set_parent_process_death_signal(Some(Signal::KILL))?;
     shed_inheritance()?;
-    let mut command = Command::new(&replica.program);
-    command.args(&replica.arguments).env_clear().envs(&replica.environment).current_dir("/").stdin(Stdio::null());
     say(keeper, &Ok::<(), String>(()))?;
     hear::<()>(&mut from_keeper)?;
-    Ok(command)
+    init::run(&replica, keeper, from_keeper)
 }
 
 /// Gives up what is meant for the node and not for replicas.
 fn shed_inheritance() -> io::Result<()> {
-    disable_transparent_huge_pages(false)?;
     clear_ambient_capability_set()?;
     umask(Mode::WGRP | Mode::WOTH);
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);

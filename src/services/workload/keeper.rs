@@ -12,14 +12,12 @@ use std::{
         fd::AsFd,
         unix::{fs::PermissionsExt, net::UnixStream as StdUnixStream},
     },
-    path::Path,
-    pin::pin,
     process::ExitCode,
     time::Duration,
 };
 
 use postroad_actors::ports::replica::StopKill;
-use postroad_cluster::workload::lease::keeper::{Deadline, Effect, Event, Keeper, Order, Phase};
+use postroad_cluster::workload::lease::keeper::{Deadline, Effect, Event, Keeper, Phase};
 use postroad_core::{
     behavior::{Behavior, Turn},
     time::{Clock, Timer},
@@ -27,7 +25,6 @@ use postroad_core::{
 use postroad_host::system::clock::BootClock;
 use rustix::process::{Signal, getpid, set_child_subreaper, setsid};
 use tokio::{
-    io::AsyncReadExt,
     net::{UnixListener, UnixStream},
     runtime, select,
     signal::unix::{Signal as SignalStream, SignalKind, signal},
@@ -40,11 +37,12 @@ use super::{
     containment::Containment,
     kill_timer::KillTimer,
     message::{
-        ContainmentKind, KeeperRecord, ReplicaEnd, ReplicaLabel, ReplicaSpec, Report, StartError, line, output_file,
-        read,
+        Answer, ContainmentKind, FirstReport, FromNode, KeeperRecord, ReplicaEnd, ReplicaLabel, ReplicaSpec, Report,
+        Request, StartError, line, output_file,
     },
     output_log,
     process::{ProcessIdentity, boot, signal_descendants},
+    signals::system_signal,
 };
 
 /// How long the last output of a replica may take to reach its file. Nobody waits for that but the file's readers.
@@ -80,14 +78,14 @@ async fn serve() -> io::Result<()> {
     activation::enter_directory(&node)?;
     let mut order = String::new();
     io::BufReader::new(&node).read_line(&mut order)?;
-    let mut spec: ReplicaSpec = read(&order).ok_or(io::ErrorKind::InvalidData)?;
+    let spec = ReplicaSpec::from_line(&order).ok_or(io::ErrorKind::InvalidData)?;
     node.set_nonblocking(true)?;
     let mut node = split(UnixStream::from_std(node)?);
     let (output, log) = io::pipe()?;
     let written = output_log::write_to(&output_file(&spec.label.policy), output)?;
     let mut kill_timer = KillTimer::new()?;
 
-    let end = keep(&mut spec, &mut node, log, &mut kill_timer).await.unwrap_or_else(ReplicaEnd::NotStarted);
+    let end = keep(&spec, &mut node, log, &mut kill_timer).await.unwrap_or_else(ReplicaEnd::NotStarted);
     // Without a node there is nobody to tell.
     let _ = node.1.send(&Report::Gone(end));
 
@@ -101,7 +99,7 @@ async fn serve() -> io::Result<()> {
 
 /// Runs the replica until it is proved gone.
 async fn keep(
-    spec: &mut ReplicaSpec,
+    spec: &ReplicaSpec,
     node: &mut Node,
     log: PipeWriter,
     kill_timer: &mut KillTimer,
@@ -110,7 +108,6 @@ async fn keep(
     let signals = (signal(SignalKind::child())?, signal(SignalKind::terminate())?);
     set_child_subreaper(Some(getpid())).map_err(io::Error::from)?;
     let keeper = ProcessIdentity::of(getpid())?;
-    spec.environment.insert("POSTROAD_EPOCH".to_owned(), spec.label.epoch.0.to_string());
 
     let (kind, mut containment) = contain(spec, &log)?;
     drop(log);
@@ -121,9 +118,11 @@ async fn keep(
     match started {
         Ok(((record, listener), (keeper, first))) => {
             let timer = clock.sleep_until(keeper.deadline.ends_from());
+            let stop_signal = system_signal(spec.setup.settings.stop_signal.unwrap_or_default());
+            let (is_running, end) = (false, None);
             let watch =
-                Watch { keeper, containment, record, node, clock, timer, kill_timer, is_running: false, end: None };
-            Ok(watch.run(&spec.program, listener, first, signals).await)
+                Watch { keeper, containment, record, node, clock, timer, kill_timer, stop_signal, is_running, end };
+            Ok(watch.run(listener, first, signals).await)
         }
         Err(error) => {
             while !containment.is_gone() {
@@ -162,6 +161,7 @@ fn remember(
         containment: kind,
         group: containment.group.as_ref().map(|group| group.path().to_owned()),
         limits: containment.limits,
+        takes_requests: true,
     };
     let listener = UnixListener::bind(label.socket_file())?;
     fs::set_permissions(label.socket_file(), Permissions::from_mode(0o600))?;
@@ -190,13 +190,6 @@ fn start(
     Ok((keeper, UnixStream::from_std(first)?))
 }
 
-/// Why the program was not executed; nothing if it was.
-async fn execution_error(mut first: UnixStream) -> Option<String> {
-    let mut error = String::new();
-    let _ = first.read_to_string(&mut error).await;
-    read::<Result<(), String>>(&error)?.err()
-}
-
 /// A replica that was told to start, until it is proved gone.
 struct Watch<'a> {
     keeper: Keeper,
@@ -207,6 +200,7 @@ struct Watch<'a> {
     clock: BootClock,
     timer: Timer,
     kill_timer: &'a mut KillTimer,
+    stop_signal: Signal,
     /// Whether its program was executed.
     is_running: bool,
     /// Why it stops, once that is so.
@@ -216,29 +210,28 @@ struct Watch<'a> {
 impl Watch<'_> {
     async fn run(
         mut self,
-        program: &Path,
         listener: UnixListener,
         first: UnixStream,
         (mut children, mut terminated): (SignalStream, SignalStream),
     ) -> ReplicaEnd {
-        let mut execution = pin!(execution_error(first));
-        let mut is_executed = false;
+        let (mut reports, requests) = split(first);
+        let mut has_first = true;
         while self.keeper.phase != Phase::Gone {
             let event = select! {
                 biased;
                 () = &mut self.timer => Event::Timer,
-                error = &mut execution, if !is_executed => {
-                    is_executed = true;
-                    self.is_running = error.is_none();
-                    self.report_running();
-                    // Its first process stops by itself then.
-                    let program = program.to_owned();
-                    self.end = error.map(|error| ReplicaEnd::NotStarted(StartError::NotExecuted { program, error }));
-                    continue;
+                report = reports.next::<FirstReport>(), if has_first => {
+                    has_first = report.is_some();
+                    self.on_first(report);
+                    if has_first || self.containment.first.status().is_none() {
+                        continue;
+                    }
+                    Event::Kill
                 }
                 _ = children.recv() => {
                     self.containment.first.reap();
-                    if self.containment.first.status().is_none() {
+                    // What it has said before its exit is read first. Its connection has ended with it.
+                    if has_first || self.containment.first.status().is_none() {
                         continue;
                     }
                     Event::Kill
@@ -251,11 +244,44 @@ impl Watch<'_> {
                     self.report_running();
                     continue;
                 }
-                Some(order) = self.node.0.next::<Order>() => order.into(),
+                Some(said) = self.node.0.next::<FromNode>() => match said {
+                    FromNode::Order(order) => order.into(),
+                    FromNode::Request(request) => {
+                        self.pass_on(&request, &requests);
+                        continue;
+                    }
+                },
             };
             self.on(event);
         }
         self.end.unwrap_or(ReplicaEnd::Expired)
+    }
+
+    /// Takes what the first process says, or the end of its connection.
+    fn on_first(&mut self, report: Option<FirstReport>) {
+        match report {
+            // The first process stops by itself then.
+            Some(FirstReport::Started(Err(error))) => self.end = Some(ReplicaEnd::NotStarted(error)),
+            Some(FirstReport::Answer(answer)) => self.answer(answer),
+            None if self.is_running || matches!(self.end, Some(ReplicaEnd::NotStarted(_))) => {}
+            // If it was killed before it could report, its exit status tells the node why.
+            Some(FirstReport::Started(Ok(()))) | None => {
+                self.is_running = true;
+                self.report_running();
+            }
+        }
+    }
+
+    fn pass_on(&self, request: &Request, first: &Outgoing) {
+        if let Err(error) = first.send(request) {
+            let outcome = Err(format!("the replica takes no requests: {error}"));
+            self.answer(Answer { request: request.request, outcome });
+        }
+    }
+
+    fn answer(&self, answer: Answer) {
+        // A node that has stopped waits for no answer.
+        let _ = self.node.1.send(&Report::Answer(answer));
     }
 
     fn report_running(&self) {
@@ -286,7 +312,7 @@ impl Watch<'_> {
         }
         for effect in effects {
             match effect {
-                Effect::Terminate => signal_descendants(Signal::TERM),
+                Effect::Terminate => signal_descendants(self.stop_signal),
                 Effect::Kill => {
                     self.containment.kill();
                     if self.containment.is_gone() {

@@ -1,20 +1,27 @@
 //! What a node and a keeper tell each other: lines of JSON. After an update the node speaks to keepers of the release
 //! before, so fields are only added, and each new one needs a default.
 
-use std::{collections::BTreeMap, fmt, io, path::PathBuf};
+use std::{collections::BTreeMap, fmt, io, path::PathBuf, time::Duration};
 
-use postroad_actors::ports::replica::StopKill;
+use postroad_actors::ports::replica::{ReplicaSecret, StopKill};
 use postroad_cluster::{
     id::Name,
     workload::{
-        lease::{Epoch, keeper::Deadline},
+        lease::{
+            Epoch,
+            keeper::{Deadline, Order},
+        },
         record::Limits,
+        settings::{ProcessSettings, ProcessSignal},
     },
 };
 use postroad_host::output::errors::Failure;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::process::ProcessIdentity;
+
+/// The variable that tells a replica its epoch (AV-52).
+pub(super) const EPOCH_VARIABLE: &str = "POSTROAD_EPOCH";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaLabel {
@@ -92,7 +99,7 @@ pub struct ReplicaSpec {
     /// The program. The replica lasts as long as this one runs, whatever else it starts.
     pub program: PathBuf,
     pub arguments: Vec<String>,
-    /// Its whole environment, to which `POSTROAD_EPOCH` is added (AV-52). Nothing of the node's own is passed on.
+    /// Its environment, to which its epoch and its setup add variables. Nothing of the node's own is passed on.
     pub environment: BTreeMap<String, String>,
     /// How long it may run.
     pub deadline: Deadline,
@@ -100,6 +107,71 @@ pub struct ReplicaSpec {
     pub limits: Limits,
     /// The acceptable ways to contain the replica. The first that this host allows is used.
     pub containments: Vec<ContainmentKind>,
+    #[serde(default)]
+    pub setup: ProcessSetup,
+}
+
+/// What the replica's process gets besides its command and its variables.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ProcessSetup {
+    pub settings: ProcessSettings,
+    pub secrets: Vec<ReplicaSecret>,
+    /// The host's `workload.users`. Without it, every user is allowed that the node can change to.
+    pub allowed_users: Option<Vec<String>>,
+}
+
+/// A start that a keeper of release 0.1.0 cannot read. systemd starts keepers from the program on disk, which may be
+/// older than the node. Such a keeper would ignore the setup, and run the replica as the node's user.
+#[derive(Serialize, Deserialize)]
+enum Start<T> {
+    WithSetup(T),
+}
+
+impl ReplicaSpec {
+    /// The first line that a keeper gets.
+    pub(super) fn to_line(&self) -> String {
+        if self.setup == ProcessSetup::default() { line(self) } else { line(&Start::WithSetup(self)) }
+    }
+
+    pub(super) fn from_line(line: &str) -> Option<Self> {
+        read::<Start<Self>>(line).map(|Start::WithSetup(spec)| spec).or_else(|| read(line))
+    }
+}
+
+/// What a node says while the replica runs.
+#[derive(Debug, Deserialize)]
+#[serde(untagged)]
+pub(super) enum FromNode {
+    Order(Order),
+    Request(Request),
+}
+
+/// Something that the keeper passes on to the replica's first process.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Request {
+    /// A number, which the answer repeats.
+    pub(super) request: u64,
+    pub(super) action: Action,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Action {
+    Check { command: Vec<String>, timeout: Duration },
+    Reload(ProcessSignal),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Answer {
+    pub(super) request: u64,
+    pub(super) outcome: Result<(), String>,
+}
+
+/// What a replica's first process tells the keeper, once it was told to start the program.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum FirstReport {
+    Started(Result<(), StartError>),
+    Answer(Answer),
 }
 
 /// What a keeper says.
@@ -111,6 +183,8 @@ pub(super) enum Report {
     Replaced,
     /// Nothing of it is left, and nothing can start in its place.
     Gone(ReplicaEnd),
+    /// What has become of a request.
+    Answer(Answer),
 }
 
 /// Why a replica is gone.
@@ -158,21 +232,27 @@ pub enum StartError {
         /// What was found.
         error: String,
     },
+    /// This host cannot give it its user, directory, environment file or secrets.
+    NotSetUp { error: String, hint: String },
 }
 
 impl StartError {
+    pub(super) fn not_set_up(error: String, hint: &str) -> Self {
+        Self::NotSetUp { error, hint: hint.to_owned() }
+    }
+
     /// A stable code.
     pub const fn code(&self) -> &'static str {
         match self {
             Self::TooLate => "COPY_TOO_LATE",
-            Self::NotExecuted { .. } => "COPY_NOT_EXECUTED",
+            Self::NotExecuted { .. } | Self::NotSetUp { .. } => "COPY_NOT_EXECUTED",
             Self::NotContained { .. } => "COPY_NOT_CONTAINED",
             Self::NoKeeper { .. } => "COPY_NO_KEEPER",
         }
     }
 
     /// What to do about it.
-    pub fn hint(&self) -> &'static str {
+    pub fn hint(&self) -> &str {
         match self {
             Self::TooLate => "No action is needed: the replica starts with the next lease",
             Self::NotExecuted { error, .. } if error.starts_with(super::script::FILE_EXISTS) => {
@@ -181,6 +261,7 @@ impl StartError {
             Self::NotExecuted { .. } => "Check the workload's command, and that the file is there and executable",
             Self::NotContained { .. } => "Run the node as root, or allow what this host has refused",
             Self::NoKeeper { .. } => "Check the memory, the disk and the number of processes of this host",
+            Self::NotSetUp { hint, .. } => hint,
         }
     }
 }
@@ -195,6 +276,7 @@ impl fmt::Display for StartError {
                 tried.iter().try_for_each(|(kind, error)| write!(f, "; {kind}: {error}"))
             }
             Self::NoKeeper { error } => write!(f, "the replica's keeper did not start it: {error}"),
+            Self::NotSetUp { error, .. } => f.write_str(error),
         }
     }
 }
@@ -226,6 +308,9 @@ pub struct KeeperRecord {
     pub(super) group: Option<PathBuf>,
     /// Those in force.
     pub(super) limits: Limits,
+    /// Keepers of release 0.1.0 ignore every [`Request`].
+    #[serde(default)]
+    pub(super) takes_requests: bool,
 }
 
 /// A message as a line.
@@ -238,4 +323,44 @@ pub(super) fn line(message: &impl Serialize) -> String {
 /// A line as a message; nothing if a newer release has sent what this one does not know.
 pub(super) fn read<T: DeserializeOwned>(line: &str) -> Option<T> {
     serde_json::from_str(line).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use postroad_actors::ports::replica::SecretPlace;
+    use postroad_core::time::MonotonicTime;
+
+    use super::*;
+
+    const DEADLINE: Deadline = Deadline { until: MonotonicTime::NEVER, grace: Duration::ZERO, kill: Duration::ZERO };
+
+    #[test]
+    fn an_older_keeper_starts_only_a_replica_without_a_setup() {
+        let mut spec = ReplicaSpec {
+            label: ReplicaLabel { policy: "api".parse().unwrap(), epoch: Epoch(1) },
+            program: "/srv/api".into(),
+            arguments: Vec::new(),
+            environment: BTreeMap::new(),
+            deadline: DEADLINE,
+            limits: Limits::default(),
+            containments: Vec::new(),
+            setup: ProcessSetup::default(),
+        };
+        assert_eq!(read::<ReplicaSpec>(&spec.to_line()).as_ref(), Some(&spec));
+        assert_eq!(ReplicaSpec::from_line(&spec.to_line()).as_ref(), Some(&spec));
+        spec.setup.secrets.push(ReplicaSecret { place: SecretPlace::File("key".to_owned()), value: vec![201, 202] });
+        assert_eq!(read::<ReplicaSpec>(&spec.to_line()), None);
+        assert_eq!(ReplicaSpec::from_line(&spec.to_line()).as_ref(), Some(&spec));
+        assert!(!format!("{spec:?}").contains("201"), "{spec:?}");
+    }
+
+    #[test]
+    fn orders_keep_their_form_beside_requests() {
+        for order in [Order::Extend(DEADLINE), Order::Stop, Order::Release, Order::StopTimeout(Duration::MAX)] {
+            assert!(matches!(read(&line(&order)), Some(FromNode::Order(found)) if found == order), "{order:?}");
+        }
+        let request = line(&Request { request: u64::MAX, action: Action::Reload(ProcessSignal::Hup) });
+        assert!(matches!(read(&request), Some(FromNode::Request(Request { request: u64::MAX, .. }))));
+        assert_eq!(read::<Order>(&request), None, "an older keeper ignores it");
+    }
 }

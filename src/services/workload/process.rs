@@ -3,7 +3,12 @@
 
 use std::{fs, io};
 
-use rustix::process::{Pid, PidfdFlags, Signal, getpid, kill_process, pidfd_open, pidfd_send_signal};
+use rustix::{
+    io::Errno,
+    process::{
+        Pid, PidfdFlags, Signal, WaitOptions, WaitStatus, getpid, kill_process, pidfd_open, pidfd_send_signal, wait,
+    },
+};
 use serde::{Deserialize, Serialize};
 
 /// This program, also after an update has replaced its file.
@@ -84,6 +89,25 @@ pub(super) fn signal_descendants(signal: Signal) {
         // It may stop at this moment.
         let _ = kill_process(pid, signal);
     }
+}
+
+/// Takes dead children off the kernel's list, and tells `on_exit` each one's exit status. Returns whether this process
+/// has no child any more.
+pub(super) fn reap(mut on_exit: impl FnMut(Pid, u8)) -> bool {
+    loop {
+        match wait(WaitOptions::NOHANG) {
+            Ok(Some((pid, status))) => on_exit(pid, exit_status(status)),
+            Err(Errno::INTR) => {}
+            Ok(None) => return false,
+            Err(error) => return error == Errno::CHILD,
+        }
+    }
+}
+
+/// As shells have it.
+fn exit_status(status: WaitStatus) -> u8 {
+    let signal = || status.terminating_signal().map(|signal| 128 + signal);
+    status.exit_status().or_else(signal).and_then(|status| status.try_into().ok()).unwrap_or(u8::MAX)
 }
 
 /// Which boot of the host this is.

@@ -6,18 +6,19 @@ use std::{
     io,
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
+    sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
 use postroad_cluster::{
     id::Name,
-    workload::{lease::keeper::Order, record::Limits},
+    workload::{lease::keeper::Order, record::Limits, settings::ProcessSignal},
 };
 use postroad_host::api::socket::connect;
 use tokio::{
     io::AsyncWriteExt,
     net::UnixStream,
-    sync::watch,
+    sync::{broadcast, watch},
     time::{sleep, timeout},
 };
 
@@ -26,7 +27,8 @@ use super::{
     cgroup::Cgroup,
     connection::{Incoming, Outgoing, split},
     message::{
-        self, ContainmentKind, KeeperRecord, ReplicaEnd, ReplicaLabel, ReplicaSpec, Report, StartError, line, read,
+        self, Action, Answer, ContainmentKind, KeeperRecord, ReplicaEnd, ReplicaLabel, ReplicaSpec, Report, Request,
+        StartError, read,
     },
     process::boot,
 };
@@ -37,6 +39,16 @@ const ANSWER_MAX: Duration = Duration::from_secs(10);
 
 /// How often what a dead keeper has left is killed, until it is gone.
 const KILL_AGAIN: Duration = Duration::from_millis(10);
+
+/// How long after its timeout the answer to a check may come. Its command has to be killed first, also on a
+/// busy host.
+const CHECK_ANSWER_MAX: Duration = Duration::from_secs(5);
+
+/// Answers that wait to be read. A node has one check and one reload under way for a replica.
+const ANSWERS_MAX: usize = 16;
+
+/// What a request to a replica fails with once the replica is gone.
+pub(super) const STOPPED: &str = "the replica has stopped";
 
 /// Where replicas are, in the data directory.
 const DIRECTORY: &str = "workloads";
@@ -64,6 +76,7 @@ pub struct Replicas {
 pub struct RunningReplica {
     record: KeeperRecord,
     orders: Outgoing,
+    answers: broadcast::Receiver<Answer>,
     end: watch::Receiver<Option<ReplicaEnd>>,
 }
 
@@ -96,7 +109,7 @@ impl Replicas {
         let (mut stream, child) = activation::start_keeper(&self.program, &self.directory).await?;
         let answer = async move {
             // A keeper that has stopped instead sends no report either.
-            let _ = stream.write_all(line(spec).as_bytes()).await;
+            let _ = stream.write_all(spec.to_line().as_bytes()).await;
             let (mut reports, orders) = split(stream);
             (reports.next().await, reports, orders)
         };
@@ -159,12 +172,14 @@ impl Replicas {
     /// Waits for the replica's end in the background.
     fn watch(&self, record: KeeperRecord, mut reports: Incoming, orders: Outgoing) -> RunningReplica {
         let (ended, end) = watch::channel(None);
+        let (answered, answers) = broadcast::channel(ANSWERS_MAX);
         let (directory, kept) = (self.directory.clone(), record.clone());
         tokio::spawn(async move {
             let end = loop {
                 match reports.next().await {
                     Some(Report::Gone(end)) => break end,
                     Some(Report::Running(_)) => {}
+                    Some(Report::Answer(answer)) => drop(answered.send(answer)),
                     Some(Report::Replaced) => return,
                     None => {
                         end_remains(&kept, &directory).await;
@@ -174,7 +189,7 @@ impl Replicas {
             };
             ended.send_replace(Some(end));
         });
-        RunningReplica { record, orders, end }
+        RunningReplica { record, orders, answers, end }
     }
 }
 
@@ -205,6 +220,44 @@ impl RunningReplica {
     /// When the keeper has stopped, or hangs. The replica stops all the same: by its deadline at the latest.
     pub fn order(&self, order: Order) -> io::Result<()> {
         self.orders.send(&order)
+    }
+
+    /// Runs the command of a health check inside the replica.
+    ///
+    /// # Errors
+    /// Why the check has failed, as a sentence.
+    pub async fn check(&self, command: Vec<String>, timeout: Duration) -> Result<(), String> {
+        self.request(Action::Check { command, timeout }, timeout.saturating_add(CHECK_ANSWER_MAX)).await
+    }
+
+    /// Sends a signal to the replica's program.
+    ///
+    /// # Errors
+    /// Why the program has not got it, as a sentence.
+    pub async fn reload(&self, signal: ProcessSignal) -> Result<(), String> {
+        self.request(Action::Reload(signal), ANSWER_MAX).await
+    }
+
+    async fn request(&self, action: Action, within: Duration) -> Result<(), String> {
+        static REQUESTS: AtomicU64 = AtomicU64::new(0);
+        if !self.record.takes_requests {
+            return Err("an earlier release has started the replica, so it must be restarted first".to_owned());
+        }
+        // With the process's number, so that a late answer to the node's last run matches no request of this one.
+        let request = (u64::from(std::process::id()) << 40) + REQUESTS.fetch_add(1, Ordering::Relaxed);
+        let mut answers = self.answers.resubscribe();
+        self.orders.send(&Request { request, action }).map_err(|_| "its keeper takes no requests".to_owned())?;
+        let answer = async {
+            loop {
+                match answers.recv().await {
+                    Ok(answer) if answer.request == request => return answer.outcome,
+                    Ok(_) | Err(broadcast::error::RecvError::Lagged(_)) => {}
+                    Err(broadcast::error::RecvError::Closed) => return Err(STOPPED.to_owned()),
+                }
+            }
+        };
+        let late = |_| Err(format!("the replica has not answered within {} s", within.as_secs_f64()));
+        timeout(within, answer).await.unwrap_or_else(late)
     }
 
     /// Completes when it is proved that nothing of the replica is left and nothing can start in its place, with the

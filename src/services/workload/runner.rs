@@ -1,15 +1,17 @@
 //! The node's port for replicas, over the keepers of this host.
 
-use std::{io, path::Path, sync::Arc};
+use std::{io, path::Path, sync::Arc, time::Duration};
 
 use postroad_actors::ports::replica::{
-    self, EndFuture, FindFuture, FoundReplica, HostUsage, OutputFuture, ReplicaHandle, ReplicaRunner, ReplicaStart,
+    self, EndFuture, FindFuture, FoundReplica, HostUsage, OutcomeFuture, OutputFuture, ReplicaHandle, ReplicaRunner,
+    ReplicaStart,
 };
 use postroad_cluster::{
     id::Name,
     workload::{
         lease::{claimant::Cause, keeper::Order},
         record::Limits,
+        settings::ProcessSignal,
     },
 };
 use postroad_host::output::errors::Failure;
@@ -18,9 +20,9 @@ use tokio::sync::{mpsc, watch};
 use super::{
     OWN_PROGRAM,
     cgroup::Cgroup,
-    message::{ContainmentKind, ReplicaEnd, ReplicaLabel, ReplicaSpec, StartError},
+    message::{ContainmentKind, ProcessSetup, ReplicaEnd, ReplicaLabel, ReplicaSpec, StartError},
     output_log,
-    replicas::{Replicas, RunningReplica},
+    replicas::{Replicas, RunningReplica, STOPPED},
 };
 
 /// Orders that wait until a replica has started. Renewals come twice a second, and a keeper that takes longer than some
@@ -35,6 +37,7 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 pub struct SystemReplicaRunner {
     replicas: Replicas,
     is_host: bool,
+    allowed_users: Option<Vec<String>>,
 }
 
 /// A replica that is being started, or runs.
@@ -48,6 +51,8 @@ struct SystemReplica {
 struct ReplicaState {
     gap: Option<String>,
     group: Option<Arc<Cgroup>>,
+    /// From its start to its end.
+    running: Option<Arc<RunningReplica>>,
     end: Option<replica::ReplicaEnd>,
 }
 
@@ -62,11 +67,17 @@ impl SystemReplicaRunner {
                 format!("could not make the directory for replicas of workloads in {}: {error}", data.display());
             Failure::failed("COPIES", message).hint("Check its owner and the disk")
         });
-        opened.map(|replicas| Self { replicas, is_host })
+        opened.map(|replicas| Self { replicas, is_host, allowed_users: None })
+    }
+
+    /// Starts only replicas whose user is among these, which are the host's `workload.users`.
+    #[must_use]
+    pub fn allowing(self, allowed_users: Option<Vec<String>>) -> Self {
+        Self { allowed_users, ..self }
     }
 }
 
-fn spec(start: ReplicaStart) -> ReplicaSpec {
+fn spec(start: ReplicaStart, allowed_users: Option<Vec<String>>) -> ReplicaSpec {
     let mut command = start.program.command.into_iter();
     let mut environment = start.program.environment;
     environment.entry("PATH".to_owned()).or_insert_with(|| PATH.to_owned());
@@ -78,6 +89,7 @@ fn spec(start: ReplicaStart) -> ReplicaSpec {
         deadline: start.deadline,
         limits: start.program.limits,
         containments: ContainmentKind::ALL.to_vec(),
+        setup: ProcessSetup { settings: start.program.settings, secrets: start.secrets, allowed_users },
     }
 }
 
@@ -101,7 +113,9 @@ impl SystemReplica {
             let end = match starting.await {
                 Err(error) => ReplicaEnd::NotStarted(error),
                 Ok(replica) => {
+                    let replica = Arc::new(replica);
                     seen.send_modify(|state| {
+                        state.running = Some(Arc::clone(&replica));
                         (state.gap, state.group) = (gap(&replica, limits), replica.group().map(Arc::new));
                     });
                     loop {
@@ -116,10 +130,16 @@ impl SystemReplica {
                     }
                 }
             };
-            seen.send_modify(|state| state.end = Some(end.into()));
+            seen.send_modify(|state| (state.running, state.end) = (None, Some(end.into())));
         });
         Self { orders, state }
     }
+}
+
+/// The replica, once it has started.
+async fn running(mut state: watch::Receiver<ReplicaState>) -> Result<Arc<RunningReplica>, String> {
+    let known = state.wait_for(|state| state.running.is_some() || state.end.is_some()).await;
+    known.ok().and_then(|state| state.running.clone()).ok_or_else(|| STOPPED.to_owned())
 }
 
 impl From<ReplicaEnd> for replica::ReplicaEnd {
@@ -166,6 +186,16 @@ impl ReplicaHandle for SystemReplica {
             }
         })
     }
+
+    fn check(&self, command: Vec<String>, timeout: Duration) -> OutcomeFuture {
+        let state = self.state.clone();
+        Box::pin(async move { running(state).await?.check(command, timeout).await })
+    }
+
+    fn reload(&self, signal: ProcessSignal) -> OutcomeFuture {
+        let state = self.state.clone();
+        Box::pin(async move { running(state).await?.reload(signal).await })
+    }
 }
 
 impl ReplicaRunner for SystemReplicaRunner {
@@ -174,7 +204,7 @@ impl ReplicaRunner for SystemReplicaRunner {
     }
 
     fn start(&self, start: ReplicaStart) -> Arc<dyn ReplicaHandle> {
-        let (replicas, spec) = (self.replicas.clone(), spec(start));
+        let (replicas, spec) = (self.replicas.clone(), spec(start, self.allowed_users.clone()));
         let limits = spec.limits;
         Arc::new(SystemReplica::follow(async move { replicas.start(&spec).await }, limits))
     }

@@ -47,6 +47,14 @@ fn replicas_have_delegated_cgroups_outlive_the_node_and_stop_in_order() {
         assert!(unit.starts_with("postroad-keeper@"), "{group}");
         assert_eq!(host.run(&format!("systemctl show --value -p Delegate '{unit}'")), "yes");
         assert_eq!(host.run("find /sys/fs/cgroup -maxdepth 1 -name 'postroad*'"), "");
+        assert_eq!(host.run("stat -c %U /run/postroad-secrets"), user);
+
+        // Only units of root can give a replica another user.
+        let other = format!("workload add as-{user} --run /usr/bin/whoami --user nobody --on ams-1 --mode available");
+        let (verb, expected) = if user == "root" { ("logs", "^nobody") } else { ("show", "does not run as root") };
+        host.run(&format!("postroad {other} || true"));
+        host.until(&format!("postroad workload {verb} as-{user} | grep '{expected}'"));
+        host.run(&format!("postroad workload stop as-{user}"));
 
         for event in ["daemon-reload", "restart postroad", "kill --kill-who=main --signal=KILL postroad"] {
             host.run(&format!("systemctl {event}"));

@@ -1,0 +1,144 @@
+//! Runs the command of a health check inside a replica.
+//!
+//! Each check has a process of this program, which keeps the node's user and adopts the command's orphans. So it can
+//! kill all that the command has started, even a daemon, and touches nothing else of the replica.
+
+use std::{
+    io::{self, BufReader, PipeReader, Read as _},
+    os::{fd::OwnedFd, unix::net::UnixStream},
+    process::Command,
+    thread::sleep,
+    time::{Duration, Instant},
+};
+
+use rustix::{
+    event::{PollFd, PollFlags, Timespec, poll},
+    io::{Errno, ioctl_fionbio},
+    process::{Pid, Signal, getpid, set_child_subreaper},
+};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    connection::{hear, say},
+    launch::Launch,
+    message::{Answer, FirstReport},
+    process::{KEEPER, OWN_PROGRAM, reap, signal_descendants},
+    signals::BlockedSignals,
+};
+
+/// The word after [`KEEPER`] on the command line.
+pub(super) const PART: &str = "check";
+
+/// How much of the end of the command's output is kept, to find its last line.
+const TAIL_BYTES: usize = 4 << 10;
+
+/// How much of that line is reported. It has to fit into a line of the status.
+const LINE_CHARS_MAX: usize = 120;
+
+/// How often the command's remains are killed, until they are gone.
+const KILL_AGAIN: Duration = Duration::from_millis(5);
+
+/// One run of a command. It holds secrets, so it has no `Debug`.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Check {
+    /// The number of the node's request.
+    pub(super) request: u64,
+    pub(super) launch: Launch,
+    pub(super) timeout: Duration,
+    /// The lines of the replica's secrets. Output that contains one is not reported.
+    pub(super) secret_lines: Vec<String>,
+}
+
+impl Check {
+    /// Starts the check's process, which sends its answer to the keeper. The caller reaps it.
+    pub(super) fn spawn(&self, keeper: &UnixStream) -> io::Result<Pid> {
+        let (stream, theirs) = UnixStream::pair()?;
+        let (stdin, stdout) = (OwnedFd::from(theirs), OwnedFd::from(keeper.try_clone()?));
+        let child = Command::new(OWN_PROGRAM).args([KEEPER, PART]).stdin(stdin).stdout(stdout).spawn()?;
+        say(&stream, self)?;
+        Ok(Pid::from_child(&child))
+    }
+
+    fn outcome(&mut self) -> Result<(), String> {
+        let mut tail = Vec::new();
+        let status = self.wait(&mut tail).map_err(|error| error.to_string())?;
+        let failure = match status {
+            Some(0) => return Ok(()),
+            Some(status) => format!("the command exited with status {status}"),
+            None => format!("the command did not finish within {} s", self.timeout.as_secs_f64()),
+        };
+        Err(last_line(&tail, &self.secret_lines).map_or_else(|| failure.clone(), |line| format!("{failure}: {line}")))
+    }
+
+    /// The command's exit status; nothing if its time has run out.
+    fn wait(&mut self, tail: &mut Vec<u8>) -> io::Result<Option<u8>> {
+        let deadline = Instant::now() + self.timeout;
+        set_child_subreaper(Some(getpid()))?;
+        let children = BlockedSignals::new(&[Signal::CHILD])?;
+        let (output, written) = io::pipe()?;
+        ioctl_fionbio(&output, true)?;
+        // This copy stays open, so that `poll` never reports the end of the pipe.
+        let ends = [written.try_clone()?.into(), written.try_clone()?.into()];
+        let command = self.launch.spawn(ends, Some(self.timeout)).map_err(io::Error::other)?;
+        loop {
+            children.take();
+            let mut status = None;
+            reap(|pid, exit| status = status.or((pid == command).then_some(exit)));
+            read_tail(&output, tail);
+            let left = deadline.saturating_duration_since(Instant::now());
+            if status.is_some() || left.is_zero() {
+                return Ok(status);
+            }
+            let left = Timespec::try_from(left).map_err(io::Error::other)?;
+            let mut events = [PollFd::new(&children, PollFlags::IN), PollFd::new(&output, PollFlags::IN)];
+            match poll(&mut events, Some(&left)) {
+                Ok(_) | Err(Errno::INTR) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+}
+
+/// Reads as much as a pipe holds and no more, so that a command that never stops writing still meets its timeout.
+fn read_tail(output: &PipeReader, tail: &mut Vec<u8>) {
+    // The error says that the pipe is empty.
+    let _ = output.take(64 << 10).read_to_end(tail);
+    tail.drain(..tail.len().saturating_sub(TAIL_BYTES));
+}
+
+fn last_line(tail: &[u8], secret_lines: &[String]) -> Option<String> {
+    let text = String::from_utf8_lossy(tail);
+    // The first line of a full tail may begin in the middle of a secret.
+    let whole = text.lines().skip(usize::from(tail.len() == TAIL_BYTES));
+    let line = whole.map(str::trim).filter(|line| !line.is_empty()).last()?;
+    if secret_lines.iter().any(|secret| line.contains(secret.as_str())) {
+        return Some("its output is not shown, because it contains a secret".to_owned());
+    }
+    Some(line.chars().map(|letter| if letter.is_control() { ' ' } else { letter }).take(LINE_CHARS_MAX).collect())
+}
+
+/// The check's process. It answers when nothing of the command is left.
+pub(super) fn run(parent: &UnixStream) -> io::Result<u8> {
+    let mut check: Check = hear(&mut BufReader::new(parent))?;
+    let outcome = check.outcome();
+    while !reap(|_, _| {}) {
+        signal_descendants(Signal::KILL);
+        sleep(KILL_AGAIN);
+    }
+    say(io::stdout(), &FirstReport::Answer(Answer { request: check.request, outcome }))?;
+    Ok(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_line_is_short_plain_and_without_secrets() {
+        let line = |text: &str| last_line(text.as_bytes(), &["hush".to_owned()]);
+        assert_eq!(line("hush\n\x1b[1mrefused\r\n\n").as_deref(), Some(" [1mrefused"));
+        assert_eq!(line(&"ü".repeat(500)), Some("ü".repeat(LINE_CHARS_MAX)));
+        assert!(line("wrong password hush").is_some_and(|line| !line.contains("hush")));
+        assert_eq!((line(" \n"), line(&"x".repeat(TAIL_BYTES))), (None, None));
+    }
+}

@@ -1,0 +1,201 @@
+//! Reads variables in the format of systemd's `EnvironmentFile=`. No message quotes the file, which may hold passwords.
+
+use std::{collections::BTreeMap, io, iter::Peekable, path::Path, str::Chars};
+
+use postroad_cluster::workload::settings::OPTIONAL;
+use postroad_host::input::read_text;
+
+use super::message::StartError;
+
+/// Linux passes a program some 2 MiB of arguments and variables together.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+const BLANKS: [char; 2] = [' ', '\t'];
+
+/// The variables of a workload's environment file. Warnings go to the replica's output.
+pub(super) fn read(setting: &str) -> Result<BTreeMap<String, String>, StartError> {
+    let path = setting.strip_prefix(OPTIONAL).unwrap_or(setting);
+    let failed =
+        |why: String, hint| StartError::not_set_up(format!("could not read the environment file {path}: {why}"), hint);
+    let text = match read_text(Path::new(path), FILE_BYTES_MAX) {
+        Ok(text) => text,
+        Err(error) if error.kind() == io::ErrorKind::NotFound && path != setting => String::new(),
+        Err(error) => {
+            let hint = match error.kind() {
+                io::ErrorKind::NotFound => "Create it on this host, or change --env-file",
+                io::ErrorKind::PermissionDenied => "Let the replica's user read it",
+                _ => "Correct the file",
+            };
+            return Err(failed(error.to_string(), hint));
+        }
+    };
+    let (variables, skipped) = parse(&text).map_err(|why| failed(why, "Correct the file"))?;
+    for line in skipped {
+        eprintln!("postroad: line {line} of {path} is ignored, because it is not of the form NAME=VALUE");
+    }
+    Ok(variables)
+}
+
+/// The variables, and the numbers of the lines that are neither an assignment nor a comment.
+fn parse(text: &str) -> Result<(BTreeMap<String, String>, Vec<usize>), String> {
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    if let Some((before, _)) = text.split_once('\0') {
+        return Err(format!("line {} has a zero byte", before.split('\n').count()));
+    }
+    let mut reader = Reader { rest: text.chars().peekable(), line: 1 };
+    let (mut variables, mut skipped) = (BTreeMap::new(), Vec::new());
+    while reader.rest.peek().is_some() {
+        let line = reader.line;
+        reader.skip_blanks();
+        let is_comment = matches!(reader.rest.peek(), Some('#' | ';'));
+        let (start, end) = reader.until(if is_comment { &['\n'] } else { &['\n', '='] });
+        if end == Some('=') {
+            let value = reader.value().ok_or_else(|| format!("a quote that opens in line {line} is never closed"))?;
+            match name(&start) {
+                Some(name) => drop(variables.insert(name.to_owned(), value)),
+                None => skipped.push(line),
+            }
+        } else if !is_comment && !start.is_empty() {
+            skipped.push(line);
+        }
+    }
+    Ok((variables, skipped))
+}
+
+/// Unlike systemd, this accepts `export` before the name, as in files that a shell reads too.
+fn name(start: &str) -> Option<&str> {
+    let name = start.strip_prefix("export").filter(|rest| rest.starts_with(BLANKS) && !rest.trim().is_empty());
+    let name = name.unwrap_or(start).trim_matches(BLANKS);
+    let is_valid = name.starts_with(|first: char| !first.is_ascii_digit())
+        && name.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_');
+    is_valid.then_some(name)
+}
+
+struct Reader<'a> {
+    rest: Peekable<Chars<'a>>,
+    line: usize,
+}
+
+impl Reader<'_> {
+    fn take(&mut self) -> Option<char> {
+        let letter = self.rest.next()?;
+        self.line += usize::from(letter == '\n');
+        Some(letter)
+    }
+
+    fn skip_blanks(&mut self) {
+        while self.rest.next_if(|letter| BLANKS.contains(letter)).is_some() {}
+    }
+
+    /// The text before the first of these characters, and that character unless the file has ended.
+    fn until(&mut self, ends: &[char]) -> (String, Option<char>) {
+        let mut text = String::new();
+        loop {
+            match self.take() {
+                Some(letter) if !ends.contains(&letter) => text.push(letter),
+                end => return (text, end),
+            }
+        }
+    }
+
+    /// Any number of quoted parts, and then the rest of the line. Nothing if a quote is not closed.
+    fn value(&mut self) -> Option<String> {
+        let mut value = String::new();
+        loop {
+            self.skip_blanks();
+            match self.rest.next_if(|letter| matches!(*letter, '\'' | '"')) {
+                Some('"') => self.double_quoted(&mut value)?,
+                Some(quote) => {
+                    let (text, end) = self.until(&[quote]);
+                    end?;
+                    value += &text;
+                }
+                None => {
+                    self.unquoted(&mut value);
+                    return Some(value);
+                }
+            }
+        }
+    }
+
+    fn double_quoted(&mut self, value: &mut String) -> Option<()> {
+        loop {
+            match self.take()? {
+                '"' => return Some(()),
+                '\\' => match self.take()? {
+                    '\n' => {}
+                    escaped @ ('"' | '\\' | '`' | '$') => value.push(escaped),
+                    other => value.extend(['\\', other]),
+                },
+                letter => value.push(letter),
+            }
+        }
+    }
+
+    fn unquoted(&mut self, value: &mut String) {
+        loop {
+            let (text, end) = self.until(&['\n', '\\']);
+            if end != Some('\\') {
+                value.push_str(text.trim_end_matches(BLANKS));
+                return;
+            }
+            value.push_str(&text);
+            value.extend(self.take().filter(|escaped| *escaped != '\n'));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_is_read_as_systemd_reads_it() {
+        for (text, expected) in [
+            ("A=1", "1"),
+            ("A=", ""),
+            ("A=\nB=2", ""),
+            ("  A \t=  two  words \t\n", "two  words"),
+            ("A=1\nA=2\n", "2"),
+            ("A=x=y # kept", "x=y # kept"),
+            ("A=it's \"so\"", "it's \"so\""),
+            ("A=$HOME `id` ü", "$HOME `id` ü"),
+            ("A=a\\\\b\\nc\\ ", "a\\bnc "),
+            ("A=one \\\r\n  two\r\n", "one   two"),
+            ("A=' \\n\"$x\" '  \n", " \\n\"$x\" "),
+            ("A='one\r\n# two'\r\n", "one\n# two"),
+            ("A=\"\\\" \\\\ \\$ \\` \\n \\\nx\"", "\" \\ $ ` \\n x"),
+            ("A=\"one\" 'two' three", "onetwothree"),
+            ("# A=0\n ; it's A=0 \\\nA=1\n\n \n", "1"),
+            ("export\tA=1", "1"),
+        ] {
+            let (variables, skipped) = parse(text).unwrap();
+            assert_eq!((variables["A"].as_str(), skipped), (expected, vec![]), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn what_is_no_assignment_is_named_by_its_line() {
+        let (variables, skipped) = parse("A='1\n2'\nwords\n1B=x\n=x\nC D=x\nexport=1\nexported=2").unwrap();
+        assert_eq!(variables.keys().collect::<Vec<_>>(), ["A", "export", "exported"]);
+        assert_eq!(skipped, [3, 4, 5, 6]);
+        for text in ["A=1\nB='hush\nC=2", "A=1\nB=\"hush\\\"\n"] {
+            assert_eq!(parse(text).unwrap_err(), "a quote that opens in line 2 is never closed");
+        }
+        assert_eq!(parse("A=1\nB=\0").unwrap_err(), "line 2 has a zero byte");
+    }
+
+    #[test]
+    fn a_file_is_read_as_editors_save_it_and_may_be_optional() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("api.env").display().to_string();
+        assert!(read(&path).unwrap_err().to_string().contains(&path));
+        assert_eq!(read(&format!("-{path}")), Ok(BTreeMap::new()));
+        let text = "\u{feff}A=ü\r\n";
+        for bytes in [text.as_bytes().to_vec(), text.encode_utf16().flat_map(u16::to_le_bytes).collect()] {
+            std::fs::write(&path, bytes).unwrap();
+            assert_eq!(read(&path).unwrap()["A"], "ü");
+        }
+        assert!(read(&format!("-{}", directory.path().display())).is_err(), "only a missing file is optional");
+    }
+}

@@ -1,0 +1,113 @@
+//! What a replica's first process does while the replica runs: it starts the program, reaps orphans, and serves the
+//! node's requests. It keeps the node's user, whichever user the program has.
+
+use std::{
+    io::{self, BufReader},
+    os::unix::net::UnixStream,
+    process::Stdio,
+};
+
+use rustix::{
+    event::{PollFd, PollFlags, poll},
+    io::Errno,
+    process::{Pid, Signal, WaitOptions, kill_process, wait},
+};
+
+use super::{
+    check::Check,
+    connection::{hear, say},
+    launch::Launch,
+    message::{Action, Answer, FirstReport, ReplicaSpec, Request, StartError},
+    process::reap,
+    signals::{BlockedSignals, system_signal},
+};
+
+/// The most checks under way. A node waits for each answer, so more pile up only if the kernel cannot kill a command.
+const CHECKS_MAX: usize = 4;
+
+struct Init<'a> {
+    keeper: &'a UnixStream,
+    program: Pid,
+    launch: Launch,
+    secret_lines: Vec<String>,
+    signals: BlockedSignals,
+    stop_signal: Signal,
+    checks: Vec<Pid>,
+}
+
+/// Runs the replica until its program stops, and returns the program's exit status.
+pub(super) fn run(replica: &ReplicaSpec, keeper: &UnixStream, requests: BufReader<&UnixStream>) -> io::Result<u8> {
+    let started = Init::start(replica, keeper);
+    say(keeper, &FirstReport::Started(started.as_ref().map(|_| ()).map_err(StartError::clone)))?;
+    started.map_or(Ok(1), |init| init.serve(requests))
+}
+
+impl<'a> Init<'a> {
+    fn start(replica: &ReplicaSpec, keeper: &'a UnixStream) -> Result<Self, StartError> {
+        let stop_signal = system_signal(replica.setup.settings.stop_signal.unwrap_or_default());
+        let signals = BlockedSignals::new(&[Signal::CHILD, stop_signal])?;
+        let mut launch = Launch::prepare(replica)?;
+        let program = launch.spawn([Stdio::inherit(), Stdio::inherit()], None)?;
+        let mut secret_lines = Vec::new();
+        for secret in &replica.setup.secrets {
+            let text = String::from_utf8_lossy(&secret.value);
+            secret_lines.extend(text.lines().map(str::trim).filter(|line| !line.is_empty()).map(str::to_owned));
+        }
+        Ok(Self { keeper, program, launch, secret_lines, signals, stop_signal, checks: Vec::new() })
+    }
+
+    fn serve(mut self, mut requests: BufReader<&UnixStream>) -> io::Result<u8> {
+        let mut is_stopping = false;
+        loop {
+            let mut status = None;
+            reap(|pid, exit| {
+                self.checks.retain(|check| *check != pid);
+                status = status.or((pid == self.program).then_some(exit));
+            });
+            // After the reaping: the keeper signals this process before the program, so a stop is never missed.
+            let signals = self.signals.take();
+            is_stopping |= signals.contains(&self.stop_signal.as_raw());
+            if let Some(status) = status {
+                // If the program is a script around a server, the stop signal ends the script while the server still
+                // saves its data. The keeper ends this wait by a kill.
+                while is_stopping && matches!(wait(WaitOptions::empty()), Ok(_) | Err(Errno::INTR)) {}
+                return Ok(status);
+            }
+            // A child may have exited since the reaping, and its signal has just been taken.
+            if signals.is_empty() && (!requests.buffer().is_empty() || self.wait_for_request()?) {
+                self.on(hear(&mut requests)?)?;
+            }
+        }
+    }
+
+    /// Waits for a request or a signal; whether a request has come.
+    fn wait_for_request(&self) -> io::Result<bool> {
+        let mut events = [PollFd::new(self.keeper, PollFlags::IN), PollFd::new(&self.signals, PollFlags::IN)];
+        match poll(&mut events, None) {
+            Ok(_) | Err(Errno::INTR) => Ok(!events[0].revents().is_empty()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn on(&mut self, Request { request, action }: Request) -> io::Result<()> {
+        let outcome = match action {
+            Action::Reload(signal) => kill_process(self.program, system_signal(signal))
+                .map_err(|error| format!("could not send {signal} to the program: {error}")),
+            Action::Check { .. } if self.checks.len() >= CHECKS_MAX => {
+                Err("the commands of earlier checks are still running".to_owned())
+            }
+            Action::Check { command, timeout } => {
+                let (mut launch, mut words) = (self.launch.clone(), command.into_iter());
+                (launch.program, launch.arguments) = (words.next().unwrap_or_default().into(), words.collect());
+                match (Check { request, launch, timeout, secret_lines: self.secret_lines.clone() }).spawn(self.keeper) {
+                    Ok(check) => {
+                        self.checks.push(check);
+                        return Ok(());
+                    }
+                    Err(error) => Err(format!("could not start the command: {error}")),
+                }
+            }
+        };
+        say(self.keeper, &FirstReport::Answer(Answer { request, outcome }))
+    }
+}

@@ -1,0 +1,183 @@
+//! Executes a replica's program, or the command of its check, with the replica's user, directory and environment.
+//!
+//! A process of this program changes its user, and then becomes the program. The replica's first process cannot change
+//! its own user: the kernel would then no longer kill it when the keeper dies.
+
+use std::{
+    collections::BTreeMap,
+    convert::Infallible,
+    env,
+    ffi::CString,
+    io::{self, BufReader},
+    os::{
+        fd::{AsRawFd as _, OwnedFd},
+        unix::{ffi::OsStrExt as _, fs::fchown, net::UnixStream},
+    },
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+    time::Duration,
+};
+
+use nix::unistd::{Gid, Uid, close, execve};
+use postroad_actors::ports::replica::SecretPlace;
+use postroad_cluster::workload::{secret::DIRECTORY_VARIABLE, settings::HOME};
+use rustix::{
+    fs::{Mode, OFlags, open},
+    process::{DumpableBehavior, Pid, Signal, set_dumpable_behavior},
+    thread::disable_transparent_huge_pages,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    account::{Account, Identity},
+    connection::{hear, say},
+    environment_file,
+    message::{EPOCH_VARIABLE, ReplicaSpec, StartError},
+    process::{KEEPER, OWN_PROGRAM},
+    script, secret_files, signals,
+};
+
+/// The word after [`KEEPER`] on the command line.
+pub(super) const PART: &str = "launch";
+
+type Variables = BTreeMap<String, String>;
+
+/// A program, and all that it is started with. It holds secrets, so it has no `Debug` and travels only over sockets.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Launch {
+    pub(super) program: PathBuf,
+    pub(super) arguments: Vec<String>,
+    identity: Option<Identity>,
+    directory: PathBuf,
+    environment: Variables,
+    /// It is read once, so that checks have the variables with which the program has started.
+    env_file: Option<String>,
+    /// The variables that the file cannot override.
+    fixed: Variables,
+}
+
+impl Launch {
+    /// Finds the replica's user, and makes its secret files. The caller must be in the replica's mount namespace.
+    pub(super) fn prepare(replica: &ReplicaSpec) -> Result<Self, StartError> {
+        let (setup, settings) = (&replica.setup, &replica.setup.settings);
+        let own = (Uid::effective(), Gid::effective());
+        let Account { identity, entry } = Account::find(settings, setup.allowed_users.as_deref(), own)?;
+
+        let mut environment = Variables::new();
+        if let Some(entry) = entry.as_ref().filter(|_| settings.user.is_some()) {
+            let (home, shell) = (entry.dir.to_string_lossy(), entry.shell.to_string_lossy());
+            let named = [("USER", &*entry.name), ("LOGNAME", &*entry.name), ("HOME", &*home), ("SHELL", &*shell)];
+            environment.extend(named.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        }
+        environment.extend(replica.environment.clone());
+        let directory = match settings.workdir.as_deref() {
+            Some(HOME) => entry.map(|entry| entry.dir).filter(|home| home.is_absolute()).ok_or_else(|| {
+                let error = "the replica's user has no home directory on this host".to_owned();
+                StartError::not_set_up(error, "Give --workdir as an absolute path")
+            })?,
+            path => path.unwrap_or("/").into(),
+        };
+
+        let (mut fixed, mut files) = (Variables::new(), Vec::new());
+        for secret in &setup.secrets {
+            match &secret.place {
+                SecretPlace::File(name) => files.push((name.as_str(), secret.value.as_slice())),
+                SecretPlace::Variable(name) => {
+                    let text = str::from_utf8(&secret.value).ok().filter(|text| !text.contains('\0'));
+                    let text = text.ok_or_else(|| {
+                        let error = format!("the secret for the variable {name} is not text");
+                        StartError::not_set_up(error, "Pass it as a file, with --secret-file")
+                    })?;
+                    fixed.insert(name.clone(), text.to_owned());
+                }
+            }
+        }
+        if !files.is_empty() {
+            let place = secret_files::provide(&files, identity.as_ref()).map_err(|error| {
+                let error = format!("could not make the replica's secret files: {error}");
+                StartError::not_set_up(error, "Let the node write to /run and mount a ramfs, or use --secret-env")
+            })?;
+            fixed.insert(DIRECTORY_VARIABLE.to_owned(), place.to_string_lossy().into_owned());
+        }
+        fixed.insert(EPOCH_VARIABLE.to_owned(), replica.label.epoch.0.to_string());
+        let (program, arguments) = (replica.program.clone(), replica.arguments.clone());
+        Ok(Self { program, arguments, identity, directory, environment, env_file: settings.env_file.clone(), fixed })
+    }
+
+    /// Starts the program as a child, and returns once it is executed or has taken longer than the `timeout`. The
+    /// caller reaps the child, also after an error.
+    pub(super) fn spawn(&mut self, output: [Stdio; 2], timeout: Option<Duration>) -> Result<Pid, StartError> {
+        let program = self.program.clone();
+        let not_executed = |error: io::Error| StartError::NotExecuted { program, error: error.to_string() };
+        let (stream, theirs) = UnixStream::pair()?;
+        stream.set_read_timeout(timeout)?;
+        let [stdout, stderr] = output;
+        // The command is dropped here, with the child's end of the stream.
+        let child = Command::new(OWN_PROGRAM)
+            .args([KEEPER, PART])
+            .stdin(OwnedFd::from(theirs))
+            .stdout(stdout)
+            .stderr(stderr)
+            .spawn()
+            .map_err(not_executed)?;
+        // If it has been killed, its exit status says so.
+        let _ = say(&stream, &*self);
+        let mut answers = BufReader::new(&stream);
+        while let Ok(answer) = hear::<Result<Variables, StartError>>(&mut answers) {
+            self.environment.extend(answer?);
+            self.env_file = None;
+        }
+        Ok(Pid::from_child(&child))
+    }
+
+    /// Tells the parent the variables of the environment file, and becomes the program.
+    fn execute(self, parent: &UnixStream) -> Result<Infallible, StartError> {
+        // A core dump would put the secrets on a disk. The program does not inherit this.
+        set_dumpable_behavior(DumpableBehavior::NotDumpable).map_err(io::Error::from)?;
+        // This program turns huge pages off at each start, and the replica would inherit that.
+        disable_transparent_huge_pages(false).map_err(io::Error::from)?;
+        if let Some(identity) = &self.identity {
+            // Otherwise the program could write to its output, but not open it as `/dev/stdout`.
+            fchown(io::stdout(), Some(identity.user), None).and_then(|()| identity.assume()).map_err(|error| {
+                let (user, group) = (identity.user, identity.group);
+                let error = format!("could not change to the user {user} and the group {group}: {error}");
+                StartError::not_set_up(error, "The node needs the capabilities CAP_CHOWN, CAP_SETUID and CAP_SETGID")
+            })?;
+        }
+        // Paths are opened only from here on, so that a workload reaches nothing that its user could not.
+        env::set_current_dir(&self.directory).map_err(|error| {
+            let error = format!("could not enter the working directory {}: {error}", self.directory.display());
+            StartError::not_set_up(error, "Create it for the replica's user, or change --workdir")
+        })?;
+        let from_file = self.env_file.as_deref().map(environment_file::read).transpose()?.unwrap_or_default();
+        say(parent, &Ok::<_, StartError>(&from_file))?;
+        let variables = self.environment.into_iter().chain(from_file).chain(self.fixed).collect();
+        let Err(error) = exec(&self.program, &self.arguments, &variables);
+        let error = script::explain(&self.program, error).to_string();
+        Err(StartError::NotExecuted { program: self.program, error })
+    }
+}
+
+/// The standard library's `exec` would hand a file that the kernel refuses to `/bin/sh`, and so hide the error.
+fn exec(program: &Path, arguments: &[String], variables: &Variables) -> io::Result<Infallible> {
+    let mut words = vec![CString::new(program.as_os_str().as_bytes())?];
+    for argument in arguments {
+        words.push(CString::new(argument.as_str())?);
+    }
+    let variables = variables.iter().map(|(name, value)| CString::new(format!("{name}={value}")));
+    let variables = variables.collect::<Result<Vec<_>, _>>()?;
+    // Every Rust program ignores it.
+    signals::stop_ignoring(&[Signal::PIPE])?;
+    // The standard input is the parent's connection until here. A new descriptor gets the lowest free number.
+    close(io::stdin().as_raw_fd())?;
+    let _stdin = open("/dev/null", OFlags::RDONLY, Mode::empty())?;
+    signals::unblock_all()?;
+    Ok(execve(&words[0], &words, &variables)?)
+}
+
+/// The process that becomes the program. It returns only if that fails.
+pub(super) fn run(parent: &UnixStream) -> io::Result<u8> {
+    let Err(error) = hear::<Launch>(&mut BufReader::new(parent))?.execute(parent);
+    say(parent, &Err::<Variables, _>(error))?;
+    Ok(1)
+}

@@ -1,0 +1,50 @@
+//! A replica's secrets as files. They are on a ramfs, which is never swapped, in the replica's own mount namespace. So
+//! the host sees only an empty directory, and the kernel removes the files with the replica's last process.
+
+use std::{
+    env,
+    fs::{self, OpenOptions, Permissions},
+    io::{self, Write as _},
+    os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, chown},
+    path::{Path, PathBuf},
+};
+
+use rustix::mount::{MountFlags, mount, mount_remount};
+
+use super::account::Identity;
+
+/// The name of the mount point in `/run`. Root makes it, or systemd does for the keepers' unit.
+pub const RUNTIME_DIRECTORY: &str = "postroad-secrets";
+
+/// The mount point in the directory of replicas, for a node that may not write to `/run`.
+const OWN_DIRECTORY: &str = "secrets";
+
+/// Makes the files, which only their owner can read, and returns their directory.
+pub(super) fn provide(files: &[(&str, &[u8])], owner: Option<&Identity>) -> io::Result<PathBuf> {
+    let directory = mount_point(owner.is_none())?;
+    let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
+    mount("ramfs", &directory, "ramfs", flags, c"mode=0700")?;
+    let hand_over = |path: &Path| owner.map_or(Ok(()), |owner| chown(path, Some(owner.user), Some(owner.group)));
+    for (name, value) in files {
+        if Path::new(name).file_name().is_none_or(|plain| plain != *name) {
+            return Err(io::Error::other(format!("{name:?} is not a plain file name")));
+        }
+        let path = directory.join(name);
+        OpenOptions::new().write(true).create_new(true).mode(0o400).open(&path)?.write_all(value)?;
+        hand_over(&path)?;
+    }
+    fs::set_permissions(&directory, Permissions::from_mode(0o500))?;
+    hand_over(&directory)?;
+    // A ramfs has no size limit, so the replica must not write to it.
+    mount_remount(&directory, flags | MountFlags::BIND | MountFlags::RDONLY, "")?;
+    Ok(directory)
+}
+
+/// The directory of replicas is closed to all but the node's user.
+fn mount_point(is_nodes_user: bool) -> io::Result<PathBuf> {
+    let make = |path: PathBuf| fs::create_dir_all(&path).map(|()| path);
+    match make(Path::new("/run").join(RUNTIME_DIRECTORY)) {
+        Err(_) if is_nodes_user => make(env::current_dir()?.join(OWN_DIRECTORY)),
+        made => made,
+    }
+}
