@@ -25,6 +25,7 @@ pub mod media;
 pub mod node;
 mod passphrase;
 pub mod relay;
+pub mod secret;
 pub mod service;
 pub mod setting;
 pub mod status;
@@ -128,6 +129,7 @@ commands! {
     Relay => relay,
     Health => health,
     Workload => workload,
+    Secret => secret,
     Control => control,
     Setting => setting,
     Alert => alert,

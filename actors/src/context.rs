@@ -28,6 +28,7 @@ use tokio::{
 
 use crate::{
     identity::{Credentials, NodeIdentity},
+    keyring::Keyring,
     ports::{FlooredClock, NodeSettings},
     relay_call::RelayAnswerer,
     trace::TraceSpans,
@@ -55,6 +56,8 @@ pub struct NodeContext {
     pub settings: NodeSettings,
     /// Its certificate, and whom it trusts.
     pub credentials: Credentials,
+    /// The keys of secrets.
+    pub keyring: Keyring,
     /// The endpoint of outgoing connections.
     pub outbound: Arc<Endpoint>,
     /// Open connections by number.

@@ -6,6 +6,7 @@
 //! - [`service`]: what a control node answers; `inbound`: to whom, and how much; `signer`: how it signs
 //! - [`client`]: how control nodes call each other; [`remote`]: how one node reads a page of another, or has it act
 //! - `certificate`: how a node gets its next certificate
+//! - [`secrets`]: how a secret is set; [`secret_keys`]: how its key gets to the nodes that may have it
 //! - `log_trace`: trace spans of entries of the Raft log
 //! - [`status`] and `problems`: its part of `status`
 
@@ -20,6 +21,8 @@ mod level;
 mod log_trace;
 mod problems;
 pub mod remote;
+pub mod secret_keys;
+pub mod secrets;
 pub mod service;
 mod signer;
 pub mod status;

@@ -19,6 +19,7 @@
 //! ├─ media            where the media balancer places namespaces
 //! ├─ planner          control nodes only: who may run which workload, and who votes on it
 //! ├─ voters           ─ NAME        relays only: one for each workload that the relay votes on
+//! ├─ checkers         ─ NAME        one for each workload that this node may run: the health of its replica
 //! ├─ claimants        ─ NAME        one for each workload that this node may run, with its replica
 //! └─ self             snapshot and certificate
 //! ```
@@ -37,6 +38,7 @@ pub mod control;
 mod dial;
 pub mod health;
 pub mod identity;
+pub mod keyring;
 pub mod media;
 mod node;
 pub mod ports;

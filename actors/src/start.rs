@@ -40,10 +40,11 @@ use crate::{
     control::{
         ControlContext, certificate,
         client::{ControlClient, ControlTransport},
-        record_applied_entries,
+        record_applied_entries, secret_keys,
         service::ControlService,
     },
     identity::{Credentials, IdentityError, NodeIdentity, count_boot},
+    keyring::Keyring,
     node::NodeHandler,
     ports::{
         FlooredClock, NodeSettings, Ports,
@@ -163,6 +164,7 @@ pub async fn start(
     let stored = snapshot::load(&databases.node, settings.release.level)?;
     let clock = Arc::new(FlooredClock::new(&ports, &databases.node)?);
     certify_itself(&mut identity, &clock, &ports, &databases.node)?;
+    let keyring = Keyring::load(databases.node.clone(), identity.key(), Arc::clone(&ports.entropy))?;
     let boots = count_boot(&databases.node)?;
     let runtime = RuntimeContext::new(clock.clone(), Arc::clone(&ports.entropy), identity.name.as_str());
     let client = Arc::new(ControlClient::default());
@@ -188,6 +190,7 @@ pub async fn start(
         store: databases.node,
         settings,
         credentials,
+        keyring,
         outbound: Arc::new(outbound),
         connections: Connections::default(),
         registry: runtime.registry.clone(),
@@ -272,6 +275,7 @@ async fn run(
     tasks.spawn(dispatch_events(Arc::clone(&components.relays), events));
     tasks.spawn(accept_circuits(Arc::clone(&components.relays)));
     tasks.spawn(keep_time(node));
+    tasks.spawn(secret_keys::keep(Arc::clone(&control)));
     if let Some(consensus) = control.consensus.clone() {
         tasks.spawn(record_applied_entries(control, consensus));
     }

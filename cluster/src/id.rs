@@ -62,6 +62,8 @@ number_id!(/// A generation of something that is replaced by newer ones: a sessi
     Generation, "g");
 number_id!(/// A version of a snapshot: the index of the committed entry that made it.
     Version, "v");
+number_id!(/// The key of one version of a secret. The number is random, so it says nothing about key or value.
+    SecretKeyId, "key-");
 
 /// The token of a channel: it authorizes packets from its session's address to be forwarded. It crosses the wire as a
 /// number; `Debug` and every form that people read hide it.
@@ -81,6 +83,12 @@ hidden!(LaneToken as u64);
 pub struct Challenge(pub u64);
 
 hidden!(Challenge as u64);
+
+/// The key of one version of a secret, on its way between two nodes. It never enters the log or a snapshot.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SecretKeyBytes(pub [u8; 32]);
+
+hidden!(SecretKeyBytes as [u8; 32]);
 
 impl LinkId {
     /// The link from a workload's consumers to a node that may run its replica. `added` is the entry that added the

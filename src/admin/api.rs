@@ -34,6 +34,7 @@ mod nodes;
 mod relays;
 mod request;
 mod route;
+mod secrets;
 pub mod server;
 mod settings;
 mod status;

@@ -35,7 +35,7 @@ use postroad_transport::{
 use crate::{
     addresses,
     context::{RefusedSnapshot, STOPPING_REASON},
-    control::{ControlContext, client::is_removal, remote},
+    control::{ControlContext, client::is_removal, remote, secret_keys},
     dial,
     ports::sleep,
     snapshot,
@@ -155,9 +155,15 @@ async fn take(
     trace: Option<TraceId>,
 ) -> Option<Version> {
     let refused = {
-        let _during = ContextGuard::new(TraceContext { trace, by: Some(connection.node().to_string().into()) });
-        match snapshot::verify(&context.node, signed, age_max) {
+        let traced = || ContextGuard::new(TraceContext { trace, by: Some(connection.node().to_string().into()) });
+        let verified = {
+            let _during = traced();
+            snapshot::verify(&context.node, signed, age_max)
+        };
+        match verified {
             Ok(accepted) => {
+                secret_keys::fetch_before(context, connection, &accepted.active).await;
+                let _during = traced();
                 let node = addresses::node(&context.node.registry);
                 // The node's actor sets it too; setting it here makes the next request ask for a newer one.
                 let event = node::Event::Snapshot { accepted: Box::new((*accepted.active).clone()) };

@@ -35,6 +35,17 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
         let hint = format!("Run on this host: postroad control promote {name} --authority FILE");
         collector.add_own(at_once(Severity::AtRisk, "CONTROL_NOT_PROMOTED"), "control", message, hint);
     }
+    if let Some(first) = status.secrets_without_key.first() {
+        let message = format!(
+            "this control node lacks a key of these secrets, so no node gets it from here: {}",
+            some(status.secrets_without_key.iter().map(ToString::to_string))
+        );
+        let hint = format!(
+            "Bring back the other control nodes. If they are lost, set each value again: postroad secret set {first} \
+             --file FILE"
+        );
+        collector.add_own(lasting(Severity::AtRisk, "SECRET_KEY_MISSING"), "secrets", message, hint);
+    }
     connections(collector, &status.connections);
 }
 

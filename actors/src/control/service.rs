@@ -37,6 +37,7 @@ use crate::{
         inbound::{InboundConnections, LastSnapshot, NodeShare},
         log_trace,
         remote::{self, RemoteCall, RemoteResponse},
+        secret_keys,
         signer::Signer,
     },
 };
@@ -150,6 +151,14 @@ impl ControlService {
             }
             ControlRequest::Releases if control => ControlResponse::Releases(self.context.announced()),
             ControlRequest::ReportForward { from, report } if control => self.to_leader_actor(from, report),
+            ControlRequest::SecretKeys { ids } => {
+                let _permit = share.page().await;
+                secret_keys::give(&self.context, peer, ids)
+            }
+            ControlRequest::SecretKeyStore { id, key } if control => {
+                let stored = secret_keys::store(&self.context, id, key).await;
+                stored.map_or_else(ControlResponse::Refused, |()| ControlResponse::Done)
+            }
             ControlRequest::Raft { message } if control => self.raft(peer.node, message).await,
             ControlRequest::Api { method, path, body } if control || peer.roles.contains(&Role::Operator) => {
                 match self.context.api() {

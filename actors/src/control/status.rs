@@ -19,7 +19,12 @@ use postroad_core::{
 use postroad_raft::{Consensus, RaftStatus, TermCause};
 use serde::{Deserialize, Serialize};
 
-use crate::{addresses, component::StatusInput, control::ControlContext, problem::ProblemAges};
+use crate::{
+    addresses,
+    component::StatusInput,
+    control::{ControlContext, secret_keys},
+    problem::ProblemAges,
+};
 
 /// How long a member may be silent before it counts as lost, in milliseconds: the longest election.
 const SILENT_MS_MAX: u64 = 3_000;
@@ -82,6 +87,8 @@ pub struct Status {
     pub group: Option<ControlView>,
     /// Whether this is a control node that was not promoted yet.
     pub unpromoted: bool,
+    /// The secrets of which this control node lacks a key.
+    pub secrets_without_key: Vec<Name>,
     /// The fleet; on control nodes.
     pub nodes: Vec<NodeSummary>,
     /// The connections of this node to control nodes.
@@ -251,6 +258,7 @@ pub(super) fn status(context: &ControlContext, input: &StatusInput<'_>) -> Statu
     Status {
         group: context.group().map(|consensus| view(consensus, input.seen, input.now)),
         unpromoted: context.consensus.is_some() && context.group().is_none(),
+        secrets_without_key: secret_keys::without_key(context),
         nodes: nodes(input),
         connections: connections(context, input),
     }

@@ -46,6 +46,12 @@ impl Secret for [u8; 32] {
     }
 }
 
+/// [`Secret::written`] for bytes of any length.
+#[must_use]
+pub fn written_bytes(secret: &[u8]) -> Vec<u8> {
+    number_of(secret).map_or_else(|| secret.to_vec(), |number| number.to_le_bytes().to_vec())
+}
+
 /// While this lives, this thread writes numbers in place of secrets.
 struct WithoutSecrets;
 

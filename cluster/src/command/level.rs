@@ -110,6 +110,9 @@ fn of_capability(action: &CapabilityAction) -> Level {
 fn of_workload(action: &WorkloadAction) -> Level {
     match action {
         WorkloadAction::Put { spec, .. } => of_listeners(&spec.consumers),
+        WorkloadAction::Rollback { .. }
+        | WorkloadAction::Secret(_)
+        | WorkloadAction::Order { order: ReplicaOrder::Reload, .. } => Level(2),
         WorkloadAction::Remove { .. }
         | WorkloadAction::Drain { .. }
         | WorkloadAction::Order {
@@ -138,5 +141,6 @@ const fn of_change(change: &Change) -> Level {
         | Change::Renewed(_)
         | Change::Returned(_)
         | Change::Leased(_) => Level::FIRST,
+        Change::Rollout(_) => Level(2),
     }
 }

@@ -9,6 +9,7 @@
 //! - [`renewal`]: how a node proves its key once its certificate has expired
 //! - [`signed`]: signed content of any kind
 //! - [`grant`], [`revocation`], [`snapshot`]: what control nodes sign for others
+//! - [`secret`]: the encryption of the secrets of workloads
 //! - [`error`]: every refusal, its code and its message
 
 pub mod anchors;
@@ -21,6 +22,7 @@ pub mod issuer;
 pub mod key;
 pub mod renewal;
 pub mod revocation;
+pub mod secret;
 mod serial;
 pub mod signed;
 pub mod snapshot;
@@ -43,6 +45,7 @@ pub use issuer::{Issuer, Subject};
 pub use key::{Fingerprint, PublicKey, Sha256, SigningKey, hmac_sha256, sha256, verify_signature};
 pub use renewal::{prove_key, verify_key};
 pub use revocation::{sign_revocations, verify_revocations};
+pub use secret::{SecretKey, SecretValue};
 pub use serial::Serial;
 pub use signed::Signed;
 pub use snapshot::{content_hash, sign_snapshot, verify_snapshot};

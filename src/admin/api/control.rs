@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use postroad_actors::control::secret_keys;
 use postroad_cluster::{
     command::{Action, Command, Outcome},
     control::wire::control::{ControlRequest, ControlResponse},
@@ -87,7 +88,13 @@ impl ApiState {
         if voted {
             self.change(call, Change::Promote(me)).await?;
         }
-        Ok(data(types::Promoted { certified, voted, ..self.promoted() }))
+        // The operator may switch the other control nodes off next.
+        let warning = (!secret_keys::fetch_missing(self.control()).await).then(|| {
+            "this control node does not have all keys of secrets yet; keep the others running until postroad status \
+             here shows no problem"
+                .to_owned()
+        });
+        Ok(data(types::Promoted { certified, voted, ..self.promoted() }).warn(warning))
     }
 
     fn promoted(&self) -> types::Promoted {

@@ -22,6 +22,7 @@ const ROUTES: &[&[Route]] = &[
     super::media::ROUTES,
     super::nodes::ROUTES,
     super::relays::ROUTES,
+    super::secrets::ROUTES,
     super::settings::ROUTES,
     super::status::ROUTES,
     super::tokens::ROUTES,
@@ -152,5 +153,6 @@ mod tests {
         }
         assert!(is_for_operators("/api/console/workloads/api/output?node=web&after=7"));
         assert!(!is_for_operators("/api/console/workloads/api"));
+        assert!(is_for_operators("/api/console/rollouts/api/output"));
     }
 }

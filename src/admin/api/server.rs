@@ -45,8 +45,8 @@ use crate::model::{
     node_stats::NodeStats,
 };
 
-/// The largest body of a request: an encrypted authority with its passphrase, with room to spare.
-const BODY_BYTES_MAX: usize = 64 << 10;
+/// The largest body of a request: the largest secret in Base64, with room to spare.
+const BODY_BYTES_MAX: usize = 128 << 10;
 
 /// How long open requests may take to finish when the node stops.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);

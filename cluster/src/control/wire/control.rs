@@ -1,12 +1,14 @@
 //! Messages of the control protocol (`postroad-control/LEVEL`): from any node to a control node, and among control nodes.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use postroad_core::{codec::Message, trace::TraceId};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     command::{Command, Outcome},
     control::releases::{Announcements, Release},
-    id::{NodeId, PublicKeyBytes, Version},
+    id::{NodeId, PublicKeyBytes, SecretKeyBytes, SecretKeyId, Version},
     refusal::Refusal,
     report::FleetReport,
     snapshot::SignedSnapshot,
@@ -76,6 +78,10 @@ pub enum ControlRequest {
     AnnouncedReportForward { from: NodeId, release: Release, report: FleetReport },
     /// The releases that a control node has heard of; between control nodes, on connections of level 2 and above.
     Releases,
+    /// Keys of secrets; at level 2 and above. A control node gets any, another node those of its own snapshot.
+    SecretKeys { ids: BTreeSet<SecretKeyId> },
+    /// Stores the key of a value that the sender is about to propose; between control nodes, at level 2 and above.
+    SecretKeyStore { id: SecretKeyId, key: SecretKeyBytes },
 }
 
 /// A control node's answer.
@@ -118,6 +124,8 @@ pub enum ControlResponse {
     },
     /// The answer to [`ControlRequest::Releases`].
     Releases(Announcements),
+    /// Those of the requested keys that the control node has and that the caller may have.
+    SecretKeys(BTreeMap<SecretKeyId, SecretKeyBytes>),
 }
 
 impl Message for ControlResponse {

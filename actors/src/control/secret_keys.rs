@@ -1,0 +1,216 @@
+//! How the keys of secrets get to the nodes that may have them: all keys to every control node, and to another node the
+//! keys of the values in its snapshot. They travel over the control protocol, and never through an actor's journal.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    future::pending,
+    sync::Arc,
+};
+
+use postroad_cluster::{
+    capability::Capability as _,
+    control::wire::control::{ControlRequest, ControlResponse},
+    id::{Name, NodeId, Role, SecretKeyBytes, SecretKeyId},
+    limits::CALL_TIMEOUT,
+    refusal::{Refusal, code},
+    snapshot::ActiveSnapshot,
+    state::ClusterState,
+    workload::{
+        Workload,
+        secret::{
+            Sealed,
+            limits::{KEY_RETRY_MAX, KEY_RETRY_MIN, KEYS_HELD_MAX},
+        },
+        view::WorkloadView,
+    },
+};
+use postroad_raft::Consensus;
+use postroad_transport::connection::Connection;
+use postroad_trust::{PeerIdentity, SecretKey};
+use tokio::task::JoinSet;
+
+use super::{ControlContext, client};
+use crate::ports::sleep;
+
+/// The values whose keys a node has to fetch.
+type Missing = BTreeMap<SecretKeyId, Sealed>;
+
+fn missing<'a>(context: &ControlContext, values: impl Iterator<Item = &'a Sealed>) -> Missing {
+    let values = values.filter(|sealed| context.node.keyring.get(sealed.key).is_none());
+    values.map(|sealed| (sealed.key, sealed.clone())).collect()
+}
+
+/// Every value whose key a node with this state and this snapshot needs.
+fn needed<'a>(
+    state: Option<&'a ClusterState>,
+    snapshot: Option<&'a ActiveSnapshot>,
+) -> impl Iterator<Item = &'a Sealed> {
+    let agreed = state.into_iter().flat_map(|state| state.workloads.secrets.versions()).map(|version| &version.sealed);
+    agreed.chain(snapshot.into_iter().flat_map(|snapshot| snapshot.content.workloads.secrets.values()))
+}
+
+/// The secrets with a version whose key this control node does not have.
+pub fn without_key(context: &ControlContext) -> Vec<Name> {
+    let Some(state) = context.group().map(Consensus::state) else { return Vec::new() };
+    let held = context.node.keyring.ids();
+    let secrets = state.workloads.secrets.0.iter();
+    let lacking = secrets.filter(|(_, versions)| versions.values().any(|version| !held.contains(&version.sealed.key)));
+    lacking.map(|(name, _)| name.clone()).collect()
+}
+
+/// Takes the keys of an answer that do open their values, and begins to store them.
+fn accept(context: &ControlContext, answer: Option<ControlResponse>, missing: &mut Missing) {
+    if let Some(ControlResponse::SecretKeys(keys)) = answer {
+        for key in keys.into_iter().map(|(id, bytes)| SecretKey::received(id, bytes)) {
+            if missing.get(&key.id()).is_some_and(|sealed| key.open(&context.node.cluster, sealed).is_some()) {
+                context.node.keyring.add(key);
+            }
+        }
+        // `keep` tries again if the disk refuses.
+        drop(context.node.keyring.store());
+    }
+    missing.retain(|id, _| context.node.keyring.get(*id).is_none());
+}
+
+fn request(missing: &Missing) -> ControlRequest {
+    ControlRequest::SecretKeys { ids: missing.keys().copied().collect() }
+}
+
+/// Asks several control nodes at once, until all keys are here or each has answered. A control node asks all others,
+/// and another node those to which it is connected.
+async fn ask_all(context: &ControlContext, missing: &mut Missing) {
+    let mut asking = JoinSet::new();
+    if let Some(group) = context.group() {
+        for other in group.state().controls().into_keys().filter(|other| *other != context.node.me) {
+            let (client, request) = (Arc::clone(&context.client), request(missing));
+            asking.spawn(async move { client.ask(other, &request, CALL_TIMEOUT).await.ok() });
+        }
+    } else {
+        for connection in context.connections().into_values() {
+            let (level, request) = (context.level(), request(missing));
+            asking.spawn(async move { connection.call_at(level, &request, CALL_TIMEOUT).await.ok() });
+        }
+    }
+    while !missing.is_empty()
+        && let Some(answer) = asking.join_next().await
+    {
+        accept(context, answer.ok().flatten(), missing);
+    }
+}
+
+/// Fetches the keys that a new snapshot brings the need for, before the node takes that snapshot. So they are on disk
+/// ahead of it, and a replica can start from it without any control node.
+///
+/// The wait is bounded, and comes once for each key: a lost key must not hold back revocations.
+pub(super) async fn fetch_before(context: &ControlContext, source: &Connection, snapshot: &ActiveSnapshot) {
+    let mut missing = missing(context, needed(None, Some(snapshot)));
+    for known in needed(None, context.node.snapshot().as_deref()) {
+        missing.remove(&known.key);
+    }
+    if missing.is_empty() {
+        return;
+    }
+    let fetching = async {
+        let answer = source.call_at(snapshot.content.level, &request(&missing), CALL_TIMEOUT).await;
+        accept(context, answer.ok(), &mut missing);
+        // A control node that was down when the secret was set may still be fetching the key itself.
+        while !missing.is_empty() {
+            sleep(&*context.node.clock, KEY_RETRY_MIN).await;
+            ask_all(context, &mut missing).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = fetching => {}
+        () = sleep(&*context.node.clock, CALL_TIMEOUT) => {}
+    }
+}
+
+/// Fetches and stores every key that this node needs. Returns whether it then has all of them on disk.
+pub async fn fetch_missing(context: &ControlContext) -> bool {
+    let (state, snapshot) = (context.group().map(Consensus::state), context.node.snapshot());
+    let mut missing = missing(context, needed(state.as_deref(), snapshot.as_deref()));
+    if !missing.is_empty() {
+        ask_all(context, &mut missing).await;
+    }
+    context.node.keyring.store().await.is_ok() && missing.is_empty()
+}
+
+fn forget_unused(context: &ControlContext) {
+    let Some(held) = context.node.held_snapshot().filter(|held| !held.lacks::<WorkloadView>()) else { return };
+    let state = context.group().map(Consensus::state);
+    let agreed = match &state {
+        Some(state) => state.time.min(held.active.header.issued),
+        // The log of this control node may name any key.
+        None if held.active.content.issuers.contains_key(&context.node.me) => return,
+        None => held.active.header.issued,
+    };
+    let named = needed(state.as_deref(), Some(&held.active)).map(|sealed| sealed.key).collect();
+    context.node.keyring.forget_unused(&named, context.node.wall(), agreed);
+}
+
+/// Keeps this node's keys in step with its snapshot and its state, for as long as the node runs.
+pub(crate) async fn keep(context: Arc<ControlContext>) {
+    let mut applied = context.consensus.as_ref().map(Consensus::applied);
+    let mut retry = KEY_RETRY_MIN;
+    loop {
+        let next_snapshot = context.node.next_snapshot();
+        let is_complete = fetch_missing(&context).await;
+        forget_unused(&context);
+        retry = if is_complete { KEY_RETRY_MIN } else { retry.saturating_mul(2).min(KEY_RETRY_MAX) };
+        let next_entry = async {
+            let is_alive = match &mut applied {
+                Some(applied) => applied.changed().await,
+                None => false,
+            };
+            if !is_alive {
+                pending::<()>().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = next_snapshot => {}
+            () = next_entry => {}
+            () = async { sleep(&*context.node.clock, retry).await }, if !is_complete => {}
+        }
+    }
+}
+
+/// Whether the peer is a control node that the cluster still counts as one.
+fn is_control(state: &ClusterState, peer: &PeerIdentity) -> bool {
+    peer.roles.contains(&Role::Control) && state.issuers.contains_key(&peer.node)
+}
+
+/// The keys that another node than a control node may have.
+fn allowed(state: &ClusterState, node: NodeId) -> BTreeSet<SecretKeyId> {
+    if !state.nodes.contains_key(&node) {
+        return BTreeSet::new();
+    }
+    Workload::view(&state.workloads, node, state).secrets.values().map(|sealed| sealed.key).collect()
+}
+
+/// Answers with those of the requested keys that this control node has and that the peer may have.
+pub(super) fn give(context: &ControlContext, peer: &PeerIdentity, mut ids: BTreeSet<SecretKeyId>) -> ControlResponse {
+    let Some(state) = context.group().map(Consensus::state) else {
+        return ControlResponse::Refused(client::not_control());
+    };
+    if !is_control(&state, peer) {
+        ids = allowed(&state, peer.node).intersection(&ids).copied().collect();
+    }
+    let keys = ids.into_iter().filter_map(|id| Some((id, context.node.keyring.get(id)?.expose())));
+    ControlResponse::SecretKeys(keys.collect())
+}
+
+/// Stores the key of a value that a control node is about to propose.
+pub(super) async fn store(context: &ControlContext, id: SecretKeyId, key: SecretKeyBytes) -> Result<(), Refusal> {
+    let keyring = &context.node.keyring;
+    if keyring.ids().len() >= KEYS_HELD_MAX {
+        let found = format!("{} holds {KEYS_HELD_MAX} keys of secrets, which is the limit", context.node.name);
+        return Err(Refusal::new(code::TOO_MANY, found, "Try again in 10 minutes, when unused keys are deleted"));
+    }
+    keyring.add(SecretKey::received(id, key));
+    keyring.store().await.map_err(|error| {
+        let found = format!("{} cannot store the secret's key: {error}", context.node.name);
+        Refusal::new(code::SECRET_KEY_NOT_STORED, found, "Check the disk of its data directory")
+    })
+}

@@ -1,0 +1,123 @@
+//! How a control node sets a secret: it encrypts the value, has the control nodes store the key, and only then proposes
+//! the ciphertext.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use postroad_cluster::{
+    capability::ClusterInfo as _,
+    command::{Action, Command, Outcome},
+    control::{
+        releases,
+        wire::control::{ControlRequest, ControlResponse},
+    },
+    id::{Name, NodeId, Version},
+    limits::CALL_TIMEOUT,
+    refusal::{Refusal, code},
+    workload::{
+        WorkloadAction,
+        secret::{
+            self, SecretAction,
+            limits::{KEY_STORE_STRAGGLERS, KEY_STORE_TIMEOUT},
+        },
+    },
+};
+use postroad_core::level::Level;
+use postroad_raft::Consensus;
+use postroad_trust::{SecretKey, SecretValue};
+use tokio::task::JoinSet;
+
+use super::{ControlContext, client, secret_keys};
+use crate::ports::sleep;
+
+/// What came of setting a secret.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SecretSet {
+    /// The log entry that set the value.
+    pub version: Version,
+    /// Whether the value differs from the one that the secret had.
+    pub is_new: bool,
+    /// The version of the state afterwards, by which the rollouts that this has begun are known.
+    pub entry: Version,
+}
+
+/// Gives a secret a value. The value that it has already makes no new version, and reaches only the workloads that do
+/// not run with it yet.
+///
+/// # Errors
+/// `SECRET_INVALID`, `SECRET_KEY_NOT_STORED`, and the cluster's refusals.
+pub async fn set(context: &ControlContext, name: &Name, value: &SecretValue) -> Result<SecretSet, Refusal> {
+    secret::check_size(name, value.expose().len())?;
+    let (node, group) = (&context.node, context.group().ok_or_else(client::not_control)?);
+    let state = group.state();
+    // Older releases do not know the request that stores a key.
+    if let Err(refusal) = state.check_level(Level(2)) {
+        return Err(releases::name_behind(&state, &context.client.announcements(context).await, &refusal.message));
+    }
+    secret_keys::fetch_missing(context).await;
+    // The values themselves are compared, so no hash of one has to be stored.
+    let same = state.workloads.secrets.newest(name).ok().filter(|(_, newest)| {
+        let key = node.keyring.get(newest.sealed.key);
+        key.and_then(|key| key.open(&node.cluster, &newest.sealed)).as_ref() == Some(value)
+    });
+    let same = same.map(|(version, _)| version);
+    let action = if let Some(version) = same {
+        SecretAction::Reapply { name: name.clone(), version }
+    } else {
+        let key = SecretKey::generate(&*node.entropy);
+        store_on_majority(context, group, &key).await?;
+        let sealed = key.seal(&node.cluster, value, &*node.entropy);
+        SecretAction::Set { name: name.clone(), sealed, is_text: value.is_text() }
+    };
+    let action = Action::Capability(WorkloadAction::Secret(action).into());
+    match client::propose(context, Command { at: node.wall(), proposer: node.me, expected: None, action }).await? {
+        Outcome::Done { version } => {
+            Ok(SecretSet { version: same.unwrap_or(version), is_new: same.is_none(), entry: version })
+        }
+        Outcome::Refused(refusal) => Err(refusal),
+        _ => Err(Refusal::new(code::OUTCOME_UNKNOWN, "the command had an unexpected outcome", "Try again")),
+    }
+}
+
+/// Has every control node that answers store the key, and more than half of the voters at least. So the key is as safe
+/// from loss as the log entry that will name it.
+async fn store_on_majority(context: &ControlContext, group: &Consensus, key: &SecretKey) -> Result<(), Refusal> {
+    secret_keys::store(context, key.id(), key.expose()).await?;
+    let mut asking = JoinSet::new();
+    for other in group.state().controls().into_keys().filter(|other| *other != context.node.me) {
+        let client = Arc::clone(&context.client);
+        let request = ControlRequest::SecretKeyStore { id: key.id(), key: key.expose() };
+        asking.spawn(async move {
+            matches!(client.ask(other, &request, CALL_TIMEOUT).await, Ok(ControlResponse::Done)).then_some(other)
+        });
+    }
+    let mut lacking: BTreeSet<NodeId> = group.status().voters.into_keys().collect();
+    let voters = lacking.len();
+    lacking.remove(&context.node.me);
+    let mut limit = sleep(&*context.node.clock, KEY_STORE_TIMEOUT);
+    loop {
+        if 2 * lacking.len() < voters {
+            limit = sleep(&*context.node.clock, KEY_STORE_STRAGGLERS);
+        }
+        let answer = tokio::select! {
+            biased;
+            answer = asking.join_next() => answer,
+            () = &mut limit => None,
+        };
+        let Some(answer) = answer else { break };
+        if let Ok(Some(other)) = answer {
+            lacking.remove(&other);
+        }
+    }
+    if 2 * lacking.len() < voters {
+        return Ok(());
+    }
+    let found = format!(
+        "the secret was not changed: only {} of {voters} voting control nodes have stored its key",
+        voters - lacking.len()
+    );
+    Err(Refusal::new(
+        code::SECRET_KEY_NOT_STORED,
+        found,
+        "See which control nodes are down or cannot write: postroad status",
+    ))
+}

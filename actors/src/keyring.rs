@@ -1,0 +1,107 @@
+//! The keys of secrets that this node holds: in memory, and on disk under a key that is derived from the node's own.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex},
+};
+
+use postroad_cluster::{id::SecretKeyId, workload::secret::limits::KEY_UNUSED_FOR};
+use postroad_core::time::{Entropy, WallTime};
+use postroad_runtime::locks::lock;
+use postroad_store::{KeyWrite, NodeStore, StoreError, Table};
+use postroad_trust::{SecretKey, SigningKey};
+use tokio::sync::oneshot;
+
+/// What precedes a key's number in the name of its row.
+const ROW: &[u8] = b"secret-key/";
+
+/// The keys of secrets on one node.
+pub struct Keyring {
+    store: NodeStore,
+    node_key: SigningKey,
+    entropy: Arc<dyn Entropy>,
+    keys: Arc<Mutex<BTreeMap<SecretKeyId, Held>>>,
+}
+
+struct Held {
+    key: SecretKey,
+    is_stored: bool,
+    /// Since when nothing names it, if that is so.
+    unused_since: Option<WallTime>,
+}
+
+fn row(id: SecretKeyId, value: Option<Vec<u8>>) -> KeyWrite {
+    KeyWrite { table: Table::Identity, key: [ROW, &id.0.to_be_bytes()].concat(), value }
+}
+
+impl Keyring {
+    /// The keys in `store`. An unreadable one is left out, and so it is fetched again.
+    pub(crate) fn load(store: NodeStore, node_key: SigningKey, entropy: Arc<dyn Entropy>) -> Result<Self, StoreError> {
+        let mut keys = BTreeMap::new();
+        for (name, wrapped) in store.list(Table::Identity)? {
+            let Some(number) = name.strip_prefix(ROW).and_then(|number| number.try_into().ok()) else { continue };
+            let id = SecretKeyId(u64::from_be_bytes(number));
+            if let Some(key) = SecretKey::from_wrapped(id, &node_key, &wrapped) {
+                keys.insert(id, Held { key, is_stored: true, unused_since: None });
+            } else {
+                tracing::warn!(%id, "the stored key of a secret is unreadable");
+            }
+        }
+        Ok(Self { store, node_key, entropy, keys: Arc::new(Mutex::new(keys)) })
+    }
+
+    /// The numbers of all keys.
+    pub fn ids(&self) -> BTreeSet<SecretKeyId> {
+        lock(&self.keys).keys().copied().collect()
+    }
+
+    pub(crate) fn get(&self, id: SecretKeyId) -> Option<SecretKey> {
+        lock(&self.keys).get(&id).map(|held| held.key.clone())
+    }
+
+    /// Adds a key in memory. A key that is there already is never replaced.
+    pub(crate) fn add(&self, key: SecretKey) {
+        lock(&self.keys).entry(key.id()).or_insert(Held { key, is_stored: false, unused_since: None });
+    }
+
+    /// Writes the keys that are not on disk yet, ahead of whatever the node writes after this call. The future only
+    /// tells the outcome.
+    pub(crate) fn store(&self) -> impl Future<Output = Result<(), String>> + use<> {
+        let new: Vec<SecretKey> =
+            lock(&self.keys).values().filter(|held| !held.is_stored).map(|held| held.key.clone()).collect();
+        let (sender, outcome) = oneshot::channel();
+        if new.is_empty() {
+            let _ = sender.send(Ok(()));
+        } else {
+            let writes = new.iter().map(|key| row(key.id(), Some(key.wrap(&self.node_key, &*self.entropy)))).collect();
+            let keys = Arc::clone(&self.keys);
+            let done = move |written: Result<(), StoreError>| {
+                for key in new.iter().filter(|_| written.is_ok()) {
+                    lock(&keys).entry(key.id()).and_modify(|held| held.is_stored = true);
+                }
+                let _ = sender.send(written.map_err(|error| error.to_string()));
+            };
+            // `done` gets the error too.
+            let _ = self.store.write_then(writes, Box::new(done));
+        }
+        async move { outcome.await.unwrap_or_else(|_| Err("the node's database is closed".to_owned())) }
+    }
+
+    /// Deletes the keys that nothing has named for [`KEY_UNUSED_FOR`].
+    ///
+    /// That time is measured up to `agreed`, the time of the state or snapshot from which `named` is. So a node that
+    /// is behind or cut off deletes nothing: an entry that it has not applied may name the key.
+    pub(crate) fn forget_unused(&self, named: &BTreeSet<SecretKeyId>, now: WallTime, agreed: WallTime) {
+        let mut writes = Vec::new();
+        lock(&self.keys).retain(|id, held| {
+            held.unused_since = (!named.contains(id)).then(|| held.unused_since.unwrap_or_else(|| now.max(agreed)));
+            let is_due = held.unused_since.is_some_and(|since| agreed >= since.after(KEY_UNUSED_FOR));
+            writes.extend(is_due.then(|| row(*id, None)));
+            !is_due
+        });
+        if !writes.is_empty() {
+            // A key that stays on disk is loaded at the next start, and deleted after that.
+            let _ = self.store.write_then(writes, Box::new(drop));
+        }
+    }
+}

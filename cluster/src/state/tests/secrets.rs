@@ -1,0 +1,191 @@
+//! Secrets in the agreed state: who sees them, which versions are kept, and what is refused.
+
+use super::*;
+use crate::{
+    id::SecretKeyId,
+    workload::{
+        Workload,
+        change::{self, RolloutStep, Step},
+        condition::ReplicaFailure,
+        record::WorkloadRecord,
+        secret::{
+            Ciphertext, Sealed, SecretAction, SecretTarget, SecretUse,
+            limits::{BYTES_OF_ALL_MAX, OVERHEAD_BYTES, VALUE_BYTES_MAX},
+        },
+    },
+};
+
+fn of_workloads(action: WorkloadAction) -> Action {
+    Action::Capability(action.into())
+}
+
+fn of_secrets(action: SecretAction) -> Action {
+    of_workloads(WorkloadAction::Secret(action))
+}
+
+/// Sets a value of so many bytes under the key of this number.
+fn set(secret: &str, key: u64, bytes: usize, is_text: bool) -> Action {
+    let sealed = Sealed { key: SecretKeyId(key), ciphertext: Ciphertext(vec![7; bytes + OVERHEAD_BYTES]) };
+    of_secrets(SecretAction::Set { name: name(secret), sealed, is_text })
+}
+
+fn variable(text: &str) -> SecretTarget {
+    SecretTarget::Variable(text.to_owned())
+}
+
+fn file(text: &str) -> SecretTarget {
+    SecretTarget::File(text.to_owned())
+}
+
+/// A workload on node 3, reached from node 4, that uses the secret `db` in these ways.
+fn user(port: u16, targets: &[SecretTarget]) -> Box<WorkloadSpec> {
+    let mut spec = workload(port, &[3], &[(4, &format!("127.0.0.1:1{port}"))]);
+    spec.program.secrets = targets.iter().map(|target| SecretUse::newest(name("db"), target.clone())).collect();
+    spec
+}
+
+impl Fleet {
+    /// The same with the workload `api`, which has proven its revision with the value under key 1.
+    fn with_secret() -> Self {
+        let mut fleet = Self::with_workloads();
+        fleet.done(set("db", 1, 8, true));
+        fleet.done(workload_add("api", user(80, &[variable("PASSWORD")])));
+        fleet.finish_rollout();
+        fleet
+    }
+
+    fn api(&self) -> &WorkloadRecord {
+        &self.state.workloads.workloads[&name("api")]
+    }
+
+    fn rollout_step(&mut self, step: RolloutStep) {
+        let step = Step { revision: self.api().lease.revision, change: change::Change::Rollout(step) };
+        self.done(of_workloads(WorkloadAction::Plan { steps: [(name("api"), step)].into() }));
+    }
+
+    fn finish_rollout(&mut self) {
+        self.rollout_step(RolloutStep::Proven(self.api().history.current));
+        self.rollout_step(RolloutStep::Finished);
+    }
+
+    fn keys_seen_by(&self, node: u64) -> Vec<u64> {
+        let view = Workload::view(&self.state.workloads, NodeId(node), &self.state);
+        view.secrets.values().map(|sealed| sealed.key.0).collect()
+    }
+
+    fn keys_kept(&self) -> Vec<u64> {
+        self.state.workloads.secrets.versions().map(|version| version.sealed.key.0).collect()
+    }
+}
+
+#[test]
+fn only_a_node_that_may_run_the_workload_sees_its_secret() {
+    let mut fleet = Fleet::with_secret();
+    fleet.done(set("unused", 2, 8, true));
+    assert_eq!(fleet.keys_seen_by(3), [1]);
+    // The voters, the consumer and the operator.
+    for node in [1, 2, 6, 4, 5] {
+        assert_eq!(fleet.keys_seen_by(node), [0; 0], "node {node}");
+    }
+    let spec = Box::new(WorkloadSpec { on: vec![NodeId(2)], ..fleet.api().spec.clone() });
+    fleet.done(of_workloads(WorkloadAction::Put { name: name("api"), spec, changed: Some(fleet.api().changed) }));
+    assert_eq!((fleet.keys_seen_by(2), fleet.keys_seen_by(3)), (vec![1], vec![]));
+    assert_eq!(codec::decode::<ClusterState>(&codec::encode(&fleet.state)).as_ref(), Ok(&fleet.state));
+}
+
+#[test]
+fn a_new_value_is_a_rollout_whose_rollback_returns_to_the_previous_value() {
+    let mut fleet = Fleet::with_secret();
+    fleet.done(set("db", 2, 8, true));
+    let version = fleet.state.version;
+    assert!(fleet.api().history.rollout_of(version).is_some_and(|rollout| rollout.state.is_under_way()));
+    assert_eq!((fleet.keys_seen_by(3), fleet.keys_kept()), (vec![2], vec![1, 2]));
+    let again = of_secrets(SecretAction::Reapply { name: name("db"), version });
+    assert_eq!(fleet.done(again.clone()), Outcome::Done { version }, "the workload has that value");
+
+    let failure = Box::new(ReplicaFailure { version, reason: "it exited".to_owned(), ..ReplicaFailure::default() });
+    fleet.rollout_step(RolloutStep::ReplicaFailed { node: NodeId(3), failure });
+    assert_eq!(fleet.keys_seen_by(3), [1]);
+    fleet.done(again.clone());
+    assert_eq!(fleet.keys_seen_by(3), [2], "the same value is tried again where it was rolled back");
+
+    // However many values fail to be proven, the one that a rollback returns to stays.
+    for key in 3..9 {
+        fleet.done(set("db", key, 8, true));
+    }
+    assert_eq!(fleet.keys_kept(), [1, 6, 7, 8]);
+    assert_eq!(fleet.code(again), code::VERSION_CHANGED);
+}
+
+#[test]
+fn a_rollback_by_hand_needs_the_value_of_its_revision() {
+    let mut fleet = Fleet::with_secret();
+    for key in 2..=4 {
+        fleet.done(set("db", key, 8, true));
+        fleet.finish_rollout();
+    }
+    assert_eq!(fleet.keys_kept(), [2, 3, 4]);
+    let rollback = |revision| of_workloads(WorkloadAction::Rollback { name: name("api"), revision });
+    assert_eq!(fleet.code(rollback(1)), code::SECRET_UNKNOWN);
+    fleet.done(rollback(2));
+    assert_eq!(fleet.keys_seen_by(3), [2]);
+}
+
+#[test]
+fn a_secret_is_removed_only_when_no_replica_can_need_it() {
+    let mut fleet = Fleet::with_secret();
+    let remove = of_secrets(SecretAction::Remove { name: name("db") });
+    assert_eq!(fleet.code(remove.clone()), code::SECRET_IN_USE);
+    let changed = Some(fleet.api().changed);
+    fleet.done(of_workloads(WorkloadAction::Put { name: name("api"), spec: user(80, &[]), changed }));
+    assert_eq!(fleet.code(remove.clone()), code::SECRET_IN_USE, "a rollback would need it");
+    fleet.finish_rollout();
+    fleet.done(remove.clone());
+    assert_eq!((fleet.code(remove), fleet.keys_kept()), (code::SECRET_UNKNOWN, vec![]));
+}
+
+#[test]
+fn a_use_or_a_value_that_cannot_work_is_refused() {
+    let mut fleet = Fleet::with_workloads();
+    assert_eq!(fleet.code(workload_add("files", user(81, &[file("db")]))), code::SECRET_UNKNOWN);
+    for bytes in [0, VALUE_BYTES_MAX + 1] {
+        assert_eq!(fleet.code(set("db", 1, bytes, true)), code::SECRET_INVALID);
+    }
+    fleet.done(set("db", 1, 8, true));
+    for targets in [
+        vec![file("../db")],
+        vec![file("..")],
+        vec![file("")],
+        vec![variable("1A")],
+        vec![variable("A=B")],
+        vec![file("db"), file("db")],
+        vec![file("db"), variable("CREDENTIALS_DIRECTORY")],
+    ] {
+        assert_eq!(fleet.code(workload_add("files", user(81, &targets))), code::SECRET_INVALID, "{targets:?}");
+    }
+    // The first workload could take a binary value. Since the second cannot, neither gets it.
+    fleet.done(workload_add("files", user(81, &[file("tls.key")])));
+    fleet.done(workload_add("variables", user(82, &[variable("KEY")])));
+    assert_eq!(fleet.code(set("db", 2, 8, false)), code::SECRET_INVALID);
+
+    let mut old = Fleet::with_workloads();
+    old.state.level = Level::FIRST;
+    assert_eq!(old.code(set("db", 1, 8, true)), code::LEVEL_TOO_LOW);
+}
+
+#[test]
+fn values_that_only_a_history_names_give_way_before_the_limit_refuses() {
+    let mut fleet = Fleet::with_secret();
+    let room = (BYTES_OF_ALL_MAX / (VALUE_BYTES_MAX + OVERHEAD_BYTES)) as u64;
+    for key in 2..=3 {
+        fleet.done(set("db", key, VALUE_BYTES_MAX, true));
+        fleet.finish_rollout();
+    }
+    for key in 100..100 + room - 2 {
+        fleet.done(set(&format!("other-{key}"), key, VALUE_BYTES_MAX, false));
+    }
+    assert_eq!(fleet.keys_kept()[..3], [1, 2, 3]);
+    fleet.done(set("other-last", 200, VALUE_BYTES_MAX, false));
+    assert_eq!(fleet.keys_kept()[..2], [3, 100]);
+    assert_eq!(fleet.code(set("other-more", 201, VALUE_BYTES_MAX, false)), code::TOO_MANY);
+}

@@ -1,0 +1,169 @@
+//! Secrets: set, rolled out to the workloads that use them, and forgotten.
+
+use std::collections::BTreeSet;
+
+use super::revise;
+use crate::{
+    capability::{Applied, ClusterInfo, Entry, holds},
+    id::{Name, Version},
+    printable::some,
+    refusal::{Refusal, code},
+    workload::{
+        record::{WorkloadRecord, WorkloadRecords},
+        secret::{
+            self, SecretAction, SecretRecords, SecretUse, SecretVersion,
+            limits::{BYTES_OF_ALL_MAX, OVERHEAD_BYTES, SECRETS_MAX, VERSIONS_FOR_HISTORY, VERSIONS_MAX},
+        },
+    },
+};
+
+pub(crate) fn apply(
+    records: &mut WorkloadRecords,
+    entry: Entry,
+    action: SecretAction,
+    cluster: &dyn ClusterInfo,
+) -> Result<Applied, Refusal> {
+    // Any workload may refuse the new value, and then none gets it.
+    let mut changed = records.clone();
+    let audit = match action {
+        SecretAction::Set { name, sealed, is_text } => {
+            // A command that is sent again after a lost answer gets the same answer.
+            if records.secrets.versions().any(|known| known.sealed.key == sealed.key) {
+                return Ok(Applied::Unchanged);
+            }
+            secret::check_size(&name, sealed.ciphertext.0.len().saturating_sub(OVERHEAD_BYTES))?;
+            let version = SecretVersion { sealed, set: entry.at, is_text };
+            changed.secrets.0.entry(name.clone()).or_default().insert(entry.version, version);
+            let updated = roll_out(&mut changed, entry, &name, cluster)?;
+            make_room(&mut changed)?;
+            let rollouts = if updated.is_empty() { String::new() } else { format!(", for {}", some(updated)) };
+            format!("secret {name} set{rollouts}")
+        }
+        SecretAction::Reapply { name, version } => {
+            if records.secrets.newest(&name)?.0 != version {
+                let found = format!("the secret {name} was changed meanwhile");
+                return Err(Refusal::new(code::VERSION_CHANGED, found, "Run the command again"));
+            }
+            let updated = roll_out(&mut changed, entry, &name, cluster)?;
+            if updated.is_empty() {
+                return Ok(Applied::Unchanged);
+            }
+            format!("secret {name} is rolled out again, for {}", some(updated))
+        }
+        SecretAction::Remove { name } => {
+            check_unused(records, &name)?;
+            changed.secrets.0.remove(&name);
+            format!("secret {name} removed")
+        }
+    };
+    *records = changed;
+    Ok(Applied::audited(audit))
+}
+
+/// Gives the newest version of a secret to each workload that uses an older one, and returns their names.
+fn roll_out(
+    records: &mut WorkloadRecords,
+    entry: Entry,
+    name: &Name,
+    cluster: &dyn ClusterInfo,
+) -> Result<Vec<String>, Refusal> {
+    let newest = Some(records.secrets.newest(name)?.0);
+    let is_behind = |used: &SecretUse| used.name == *name && used.version != newest;
+    let behind = records.workloads.iter().filter(|(_, record)| record.spec.program.secrets.iter().any(is_behind));
+    let behind: Vec<_> = behind.map(|(workload, record)| (workload.clone(), record.spec.clone())).collect();
+    let mut updated = Vec::new();
+    for (workload, mut spec) in behind {
+        for used in spec.program.secrets.iter_mut().filter(|used| used.name == *name) {
+            used.version = newest;
+        }
+        let pinned = records.secrets.pin(&mut spec.program.secrets);
+        pinned.and_then(|()| revise(records, entry, &workload, spec, cluster)).map_err(|mut refusal| {
+            refusal.message = format!("the workload {workload} cannot get the value: {}", refusal.message);
+            refusal
+        })?;
+        updated.push(workload.to_string());
+    }
+    Ok(updated)
+}
+
+fn check_unused(records: &WorkloadRecords, name: &Name) -> Result<(), Refusal> {
+    records.secrets.newest(name)?;
+    let users = records.workloads.iter().filter(|(_, record)| in_use(record).any(|used| used.name == *name));
+    let users: Vec<(&Name, &WorkloadRecord)> = users.collect();
+    let Some((first, record)) = users.first() else { return Ok(()) };
+    let hint = if record.spec.program.secrets.iter().any(|used| used.name == *name) {
+        format!("Take it from each workload first: postroad workload set {first} --no-secret {name}")
+    } else {
+        format!("Wait until no replica needs the earlier revision: postroad workload wait {first}")
+    };
+    let found = format!("the secret {name} is used by {}", some(users.iter().map(|(workload, _)| workload.as_str())));
+    Err(Refusal::new(code::SECRET_IN_USE, found, hint))
+}
+
+/// The secrets with which a replica of the workload may start, now or in an automatic rollback.
+fn in_use(record: &WorkloadRecord) -> impl Iterator<Item = &SecretUse> {
+    let numbers: BTreeSet<u32> = record.revisions_in_use().chain(record.history.last_proven()).collect();
+    let revisions = record.history.revisions.iter().filter(move |revision| numbers.contains(&revision.number));
+    revisions.flat_map(|revision| &revision.template.program.secrets)
+}
+
+/// Forgets the earlier versions that nothing needs any more.
+pub(crate) fn forget_unused(records: &mut WorkloadRecords) {
+    forget_beyond(records, VERSIONS_FOR_HISTORY);
+}
+
+/// Keeps the newest version of each secret, the versions in use, and those of its `for_history` newest that a revision
+/// in a history names.
+fn forget_beyond(records: &mut WorkloadRecords, for_history: usize) {
+    if records.secrets.0.values().all(|versions| versions.len() == 1) {
+        return;
+    }
+    let needed: BTreeSet<Version> = records.workloads.values().flat_map(in_use).filter_map(|it| it.version).collect();
+    let revisions = records.workloads.values().flat_map(|record| &record.history.revisions);
+    let named: BTreeSet<Version> =
+        revisions.flat_map(|revision| &revision.template.program.secrets).filter_map(|used| used.version).collect();
+    for versions in records.secrets.0.values_mut() {
+        let mut newer = versions.len();
+        versions.retain(|version, _| {
+            newer -= 1;
+            newer == 0 || needed.contains(version) || newer < for_history && named.contains(version)
+        });
+    }
+}
+
+/// Brings the secrets within their bounds. What only a history names gives way to a new value.
+fn make_room(records: &mut WorkloadRecords) -> Result<(), Refusal> {
+    forget_unused(records);
+    if check_bounds(&records.secrets).is_err() {
+        forget_beyond(records, 0);
+    }
+    check_bounds(&records.secrets)
+}
+
+fn check_bounds(secrets: &SecretRecords) -> Result<(), Refusal> {
+    let bytes = secrets.versions().map(|version| version.sealed.ciphertext.0.len()).sum();
+    for (found, limit, what) in [
+        (secrets.0.len(), SECRETS_MAX, "secrets"),
+        (secrets.versions().count(), VERSIONS_MAX, "versions of secrets"),
+        (bytes, BYTES_OF_ALL_MAX, "bytes of secrets"),
+    ] {
+        if found > limit {
+            return Err(Refusal::new(
+                code::TOO_MANY,
+                format!("the cluster would have {found} {what}, and the limit is {limit}"),
+                "Remove what is not needed: postroad secret list",
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Whether the secrets are within their bounds, and every version in use is kept.
+pub(super) fn check(records: &WorkloadRecords) -> Result<(), String> {
+    check_bounds(&records.secrets).map_err(|refusal| refusal.to_string())?;
+    for (name, record) in &records.workloads {
+        let is_kept = in_use(record).all(|used| records.secrets.of(used).is_some());
+        holds(is_kept, || format!("{name} uses a version of a secret that is not kept"))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,95 @@
+//! The handlers of `/api/secrets`. A value goes in, and no route gives one out.
+
+use postroad_actors::control::secrets;
+use postroad_cluster::{
+    command::Action,
+    id::{Name, Version},
+    state::ClusterState,
+    workload::{WorkloadAction, record::WorkloadRecord, secret::SecretAction},
+};
+use postroad_host::output::errors::Failure;
+use postroad_trust::SecretValue;
+use serde_json::json;
+
+use super::{
+    ApiResult, ApiState,
+    request::{ApiRequest, Route, data, delete, get, post},
+    types::{Secret, SecretChange, SecretList, SecretRollout, SecretSet},
+    unknown,
+};
+
+pub(super) const ROUTES: &[Route] = &[
+    get("secrets", &ApiState::secret_list),
+    post("secrets/{name}", &ApiState::secret_set),
+    delete("secrets/{name}", &ApiState::secret_remove),
+];
+
+impl ApiState {
+    async fn secret_list(&self, _: &ApiRequest) -> ApiResult {
+        let (state, warnings) = self.state().await?;
+        let secrets = state.workloads.secrets.0.keys().filter_map(|name| described(&state, name)).collect();
+        Ok(data(SecretList { secrets }).warn(warnings))
+    }
+
+    async fn secret_set(&self, call: &ApiRequest) -> ApiResult {
+        let name: Name = call.parameter.parse().map_err(|error| Failure::usage(format!("{error}")))?;
+        let wanted: SecretSet = call.read()?;
+        let value = SecretValue::from_base64(&wanted.value_base64)
+            .ok_or_else(|| Failure::usage("value_base64 is not valid Base64"))?;
+        // The value is compared with the newest one, so this node must have applied all that was acknowledged.
+        self.state().await?;
+        let set = secrets::set(self.control(), &name, &value).await?;
+        let (state, warnings) = self.state().await?;
+        if state.version < set.entry {
+            let message = format!("the secret {name} was set, but this node cannot tell which rollouts that has begun");
+            return Err(Failure::unreachable(message).hint("Run the command again: the same value changes nothing"));
+        }
+        let (mut rollouts, mut stopped) = (Vec::new(), Vec::new());
+        for (workload, record) in &state.workloads.workloads {
+            // The rollout may have failed by now, and one of an earlier command may still be under way.
+            let own = record.history.rollout_of(set.entry).filter(|_| set.is_new);
+            let uses = version_used(record, &name).is_some();
+            let latest =
+                record.history.rollout().filter(|it| uses && (it.state.is_under_way() || it.entry == set.entry));
+            match own.or(latest) {
+                Some(_) if !record.is_wanted() => stopped.push(workload.clone()),
+                Some(rollout) => rollouts.push(SecretRollout { workload: workload.clone(), entry: rollout.entry.0 }),
+                None => {}
+            }
+        }
+        Ok(data(SecretChange { name, version: set.version.0, changed: set.is_new, rollouts, stopped }).warn(warnings))
+    }
+
+    async fn secret_remove(&self, call: &ApiRequest) -> ApiResult {
+        let (state, _) = self.state().await?;
+        let names = || state.workloads.secrets.0.keys();
+        let Some(name) = names().find(|name| name.as_str() == call.parameter) else {
+            let hint = "See them all: postroad secret list";
+            return Err(unknown("SECRET_UNKNOWN", "secret", &call.parameter, names().map(Name::as_str), hint));
+        };
+        let action = WorkloadAction::Secret(SecretAction::Remove { name: name.clone() });
+        self.propose(Action::Capability(action.into())).await?;
+        Ok(data(json!({ "name": name })))
+    }
+}
+
+/// The oldest version of a secret that a workload's specification names.
+fn version_used(record: &WorkloadRecord, name: &Name) -> Option<Version> {
+    record.spec.program.secrets.iter().filter(|used| used.name == *name).filter_map(|used| used.version).min()
+}
+
+fn described(state: &ClusterState, name: &Name) -> Option<Secret> {
+    let versions = state.workloads.secrets.0.get(name)?;
+    let (version, newest) = versions.last_key_value()?;
+    let workloads = state.workloads.workloads.iter();
+    let users: Vec<(&Name, Version)> =
+        workloads.filter_map(|(workload, record)| Some((workload, version_used(record, name)?))).collect();
+    Some(Secret {
+        name: name.clone(),
+        version: version.0,
+        set: newest.set,
+        earlier_values: versions.len() - 1,
+        used_by: users.iter().map(|(workload, _)| (*workload).clone()).collect(),
+        outdated: users.iter().filter(|(_, used)| used < version).map(|(workload, _)| (*workload).clone()).collect(),
+    })
+}

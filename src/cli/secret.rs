@@ -1,0 +1,172 @@
+//! `postroad secret set|list|remove`: passwords, keys and certificates that workloads get as files or variables.
+
+use std::{
+    collections::BTreeMap,
+    io::{self, IsTerminal as _, Read as _},
+    path::{Path, PathBuf},
+};
+
+use axum::http::Method;
+use clap::{Args, Subcommand};
+use postroad_admin::api::types::{SecretChange, SecretList, SecretSet};
+use postroad_cluster::{
+    id::Name,
+    workload::secret::{check_size, limits::VALUE_BYTES_MAX},
+};
+use postroad_host::{
+    input::read_bytes,
+    output::{
+        errors::Failure,
+        format::{self, now},
+        result::Output,
+        table::Table,
+    },
+};
+use postroad_trust::SecretValue;
+use serde_json::{Value, json};
+
+use super::{
+    Context, confirm, read,
+    workload::{Following, follow_all},
+};
+
+/// Keep passwords, keys and certificates for workloads
+#[derive(Debug, Args)]
+#[command(after_help = "Example: postroad secret set db-password --file password.txt\n\n\
+                  A workload gets a secret by --secret-env or --secret-file. No command shows a value.")]
+pub struct Command {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, Subcommand)]
+enum Verb {
+    /// Set a secret from a file or standard input, and roll it out to the workloads that use it
+    #[command(after_help = "Example: postroad secret set db-password --file password.txt\n\n\
+                  The command waits for the rollouts. A workload that fails with the new value returns to its \
+                  previous value, and the exit status is 1.")]
+    Set {
+        /// The secret's name
+        name: Name,
+        /// Refused without being shown: other users of the host can read a command's arguments
+        #[arg(hide = true)]
+        value: Vec<String>,
+        /// The file that holds the value, text or binary [default: standard input]
+        #[arg(long, value_name = "FILE")]
+        file: Option<PathBuf>,
+        #[command(flatten)]
+        following: Following,
+    },
+    /// List the secrets and the workloads that use them, without the values
+    #[command(after_help = "Example: postroad secret list")]
+    List,
+    /// Remove a secret that no workload uses
+    #[command(after_help = "Example: postroad secret remove db-password")]
+    Remove {
+        /// The secret's name
+        name: Name,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+impl Command {
+    /// Runs the verb.
+    ///
+    /// # Errors
+    /// When the value cannot be read, the node does not answer, or the cluster refuses.
+    pub fn run(&self, context: &Context) -> Result<Output, Failure> {
+        match &self.verb {
+            Verb::Set { name, value, .. } if !value.is_empty() => Err(Failure::usage(
+                "a secret's value is never an argument, because other users and the shell's history can read it",
+            )
+            .hint(format!("Give it in a file, or on standard input: postroad secret set {name} --file FILE"))),
+            Verb::Set { name, file, following, .. } => set(context, name, file.as_deref(), following),
+            Verb::List => list(context),
+            Verb::Remove { name, yes } => {
+                confirm(*yes, &format!("The value of the secret {name} cannot be recovered afterwards"))?;
+                let mut output = context.ask(Method::DELETE, &format!("/api/secrets/{name}"), None)?;
+                output.human = format!("secret {name} is removed");
+                Ok(output)
+            }
+        }
+    }
+}
+
+fn read_value(name: &Name, file: Option<&Path>) -> Result<SecretValue, Failure> {
+    let limit = VALUE_BYTES_MAX as u64;
+    let (source, bytes) = match file.filter(|file| *file != Path::new("-")) {
+        Some(file) => (file.display().to_string(), read_bytes(file, limit)),
+        None if io::stdin().is_terminal() => {
+            return Err(Failure::usage("no value was given, and the terminal would show one that is typed")
+                .hint(format!("Give it in a file, or through a pipe: postroad secret set {name} --file FILE")));
+        }
+        None => {
+            let mut bytes = Vec::new();
+            ("standard input".to_owned(), io::stdin().take(limit + 1).read_to_end(&mut bytes).map(|_| bytes))
+        }
+    };
+    let value = match bytes {
+        Ok(bytes) => SecretValue::new(bytes),
+        Err(error) => {
+            if error.kind() == io::ErrorKind::FileTooLarge {
+                check_size(name, VALUE_BYTES_MAX + 1)?;
+            }
+            return Err(Failure::failed("SECRET_UNREADABLE", format!("could not read {source}: {error}"))
+                .hint("Check the path, and that this user may read it"));
+        }
+    };
+    // A line end alone is what `echo "$UNSET"` writes.
+    check_size(name, if value.trimmed().is_empty() { 0 } else { value.expose().len() })?;
+    Ok(value)
+}
+
+fn set(context: &Context, name: &Name, file: Option<&Path>, following: &Following) -> Result<Output, Failure> {
+    let body = json!(SecretSet { value_base64: read_value(name, file)?.to_base64() });
+    let mut output = context.ask(Method::POST, &format!("/api/secrets/{name}"), Some(&body))?;
+    let SecretChange { changed, rollouts, stopped, .. } = read(&output)?;
+    let mut lines = vec![format!("secret {name} {}", if changed { "is set" } else { "has this value already" })];
+    lines.extend(stopped.iter().map(|workload| format!("{workload} is stopped, and gets the value when it starts")));
+    let mut by_entry: BTreeMap<u64, Vec<Name>> = BTreeMap::new();
+    for rollout in rollouts {
+        by_entry.entry(rollout.entry).or_default().push(rollout.workload);
+    }
+    let mut results = Vec::new();
+    for (entry, workloads) in by_entry {
+        let followed = follow_all(context, &workloads, entry, following)?;
+        if let Value::Array(answers) = followed.data {
+            results.extend(answers);
+        }
+        lines.push(followed.human);
+        output.warnings.extend(followed.warnings);
+        output.exit = output.exit.or(followed.exit);
+    }
+    output.data["workloads"] = Value::Array(results);
+    output.human = lines.join("\n");
+    Ok(output)
+}
+
+fn list(context: &Context) -> Result<Output, Failure> {
+    let mut output = context.ask(Method::GET, "/api/secrets", None)?;
+    let SecretList { secrets } = read(&output)?;
+    let mut table = Table::new(["secret", "set", "earlier values", "used by"]);
+    for secret in &secrets {
+        let user = |workload: &Name| {
+            if secret.outdated.contains(workload) {
+                format!("{workload} (earlier value)")
+            } else {
+                workload.to_string()
+            }
+        };
+        let users = secret.used_by.iter().map(user).collect::<Vec<_>>().join(", ");
+        let set = format::relative_time(secret.set, now());
+        table.row([secret.name.to_string(), set, secret.earlier_values.to_string(), users]);
+    }
+    output.human = if table.is_empty() {
+        "there is no secret yet; to create one: postroad secret set NAME --file FILE".to_owned()
+    } else {
+        table.render(context.style)
+    };
+    Ok(output)
+}

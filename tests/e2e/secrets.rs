@@ -1,0 +1,240 @@
+//! Secrets as an operator uses them, and a search for their values in everything that the cluster keeps or shows.
+
+use std::{fmt::Write as _, fs, io::Write as _, path::Path, process::Stdio};
+
+use postroad_cluster::workload::secret::limits::{OVERHEAD_BYTES, VALUE_BYTES_MAX};
+use postroad_trust::{SecretValue, sha256};
+use serde_json::{Value, json};
+
+use crate::support::{
+    advised,
+    fleet::{eventually, request},
+    hosts::{CommandOutput, Hosts},
+    ports::free_address,
+    turn,
+    workloads::{NAMES, cluster_on, join_relays},
+};
+
+/// A program that copies its secrets to where the test reads them, and refuses a password that begins with `wrong`.
+const PROGRAM: &str = "#!/bin/sh
+case $PASSWORD in wrong*) echo the database has refused the password; exit 1;; esac
+{ printf %s \"$PASSWORD\"; cat \"$CREDENTIALS_DIRECTORY/tls.key\"; } >DIR/got.new && mv DIR/got.new DIR/got
+while :; do sleep 0.2; done
+";
+
+/// The size of the binary value. No other bytes of a node have that length, so its ciphertext can be found by it.
+const KEY_BYTES: usize = 3_001;
+
+/// The host that may run the workload, and one that only votes on it.
+const RUNS: usize = 1;
+const VOTES: usize = 2;
+
+/// Runs `secret set` on the control node, with the value on standard input.
+fn set(hosts: &Hosts, name: &str, value: &[u8]) -> CommandOutput {
+    let mut command = hosts.command(0, &["--json", "secret", "set", name]);
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    child.stdin.take().unwrap().write_all(value).unwrap();
+    let output = child.wait_with_output().unwrap();
+    let text = String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned();
+    let json = serde_json::from_slice(&output.stdout).unwrap_or(Value::Null);
+    CommandOutput { exit: output.status.code().unwrap_or(-1), json, text }
+}
+
+fn hex(bytes: &[u8]) -> Vec<u8> {
+    let digits = bytes.iter().fold(String::new(), |mut digits, byte| {
+        write!(digits, "{byte:02x}").unwrap();
+        digits
+    });
+    digits.into_bytes()
+}
+
+/// The bytes as they are, and as hexadecimal digits, JSON, `Debug` and Base64 at each alignment show them.
+fn forms(bytes: &[u8]) -> Vec<Vec<u8>> {
+    let numbers = |between: &str| bytes.iter().map(u8::to_string).collect::<Vec<_>>().join(between).into_bytes();
+    let base64 = (0..3).map(|at| SecretValue::new(bytes[at..at + 18].to_vec()).to_base64().into_bytes());
+    [bytes.to_vec(), hex(bytes), numbers(","), numbers(", ")].into_iter().chain(base64).collect()
+}
+
+fn holds(content: &[u8], part: &[u8]) -> bool {
+    content.windows(part.len()).any(|window| window[0] == part[0] && window == part)
+}
+
+/// Every regular file below a directory, with its content.
+fn files(directory: &Path) -> Vec<(String, Vec<u8>)> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        match entry.file_type() {
+            Ok(kind) if kind.is_dir() => found.extend(files(&entry.path())),
+            Ok(kind) if kind.is_file() => {
+                found.extend(fs::read(entry.path()).map(|content| (entry.path().display().to_string(), content)));
+            }
+            _ => {}
+        }
+    }
+    found
+}
+
+/// The argument lists of this cluster's nodes and of all that they have started.
+fn argument_lists(hosts: &Hosts) -> Vec<(String, Vec<u8>)> {
+    let directory = hosts.path("").display().to_string();
+    let read = |pid: &str| fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    let all = fs::read_dir("/proc").unwrap().flatten().filter_map(|entry| entry.file_name().into_string().ok());
+    let mut pids: Vec<String> = all.filter(|pid| holds(&read(pid), directory.as_bytes())).collect();
+    // The keeper and the replica's first process stand between a node and the program.
+    let mut next = 0;
+    while let Some(pid) = pids.get(next).cloned() {
+        next += 1;
+        for task in fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
+            for child in fs::read_to_string(task.path().join("children")).unwrap_or_default().split_whitespace() {
+                if !pids.iter().any(|known| known == child) {
+                    pids.push(child.to_owned());
+                }
+            }
+        }
+    }
+    pids.iter().map(|pid| (format!("the arguments of process {pid}"), read(pid))).collect()
+}
+
+/// All pages, API answers and recordings that the nodes give out.
+fn shown(hosts: &Hosts, console: &str, traces: &[&str]) -> Vec<(String, Vec<u8>)> {
+    let mut found = Vec::new();
+    let mut page = |path: String| {
+        let (status, _, body) = request(console, "GET", &path, "");
+        found.push((path, body.clone().into_bytes()));
+        (status, body)
+    };
+    for path in ["/", "/workloads", "/control", "/tree", "/metrics", "/api/console/audit", "/api/console/alerts"] {
+        assert_eq!(page(path.to_owned()).0, 200, "{path}");
+    }
+    for trace in traces {
+        assert_eq!(page(format!("/api/console/trace/{trace}")).0, 200);
+    }
+    for node in NAMES {
+        let actors: Value =
+            serde_json::from_str(&page(format!("/api/console/actors?limit=100&node={node}")).1).unwrap();
+        let rows = actors["data"]["rows"].as_array().unwrap_or_else(|| panic!("{actors}"));
+        assert!(rows.iter().any(|row| row["path"] == "node/self"), "{actors}");
+        for path in rows.iter().filter_map(|row| row["path"].as_str()) {
+            page(format!("/api/console/actor/{path}?node={node}"));
+            let (status, body) = page(format!("/api/console/recording/{path}?node={node}"));
+            assert!(status == 200 || path != "node/self", "{node}: {body}");
+        }
+    }
+    for line in
+        ["status", "diagnose", "audit", "secret list", "workload show api", "workload history api", "workload logs api"]
+    {
+        let said = hosts.say(0, line);
+        assert!(!said.json["data"].is_null(), "{line}: {}", said.text);
+        found.push((line.to_owned(), said.text.into_bytes()));
+    }
+    found
+}
+
+/// The start of the binary value's ciphertext in these files, found by the length that stands before it.
+fn ciphertext(files: &[(String, Vec<u8>)]) -> Option<Vec<u8>> {
+    let [low, high] = u16::try_from(KEY_BYTES + OVERHEAD_BYTES).unwrap().to_le_bytes();
+    // The key's number comes first, which is random and so takes a marker and eight bytes.
+    let mut windows = files.iter().flat_map(|(_, content)| content.windows(12 + 32));
+    windows.find(|window| window[0] == 253 && window[9..12] == [251, low, high]).map(|window| window[12..].to_vec())
+}
+
+#[test]
+fn a_secret_reaches_its_replica_and_nothing_else() {
+    let _turn = turn::shared();
+    let (mut hosts, address) = (cluster_on(Hosts::new(NAMES.len()), PROGRAM), free_address());
+    let verbose = "[workload]\nrun = \"on\"\n[log]\nlevel = \"debug\"\n";
+    hosts.signal(0, rustix::process::Signal::TERM);
+    hosts.configure(0, &format!("{verbose}[console]\nserve = \"on\"\nlisten = \"{address}\"\n"));
+    hosts.start(0);
+    for host in [RUNS, VOTES] {
+        hosts.configure(host, verbose);
+    }
+    join_relays(&mut hosts);
+
+    // Every value holds this text, which nothing else on this machine has.
+    let marker = hex(&sha256(&[hosts.path("marker").as_os_str().as_encoded_bytes()])[..12]);
+    let password = |prefix: &str| [prefix.as_bytes(), &marker].concat();
+    let key: Vec<u8> = marker.iter().copied().chain((0..=255).cycle()).take(KEY_BYTES).collect();
+    let got = |prefix: &str| {
+        let expected = [password(prefix), key.clone()].concat();
+        eventually(&format!("the replica has the {prefix} password"), || {
+            fs::read(hosts.path("got")).is_ok_and(|got| got == expected)
+        });
+    };
+
+    let program = hosts.path("api").display().to_string();
+    let add = format!(
+        "workload add api --run {program} --on fra-1 --prove-after 1 --secret-env PASSWORD=db --secret-file tls=tls.key"
+    );
+    fs::write(hosts.path("tls.key"), &key).unwrap();
+    let from_file = format!("secret set tls --file {}", hosts.path("tls.key").display());
+    let hint = hosts.say(0, &add).failed(3, "SECRET_UNKNOWN");
+    assert!(advised::commands(&hint).iter().any(|command| command.starts_with("secret set")), "{hint}");
+    let as_argument = hosts.say(0, "secret set db hunter2");
+    assert!(as_argument.exit == 2 && !as_argument.text.contains("hunter2"), "{}", as_argument.text);
+    for bad in [&b""[..], b"\n", &vec![b'x'; VALUE_BYTES_MAX + 1]] {
+        set(&hosts, "db", bad).failed(3, "SECRET_INVALID");
+    }
+    set(&hosts, "largest", &vec![0xff; VALUE_BYTES_MAX]).done();
+    hosts.say(0, "secret remove largest --yes").done();
+    hosts.say(VOTES, &from_file).failed(3, "NOT_CONTROL");
+    hosts.say(0, &from_file).done();
+    set(&hosts, "db", &[password("first"), b"\r\n".to_vec()].concat()).done();
+    hosts.say(0, &add).done();
+    got("first");
+    hosts.say(0, "workload wait api").done();
+
+    let rotated = set(&hosts, "db", &password("second"));
+    assert_eq!((rotated.exit, &rotated.json["data"]["rollouts"][0]["workload"]), (0, &json!("api")), "{rotated:?}");
+    got("second");
+    let same = set(&hosts, "db", &password("second")).done();
+    assert_eq!((&same["changed"], &same["rollouts"]), (&json!(false), &json!([])), "{same}");
+    set(&hosts, "db", &key).failed(3, "SECRET_INVALID");
+
+    // A longer proof, so that the failure comes first however slowly the program starts.
+    hosts.say(0, "workload set api --prove-after 600").done();
+    fs::remove_file(hosts.path("got")).unwrap();
+    let failed = set(&hosts, "db", &password("wrong"));
+    assert!(failed.exit == 1 && failed.text.contains("has refused the password"), "{failed:?}");
+    got("second");
+    let listed = hosts.say(0, "secret list").done();
+    assert_eq!(
+        (&listed["secrets"][0]["used_by"], &listed["secrets"][0]["outdated"]),
+        (&json!(["api"]), &json!(["api"]))
+    );
+
+    let data = |host: usize| files(&hosts.path(&format!("data-{host}")));
+    eventually("the node that runs it has stored its snapshot", || ciphertext(&data(RUNS)).is_some());
+    let ciphertext = ciphertext(&data(RUNS)).unwrap();
+    let is_in = |places: &[(String, Vec<u8>)]| places.iter().any(|(_, content)| holds(content, &ciphertext));
+    assert!(is_in(&data(0)), "these bytes are the ciphertext, which the log has too");
+    assert!(!is_in(&data(VOTES)), "a node that may not run the workload has its ciphertext");
+
+    let traces = [&rotated, &failed].map(|said| said.json["trace"].as_str().unwrap());
+    let mut places = shown(&hosts, &format!("http://{address}"), &traces);
+    for (place, content) in &places {
+        assert!(!forms(&ciphertext).iter().any(|form| holds(content, form)), "{place} shows the ciphertext");
+    }
+    let arguments = argument_lists(&hosts);
+    assert!(arguments.iter().any(|(_, line)| holds(line, program.as_bytes())), "the replica is among the processes");
+    places.extend(arguments);
+    places.extend([&rotated, &failed].map(|said| ("secret set".to_owned(), said.text.clone().into_bytes())));
+    for host in 0..NAMES.len() {
+        places.extend(data(host));
+        places.push((format!("the log of host {host}"), hosts.log(host).into_bytes()));
+    }
+    let hashes = [password("second"), key.clone()].map(|value| sha256(&[&value]));
+    let wanted: Vec<Vec<u8>> = forms(&marker).into_iter().chain(hashes.iter().flat_map(|hash| forms(hash))).collect();
+    for (place, content) in &places {
+        let found = wanted.iter().find(|form| holds(content, form));
+        assert_eq!(found.map(|form| form.escape_ascii().to_string()), None, "{place} holds a value or its hash");
+    }
+    println!("searched {} places, {} bytes", places.len(), places.iter().map(|(_, it)| it.len()).sum::<usize>());
+
+    let hint = hosts.say(0, "secret remove db --yes").failed(3, "SECRET_IN_USE");
+    let advice = advised::commands(&hint).into_iter().find(|command| command.starts_with("workload set")).unwrap();
+    hosts.say(0, &format!("{advice} --prove-after 1")).done();
+    hosts.say(0, "secret remove db --yes").done();
+    hosts.say(0, "secret remove db --yes").failed(3, "SECRET_UNKNOWN");
+    hosts.say(0, "workload stop api").done();
+}
