@@ -6,6 +6,7 @@ use std::cell::Cell;
 thread_local! {
     static GOODBYES_UNGUARDED: Cell<bool> = const { Cell::new(false) };
     static RELAYS_DEAF: Cell<bool> = const { Cell::new(false) };
+    static ROLLOUT_FAULT: Cell<Option<RolloutFault>> = const { Cell::new(None) };
 }
 
 /// Makes a relay mistake the end of an old session for that of the node's newest one.
@@ -24,4 +25,26 @@ pub fn ignore_policy_updates(on: bool) {
 
 pub(crate) fn ignores_policy_updates() -> bool {
     RELAYS_DEAF.get()
+}
+
+/// A defect in rollouts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RolloutFault {
+    /// The next replica is replaced whether or not enough others serve.
+    Hasty,
+    /// The leader never notices that an update is complete.
+    Endless,
+    /// A rollback returns to the previous revision, proven or not.
+    BlindRollback,
+    /// The new revision of a workload in strict mode starts without a lease.
+    Unleased,
+}
+
+/// Plants a defect in rollouts, or none.
+pub fn break_rollouts(fault: Option<RolloutFault>) {
+    ROLLOUT_FAULT.set(fault);
+}
+
+pub(crate) fn has(fault: RolloutFault) -> bool {
+    ROLLOUT_FAULT.get() == Some(fault)
 }

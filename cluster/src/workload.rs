@@ -5,11 +5,15 @@
 //! |---|---|
 //! | workloads as the cluster has agreed on them | [`record`] |
 //! | how many replicas one has, and how they are replaced | [`policy`] |
+//! | the user, directory and signals of a replica's process | [`settings`] |
+//! | the values that they get as files or variables | [`secret`] |
 //! | how they change | [`change`], `rules` |
+//! | what their replicas have run, and how one version replaces another | [`revision`], [`rollout`] |
 //! | what a node sees and reports | [`view`] |
 //! | at most one node runs the only replica, whatever fails | [`lease`] |
 //! | a node runs one of several replicas | [`placement`] |
-//! | whether a replica is healthy | [`readiness`] |
+//! | how a replica is checked | [`check`], [`readiness`] |
+//! | whether it is healthy, and when a failed one restarts | [`checker`], [`condition`], [`restart`] |
 //! | what nodes and relays tell each other about that | [`wire`] |
 //! | how the programs of other nodes reach it | `links` |
 //! | which of several replicas gets a connection | [`choice`] |
@@ -20,6 +24,7 @@
 
 use std::collections::BTreeMap;
 
+use postroad_core::level::Level;
 use serde::{Deserialize, Serialize};
 
 use self::{
@@ -34,7 +39,10 @@ use crate::{
 };
 
 pub mod change;
+pub mod check;
+pub mod checker;
 pub mod choice;
+pub mod condition;
 pub mod ingress;
 pub mod lease;
 pub mod limits;
@@ -45,7 +53,12 @@ pub mod policy;
 pub mod readiness;
 pub mod record;
 pub mod request;
+pub mod restart;
+pub mod revision;
+pub mod rollout;
 mod rules;
+pub mod secret;
+pub mod settings;
 pub mod view;
 mod voters;
 pub mod wire;
@@ -88,6 +101,10 @@ pub enum WorkloadAction {
         /// Whether it is to be empty.
         is_drained: bool,
     },
+    /// Returns a workload to one of its proven revisions.
+    Rollback { name: Name, revision: u32 },
+    /// Changes a secret, and with it the workloads that use it.
+    Secret(secret::SecretAction),
 }
 
 impl Capability for Workload {
@@ -110,15 +127,20 @@ impl Capability for Workload {
             }
             WorkloadAction::Remove { name, is_vouched } => rules::remove(records, &name, is_vouched),
             WorkloadAction::Order { name, order } => rules::order(records, entry, &name, order, cluster),
-            WorkloadAction::Plan { steps } => Ok(rules::plan(records, entry, steps, cluster)),
+            WorkloadAction::Plan { steps } => Ok(rules::plan::apply(records, entry, steps, cluster)),
+            WorkloadAction::Rollback { name, revision } => {
+                rules::rollout::roll_back_to(records, entry, &name, revision, cluster)
+            }
+            WorkloadAction::Secret(action) => rules::secret::apply(records, entry, action, cluster),
         }?;
+        rules::secret::forget_unused(records);
         rules::drain::divert_starts(records, entry);
         Ok(applied)
     }
 
     /// The workloads that the node may run, votes on or connects to.
-    fn view(records: &WorkloadRecords, node: NodeId, _cluster: &dyn ClusterInfo) -> WorkloadView {
-        view::view(records, node)
+    fn view(records: &WorkloadRecords, node: NodeId, cluster: &dyn ClusterInfo) -> WorkloadView {
+        view::view(records, node, !records.workloads.is_empty() && cluster.check_level(Level(2)).is_ok())
     }
 
     fn check(records: &WorkloadRecords, cluster: &dyn ClusterInfo) -> Result<(), String> {

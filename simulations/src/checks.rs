@@ -9,6 +9,8 @@
 //! - [`runtime`]: no orphan, no failed actor, intensity kept
 //! - [`balancer`]: no connection to an older epoch once a newer one was seen
 //! - [`level`]: the format level never falls, and nothing is written at one that a member does not read
+//! - [`rollouts`]: enough healthy replicas stay, every rollout ends, a rollback aims at a proven revision, and two strict
+//!   replicas never run
 //! - [`convergence`]: once all faults have ended, everything works again
 
 pub mod balancer;
@@ -16,6 +18,7 @@ pub mod control;
 pub mod convergence;
 pub mod level;
 pub mod relays;
+pub mod rollouts;
 pub mod runtime;
 pub mod store;
 
@@ -41,6 +44,7 @@ pub fn all(raft: &Arc<RaftCheck>) -> Vec<Box<dyn Check>> {
         Box::new(level::LevelCheck::default()),
         Box::new(relays::CircuitCheck),
         Box::new(relays::LaneCheck),
+        Box::new(rollouts::RolloutCheck::default()),
         Box::new(Arc::clone(raft)),
     ]
 }

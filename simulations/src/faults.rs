@@ -6,6 +6,7 @@ use rand::{RngExt, rngs::StdRng};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    deploys::Deploy,
     disk::Failure,
     lanes::Tampering,
     network::PathCondition,
@@ -114,6 +115,8 @@ pub enum Fault {
         /// How long it is down.
         for_ms: u64,
     },
+    /// An operator updates a workload. The world has the workloads that its updates name.
+    Deploy(Deploy),
 }
 
 impl Fault {
@@ -181,7 +184,7 @@ impl Fault {
     pub fn is_sound(&self) -> bool {
         match self {
             Self::Loss { percent, .. } | Self::Duplicate { percent, .. } => *percent <= 100,
-            Self::Delay { .. } | Self::Election { .. } => true,
+            Self::Delay { .. } | Self::Election { .. } | Self::Deploy(_) => true,
             Self::Cut { from, to, .. } => *from < HOSTS && *to < HOSTS,
             Self::Partition { hosts, .. } => hosts.iter().all(|host| *host < HOSTS),
             Self::Slow { host, .. }
@@ -218,6 +221,7 @@ impl Fault {
             | Self::Tamper { for_ms, .. }
             | Self::Drain { for_ms, .. } => *for_ms,
             Self::Election { for_ms, voter_for_ms } => *for_ms.max(voter_for_ms),
+            Self::Deploy(_) => 0,
         };
         Duration::from_millis(ms)
     }

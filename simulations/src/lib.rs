@@ -12,6 +12,7 @@
 //! | `clock.rs`        | clocks with an offset, a rate and pauses of their own                     |
 //! | `scenario.rs`     | all inputs of a world, as a value                                         |
 //! | `faults.rs`       | faults of the network and of hosts                                        |
+//! | `deploys.rs`      | the workloads of a random world, and their updates                        |
 //! | `traffic.rs`      | flows with verified content                                               |
 //! | `checks.rs`       | the properties of every world, one in each file                           |
 //! | `run.rs`          | one world from its scenario to its report, in a thread of its own         |
@@ -29,6 +30,7 @@ pub mod alert;
 pub mod balancer;
 pub mod checks;
 pub mod clock;
+pub mod deploys;
 pub mod disk;
 pub mod event_log;
 pub mod faults;

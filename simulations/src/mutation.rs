@@ -20,6 +20,14 @@ pub enum Mutation {
     UnsealedEnd,
     /// A record is acknowledged before the application has it.
     EarlyAck,
+    /// A rollout replaces the next replica whether or not enough others serve.
+    HastyRollout,
+    /// The leader never notices that an update is complete.
+    EndlessRollout,
+    /// A rollback returns to the previous revision, proven or not.
+    BlindRollback,
+    /// The new revision of a workload in strict mode starts without a lease.
+    UnleasedUpdate,
 }
 
 impl Mutation {
@@ -30,6 +38,15 @@ impl Mutation {
 /// Turns a mutation on for this thread, which is one world, and all others off.
 #[cfg(feature = "mutations")]
 pub fn apply(mutation: Option<Mutation>) {
+    use postroad_cluster::mutation::RolloutFault;
+
+    postroad_cluster::mutation::break_rollouts(match mutation {
+        Some(Mutation::HastyRollout) => Some(RolloutFault::Hasty),
+        Some(Mutation::EndlessRollout) => Some(RolloutFault::Endless),
+        Some(Mutation::BlindRollback) => Some(RolloutFault::BlindRollback),
+        Some(Mutation::UnleasedUpdate) => Some(RolloutFault::Unleased),
+        _ => None,
+    });
     postroad_cluster::mutation::accept_stale_goodbyes(mutation == Some(Mutation::OldGoodbye));
     postroad_raft::mutation::skip_vote_sync(mutation == Some(Mutation::UnsyncedVote));
     postroad_transport::mutation::resend_after_new_packets(mutation == Some(Mutation::RingLast));

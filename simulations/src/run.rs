@@ -27,7 +27,7 @@ use crate::{
         self, Check, CheckInput, Findings,
         control::RaftCheck,
         convergence::{self, Baseline},
-        level,
+        level, rollouts,
     },
     clock::SimEntropy,
     event_log::EventLog,
@@ -289,7 +289,7 @@ impl Life {
         let fault = timed.fault.clone();
         let now = Instant::now();
         self.log.note(format_args!("fault {number}: {fault:?}"));
-        if !matches!(fault, Fault::Drain { .. } | Fault::Tamper { .. }) {
+        if !matches!(fault, Fault::Drain { .. } | Fault::Tamper { .. } | Fault::Deploy(_)) {
             self.faulty_until = self.faulty_until.max(now + fault.lasts());
         }
         match fault {
@@ -313,6 +313,7 @@ impl Life {
                 self.plan(now, Step::Drain(host, true));
                 self.plan(now + Duration::from_millis(for_ms), Step::Drain(host, false));
             }
+            Fault::Deploy(deploy) => deploy.propose(number, &self.world),
             of_paths => {
                 let end = now + of_paths.lasts();
                 self.faults.begin(number, of_paths, &self.world);
@@ -411,6 +412,7 @@ impl Life {
             self.until(Instant::now() + CHECK_INTERVAL).await;
             match convergence::converged(&self.world, baseline, &self.traffic, since)
                 .and_then(|()| level::has_risen(&self.world))
+                .and_then(|()| rollouts::have_settled(&self.world))
             {
                 Ok(()) => {
                     self.converged_after = Some(since.elapsed());

@@ -1,10 +1,13 @@
 //! A scenario: all inputs of a world, as a value. It is generated from a seed, or read from a file.
 
+use std::collections::BTreeSet;
+
 use postroad_cluster::limits::LANE_AFTER_BYTES;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    deploys::{Deploy, Kind},
     faults::{Fault, ScheduledFault},
     mutation::Mutation,
     world::{HOSTS, RELAYS},
@@ -27,6 +30,12 @@ const DRAINS_MAX: usize = 2;
 
 /// The maximum of failing resolvers and full disks of one seed.
 const HOST_FAULTS_MAX: usize = 2;
+
+/// Every so many seeds have rollouts, unless they begin at format level 1.
+pub const ROLLOUTS_EVERY: u64 = 5;
+
+/// The updates of each workload in such a seed: some follow a failed one, and some interrupt another.
+const DEPLOYS: usize = 3;
 
 /// The initial state of a world and all its faults.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -88,6 +97,14 @@ impl Scenario {
             let at_ms = hosts.random_range(1_000..SECONDS * 1_000 - 5_000);
             faults.push(ScheduledFault { at_ms, fault: Fault::draw_of_host(&mut hosts) });
         }
+        let is_upgraded = faults.iter().any(|timed| matches!(timed.fault, Fault::Upgrade { .. }));
+        if seed.is_multiple_of(ROLLOUTS_EVERY) && !is_upgraded {
+            let mut deploys = StdRng::seed_from_u64(seed ^ 0x0064_6570_6C6F_7973);
+            for workload in Kind::ALL.into_iter().flat_map(|kind| [kind; DEPLOYS]) {
+                let at_ms = deploys.random_range(1_000..SECONDS * 1_000 - 15_000);
+                faults.push(ScheduledFault { at_ms, fault: Fault::Deploy(Deploy::draw(workload, &mut deploys)) });
+            }
+        }
         faults.sort_by_key(|timed| timed.at_ms);
         Self { seed, seconds: SECONDS, flows: FLOWS, faults, mutation }
     }
@@ -95,6 +112,16 @@ impl Scenario {
     #[must_use]
     pub const fn without_faults(seed: u64, seconds: u64) -> Self {
         Self { seed, seconds, flows: FLOWS, faults: Vec::new(), mutation: None }
+    }
+
+    /// The workloads that it updates.
+    #[must_use]
+    pub fn workloads(&self) -> BTreeSet<Kind> {
+        let updated = |timed: &ScheduledFault| match timed.fault {
+            Fault::Deploy(deploy) => Some(deploy.workload),
+            _ => None,
+        };
+        self.faults.iter().filter_map(updated).collect()
     }
 
     /// How much a flow of a host sends until it gets a lane. Flows are small here, so on every other host a little is enough;

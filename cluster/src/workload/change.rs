@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::lease::VoterId;
+use super::{condition::ReplicaFailure, lease::VoterId};
 use crate::id::NodeId;
 
 /// What a person wants of a workload's replica.
@@ -18,6 +18,8 @@ pub enum ReplicaOrder {
     Restart,
     /// What has failed is tried again without the usual wait.
     Retry,
+    /// Each running replica gets its reload signal.
+    Reload,
 }
 
 /// A change that a workload needs, planned for one revision of its policy.
@@ -56,4 +58,21 @@ pub enum Change {
     /// Nothing runs of a workload that had several replicas and is to have one, which gets a lease. It runs first where
     /// the last replica did.
     Leased(Option<NodeId>),
+    /// The latest rollout has come further, or has met a failure.
+    Rollout(RolloutStep),
+}
+
+/// What the leader has found out about a rollout.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RolloutStep {
+    /// A replica of this revision has been healthy for long enough.
+    Proven(u32),
+    /// A replica of the current revision has failed.
+    ReplicaFailed { node: NodeId, failure: Box<ReplicaFailure> },
+    /// The node that was to prove the current revision is unreachable.
+    NodeLost(NodeId),
+    /// Nothing has come further for too long.
+    Stalled { node: Option<NodeId>, reason: String },
+    /// Every replica runs the current revision, and is healthy.
+    Finished,
 }

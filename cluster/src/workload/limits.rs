@@ -57,6 +57,30 @@ pub const FAILING_AFTER: Duration = Duration::from_mins(5);
 /// How long a node whose replica failed to serve gets no replica of the same program.
 pub const FAILED_FOR: Duration = Duration::from_hours(1);
 
+/// The default time for which a replica must be healthy to prove its revision. Most bad versions fail sooner.
+pub const PROVE_AFTER_SECONDS: u32 = 60;
+
+/// The longest such time, so that a rollout still ends within hours.
+pub const PROVE_AFTER_SECONDS_MAX: u32 = 3_600;
+
+/// A rollout, and likewise its rollback, is given up after this many failed attempts (AV-24).
+pub const ROLLOUT_ATTEMPTS_MAX: usize = 3;
+
+/// A rollout is given up when it has come no further for this long (AV-24), beyond the time that its settings allow for
+/// replacing and proving one replica.
+pub const ROLLOUT_STALLS_AFTER: Duration = Duration::from_mins(15);
+
+/// The most failed replicas in one proposal of the leader. Each carries some output, and the proposal must fit a log
+/// entry.
+pub const FAILURES_PROPOSED_MAX: usize = 64;
+
+/// The most revisions, and the most rollouts, that a workload keeps. Operators rarely go back further.
+pub const HISTORY_MAX: usize = 10;
+
+/// The most bytes of the revisions and rollouts of all workloads, so that the cluster's state fits one message. There is
+/// room for two revisions of each workload at [`SPEC_BYTES_OF_ALL_MAX`].
+pub const HISTORY_BYTES_OF_ALL_MAX: usize = 5 * SPEC_BYTES_OF_ALL_MAX / 2;
+
 /// How long a replica without a lease keeps running without its node's Postroad process. An upgrade or repair takes
 /// less, and replicas left by a removed node do stop.
 pub const OUTLIVES_NODE: Duration = Duration::from_mins(10);
@@ -122,6 +146,12 @@ pub const WORDS_MAX: usize = 1_000;
 
 /// The most environment variables of a workload. More belong in a file.
 pub const VARIABLES_MAX: usize = 1_000;
+
+/// The longest name of a replica's user or group, in bytes, as in `LOGIN_NAME_MAX` of Linux.
+pub const ACCOUNT_BYTES_MAX: usize = 255;
+
+/// The longest path of a replica's working directory or environment file, in bytes. Every revision holds both.
+pub const SETTING_PATH_BYTES_MAX: usize = 1_024;
 
 /// The lower limits of format level 1. Control nodes of release 0.1.0 apply the same log, and refuse more.
 pub mod level_1 {

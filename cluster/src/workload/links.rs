@@ -66,7 +66,7 @@ fn link<'a>(workload: &'a Name, record: &'a WorkloadRecord, target: NodeId) -> O
         generation: Generation(record.links_version.0),
         consumers,
         target,
-        address: format!("127.0.0.1:{}", record.spec.port?),
+        address: format!("127.0.0.1:{}", record.port_on(target)?),
         made: record.made,
     })
 }

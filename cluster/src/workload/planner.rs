@@ -1,6 +1,6 @@
 //! The leader's part: as nodes and relays come and go, it has the cluster agree on who may run each workload and who
 //! votes on that. It never decides where a replica with a lease runs; that works without it. Where there are several
-//! replicas, it chooses their nodes (`placements`).
+//! replicas, it chooses their nodes (`placements`). It also carries each update through (`rollout`).
 //!
 //! A holder that hears no control node cannot learn of a change. If other relays vote then, its replica stops. So
 //! nothing changes by itself while a holder is unreachable.
@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_core::{
     behavior::{Behavior, DeliveryClass, Turn},
+    codec::Since,
     time::MonotonicTime,
 };
 use serde::{Deserialize, Serialize};
@@ -30,10 +31,11 @@ use crate::{
     id::{Name, NodeId, Role},
 };
 
-pub use self::placements::SeenReplicas;
+pub use self::{placements::SeenReplicas, rollout::SeenRollout};
 
 mod candidates;
 mod placements;
+mod rollout;
 
 /// The state of the planning.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -59,6 +61,9 @@ pub struct Planner {
     pub returned: BTreeMap<Name, MonotonicTime>,
     /// Whether a proposal was not answered yet.
     pub is_proposing: bool,
+    /// How far each rollout that is under way has come.
+    #[serde(default, with = "Since::<2>")]
+    pub rollouts: BTreeMap<Name, SeenRollout>,
 }
 
 /// A node's last report.
@@ -196,15 +201,17 @@ impl Planner {
         self.follow_removed(now);
         self.follow_replicas(now);
         self.follow_runners(now);
+        self.follow_rollouts(now);
         if self.is_proposing {
             return;
         }
         let step = |(name, record): (&Name, &WorkloadRecord)| {
-            let change = self.next_change(now, name, record)?;
+            let change = self.next_with_rollout(now, name, record)?;
             Some((name.clone(), Step { revision: record.lease.revision, change }))
         };
         let mut steps: BTreeMap<Name, Step> = self.agreed.workloads.iter().filter_map(step).collect();
         self.limit_changes(now, &mut steps);
+        rollout::limit_failures(&mut steps);
         if !steps.is_empty() {
             self.is_proposing = true;
             let returns = steps.iter().filter(|(_, step)| matches!(step.change, Change::Returned(_)));
@@ -363,7 +370,9 @@ impl Planner {
     ) -> Option<NodeId> {
         // A node that has just failed still counts as healthy until its report expires.
         let delay = Duration::from_secs(record.spec.policy.failback_delay_seconds?.into()).max(REPORT_LASTS);
-        if self.returned.get(name).is_some_and(|at| now.duration_since(*at) < FAILBACK_INTERVAL) {
+        let has_just_returned = self.returned.get(name).is_some_and(|at| now.duration_since(*at) < FAILBACK_INTERVAL);
+        // A move would begin the proof again (AV-23, AV-37).
+        if has_just_returned || record.history.is_updating() {
             return None;
         }
         let is_healthy = |node: &NodeId| {

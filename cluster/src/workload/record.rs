@@ -1,14 +1,21 @@
 //! Workloads as the cluster has agreed on them: what runs, which nodes may run it, and which relays vote on that.
 
+use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_core::{codec::Since, time::WallTime};
 use serde::{Deserialize, Serialize};
 
 use super::{
+    check::CheckSpec,
     lease::{LeasePolicy, Terms, VoterId, Wanted},
+    limits::PROVE_AFTER_SECONDS,
     policy::Policy,
     readiness::HealthCheck,
+    restart::RestartBackoff,
+    revision::History,
+    secret::{SecretRecords, SecretUse},
+    settings::ProcessSettings,
 };
 use crate::id::{Name, NodeId, Version};
 
@@ -19,6 +26,8 @@ pub struct WorkloadRecords {
     pub workloads: BTreeMap<Name, WorkloadRecord>,
     /// Drained nodes: their replicas move to other nodes, and they get no new ones.
     pub drained: BTreeSet<NodeId>,
+    #[serde(default)]
+    pub secrets: SecretRecords,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,7 +40,7 @@ pub struct WorkloadRecord {
     pub added: Version,
     /// Log index of the last command that set the specification, even to the same value.
     pub changed: Version,
-    /// Log index of the last program change. Replicas started before it are replaced.
+    /// Log index of the last update, rollback or restart. A replica with a lease that is older is replaced.
     #[serde(rename = "copy_version")]
     pub replica_version: Version,
     /// Log index of the last removal of the port or of a consumer. Connections opened before it are closed.
@@ -44,6 +53,11 @@ pub struct WorkloadRecord {
     pub stopped: Option<Stopped>,
     /// The nodes that run a replica, where there are several.
     pub placements: BTreeMap<NodeId, PlacementRecord>,
+    #[serde(default)]
+    pub history: History,
+    /// Log index of the last order to reload.
+    #[serde(default)]
+    pub reloaded: Version,
 }
 
 /// A node that runs one of several replicas.
@@ -54,6 +68,9 @@ pub struct PlacementRecord {
     pub replica_version: Version,
     /// Whether the node is to stop its replica. It is forgotten once nothing runs there.
     pub is_leaving: bool,
+    /// The number of the revision with which its replica starts; 0 while the workload has no history.
+    #[serde(default, with = "Since::<2>")]
+    pub revision: u32,
 }
 
 /// A workload of which nothing runs.
@@ -84,9 +101,23 @@ pub struct WorkloadSpec {
     /// How long a replica has for a planned stop, where that is not the default.
     #[serde(default, with = "Since::<2>")]
     pub stop_timeout_seconds: Option<u32>,
+    /// A health check by TCP or by a command, and the timing of any check.
+    #[serde(default, with = "Since::<2>")]
+    pub check: Option<CheckSpec>,
+    #[serde(default, with = "Since::<2>")]
+    pub restart: RestartBackoff,
+    /// How long a replica must be healthy to prove its revision, where that is not the default.
+    #[serde(default, with = "Since::<2>")]
+    pub prove_after_seconds: Option<u32>,
 }
 
 impl WorkloadSpec {
+    /// How long a replica must be healthy to prove its revision.
+    #[must_use]
+    pub fn prove_after(&self) -> Duration {
+        Duration::from_secs(self.prove_after_seconds.unwrap_or(PROVE_AFTER_SECONDS).into())
+    }
+
     /// Its own check, if it has one.
     #[must_use]
     pub fn health_check(&self) -> Option<HealthCheck> {
@@ -103,6 +134,11 @@ pub struct ProgramSpec {
     pub environment: BTreeMap<String, String>,
     /// What it may use.
     pub limits: Limits,
+    #[serde(default, with = "Since::<2>")]
+    pub settings: ProcessSettings,
+    /// The secrets that it gets, each with its version, so that a revision names the values that it runs with.
+    #[serde(default, with = "Since::<2>")]
+    pub secrets: Vec<SecretUse>,
 }
 
 impl ProgramSpec {
@@ -111,10 +147,11 @@ impl ProgramSpec {
         self.command.iter().chain(self.environment.iter().flat_map(|(name, value)| [name, value]))
     }
 
-    /// The size of those together.
+    /// The size of those, of its settings and of the names of its secrets together.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.texts().map(String::len).sum()
+        let secrets: usize = self.secrets.iter().map(SecretUse::bytes).sum();
+        self.texts().map(String::len).sum::<usize>() + self.settings.bytes() + secrets
     }
 }
 

@@ -1,12 +1,15 @@
-//! Workloads: added, changed, ordered to run or stop, planned and removed.
+//! Workloads: added, changed, ordered to run or stop, and removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use postroad_core::level::Level;
+
 use super::{
-    change::{Change, ReplicaOrder, Step},
+    change::ReplicaOrder,
     lease::{LeasePolicy, VoterId, Wanted},
     limits::{CANDIDATES_MAX, VOTERS_MAX, VOTERS_MIN, WORKLOADS_MAX},
-    record::{PlacementRecord, Stopped, WorkloadRecord, WorkloadRecords, WorkloadSpec},
+    record::{WorkloadRecord, WorkloadRecords, WorkloadSpec},
+    revision::{History, Template},
     voters,
 };
 use crate::{
@@ -17,15 +20,20 @@ use crate::{
 };
 
 pub(super) mod drain;
+mod history;
+pub(super) mod plan;
+pub(super) mod rollout;
+pub(super) mod secret;
 mod spec;
 
 pub(super) fn add(
     records: &mut WorkloadRecords,
     entry: Entry,
     name: Name,
-    spec: WorkloadSpec,
+    mut spec: WorkloadSpec,
     cluster: &dyn ClusterInfo,
 ) -> Result<Applied, Refusal> {
+    records.secrets.pin(&mut spec.program.secrets)?;
     if let Some(known) = records.workloads.get(&name) {
         // A retry after a lost answer gets the same answer.
         if known.spec == spec {
@@ -48,7 +56,7 @@ pub(super) fn add(
     spec::check_beside(records, &name, &spec, cluster)?;
     let audit = format!("workload {name} added: {}", describe(&spec, cluster));
     let lease = first_lease(entry, &spec, cluster)?;
-    let record = WorkloadRecord {
+    let mut record = WorkloadRecord {
         spec,
         made: entry.at,
         added: entry.version,
@@ -59,9 +67,22 @@ pub(super) fn add(
         lease,
         stopped: None,
         placements: BTreeMap::new(),
+        history: History::default(),
+        reloaded: Version(0),
     };
+    if has_revisions(cluster) {
+        history::check_room(records, &name, &record.spec)?;
+        let first = Template::of(&record.spec);
+        rollout::begin(&mut record, entry, first);
+    }
     records.workloads.insert(name, record);
+    history::prune(records);
     Ok(Applied::audited(audit))
+}
+
+/// Below format level 2 a workload has no history, and an update replaces its replicas without a proof.
+fn has_revisions(cluster: &dyn ClusterInfo) -> bool {
+    cluster.check_level(Level(2)).is_ok()
 }
 
 /// The lease of a workload of which nothing has run yet. Where it has several replicas, nobody votes on them.
@@ -107,10 +128,11 @@ pub(super) fn set(
     records: &mut WorkloadRecords,
     entry: Entry,
     name: &Name,
-    spec: WorkloadSpec,
+    mut spec: WorkloadSpec,
     changed: Version,
     cluster: &dyn ClusterInfo,
 ) -> Result<Applied, Refusal> {
+    records.secrets.pin(&mut spec.program.secrets)?;
     let known = records.workloads.get(name).ok_or_else(|| unknown(name))?;
     if known.spec == spec {
         return Ok(Applied::Unchanged);
@@ -126,19 +148,43 @@ pub(super) fn set(
             format!("Check its current state, then run the command again: postroad workload show {name}"),
         ));
     }
+    let audit = format!("workload {name} changed: {}", describe(&spec, cluster));
+    revise(records, entry, name, spec, cluster)?;
+    Ok(Applied::audited(audit))
+}
+
+/// Gives a workload another specification, and begins a rollout if its replicas are to run something else. A refusal
+/// changes nothing.
+fn revise(
+    records: &mut WorkloadRecords,
+    entry: Entry,
+    name: &Name,
+    spec: WorkloadSpec,
+    cluster: &dyn ClusterInfo,
+) -> Result<(), Refusal> {
     spec::check(name, &spec, cluster)?;
     spec::check_beside(records, name, &spec, cluster)?;
+    let (known, template) = (records.workloads.get(name).ok_or_else(|| unknown(name))?, Template::of(&spec));
+    let is_rollout = has_revisions(cluster) && Template::of(&known.spec).needs_rollout_to(&template);
+    if is_rollout {
+        history::check_room(records, name, &spec)?;
+    }
     let known = records.workloads.get_mut(name).ok_or_else(|| unknown(name))?;
     if known.has_lease() != spec.policy.has_lease() {
         change_kind(entry, known, &spec, cluster)?;
     }
-    let audit = format!("workload {name} changed: {}", describe(&spec, cluster));
-    // A replica keeps the check that it began with, so that a wrong one does not stop all of them at once.
-    if known.spec.program != spec.program || known.spec.health_check() != spec.health_check() {
+    if is_rollout {
+        history::adopt(known);
+        rollout::begin(known, entry, template);
+    } else if known.spec.program != spec.program || known.spec.health_check() != spec.health_check() {
+        // A replica keeps the check that it began with, so that a wrong one does not stop all of them at once.
         known.replica_version = entry.version;
+    } else {
+        history::amend(known, template);
     }
     let keeps = |consumer| spec.consumers.contains_key(consumer);
-    if known.spec.port != spec.port || !known.spec.consumers.keys().all(keeps) {
+    // In a rollout each replica keeps its port, and its connections, until it is replaced.
+    if known.spec.port != spec.port && !is_rollout || !known.spec.consumers.keys().all(keeps) {
         known.links_version = entry.version;
     }
     if known.has_lease() && spec.policy.has_lease() && known.spec.on != spec.on && !spec.on.is_empty() {
@@ -150,7 +196,8 @@ pub(super) fn set(
     known.lease.terms = spec.failover.terms();
     known.lease.revision = entry.version.0;
     (known.spec, known.changed) = (spec, entry.version);
-    Ok(Applied::audited(audit))
+    history::prune(records);
+    Ok(())
 }
 
 /// Switches a workload between running with and without a lease. If it is running, the leader carries this out: the
@@ -242,16 +289,19 @@ pub(super) fn order(
             for (node, placement) in &mut known.placements {
                 placement.is_leaving |= records.drained.contains(node);
             }
+            rollout::start_with_current(known, entry);
             // New epochs are higher than any that a node may have claimed before.
             known.lease.voters_version = voters_version(entry.version);
             format!("workload {name} is to run")
         }
         ReplicaOrder::Stop if !known.is_wanted() => return Ok(Applied::Unchanged),
         ReplicaOrder::Stop => {
-            known.lease.wanted = Wanted::Stopped;
+            (known.lease.wanted, known.history.is_restart_queued) = (Wanted::Stopped, false);
             format!("workload {name} is to stop")
         }
-        ReplicaOrder::MoveTo(_) | ReplicaOrder::Restart | ReplicaOrder::Retry if !known.is_wanted() => {
+        ReplicaOrder::MoveTo(_) | ReplicaOrder::Restart | ReplicaOrder::Retry | ReplicaOrder::Reload
+            if !known.is_wanted() =>
+        {
             return Err(Refusal::new(
                 code::AVAILABILITY_STOPPED,
                 format!("the workload {name} is stopped"),
@@ -276,7 +326,7 @@ pub(super) fn order(
         ReplicaOrder::MoveTo(node) => {
             admit(name, known, node, cluster)?;
             if !known.has_lease() {
-                place(known, node);
+                rollout::place(known, entry, node);
             }
             known.lease.wanted = Wanted::OnlyOn(node);
             format!("workload {name} is to move to {}", name_of(node, cluster))
@@ -285,9 +335,24 @@ pub(super) fn order(
             known.changed = entry.version;
             format!("workload {name} is tried again where it has failed")
         }
+        ReplicaOrder::Restart if known.history.is_updating() => {
+            known.history.is_restart_queued = true;
+            return Ok(Applied::audited(format!("workload {name} is to restart after its rollout")));
+        }
         ReplicaOrder::Restart => {
-            known.replica_version = entry.version;
+            rollout::restart(known, entry);
             format!("workload {name} is to restart")
+        }
+        ReplicaOrder::Reload if known.spec.program.settings.reload_signal.is_none() => {
+            return Err(Refusal::new(
+                code::WORKLOAD_INVALID,
+                format!("the workload {name} has no reload signal"),
+                format!("Name the signal that its program expects: postroad workload set {name} --reload-signal HUP"),
+            ));
+        }
+        ReplicaOrder::Reload => {
+            known.reloaded = entry.version;
+            return Ok(Applied::audited(format!("workload {name} is to reload")));
         }
     };
     known.lease.revision = entry.version.0;
@@ -313,93 +378,6 @@ fn admit(name: &Name, known: &mut WorkloadRecord, node: NodeId, cluster: &dyn Cl
         known.lease.candidates.push(node);
     }
     Ok(())
-}
-
-/// Takes the steps that fit the present policies; the others were planned for earlier ones.
-pub(super) fn plan(
-    records: &mut WorkloadRecords,
-    entry: Entry,
-    steps: BTreeMap<Name, Step>,
-    cluster: &dyn ClusterInfo,
-) -> Applied {
-    let (mut has_changed, mut news) = (false, Vec::new());
-    for (name, step) in steps {
-        let known = records.workloads.get_mut(&name).filter(|known| known.lease.revision == step.revision);
-        let Some(known) = known else { continue };
-        has_changed = true;
-        match step.change {
-            Change::Candidates(candidates) => known.lease.candidates = candidates,
-            Change::VoterAdded(voter) => {
-                change_voters(known, entry, |voters| _ = voters.insert(voter));
-                news.push(format!("{} votes on workload {name}", name_of(voter.relay(), cluster)));
-            }
-            Change::VoterRemoved(voter) => {
-                change_voters(known, entry, |voters| _ = voters.remove(&voter));
-                news.push(format!("{} votes no longer on workload {name}", name_of(voter.relay(), cluster)));
-            }
-            Change::AnyNode => known.lease.wanted = Wanted::Running,
-            Change::Placed(nodes) => {
-                // Every node that may still run the only replica must confirm that it has stopped it.
-                let leaving = PlacementRecord { is_leaving: true, ..PlacementRecord::default() };
-                known.placements.extend(known.lease.candidates.iter().map(|node| (*node, leaving)));
-                end_lease(known);
-                for node in &nodes {
-                    place(known, *node);
-                }
-                let nodes: Vec<String> = nodes.iter().map(|node| name_of(*node, cluster)).collect();
-                news.push(format!("workload {name} gets a replica on {}", nodes.join(", ")));
-            }
-            Change::Leaving(node) => {
-                known.placements.entry(node).or_default().is_leaving = true;
-                news.push(format!("workload {name} leaves {}", name_of(node, cluster)));
-            }
-            Change::Vacated(node) => _ = known.placements.remove(&node),
-            Change::Renewed(node) => {
-                known.placements.entry(node).or_default().replica_version = known.replica_version;
-            }
-            Change::Returned(node) => {
-                if known.has_lease() {
-                    known.lease.wanted = Wanted::OnlyOn(node);
-                } else {
-                    place(known, node);
-                }
-                news.push(format!("workload {name} returns to {}", name_of(node, cluster)));
-            }
-            Change::Leased(last) => {
-                let spec = known.spec.clone();
-                // The leader proposes it again once there are enough relays.
-                if begin_lease(entry, known, &spec, last, cluster).is_err() {
-                    continue;
-                }
-                news.push(format!("workload {name} has a single replica from now on"));
-            }
-            Change::StopProved { last } => {
-                if !known.spec.policy.has_lease() {
-                    end_lease(known);
-                }
-                known.stopped = Some(Stopped { at: entry.at, last });
-                news.push(format!("workload {name} has stopped"));
-                continue;
-            }
-        }
-        known.lease.revision = entry.version.0;
-    }
-    match (has_changed, news.is_empty()) {
-        (false, _) => Applied::Unchanged,
-        (true, true) => Applied::Changed { audit: None },
-        (true, false) => Applied::Found { audit: news.join(". ") },
-    }
-}
-
-fn place(known: &mut WorkloadRecord, node: NodeId) {
-    let placed = PlacementRecord { replica_version: known.replica_version, is_leaving: false };
-    known.placements.insert(node, placed);
-}
-
-fn change_voters(known: &mut WorkloadRecord, entry: Entry, change: impl FnOnce(&mut BTreeSet<VoterId>)) {
-    known.former_voters.clone_from(&known.lease.voters);
-    change(&mut known.lease.voters);
-    known.lease.voters_version = voters_version(entry.version);
 }
 
 fn name_of(node: NodeId, cluster: &dyn ClusterInfo) -> String {
@@ -434,8 +412,9 @@ pub(super) fn check(records: &WorkloadRecords, cluster: &dyn ClusterInfo) -> Res
         let newest = Version(lease.revision).max(record.changed).max(record.replica_version).max(record.links_version);
         holds(newest <= cluster.version(), || format!("workload {name} is newer than the state"))?;
         holds(record.stopped.is_none() || !record.is_wanted(), || format!("{name} is stopped and wanted"))?;
+        history::check(name, record)?;
     }
-    Ok(())
+    secret::check(records)
 }
 
 fn unknown(name: &Name) -> Refusal {

@@ -7,12 +7,17 @@ use postroad_core::{codec::Since, time::WallTime};
 use serde::{Deserialize, Serialize};
 
 use super::{
+    check::CheckPlan,
+    condition::ReplicaCondition,
     ingress::RoutesView,
     lease::{Epoch, LeasePolicy, VoterId},
-    limits::STOP_TIMEOUT_SECONDS,
+    limits::{PROVE_AFTER_SECONDS, STOP_TIMEOUT_SECONDS},
     links,
     readiness::HealthCheck,
     record::{ProgramSpec, WorkloadRecord, WorkloadRecords},
+    restart::RestartBackoff,
+    rollout::RolloutState,
+    secret::SecretsView,
 };
 use crate::id::{Name, NodeId, Version};
 
@@ -34,6 +39,9 @@ pub struct WorkloadView {
     /// The HTTP requests that the node passes on.
     #[serde(default, with = "Since::<2>")]
     pub routes: BTreeMap<Name, RoutesView>,
+    /// The encrypted secrets of the replicas that the node may start.
+    #[serde(default)]
+    pub secrets: SecretsView,
 }
 
 /// The replicas of a workload, as its consumers see them.
@@ -91,6 +99,17 @@ pub struct ReplicaView {
     /// How long it has for a planned stop, where that is not the default.
     #[serde(default, with = "Since::<2>")]
     pub stop_timeout_seconds: Option<u32>,
+    /// How the node checks it. At format level 1 that is in [`WorkloadView::checks`] and [`PlacementView::port`].
+    #[serde(default, with = "Since::<2>")]
+    pub check: Option<CheckPlan>,
+    #[serde(default, with = "Since::<2>")]
+    pub restart: RestartBackoff,
+    /// How long it must be healthy to prove its revision, while that is unproven or is still being rolled out.
+    #[serde(default, with = "Since::<2>")]
+    pub prove_after_seconds: Option<u32>,
+    /// Log index of the last order to reload.
+    #[serde(default, with = "Since::<2>")]
+    pub reloaded: Version,
 }
 
 impl ReplicaView {
@@ -101,15 +120,24 @@ impl ReplicaView {
     }
 }
 
-pub(super) fn view(records: &WorkloadRecords, node: NodeId) -> WorkloadView {
-    let workloads = records.workloads.iter().filter_map(|(name, record)| Some((name.clone(), item(record, node)?)));
-    let placements = records.workloads.iter().filter_map(|(name, record)| Some((name.clone(), placed(record, node)?)));
+/// `has_plans` says whether the cluster's format level carries a [`CheckPlan`].
+pub(super) fn view(records: &WorkloadRecords, node: NodeId, has_plans: bool) -> WorkloadView {
+    let all = || records.workloads.iter();
+    let workloads = all().filter_map(|(name, record)| Some((name.clone(), item(record, node, has_plans)?)));
+    let placements = all().filter_map(|(name, record)| Some((name.clone(), placed(record, node, has_plans)?)));
     let targets = records.workloads.iter().filter_map(|(name, record)| Some((name.clone(), targets(record, node)?)));
     let own = records.workloads.iter().filter(|(_, record)| record.targets().any(|target| target == node));
-    let checks = own.filter_map(|(name, record)| Some((name.clone(), record.spec.health_check()?))).collect();
+    let checks =
+        own.filter_map(|(name, record)| Some((name.clone(), record.template_on(node).health_check()?))).collect();
+    let (workloads, placements): (BTreeMap<_, WorkloadItem>, BTreeMap<_, PlacementView>) =
+        (workloads.collect(), placements.collect());
+    let with_lease = workloads.values().filter_map(|item| item.replica.as_ref());
+    let may_start = with_lease.chain(placements.values().filter(|it| it.is_wanted).map(|it| &it.replica));
+    let secrets = records.secrets.view(may_start.flat_map(|replica| &replica.program.secrets));
     WorkloadView {
-        workloads: workloads.collect(),
-        placements: placements.collect(),
+        workloads,
+        placements,
+        secrets,
         targets: targets.collect(),
         checks,
         routes: links::routes(records, node),
@@ -125,29 +153,43 @@ fn targets(record: &WorkloadRecord, consumer: NodeId) -> Option<TargetsView> {
     Some(TargetsView { nodes, drain_seconds: record.spec.policy.drain_seconds })
 }
 
-fn item(record: &WorkloadRecord, node: NodeId) -> Option<WorkloadItem> {
+fn item(record: &WorkloadRecord, node: NodeId, has_plans: bool) -> Option<WorkloadItem> {
     let runs = record.lease.candidates.contains(&node);
     let votes = record.lease.voters.contains(&VoterId::of(node));
     let connects = record.spec.consumers.contains_key(&node);
-    let replica = runs.then(|| replica(record));
+    let replica = runs.then(|| replica(record, node, has_plans));
     (record.has_lease() && (runs || votes || connects)).then(|| WorkloadItem { lease: record.lease.clone(), replica })
 }
 
-fn placed(record: &WorkloadRecord, node: NodeId) -> Option<PlacementView> {
+fn placed(record: &WorkloadRecord, node: NodeId, has_plans: bool) -> Option<PlacementView> {
     let placement = record.placements.get(&node)?;
     Some(PlacementView {
         revision: record.lease.revision,
-        replica: replica(record),
+        replica: replica(record, node, has_plans),
         oldest: placement.replica_version,
         is_wanted: record.is_wanted() && !placement.is_leaving,
-        port: record.spec.port,
+        port: record.template_on(node).port,
         drain_seconds: record.spec.policy.drain_seconds,
     })
 }
 
-fn replica(record: &WorkloadRecord) -> ReplicaView {
-    let (program, stop_timeout_seconds) = (record.spec.program.clone(), record.spec.stop_timeout_seconds);
-    ReplicaView { version: record.replica_version, program, stop_timeout_seconds }
+fn replica(record: &WorkloadRecord, node: NodeId, has_plans: bool) -> ReplicaView {
+    let (template, history) = (record.template_on(node), &record.history);
+    // A replica that starts anyway while it waits for its turn in a restart need not restart again.
+    let awaits_restart = record.has_current(node) && record.is_outdated(node);
+    let placement = record.placements.get(&node).filter(|_| !awaits_restart);
+    let is_unproven = history.revision(record.revision_on(node)).is_some_and(|revision| revision.proven.is_none());
+    let is_spreading = history.rollout().is_some_and(|rollout| rollout.state == RolloutState::Replacing);
+    let is_on_trial = is_unproven || is_spreading && record.has_current(node);
+    ReplicaView {
+        version: placement.map_or(record.replica_version, |placement| placement.replica_version),
+        program: template.program.clone(),
+        stop_timeout_seconds: template.stop_timeout_seconds,
+        check: template.check_plan().filter(|_| has_plans),
+        restart: template.restart,
+        prove_after_seconds: is_on_trial.then(|| record.spec.prove_after_seconds.unwrap_or(PROVE_AFTER_SECONDS)),
+        reloaded: record.reloaded,
+    }
 }
 
 /// What a node reports.
@@ -173,6 +215,9 @@ pub struct WorkloadReport {
     /// The workloads whose only replica runs there, and has not passed its health check.
     #[serde(default)]
     pub unready: BTreeSet<Name>,
+    /// The health and the last failure of its replicas, with and without a lease.
+    #[serde(default)]
+    pub conditions: BTreeMap<Name, ReplicaCondition>,
 }
 
 /// Why a node accepts nothing for a workload.

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::{CHECK_INTERVAL, Life};
 use crate::{
-    checks::convergence,
+    checks::{convergence, rollouts},
     faults::Fault,
     traffic::ROUTES,
     world::{HostPlan, is_control},
@@ -20,6 +20,7 @@ const READY_WITHIN: Duration = Duration::from_mins(1);
 impl Life {
     /// Creates the cluster on the first control node; the others join by seeds and are promoted.
     pub(super) async fn create_cluster(&mut self) -> Result<(), String> {
+        let workloads = self.scenario.workloads();
         for (name, role) in [
             ("ams", Role::Control),
             ("fra", Role::Control),
@@ -29,6 +30,9 @@ impl Life {
         ] {
             let index = self.world.add(HostPlan { name, role });
             self.world.hosts[index].settings.lane_after_bytes = self.scenario.lane_after_bytes(index);
+            if !workloads.is_empty() {
+                self.world.run_workloads(index);
+            }
         }
         if let Some(relay) = self.scenario.floating_relay() {
             self.world.advertise_second_address(relay);
@@ -48,8 +52,11 @@ impl Life {
         for route in ROUTES {
             self.world.link(route.name, &[route.consumer], route.listen, route.target, route.port).await?;
         }
+        for workload in workloads {
+            self.world.propose(workload.add()).await.map_err(|refusal| refusal.to_string())?;
+        }
         let limit = Instant::now() + READY_WITHIN;
-        while let Err(missing) = convergence::is_ready(&self.world) {
+        while let Err(missing) = convergence::is_ready(&self.world).and_then(|()| rollouts::have_settled(&self.world)) {
             if Instant::now() >= limit {
                 return Err(format!("the world is not ready after {} s: {missing}", READY_WITHIN.as_secs()));
             }

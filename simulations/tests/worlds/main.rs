@@ -34,6 +34,8 @@ mod readiness;
 mod recovery;
 mod relays;
 mod revocation;
+mod rollouts;
+mod secrets;
 mod seeds;
 mod sessions;
 mod slow_uplink;

@@ -2,7 +2,12 @@
 
 use std::io::Write;
 
-use postroad_simulations::{mutation::Mutation, sweep::sweep};
+use postroad_simulations::{
+    mutation::Mutation,
+    run::run,
+    scenario::{ROLLOUTS_EVERY, Scenario},
+    sweep::sweep,
+};
 
 const SEEDS: u64 = 200;
 
@@ -28,6 +33,23 @@ fn assert_found(mutation: Mutation, known: u64, by: &[&str]) {
     let (seed, checks) =
         search(mutation, 1, SEEDS).unwrap_or_else(|| panic!("{SEEDS} seeds did not find {mutation:?}"));
     assert!(is_right(&checks), "{mutation:?}, seed {seed}: {checks:?}");
+    advise(mutation, seed, known);
+}
+
+/// The same among the seeds that have rollouts, and without the flows, which cost most of a world's time.
+#[track_caller]
+fn assert_found_in_rollouts(mutation: Mutation, known: u64, by: &str) {
+    let finds = |seed: &u64| {
+        let scenario = Scenario { flows: 0, ..Scenario::draw(*seed, Some(mutation)) };
+        !scenario.workloads().is_empty() && run(&scenario, false).findings.iter().any(|finding| finding.check == by)
+    };
+    if !finds(&known) {
+        let seed = (1..=SEEDS / ROLLOUTS_EVERY).map(|number| number * ROLLOUTS_EVERY).find(finds);
+        advise(mutation, seed.unwrap_or_else(|| panic!("{SEEDS} seeds did not find {mutation:?}")), known);
+    }
+}
+
+fn advise(mutation: Mutation, seed: u64, known: u64) {
     let advice = format!("{mutation:?} is now found by seed {seed}, not {known}: its test is quicker with that\n");
     // The harness hides what a passing test prints with `eprintln!`.
     std::io::stderr().write_all(advice.as_bytes()).unwrap();
@@ -61,4 +83,24 @@ fn an_unsealed_end_of_a_lane_is_found() {
 #[test]
 fn an_early_acknowledgement_is_found() {
     assert_found(Mutation::EarlyAck, 24, &["flows"]);
+}
+
+#[test]
+fn a_rollout_that_takes_too_many_replicas_is_found() {
+    assert_found_in_rollouts(Mutation::HastyRollout, 5, "rollout-availability");
+}
+
+#[test]
+fn a_rollout_that_never_ends_is_found() {
+    assert_found_in_rollouts(Mutation::EndlessRollout, 5, "rollout-end");
+}
+
+#[test]
+fn a_rollback_to_an_unproven_revision_is_found() {
+    assert_found_in_rollouts(Mutation::BlindRollback, 5, "rollback");
+}
+
+#[test]
+fn a_rollout_with_two_strict_replicas_is_found() {
+    assert_found_in_rollouts(Mutation::UnleasedUpdate, 5, "strict");
 }

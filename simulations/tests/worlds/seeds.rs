@@ -58,3 +58,13 @@ fn drains_are_hardly_felt() {
     assert!(report.is_good(), "{report}");
     assert!(report.longest_stall < std::time::Duration::from_millis(200), "{report}");
 }
+
+// AV-24, AV-25, AV-51: random updates of every kind of workload, among random faults.
+#[test]
+fn random_rollouts_keep_their_promises() {
+    let seeds = std::env::var("ROLLOUT_SEEDS").map_or(2, |count| count.parse().unwrap());
+    let drawn = (1..).map(|seed| Scenario { flows: 0, ..Scenario::draw(seed, None) });
+    let reports = drawn.filter(|scenario| !scenario.workloads().is_empty()).take(seeds).map(|it| run(&it, false));
+    let bad: Vec<String> = reports.filter(|report| !report.is_good()).map(|report| report.to_string()).collect();
+    assert!(bad.is_empty(), "{}", bad.join("\n"));
+}

@@ -13,6 +13,7 @@ use crate::{
         change::{ReplicaOrder, Step},
         policy::Policy,
         record::WorkloadSpec,
+        secret::SecretAction,
     },
 };
 
@@ -57,6 +58,13 @@ pub(crate) enum Action {
         changed: Option<Version>,
         health: String,
     },
+    /// Never written: `level_for` refuses it below level 2.
+    Rollback {
+        name: Name,
+        revision: u32,
+    },
+    /// Never written, likewise.
+    Secret(SecretAction),
 }
 
 impl From<WorkloadAction> for Action {
@@ -76,6 +84,8 @@ impl From<WorkloadAction> for Action {
             WorkloadAction::Order { name, order } => Self::Order { name, order },
             WorkloadAction::Plan { steps } => Self::Plan { steps },
             WorkloadAction::Drain { node, is_drained } => Self::Drain { node, is_drained },
+            WorkloadAction::Secret(action) => Self::Secret(action),
+            WorkloadAction::Rollback { name, revision } => Self::Rollback { name, revision },
         }
     }
 }
@@ -98,6 +108,8 @@ impl From<Action> for WorkloadAction {
             Action::Order { name, order } => Self::Order { name, order },
             Action::Plan { steps } => Self::Plan { steps },
             Action::Drain { node, is_drained } => Self::Drain { node, is_drained },
+            Action::Secret(action) => Self::Secret(action),
+            Action::Rollback { name, revision } => Self::Rollback { name, revision },
         }
     }
 }

@@ -15,6 +15,7 @@ use crate::{
         lease::{LeasePolicy, VoterId},
         policy::Policy,
         record::{FailoverSpeed, PlacementRecord, ProgramSpec, Stopped, WorkloadRecord, WorkloadRecords, WorkloadSpec},
+        revision::History,
     },
 };
 
@@ -30,24 +31,14 @@ pub(crate) struct Spec {
 
 impl From<WorkloadSpec> for Spec {
     fn from(spec: WorkloadSpec) -> Self {
-        let WorkloadSpec { program, on, failover, port, consumers, policy: _, health: _, stop_timeout_seconds: _ } =
-            spec;
+        let WorkloadSpec { program, on, failover, port, consumers, .. } = spec;
         Self { program, on, failover, port, consumers }
     }
 }
 
 impl From<Spec> for WorkloadSpec {
     fn from(Spec { program, on, failover, port, consumers }: Spec) -> Self {
-        Self {
-            program,
-            on,
-            failover,
-            port,
-            consumers,
-            policy: Policy::STRICT,
-            health: None,
-            stop_timeout_seconds: None,
-        }
+        Self { program, on, failover, port, consumers, ..Self::default() }
     }
 }
 
@@ -79,6 +70,8 @@ impl From<WorkloadRecord> for Record {
             former_voters,
             stopped,
             placements: _,
+            history: _,
+            reloaded: _,
         } = record;
         Self { spec: spec.into(), made, added, changed, replica_version, links_version, lease, former_voters, stopped }
     }
@@ -88,8 +81,20 @@ impl From<Record> for WorkloadRecord {
     fn from(record: Record) -> Self {
         let Record { spec, made, added, changed, replica_version, links_version, lease, former_voters, stopped } =
             record;
-        let (spec, placements) = (spec.into(), BTreeMap::new());
-        Self { spec, made, added, changed, replica_version, links_version, lease, former_voters, stopped, placements }
+        Self {
+            spec: spec.into(),
+            made,
+            added,
+            changed,
+            replica_version,
+            links_version,
+            lease,
+            former_voters,
+            stopped,
+            placements: BTreeMap::new(),
+            history: History::default(),
+            reloaded: Version(0),
+        }
     }
 }
 
@@ -114,7 +119,7 @@ pub(crate) struct Records {
 }
 
 impl From<WorkloadRecords> for Records {
-    fn from(WorkloadRecords { workloads, drained }: WorkloadRecords) -> Self {
+    fn from(WorkloadRecords { workloads, drained, secrets: _ }: WorkloadRecords) -> Self {
         let added = workloads.iter().map(|(name, record)| {
             let (policy, placements) = (record.spec.policy, record.placements.clone());
             (name.clone(), Part(AddedFields { policy, placements, health: record.spec.health.clone() }))
@@ -133,6 +138,6 @@ impl From<Records> for WorkloadRecords {
                 (record.spec.policy, record.placements, record.spec.health) = (policy, placements, health);
             }
         }
-        Self { workloads, drained }
+        Self { workloads, drained, ..Self::default() }
     }
 }

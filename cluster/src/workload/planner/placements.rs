@@ -1,15 +1,15 @@
-//! Workloads with several replicas: which nodes run them, as nodes fail and return and programs change.
+//! Workloads with several replicas: which nodes run them, as nodes fail and return.
 //!
 //! A lost node's replica may go on without anybody knowing, and does no harm: two replicas are the normal state here.
 //! So another one is placed first, and one that serves stops only once enough others do.
 
-use core::{cmp::Reverse, time::Duration};
+use core::time::Duration;
 use std::collections::BTreeMap;
 
 use postroad_core::time::MonotonicTime;
 use serde::{Deserialize, Serialize};
 
-use super::{Heard, Planner};
+use super::{Heard, Planner, rollout::is_held_back};
 use crate::{
     failure_domain::FailureDomain,
     id::{Name, NodeId, Version},
@@ -21,6 +21,7 @@ use crate::{
             VOTERS_MIN,
         },
         record::WorkloadRecord,
+        rollout::RolloutState,
         view::PlacementReport,
         voters::shared_with,
     },
@@ -56,8 +57,10 @@ impl Planner {
                 let serves = record.placements.contains_key(node) && !seen.idle.contains_key(node);
                 !serves && *version == record.replica_version && now.duration_since(*at) < FAILED_FOR
             });
+            let start_period = record.spec.check.as_ref().and_then(|check| check.start_period_seconds);
+            let failing_after = FAILING_AFTER.max(Duration::from_secs(start_period.unwrap_or(0).into()));
             let fails = |(node, since): &(&NodeId, &MonotonicTime)| {
-                self.is_heard(now, **node) && now.duration_since(**since) >= FAILING_AFTER
+                self.is_heard(now, **node) && now.duration_since(**since) >= failing_after
             };
             let failing = seen.idle.iter().filter(fails).map(|(node, _)| (*node, (now, record.replica_version)));
             seen.failed.extend(failing);
@@ -72,24 +75,27 @@ impl Planner {
         is_recent && seen.idle.keys().any(|node| self.is_heard(now, *node))
     }
 
-    /// Drops steps that would start the replicas of too many workloads at once (AV-62). Changes that an operator
-    /// requested are not delayed.
+    /// Drops steps that would start the replicas of too many workloads at once (AV-62). Restarts and rollbacks are
+    /// not delayed.
     pub(super) fn limit_changes(&mut self, now: MonotonicTime, steps: &mut BTreeMap<Name, Step>) {
         let changing = self.agreed.workloads.keys().filter(|name| self.is_changing(now, name)).count();
         let mut free = CHANGING_MAX.saturating_sub(changing);
         steps.retain(|name, step| {
-            let was_restarted =
-                self.agreed.workloads.get(name).is_some_and(|record| record.replica_version > record.changed);
+            let Some(record) = self.agreed.workloads.get(name) else { return true };
+            let was_restarted = record.replica_version > record.changed;
+            let rolls_back = record.history.rollout().is_some_and(|rollout| rollout.state == RolloutState::RollingBack);
             let is_limited = match step.change {
                 Change::Placed(_) => true,
                 Change::Renewed(_) => !was_restarted,
                 _ => false,
             };
-            if !is_limited {
+            if !is_limited || rolls_back {
                 return true;
             }
             if !self.is_changing(now, name) {
                 if free == 0 {
+                    // A rollout that waits for its turn has not stalled (AV-33).
+                    self.rollouts.entry(name.clone()).and_modify(|seen| seen.since = now);
                     return false;
                 }
                 free -= 1;
@@ -136,7 +142,7 @@ impl Planner {
         }
         // A workload that is getting a lease waits until none of its other replicas can be running.
         if record.spec.policy.has_lease() {
-            return replicas.next_renewed(self, name, record).map(Change::Renewed);
+            return self.next_renewed(now, name, record, &replicas).map(Change::Renewed);
         }
         let missing = wanted.saturating_sub(replicas.fit.len());
         let found = self.free_nodes(now, name, record, &replicas.fit, missing);
@@ -148,34 +154,6 @@ impl Planner {
         }
         let is_calm = replicas.staying.len() == wanted && replicas.serving.len() == wanted;
         self.preferred(now, name, record, &replicas.staying, self.since).filter(|_| is_calm).map(Change::Returned)
-    }
-
-    /// The next replica to replace because it runs an old program. If the policy allows a surge, the new replica serves
-    /// before the old one stops (AV-15, AV-20).
-    fn renewal(&self, now: MonotonicTime, name: &Name, record: &WorkloadRecord, replicas: &Replicas) -> Option<Change> {
-        let old = replicas.staying.iter().filter(|node| is_old(record, **node)).count();
-        let (wanted, surge) = (record.spec.policy.replicas as usize, record.spec.policy.surge() as usize);
-        if old > 0 && surge > 0 {
-            let room = (wanted + surge).saturating_sub(replicas.staying.len()).min(old);
-            let found = self.free_nodes(now, name, record, &replicas.staying, room);
-            if !found.is_empty() {
-                return Some(Change::Placed(found));
-            }
-            let mut leaving = record.placements.iter().filter(|(_, placement)| placement.is_leaving);
-            let gets_room = leaving.any(|(node, _)| self.is_heard(now, *node));
-            if gets_room || replicas.staying.len() > wanted || self.fails_new(name, record, replicas) {
-                return None;
-            }
-        }
-        replicas.next_renewed(self, name, record).map(Change::Renewed)
-    }
-
-    /// Whether the new program has failed somewhere and come up nowhere. It must then not replace the last working
-    /// replicas.
-    fn fails_new(&self, name: &Name, record: &WorkloadRecord, replicas: &Replicas) -> bool {
-        let runs_old = |node: &NodeId| record.placements.contains_key(node) && is_old(record, *node);
-        let mut failed = self.replicas.get(name).into_iter().flat_map(|seen| seen.failed.keys());
-        replicas.serving.iter().all(runs_old) && failed.any(|node| !runs_old(node))
     }
 
     /// Whether there are enough relays for a lease.
@@ -214,7 +192,7 @@ impl Planner {
         (!nodes.is_empty()).then_some(Change::Placed(nodes))
     }
 
-    fn placement(&self, name: &Name, node: NodeId) -> Option<&PlacementReport> {
+    pub(super) fn placement(&self, name: &Name, node: NodeId) -> Option<&PlacementReport> {
         self.reports.get(&node)?.report.placements.get(name)
     }
 
@@ -231,15 +209,21 @@ impl Planner {
     }
 
     /// Whether a node's replica gets connections, and runs what it is to run by now.
-    fn serves(&self, now: MonotonicTime, name: &Name, record: &WorkloadRecord, node: NodeId) -> bool {
+    pub(super) fn serves(&self, now: MonotonicTime, name: &Name, record: &WorkloadRecord, node: NodeId) -> bool {
         let oldest = record.placements.get(&node).map_or(Version(0), |placement| placement.replica_version);
         self.is_heard(now, node)
             && self.placement(name, node).is_some_and(|report| report.serves && report.version >= oldest)
     }
 
+    /// Whether a node was removed, or has been unreachable for so long that its replica is replaced.
+    pub(super) fn is_lost(&self, now: MonotonicTime, record: &WorkloadRecord, node: NodeId) -> bool {
+        let replace_after = Duration::from_secs(record.spec.policy.replace_after_seconds.into());
+        !self.agreed.nodes.contains_key(&node) || self.silence(now, node) >= replace_after
+    }
+
     /// Nodes that could run another replica, in the operator's order if there is one. Otherwise the first are those
     /// that share a failure domain with the fewest replicas, then those that run the fewest.
-    fn free_nodes(
+    pub(super) fn free_nodes(
         &self,
         now: MonotonicTime,
         name: &Name,
@@ -284,12 +268,12 @@ impl Planner {
 }
 
 /// The replicas of a workload that are to stay.
-struct Replicas {
-    staying: Vec<NodeId>,
+pub(super) struct Replicas {
+    pub(super) staying: Vec<NodeId>,
     /// The replicas on reachable, allowed nodes, except those that fail while others serve.
     fit: Vec<NodeId>,
     /// Those that get connections.
-    serving: Vec<NodeId>,
+    pub(super) serving: Vec<NodeId>,
 }
 
 impl Replicas {
@@ -303,15 +287,11 @@ impl Replicas {
         let staying: Vec<NodeId> = staying.map(|(node, _)| *node).collect();
         let serves = |node: &NodeId| planner.serves(now, name, record, *node);
         let serving: Vec<NodeId> = staying.iter().copied().filter(serves).collect();
-        let replace_after = Duration::from_secs(record.spec.policy.replace_after_seconds.into());
         let seen = planner.replicas.get(name);
         let is_fit = |node: &NodeId| {
             // Where none serves, the program is to blame and not a node.
             let fails_alone = !serving.is_empty() && seen.is_some_and(|seen| seen.failed.contains_key(node));
-            may_stay(planner, record, *node)
-                && planner.agreed.nodes.contains_key(node)
-                && planner.silence(now, *node) < replace_after
-                && !fails_alone
+            may_stay(planner, record, *node) && !planner.is_lost(now, record, *node) && !fails_alone
         };
         let fit = staying.iter().copied().filter(is_fit).collect();
         Self { staying, fit, serving }
@@ -323,6 +303,7 @@ impl Replicas {
         if self.staying.len() <= wanted {
             return None;
         }
+        let is_abandoned = |node: &NodeId| record.history.is_abandoned(record.revision_on(*node));
         let worst = |node: &NodeId| {
             let others = planner.domains(self.staying.iter().filter(|other| *other != node));
             let shared = planner.agreed.nodes.get(node).map(|facts| shared_with(&facts.domain, &others));
@@ -332,40 +313,30 @@ impl Replicas {
             let rank =
                 record.spec.policy.failback_delay_seconds.and_then(|_| on.iter().position(|known| known == node));
             let moves_away = matches!(record.lease.wanted, Wanted::OnlyOn(other) if other != *node);
-            let is_old = is_old(record, *node);
             (
                 !self.serving.contains(node),
                 !may_stay(planner, record, *node),
+                is_abandoned(node),
                 moves_away,
-                is_old,
+                record.is_outdated(*node),
                 rank,
                 is_new,
                 shared,
                 *node,
             )
         };
-        // A replica that is starting is meant to replace another.
-        let can_end = |node: &NodeId| {
-            if self.serving.contains(node) { self.serving.len() > wanted } else { !self.fit.contains(node) }
+        // An extra replica takes the place of no other until it has proven its revision.
+        let has_extra = record.spec.policy.surge() > 0 && is_held_back(record);
+        let is_extra = |node: &NodeId| has_extra && record.has_current(*node);
+        let counted = self.serving.iter().filter(|node| !is_extra(node)).count();
+        let can_end = |node: &NodeId| match (self.serving.contains(node), is_extra(node)) {
+            (true, true) => counted >= wanted && !self.fit.contains(node),
+            (true, false) => counted > wanted,
+            // A replica that is starting is meant to replace another.
+            (false, _) => !self.fit.contains(node) || is_abandoned(node) && planner.is_heard(now, *node),
         };
         self.staying.iter().copied().filter(can_end).max_by_key(worst)
     }
-
-    /// A replica with an old program that may be replaced now, because enough others serve meanwhile (AV-20).
-    fn next_renewed(&self, planner: &Planner, name: &Name, record: &WorkloadRecord) -> Option<NodeId> {
-        let policy = &record.spec.policy;
-        let may_stop = self.serving.len() + policy.max_unavailable as usize > policy.replicas as usize;
-        let runs_new =
-            |node: NodeId| planner.placement(name, node).is_some_and(|report| report.version >= record.replica_version);
-        let old = self.staying.iter().copied().filter(|node| is_old(record, *node));
-        let old = old.filter(|node| may_stop || !self.serving.contains(node) || runs_new(*node));
-        old.max_by_key(|node| (runs_new(*node), !self.serving.contains(node), Reverse(*node)))
-    }
-}
-
-/// Whether a node's replica runs an older program than the workload's current one.
-fn is_old(record: &WorkloadRecord, node: NodeId) -> bool {
-    record.placements[&node].replica_version < record.replica_version
 }
 
 fn may_stay(planner: &Planner, record: &WorkloadRecord, node: NodeId) -> bool {

@@ -8,11 +8,13 @@ use crate::{
     workload::{
         lease::{Epoch, LeasePolicy},
         record::{FailoverSpeed, WorkloadSpec},
+        revision::History,
         view::{ReplicaReport, RunningReport},
     },
 };
 
 mod placements;
+mod rollout;
 
 /// A cluster whose first nodes are relays, and whose nodes all run workloads.
 struct Fleet {
@@ -45,6 +47,8 @@ fn workload(voters: impl IntoIterator<Item = u64>) -> WorkloadRecord {
         former_voters: voters,
         stopped: None,
         placements: BTreeMap::new(),
+        history: History::default(),
+        reloaded: Version(0),
     }
 }
 

@@ -14,10 +14,11 @@ use crate::{
         ingress::{HttpAddress, Ingress},
         limits::{
             ADDRESS_BYTES_OF_ALL_MAX, CANDIDATES_MAX, CONSUMERS_MAX, HEALTH_PATH_BYTES_MAX, LEASED_MAX,
-            MEMORY_BYTES_MIN, NODES_MAX, REPLICAS_OF_ALL_MAX, REPLICAS_REACHED_MAX, SPEC_BYTES_MAX,
-            SPEC_BYTES_OF_ALL_MAX, STOP_TIMEOUT_SECONDS_MAX, VARIABLES_MAX, WORDS_MAX, level_1,
+            MEMORY_BYTES_MIN, NODES_MAX, PROVE_AFTER_SECONDS_MAX, REPLICAS_OF_ALL_MAX, REPLICAS_REACHED_MAX,
+            SPEC_BYTES_MAX, SPEC_BYTES_OF_ALL_MAX, STOP_TIMEOUT_SECONDS_MAX, VARIABLES_MAX, WORDS_MAX, level_1,
         },
         record::{ProgramSpec, WorkloadRecords, WorkloadSpec},
+        secret::check_uses,
     },
 };
 
@@ -39,6 +40,16 @@ pub(super) fn check(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo)
     check_consumers(name, spec, cluster)?;
     check_health(name, spec)?;
     check_program(name, &spec.program)?;
+    spec.program.settings.check()?;
+    check_uses(name, &spec.program.secrets, &spec.program.environment)?;
+    spec.restart.check(name)?;
+    if let Some(check) = &spec.check {
+        check.check(name, spec.port, spec.health.as_deref())?;
+    }
+    if let Some(seconds) = spec.prove_after_seconds.filter(|seconds| *seconds > PROVE_AFTER_SECONDS_MAX) {
+        let hint = format!("Choose at most {PROVE_AFTER_SECONDS_MAX} seconds: --prove-after 120");
+        return Err(Refusal::new(code::WORKLOAD_INVALID, format!("{name} cannot wait {seconds} s for a proof"), hint));
+    }
     if let Some(seconds) = spec.stop_timeout_seconds.filter(|seconds| !(1..=STOP_TIMEOUT_SECONDS_MAX).contains(seconds))
     {
         let hint = format!("Choose from 1 to {STOP_TIMEOUT_SECONDS_MAX} seconds: --stop-timeout 60");
@@ -128,6 +139,15 @@ pub(super) fn check_beside(
     for (other, known) in others() {
         check_port(spec, other, known)?;
         check_port(known, other, spec)?;
+    }
+    // Replicas of an earlier revision still listen on its port, and a rollback returns to it.
+    for (other, record) in records.workloads.iter().filter(|(other, _)| *other != name) {
+        let templates = record.revisions_in_use().filter_map(|number| Some(&record.history.revision(number)?.template));
+        let ports: BTreeSet<u16> = templates.filter_map(|template| template.port).collect();
+        for port in ports.into_iter().filter(|port| Some(*port) != record.spec.port) {
+            let earlier = WorkloadSpec { port: Some(port), on: record.spec.on.clone(), ..WorkloadSpec::default() };
+            check_port(&earlier, other, spec)?;
+        }
     }
     for (consumer, listen) in &spec.consumers {
         let taken = others().filter_map(|(other, known)| Some(("workload", other, known.consumers.get(consumer)?)));

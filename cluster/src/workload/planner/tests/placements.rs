@@ -22,7 +22,7 @@ fn nodes(nodes: impl IntoIterator<Item = u64>) -> Vec<NodeId> {
 impl Fleet {
     fn place(&mut self, on: &[u64]) {
         let record = self.record();
-        let placed = PlacementRecord { replica_version: record.replica_version, is_leaving: false };
+        let placed = PlacementRecord { replica_version: record.replica_version, ..PlacementRecord::default() };
         record.placements.extend(on.iter().map(|node| (NodeId(*node), placed)));
     }
 
@@ -336,7 +336,7 @@ fn av62_few_workloads_change_at_a_time() {
         for (name, step) in steps {
             let Change::Placed(nodes) = step.change else { panic!("{step:?}") };
             let record = fleet.planner.agreed.workloads.get_mut(&name).unwrap();
-            let placement = PlacementRecord { replica_version: record.replica_version, is_leaving: false };
+            let placement = PlacementRecord { replica_version: record.replica_version, ..PlacementRecord::default() };
             record.placements.extend(nodes.into_iter().map(|node| (node, placement)));
         }
     }

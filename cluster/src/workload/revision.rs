@@ -1,0 +1,239 @@
+//! The revisions of a workload: what its replicas have run, and which of that is proven.
+
+use std::borrow::Cow;
+
+use postroad_core::time::WallTime;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    check::{CheckPlan, CheckSpec},
+    readiness::HealthCheck,
+    record::{ProgramSpec, WorkloadRecord, WorkloadSpec},
+    restart::RestartBackoff,
+    rollout::{Rollout, RolloutState},
+};
+use crate::id::{NodeId, Version};
+
+/// The part of a specification that a replica runs and is judged by.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Template {
+    pub program: ProgramSpec,
+    pub port: Option<u16>,
+    /// The path of a plain HTTP health check.
+    pub health: Option<String>,
+    pub check: Option<CheckSpec>,
+    pub restart: RestartBackoff,
+    pub stop_timeout_seconds: Option<u32>,
+}
+
+impl Template {
+    #[must_use]
+    pub fn of(spec: &WorkloadSpec) -> Self {
+        Self {
+            program: spec.program.clone(),
+            port: spec.port,
+            health: spec.health.clone(),
+            check: spec.check.clone(),
+            restart: spec.restart,
+            stop_timeout_seconds: spec.stop_timeout_seconds,
+        }
+    }
+
+    /// `spec` with this template in place of its own.
+    #[must_use]
+    pub fn within(&self, spec: &WorkloadSpec) -> WorkloadSpec {
+        let Self { program, port, health, check, restart, stop_timeout_seconds } = self.clone();
+        WorkloadSpec { program, port, health, check, restart, stop_timeout_seconds, ..spec.clone() }
+    }
+
+    /// The plain HTTP health check, if there is one.
+    #[must_use]
+    pub fn health_check(&self) -> Option<HealthCheck> {
+        Some(HealthCheck { port: self.port?, path: self.health.clone()? })
+    }
+
+    /// How a node checks a replica.
+    #[must_use]
+    pub fn check_plan(&self) -> Option<CheckPlan> {
+        CheckPlan::of(self.port, self.health.as_deref(), self.check.as_ref())
+    }
+
+    /// Whether a change to `other` replaces the replicas. The stop timeout and the restart backoff change in place, and
+    /// so does a port that is only added or removed (AV-24).
+    #[must_use]
+    pub fn needs_rollout_to(&self, other: &Self) -> bool {
+        let Self { program, port, health, check, restart: _, stop_timeout_seconds: _ } = self;
+        (program, health, check) != (&other.program, &other.health, &other.check)
+            || port.zip(other.port).is_some_and(|(own, other)| own != other)
+    }
+}
+
+/// One version of what a workload's replicas run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Revision {
+    /// Counts from 1 in each workload. A rollback returns to an earlier number, and no number is given twice.
+    pub number: u32,
+    pub made: WallTime,
+    pub template: Template,
+    /// The proven revision that this one was to replace.
+    pub previous: Option<u32>,
+    /// When a replica had been healthy for long enough. A revision whose rollout fails afterwards loses this.
+    pub proven: Option<WallTime>,
+}
+
+/// The latest revisions and rollouts of a workload. It is empty in a record of format level 1 until the workload's first
+/// update: read it through [`WorkloadRecord::history`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct History {
+    /// Oldest first.
+    pub revisions: Vec<Revision>,
+    /// The number of the revision that the specification describes.
+    pub current: u32,
+    /// The highest number that a revision has had.
+    pub newest: u32,
+    /// Oldest first. Only the last one can be under way.
+    pub rollouts: Vec<Rollout>,
+    /// Log index of the last restart. Replicas placed before it are replaced, whatever their revision.
+    pub restarted: Version,
+    /// Whether a restart waits for the end of the rollout (AV-61).
+    pub is_restart_queued: bool,
+}
+
+impl History {
+    #[must_use]
+    pub fn revision(&self, number: u32) -> Option<&Revision> {
+        self.revisions.iter().find(|revision| revision.number == number)
+    }
+
+    #[must_use]
+    pub fn is_proven(&self, number: u32) -> bool {
+        self.revision(number).is_some_and(|revision| revision.proven.is_some())
+    }
+
+    /// The latest rollout, whether it is under way or has ended.
+    #[must_use]
+    pub fn rollout(&self) -> Option<&Rollout> {
+        self.rollouts.last()
+    }
+
+    /// The rollout that a log entry began, unless it is forgotten or the entry began none.
+    #[must_use]
+    pub fn rollout_of(&self, entry: Version) -> Option<&Rollout> {
+        self.rollouts.iter().find(|rollout| rollout.entry == entry)
+    }
+
+    /// The current revision if it is proven, or else the proven one that it is to replace.
+    #[must_use]
+    pub fn last_proven(&self) -> Option<u32> {
+        if self.is_proven(self.current) { Some(self.current) } else { self.rollout()?.fallback }
+    }
+
+    /// Where a rollback leads if the operator names no revision. After an automatic rollback that is the current
+    /// revision, so that a script which rolls back after a failed deploy does not go back twice.
+    #[must_use]
+    pub fn rollback_target(&self) -> Option<u32> {
+        if self.rollout().is_some_and(|rollout| rollout.has_failed() && rollout.fallback == Some(self.current)) {
+            return Some(self.current);
+        }
+        let previous = self.revision(self.current)?.previous.filter(|number| self.is_proven(*number));
+        let mut earlier = self.revisions.iter().rev().map(|revision| revision.number);
+        previous.or_else(|| earlier.find(|number| *number < self.current && self.is_proven(*number)))
+    }
+
+    /// Whether replicas are being replaced by another revision. The first start of a workload replaces nothing.
+    #[must_use]
+    pub fn is_updating(&self) -> bool {
+        self.rollout()
+            .is_some_and(|rollout| rollout.state.is_under_way() && (rollout.revision > 1 || rollout.is_rollback()))
+    }
+
+    /// Whether the current revision has yet to be proven, so that it must not replace more than one replica.
+    #[must_use]
+    pub fn awaits_proof(&self) -> bool {
+        !self.revisions.is_empty() && !self.is_proven(self.current)
+    }
+
+    /// Whether a revision was given up without a proof, and a replica that runs it is not worth keeping.
+    #[must_use]
+    pub fn is_abandoned(&self, number: u32) -> bool {
+        let has_failed = |rollout: &Rollout| rollout.revision == number && rollout.state == RolloutState::Failed;
+        number != self.current
+            && !self.is_proven(number)
+            && (self.last_proven().is_some() || self.rollouts.iter().any(has_failed))
+    }
+}
+
+impl WorkloadRecord {
+    /// Its revisions and rollouts. What a record of format level 1 runs counts as its first revision, and as proven.
+    #[must_use]
+    pub fn history(&self) -> Cow<'_, History> {
+        if !self.history.revisions.is_empty() {
+            return Cow::Borrowed(&self.history);
+        }
+        let (made, template) = (self.made, Template::of(&self.spec));
+        let first = Revision { number: 1, made, template, previous: None, proven: Some(made) };
+        Cow::Owned(History {
+            revisions: vec![first],
+            current: 1,
+            newest: 1,
+            restarted: self.replica_version,
+            ..History::default()
+        })
+    }
+
+    /// The number of the revision with which a replica starts on a node.
+    #[must_use]
+    pub fn revision_on(&self, node: NodeId) -> u32 {
+        self.placements.get(&node).map_or(self.history.current, |placement| placement.revision).max(1)
+    }
+
+    /// What a replica on a node runs when it starts.
+    #[must_use]
+    pub fn template_on(&self, node: NodeId) -> Cow<'_, Template> {
+        let revision = self.history.revision(self.revision_on(node));
+        revision.map_or_else(|| Cow::Owned(Template::of(&self.spec)), |revision| Cow::Borrowed(&revision.template))
+    }
+
+    /// The port at which connections reach the replica on a node.
+    #[must_use]
+    pub fn port_on(&self, node: NodeId) -> Option<u16> {
+        let revision = self.history.revision(self.revision_on(node));
+        revision.and_then(|revision| revision.template.port).or(self.spec.port)
+    }
+
+    /// Whether a replica on a node starts with the current revision.
+    #[must_use]
+    pub fn has_current(&self, node: NodeId) -> bool {
+        self.revision_on(node) == self.history.current.max(1)
+    }
+
+    /// The lowest version of a replica that has the current revision and needs no restart.
+    pub(super) const fn restarted(&self) -> Version {
+        if self.history.revisions.is_empty() { self.replica_version } else { self.history.restarted }
+    }
+
+    /// Whether a node's placement still has to be replaced, for another revision or for a restart.
+    #[must_use]
+    pub fn is_outdated(&self, node: NodeId) -> bool {
+        let placement = self.placements.get(&node);
+        placement.is_some_and(|placement| !self.has_current(node) || placement.replica_version < self.restarted())
+    }
+
+    /// Whether a replica of this version, as its node reports it, is what the workload is to run now.
+    #[must_use]
+    pub fn runs_current(&self, node: NodeId, version: Version) -> bool {
+        match self.placements.get(&node) {
+            Some(placement) => self.has_current(node) && version >= placement.replica_version.max(self.restarted()),
+            None => version >= self.replica_version,
+        }
+    }
+
+    /// The revisions that must be kept: the current one, those of the placements, and the target of an automatic
+    /// rollback. A number may come more than once.
+    pub fn revisions_in_use(&self) -> impl Iterator<Item = u32> {
+        let staying = self.placements.iter().filter(|(_, placement)| !placement.is_leaving);
+        let under_way = self.history.rollout().filter(|rollout| rollout.state.is_under_way());
+        let fallback = under_way.and_then(|rollout| rollout.fallback);
+        staying.map(|(node, _)| self.revision_on(*node)).chain(fallback).chain([self.history.current.max(1)])
+    }
+}

@@ -1,0 +1,130 @@
+//! A rollout as the log records it: the replacement of a workload's replicas by another revision, and what came of it.
+
+use postroad_core::time::WallTime;
+use serde::{Deserialize, Serialize};
+
+use crate::id::{NodeId, Version};
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rollout {
+    /// The log entry that began it.
+    pub entry: Version,
+    pub began: WallTime,
+    /// The revision that it brings. In a rollback that an operator asked for, the revision that it takes back.
+    pub revision: u32,
+    /// The proven revision that a rollback returns to. A workload that was never healthy for long enough has none.
+    pub fallback: Option<u32>,
+    /// Whether an operator began it as a rollback.
+    pub is_manual_rollback: bool,
+    pub state: RolloutState,
+    /// When it entered that state.
+    pub since: WallTime,
+    /// When the rollback was committed.
+    pub rollback_began: Option<WallTime>,
+    /// The failed attempts to run `revision`, the first error first (AV-24).
+    pub failures: Vec<Failure>,
+    /// The failed attempts to run `fallback` again.
+    pub rollback_failures: Vec<Failure>,
+    /// The last output of the first failed replica that wrote any.
+    pub output: String,
+    /// Whether an operator has accepted the failure, which then needs no more attention.
+    pub is_dismissed: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RolloutState {
+    /// The first replica runs the new revision, and the others wait until it has been healthy for long enough.
+    Proving,
+    /// The revision is proven, and the other replicas follow.
+    Replacing,
+    /// Every replica runs the revision.
+    Done,
+    /// The revision has failed, and there is no proven one to return to. Each replica keeps its revision.
+    Failed,
+    /// The replicas return to the proven revision.
+    RollingBack,
+    /// Every replica runs the proven revision again.
+    RolledBack,
+    /// The proven revision has not come back everywhere. It stays the current revision.
+    RollbackFailed,
+    /// Another rollout began before this one had ended.
+    Superseded,
+}
+
+impl RolloutState {
+    /// The name that people read.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Proving => "proving",
+            Self::Replacing => "replacing",
+            Self::Done => "done",
+            Self::Failed => "failed",
+            Self::RollingBack => "rolling-back",
+            Self::RolledBack => "rolled-back",
+            Self::RollbackFailed => "rollback-failed",
+            Self::Superseded => "superseded",
+        }
+    }
+
+    #[must_use]
+    pub const fn is_under_way(self) -> bool {
+        matches!(self, Self::Proving | Self::Replacing | Self::RollingBack)
+    }
+}
+
+/// One failed attempt of a rollout.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failure {
+    pub kind: FailureKind,
+    /// The node whose replica it concerns, if any.
+    pub node: Option<NodeId>,
+    /// When it was noticed: by the node's clock for a failed replica, and by the log's otherwise.
+    pub at: WallTime,
+    pub reason: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum FailureKind {
+    /// A replica did not start, exited, or failed its health check.
+    Replica,
+    /// The node of the first replica became unreachable, which says nothing about the revision.
+    NodeLost,
+    /// The rollout made no progress for too long.
+    Stalled,
+}
+
+impl Rollout {
+    /// The error that a failed rollout keeps (AV-24).
+    #[must_use]
+    pub fn first_error(&self) -> Option<&Failure> {
+        self.failures.first().or_else(|| self.rollback_failures.first())
+    }
+
+    /// Whether the cluster has given up on the revision, or on the rollback that an operator asked for.
+    #[must_use]
+    pub const fn has_failed(&self) -> bool {
+        matches!(self.state, RolloutState::Failed | RolloutState::RollbackFailed)
+            || self.rollback_began.is_some() && !self.is_manual_rollback
+    }
+
+    /// Whether this rollout is an alert, as long as it is the latest.
+    #[must_use]
+    pub const fn needs_attention(&self) -> bool {
+        self.has_failed() && !self.is_dismissed
+    }
+
+    /// Whether it aims at `fallback`.
+    #[must_use]
+    pub const fn is_rollback(&self) -> bool {
+        self.rollback_began.is_some()
+    }
+
+    /// The failed attempts to reach the revision at which it aims now.
+    #[must_use]
+    pub fn attempts(&self) -> &[Failure] {
+        if self.is_rollback() { &self.rollback_failures } else { &self.failures }
+    }
+}

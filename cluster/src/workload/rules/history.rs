@@ -1,0 +1,139 @@
+//! Keeps the histories of workloads whole and within their bounds.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    capability::holds,
+    id::Name,
+    refusal::{Refusal, code},
+    workload::{
+        limits::{HISTORY_BYTES_OF_ALL_MAX, HISTORY_MAX, ROLLOUT_ATTEMPTS_MAX},
+        record::{WorkloadRecord, WorkloadRecords, WorkloadSpec},
+        revision::Template,
+        rollout::Rollout,
+    },
+};
+
+/// About how many bytes the numbers, times and lengths of one revision, rollout or failure take.
+const FIXED_BYTES: usize = 64;
+
+/// Writes down what a record of format level 1 runs as its first revision.
+pub(super) fn adopt(known: &mut WorkloadRecord) {
+    if known.history.revisions.is_empty() {
+        known.history = known.history().into_owned();
+        known.placements.values_mut().for_each(|placement| placement.revision = 1);
+    }
+}
+
+/// Changes the current revision in a way that needs no rollout.
+pub(super) fn amend(known: &mut WorkloadRecord, template: Template) {
+    let current = known.history.current;
+    if let Some(revision) = known.history.revisions.iter_mut().find(|revision| revision.number == current) {
+        revision.template = template;
+    }
+}
+
+/// Refuses a new revision for which there is no room beside the revisions that are in use.
+pub(super) fn check_room(records: &WorkloadRecords, name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
+    let own = records.workloads.get(name).map_or(0, |record| in_use(record).len());
+    if own >= HISTORY_MAX {
+        return Err(Refusal::new(
+            code::TOO_MANY,
+            format!("the replicas of {name} run {own} different revisions, and there is no room for another"),
+            format!("Wait until its rollout has ended, or end it: postroad workload rollback {name}"),
+        ));
+    }
+    let needed = records.workloads.values().map(needed_bytes).sum::<usize>() + template_bytes(&Template::of(spec));
+    if needed > HISTORY_BYTES_OF_ALL_MAX {
+        return Err(Refusal::new(
+            code::TOO_MANY,
+            format!("the revisions in use would take {needed} bytes, and the limit is {HISTORY_BYTES_OF_ALL_MAX}"),
+            "Wait until other rollouts have ended, or remove what is not needed: postroad workload list",
+        ));
+    }
+    Ok(())
+}
+
+/// Forgets the oldest revisions and rollouts beyond the bounds. Where bytes are short, the workload that has the most to
+/// spare gives way first.
+pub(super) fn prune(records: &mut WorkloadRecords) {
+    for record in records.workloads.values_mut() {
+        let rollouts = &mut record.history.rollouts;
+        rollouts.drain(..rollouts.len().saturating_sub(HISTORY_MAX));
+        while record.history.revisions.len() > HISTORY_MAX && forget_revision(record) {}
+    }
+    let mut total: usize = records.workloads.values().map(bytes).sum();
+    if total <= HISTORY_BYTES_OF_ALL_MAX {
+        return;
+    }
+    let mut all: Vec<(usize, &mut WorkloadRecord)> =
+        records.workloads.values_mut().map(|record| (bytes(record) - needed_bytes(record), record)).collect();
+    while total > HISTORY_BYTES_OF_ALL_MAX {
+        let Some((spare, record)) = all.iter_mut().filter(|(spare, _)| *spare > 0).max_by_key(|(spare, _)| *spare)
+        else {
+            return;
+        };
+        let before = bytes(record);
+        forget_revision(record);
+        if record.history.rollouts.len() > 1 {
+            record.history.rollouts.remove(0);
+        }
+        let freed = before - bytes(record);
+        (*spare, total) = (*spare - freed, total - freed);
+    }
+}
+
+/// Forgets one revision that is not in use, if there is one. The one before the last proven revision goes last, so that
+/// a series of failed updates does not push out what a rollback could return to.
+fn forget_revision(record: &mut WorkloadRecord) -> bool {
+    let used = in_use(record);
+    let target = record.history.last_proven().and_then(|number| record.history.revision(number)?.previous);
+    let revisions = &mut record.history.revisions;
+    let unused = revisions.iter().enumerate().filter(|(_, revision)| !used.contains(&revision.number));
+    let first = unused.min_by_key(|(_, revision)| (Some(revision.number) == target, revision.number));
+    first.map(|(index, _)| index).map(|index| revisions.remove(index)).is_some()
+}
+
+fn in_use(record: &WorkloadRecord) -> BTreeSet<u32> {
+    record.revisions_in_use().collect()
+}
+
+fn bytes(record: &WorkloadRecord) -> usize {
+    let revisions = record.history.revisions.iter().map(|revision| template_bytes(&revision.template));
+    revisions.chain(record.history.rollouts.iter().map(rollout_bytes)).sum()
+}
+
+/// The bytes that cannot be forgotten: the revisions in use, and the latest rollout.
+fn needed_bytes(record: &WorkloadRecord) -> usize {
+    let used = in_use(record).into_iter().filter_map(|number| record.history.revision(number));
+    used.map(|revision| template_bytes(&revision.template)).chain(record.history.rollout().map(rollout_bytes)).sum()
+}
+
+fn template_bytes(template: &Template) -> usize {
+    let check = template.check.iter().flat_map(|check| check.command.iter().flatten());
+    let others: usize = check.chain(&template.health).map(|text| text.len() + 1).sum();
+    FIXED_BYTES + template.program.bytes() + template.program.texts().count() + others
+}
+
+fn rollout_bytes(rollout: &Rollout) -> usize {
+    let failures = rollout.failures.iter().chain(&rollout.rollback_failures);
+    FIXED_BYTES + rollout.output.len() + failures.map(|failure| FIXED_BYTES + failure.reason.len()).sum::<usize>()
+}
+
+/// Whether a history fits its record.
+pub(super) fn check(name: &Name, record: &WorkloadRecord) -> Result<(), String> {
+    let history = &record.history;
+    if history.revisions.is_empty() {
+        return holds(history.rollouts.is_empty(), || format!("{name} has a rollout and no revision"));
+    }
+    let is_bounded = history.revisions.len().max(history.rollouts.len()) <= HISTORY_MAX;
+    holds(is_bounded, || format!("the history of {name} is too long"))?;
+    let is_kept = record.revisions_in_use().all(|number| history.revision(number).is_some());
+    holds(is_kept, || format!("{name} has forgotten a revision that is in use"))?;
+    let is_current = history.revision(history.current).is_some_and(|it| it.template == Template::of(&record.spec));
+    holds(is_current, || format!("the specification of {name} is not its current revision"))?;
+    let ended = history.rollouts.iter().rev().skip(1).all(|rollout| !rollout.state.is_under_way());
+    holds(ended, || format!("{name} has two rollouts at a time"))?;
+    let attempts = history.rollouts.iter().map(|rollout| rollout.failures.len().max(rollout.rollback_failures.len()));
+    holds(attempts.max().unwrap_or(0) <= ROLLOUT_ATTEMPTS_MAX, || format!("{name} has too many failed attempts"))
+}

@@ -1,0 +1,102 @@
+//! The steps that the leader has planned for workloads.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{begin_lease, end_lease, name_of, rollout, voters_version};
+use crate::{
+    capability::{Applied, ClusterInfo, Entry},
+    id::Name,
+    workload::{
+        change::{Change, Step},
+        lease::{VoterId, Wanted},
+        record::{PlacementRecord, Stopped, WorkloadRecord, WorkloadRecords},
+    },
+};
+
+/// Takes the steps that fit the present policies; the others were planned for earlier ones.
+pub(crate) fn apply(
+    records: &mut WorkloadRecords,
+    entry: Entry,
+    steps: BTreeMap<Name, Step>,
+    cluster: &dyn ClusterInfo,
+) -> Applied {
+    let (mut has_changed, mut news) = (false, Vec::new());
+    for (name, step) in steps {
+        let known = records.workloads.get_mut(&name).filter(|known| known.lease.revision == step.revision);
+        let Some(known) = known else { continue };
+        has_changed = true;
+        match step.change {
+            Change::Candidates(candidates) => known.lease.candidates = candidates,
+            Change::VoterAdded(voter) => {
+                change_voters(known, entry, |voters| _ = voters.insert(voter));
+                news.push(format!("{} votes on workload {name}", name_of(voter.relay(), cluster)));
+            }
+            Change::VoterRemoved(voter) => {
+                change_voters(known, entry, |voters| _ = voters.remove(&voter));
+                news.push(format!("{} votes no longer on workload {name}", name_of(voter.relay(), cluster)));
+            }
+            Change::AnyNode => known.lease.wanted = Wanted::Running,
+            Change::Placed(nodes) => {
+                // Every node that may still run the only replica must confirm that it has stopped it.
+                let revision = known.history.current;
+                let leaving = PlacementRecord { is_leaving: true, revision, ..PlacementRecord::default() };
+                known.placements.extend(known.lease.candidates.iter().map(|node| (*node, leaving)));
+                end_lease(known);
+                for node in &nodes {
+                    rollout::place(known, entry, *node);
+                }
+                let nodes: Vec<String> = nodes.iter().map(|node| name_of(*node, cluster)).collect();
+                news.push(format!("workload {name} gets a replica on {}", nodes.join(", ")));
+            }
+            Change::Leaving(node) => {
+                known.placements.entry(node).or_default().is_leaving = true;
+                news.push(format!("workload {name} leaves {}", name_of(node, cluster)));
+            }
+            Change::Vacated(node) => _ = known.placements.remove(&node),
+            Change::Renewed(node) => rollout::renew(known, entry, node),
+            Change::Returned(node) => {
+                if known.has_lease() {
+                    known.lease.wanted = Wanted::OnlyOn(node);
+                } else {
+                    rollout::place(known, entry, node);
+                }
+                news.push(format!("workload {name} returns to {}", name_of(node, cluster)));
+            }
+            Change::Leased(last) => {
+                let spec = known.spec.clone();
+                // The leader proposes it again once there are enough relays.
+                if begin_lease(entry, known, &spec, last, cluster).is_err() {
+                    continue;
+                }
+                news.push(format!("workload {name} has a single replica from now on"));
+            }
+            Change::StopProved { last } => {
+                if !known.spec.policy.has_lease() {
+                    end_lease(known);
+                }
+                known.stopped = Some(Stopped { at: entry.at, last });
+                news.push(format!("workload {name} has stopped"));
+                continue;
+            }
+            // The lease's revision stays unless the replicas change, so that a proof delays no election.
+            Change::Rollout(step) => {
+                news.extend(
+                    rollout::advance(known, entry, step, cluster).map(|what| format!("workload {name} {what}")),
+                );
+                continue;
+            }
+        }
+        known.lease.revision = entry.version.0;
+    }
+    match (has_changed, news.is_empty()) {
+        (false, _) => Applied::Unchanged,
+        (true, true) => Applied::Changed { audit: None },
+        (true, false) => Applied::Found { audit: news.join(". ") },
+    }
+}
+
+fn change_voters(known: &mut WorkloadRecord, entry: Entry, change: impl FnOnce(&mut BTreeSet<VoterId>)) {
+    known.former_voters.clone_from(&known.lease.voters);
+    change(&mut known.lease.voters);
+    known.lease.voters_version = voters_version(entry.version);
+}

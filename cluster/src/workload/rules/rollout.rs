@@ -1,0 +1,288 @@
+//! How rollouts begin, go on, fail and are rolled back, and which revision each placement gets.
+
+use super::{history, name_of, spec, unknown};
+use crate::{
+    capability::{Applied, ClusterInfo, Entry},
+    id::{Name, NodeId},
+    printable::printable,
+    refusal::{Refusal, code},
+    workload::{
+        change::RolloutStep,
+        ingress::Ingress,
+        limits::{END_BYTES_MAX, ROLLOUT_ATTEMPTS_MAX},
+        record::{PlacementRecord, WorkloadRecord, WorkloadRecords},
+        revision::{Revision, Template},
+        rollout::{Failure, FailureKind, Rollout, RolloutState},
+    },
+};
+
+/// Makes a template the current revision, and begins its rollout.
+pub(super) fn begin(known: &mut WorkloadRecord, entry: Entry, template: Template) {
+    let history = &mut known.history;
+    let fallback = history.last_proven();
+    let number = history.newest + 1;
+    history.revisions.push(Revision { number, made: entry.at, template, previous: fallback, proven: None });
+    (history.current, history.newest, history.is_restart_queued) = (number, number, false);
+    known.replica_version = entry.version;
+    push(known, entry, number, fallback);
+    #[cfg(feature = "mutations")]
+    if crate::mutation::has(crate::mutation::RolloutFault::Unleased) && number > 1 && known.has_lease() {
+        let candidates = known.lease.candidates.clone();
+        super::end_lease(known);
+        for node in candidates {
+            place(known, entry, node);
+        }
+    }
+}
+
+/// Adds a rollout, which ends the one that is under way (AV-62).
+fn push(known: &mut WorkloadRecord, entry: Entry, revision: u32, fallback: Option<u32>) {
+    let rollouts = &mut known.history.rollouts;
+    if let Some(last) = rollouts.last_mut().filter(|last| last.state.is_under_way()) {
+        (last.state, last.since) = (RolloutState::Superseded, entry.at);
+    }
+    rollouts.push(Rollout {
+        entry: entry.version,
+        began: entry.at,
+        revision,
+        fallback,
+        is_manual_rollback: false,
+        state: RolloutState::Proving,
+        since: entry.at,
+        rollback_began: None,
+        failures: Vec::new(),
+        rollback_failures: Vec::new(),
+        output: String::new(),
+        is_dismissed: false,
+    });
+}
+
+/// The rollback that an operator asks for.
+pub(crate) fn roll_back_to(
+    records: &mut WorkloadRecords,
+    entry: Entry,
+    name: &Name,
+    number: u32,
+    cluster: &dyn ClusterInfo,
+) -> Result<Applied, Refusal> {
+    let known = records.workloads.get(name).ok_or_else(|| unknown(name))?;
+    let history = known.history();
+    let hint = format!("See which revisions are proven: postroad workload history {name}");
+    let Some(revision) = history.revision(number) else {
+        let found = format!("the workload {name} has no revision {number}");
+        return Err(Refusal::new(code::WORKLOAD_REVISION_UNKNOWN, found, hint));
+    };
+    if revision.proven.is_none() {
+        let found = format!("revision {number} of {name} is not proven, and a rollback is never rolled back");
+        return Err(Refusal::new(code::WORKLOAD_NO_PROVEN_REVISION, found, hint));
+    }
+    let (current, mut restored) = (history.current, revision.template.within(&known.spec));
+    if number != current {
+        records.secrets.pin(&mut restored.program.secrets)?;
+        let fits = spec::check(name, &restored, cluster);
+        fits.and_then(|()| spec::check_beside(records, name, &restored, cluster)).map_err(|mut refusal| {
+            refusal.message = format!("revision {number} does not fit the present settings: {}", refusal.message);
+            refusal.hint =
+                format!("Change those first, or go forward with a new revision: postroad workload set {name}");
+            refusal
+        })?;
+    }
+    let known = records.workloads.get_mut(name).ok_or_else(|| unknown(name))?;
+    if number == current {
+        let failed = known.history.rollouts.last_mut().filter(|rollout| rollout.needs_attention());
+        let Some(failed) = failed else { return Ok(Applied::Unchanged) };
+        failed.is_dismissed = true;
+        return Ok(Applied::audited(format!("workload {name} stays at revision {number}")));
+    }
+    push(known, entry, current, Some(number));
+    if let Some(rollout) = known.history.rollouts.last_mut() {
+        rollout.is_manual_rollback = true;
+    }
+    roll_back(known, entry, number);
+    history::prune(records);
+    Ok(Applied::audited(format!("workload {name} is to roll back to revision {number}")))
+}
+
+/// Turns the latest rollout toward a proven revision. Placements that still have that revision are not touched.
+fn roll_back(known: &mut WorkloadRecord, entry: Entry, number: u32) {
+    let Some(revision) = known.history.revision(number) else { return };
+    known.spec = revision.template.within(&known.spec);
+    // Listeners that came with the failed revision may not fit the port of this one.
+    let (port, consumers) = (known.spec.port, known.spec.consumers.len());
+    let is_at = |listen: &str, port| {
+        Ingress::parse(listen).is_ok_and(|ingress| ingress.port().is_some_and(|address| address.port() == port))
+    };
+    known.spec.consumers.retain(|_, listen| port.is_some_and(|port| !is_at(listen, port)));
+    if known.spec.consumers.len() < consumers {
+        known.links_version = entry.version;
+    }
+    known.history.current = number;
+    (known.changed, known.replica_version, known.lease.revision) = (entry.version, entry.version, entry.version.0);
+    if let Some(rollout) = known.history.rollouts.last_mut() {
+        (rollout.fallback, rollout.rollback_began, rollout.is_dismissed) = (Some(number), Some(entry.at), false);
+    }
+    enter(known, entry, RolloutState::RollingBack);
+}
+
+fn enter(known: &mut WorkloadRecord, entry: Entry, state: RolloutState) {
+    if let Some(rollout) = known.history.rollouts.last_mut() {
+        (rollout.state, rollout.since) = (state, entry.at);
+    }
+    if !state.is_under_way() && core::mem::take(&mut known.history.is_restart_queued) {
+        restart(known, entry);
+        known.lease.revision = entry.version.0;
+    }
+}
+
+/// Has every replica replaced by one of the current revision.
+pub(super) const fn restart(known: &mut WorkloadRecord, entry: Entry) {
+    known.replica_version = entry.version;
+    if !known.history.revisions.is_empty() {
+        known.history.restarted = entry.version;
+    }
+}
+
+/// Takes a step of the leader, and returns what the audit says of the workload. A step that comes twice changes nothing
+/// the second time.
+pub(super) fn advance(
+    known: &mut WorkloadRecord,
+    entry: Entry,
+    step: RolloutStep,
+    cluster: &dyn ClusterInfo,
+) -> Option<String> {
+    let failure = |kind, node, reason| Failure { kind, node, at: entry.at, reason };
+    match step {
+        RolloutStep::Proven(number) => prove(known, entry, number),
+        RolloutStep::ReplicaFailed { node, failure } => {
+            let found = failure.bounded();
+            let failure = Failure { kind: FailureKind::Replica, node: Some(node), at: found.at, reason: found.reason };
+            fail(known, entry, failure, found.output.join("\n"), cluster)
+        }
+        RolloutStep::NodeLost(node) => {
+            known.placements.get_mut(&node)?.is_leaving = true;
+            known.lease.revision = entry.version.0;
+            let reason = "the node became unreachable before its replica had proven the revision".to_owned();
+            fail(known, entry, failure(FailureKind::NodeLost, Some(node), reason), String::new(), cluster)
+        }
+        RolloutStep::Stalled { node, reason } => {
+            fail(known, entry, failure(FailureKind::Stalled, node, reason), String::new(), cluster)
+        }
+        RolloutStep::Finished => {
+            let (rollout, current) = (known.history.rollout()?, known.history.current);
+            let (state, what) = match rollout.state {
+                RolloutState::Replacing | RolloutState::Failed => (RolloutState::Done, "runs"),
+                RolloutState::RollingBack | RolloutState::RollbackFailed => (RolloutState::RolledBack, "is back at"),
+                _ => return None,
+            };
+            let is_news = rollout.revision > 1 || rollout.state != RolloutState::Replacing;
+            enter(known, entry, state);
+            is_news.then(|| format!("{what} revision {current}"))
+        }
+    }
+}
+
+fn prove(known: &mut WorkloadRecord, entry: Entry, number: u32) -> Option<String> {
+    let history = &mut known.history;
+    let revision = history.revisions.iter_mut().find(|it| it.number == number && it.proven.is_none())?;
+    revision.proven = Some(entry.at);
+    if number == history.current {
+        // A rollout that has failed stays so until every replica is healthy.
+        if history.rollout()?.state == RolloutState::Proving {
+            enter(known, entry, RolloutState::Replacing);
+        }
+        return None;
+    }
+    // The update came before any revision was proven. Now it has one to return to.
+    if let Some(current) = history.revisions.iter_mut().find(|revision| revision.number == history.current) {
+        current.previous = Some(number);
+    }
+    let rollout = history.rollouts.last_mut()?;
+    rollout.fallback = Some(number);
+    if !rollout.has_failed() && rollout.failures.iter().all(|failure| failure.kind != FailureKind::Replica) {
+        return None;
+    }
+    roll_back(known, entry, number);
+    Some(format!("rolls back to revision {number}, which is proven now"))
+}
+
+/// Counts a failed attempt. With a proven revision to return to, one failed replica is enough: each further attempt would
+/// cost requests.
+fn fail(
+    known: &mut WorkloadRecord,
+    entry: Entry,
+    mut failure: Failure,
+    output: String,
+    cluster: &dyn ClusterInfo,
+) -> Option<String> {
+    let rollout = known.history.rollouts.last_mut().filter(|rollout| rollout.state.is_under_way())?;
+    if rollout.attempts().iter().any(|counted| (counted.node, counted.at) == (failure.node, failure.at)) {
+        return None;
+    }
+    failure.reason = printable(&failure.reason).into_owned();
+    failure.reason.truncate(failure.reason.floor_char_boundary(END_BYTES_MAX));
+    let (kind, number, is_rollback) = (failure.kind, rollout.revision, rollout.is_rollback());
+    let place = failure.node.map_or_else(String::new, |node| format!(" on {}", name_of(node, cluster)));
+    if rollout.output.is_empty() {
+        rollout.output = output;
+    }
+    let attempts = if is_rollback { &mut rollout.rollback_failures } else { &mut rollout.failures };
+    attempts.push(failure);
+    let is_last = attempts.len() >= ROLLOUT_ATTEMPTS_MAX || kind == FailureKind::Stalled;
+    match rollout.fallback {
+        Some(fallback) if !is_rollback && (is_last || kind == FailureKind::Replica) => {
+            #[cfg(feature = "mutations")]
+            let fallback =
+                if crate::mutation::has(crate::mutation::RolloutFault::BlindRollback) { number - 1 } else { fallback };
+            let failed = known.history.revisions.iter_mut().filter(|revision| revision.number == number);
+            failed.for_each(|revision| revision.proven = None);
+            roll_back(known, entry, fallback);
+            Some(format!("rolls back to revision {fallback}: revision {number} failed{place}"))
+        }
+        _ if !is_last => None,
+        Some(fallback) => {
+            enter(known, entry, RolloutState::RollbackFailed);
+            Some(format!("failed to roll back to revision {fallback}{place}"))
+        }
+        None => {
+            enter(known, entry, RolloutState::Failed);
+            Some(format!("failed with revision {number}{place}, and has no proven revision to return to"))
+        }
+    }
+}
+
+/// Has a node run a replica. While another replica is proving the current revision, it gets the last proven one.
+pub(super) fn place(known: &mut WorkloadRecord, entry: Entry, node: NodeId) {
+    let history = &known.history;
+    if history.revisions.is_empty() {
+        let placed = PlacementRecord { replica_version: known.replica_version, ..PlacementRecord::default() };
+        known.placements.insert(node, placed);
+        return;
+    }
+    let before = known.placements.get(&node).copied();
+    if before.is_some_and(|placement| !placement.is_leaving) {
+        return;
+    }
+    let has_first = known.placements.values().any(|it| !it.is_leaving && it.revision == history.current);
+    let revision = history.last_proven().filter(|_| has_first).unwrap_or(history.current);
+    // A replica that still runs on the node goes on only if it has the same revision.
+    let goes_on = revision == history.current && before.is_none_or(|placement| placement.revision == revision);
+    let replica_version = if goes_on { known.replica_version } else { entry.version };
+    known.placements.insert(node, PlacementRecord { replica_version, is_leaving: false, revision });
+}
+
+/// Gives a placement the current revision, and the last restart.
+pub(super) fn renew(known: &mut WorkloadRecord, entry: Entry, node: NodeId) {
+    let (current, restarted) = (known.history.current, known.restarted());
+    let placement = known.placements.entry(node).or_default();
+    placement.replica_version = if placement.revision == current { restarted } else { entry.version };
+    placement.revision = current;
+}
+
+/// A stopped workload starts with its current revision on every node. Nothing serves that a proof could protect, and the
+/// operator may have stopped it so that two versions never run side by side.
+pub(super) fn start_with_current(known: &mut WorkloadRecord, entry: Entry) {
+    let behind: Vec<NodeId> = known.placements.keys().copied().filter(|node| !known.has_current(*node)).collect();
+    for node in behind {
+        renew(known, entry, node);
+    }
+}

@@ -1,0 +1,179 @@
+//! A rollout leaves as many healthy replicas as the policy asks for, ends, is rolled back only to a proven revision, and
+//! never lets two strict replicas run. The agreed records are compared with the replicas that really run.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use postroad_cluster::{
+    id::NodeId,
+    workload::{lease::Epoch, record::WorkloadRecord},
+};
+use tokio::time::Instant;
+
+use super::{Check, CheckInput};
+use crate::{
+    deploys::Kind,
+    replicas::{SeenReplica, SimProgram},
+    world::World,
+};
+
+/// How far the leader's knowledge can lag behind the truth: a report counts for 15 s, and may itself be late.
+const LAG: Duration = Duration::from_secs(30);
+
+/// After a longer time between two looks, replicas may have come and gone unseen.
+const LOOK_GAP: Duration = Duration::from_millis(1_500);
+
+#[derive(Debug, Default)]
+pub struct RolloutCheck {
+    workloads: BTreeMap<Kind, Seen>,
+    /// When each host was last down.
+    down: BTreeMap<usize, Instant>,
+    /// When a fault was last in force.
+    faulty: Option<Instant>,
+}
+
+/// What the looks at one workload have shown.
+#[derive(Debug)]
+struct Seen {
+    at: Instant,
+    record: WorkloadRecord,
+    /// When a node last ran a revision without a defect.
+    well: BTreeMap<(NodeId, u32), Instant>,
+    /// The replica without a defect on each node, and since when. Those of the first look have run for long enough.
+    steady: BTreeMap<NodeId, (Epoch, Option<Instant>)>,
+}
+
+fn is_recent(at: Option<&Instant>) -> bool {
+    at.is_some_and(|at| at.elapsed() < LAG)
+}
+
+/// The replicas of a workload that run, by their nodes.
+fn running(world: &World, kind: Kind) -> BTreeMap<NodeId, SeenReplica> {
+    let node = |replica: &SeenReplica| world.hosts.iter().find(|host| host.host == replica.host)?.id;
+    world.replicas.all(&kind.name()).into_iter().filter_map(|replica| Some((node(&replica)?, replica))).collect()
+}
+
+impl RolloutCheck {
+    /// Whether a replica that was healthy has just been told to go for another revision, while too few others are
+    /// healthy. A replica that a fault has taken away lately still counts, since the leader may not know yet.
+    fn check_taken(&self, seen: &Seen, record: &WorkloadRecord, world: &World) -> Result<(), String> {
+        let was_down = |node: NodeId| is_recent(world.index_of(node).and_then(|index| self.down.get(&index)));
+        let staying = || record.placements.iter().filter(|(_, placement)| !placement.is_leaving);
+        let policy = record.spec.policy;
+        for (node, before) in seen.record.placements.iter().filter(|(_, placement)| !placement.is_leaving) {
+            let needed = match record.placements.get(node).filter(|placement| !placement.is_leaving) {
+                Some(now) if now.revision != before.revision => policy.replicas - policy.max_unavailable,
+                // After a fault, a replica may leave because its node is lost.
+                None if before.revision != record.history.current && !is_recent(self.faulty.as_ref()) => {
+                    policy.replicas
+                }
+                _ => continue,
+            };
+            let was_steady = seen.steady.get(node).is_some_and(|(_, since)| !is_recent(since.as_ref()));
+            let others = staying().filter(|(other, _)| *other != node);
+            let healthy =
+                others.filter(|(other, it)| was_down(**other) || is_recent(seen.well.get(&(**other, it.revision))));
+            let healthy = healthy.count();
+            if was_steady && !was_down(*node) && healthy < needed as usize {
+                return Err(format!(
+                    "the replica on {node} was taken while {healthy} others were healthy, not {needed}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn look(&mut self, kind: Kind, record: WorkloadRecord, input: &CheckInput<'_>) {
+        let (now, mut well) = (Instant::now(), running(input.world, kind));
+        well.retain(|_, replica| replica.is_well);
+        let mut seen = self.workloads.remove(&kind).unwrap_or_else(|| Seen {
+            at: now,
+            record: record.clone(),
+            well: BTreeMap::new(),
+            steady: well.iter().map(|(node, replica)| (*node, (replica.epoch, None))).collect(),
+        });
+        for (node, replica) in &well {
+            let revisions = record.history.revisions.iter();
+            let own = revisions.filter(|revision| revision.template.program.command == replica.command);
+            seen.well.extend(own.map(|revision| ((*node, revision.number), now)));
+        }
+        // While a control node that was ahead is down, the record may be an older one.
+        if record.lease.revision >= seen.record.lease.revision {
+            if now.duration_since(seen.at) < LOOK_GAP {
+                let taken = self.check_taken(&seen, &record, input.world);
+                input.findings.expect("rollout-availability", taken.map_err(|what| format!("{kind:?}: {what}")));
+            }
+            (seen.at, seen.record) = (now, record);
+        }
+        let steady = well.iter().map(|(node, replica)| {
+            let known = seen.steady.get(node).filter(|(epoch, _)| *epoch == replica.epoch);
+            (*node, known.copied().unwrap_or((replica.epoch, Some(now))))
+        });
+        seen.steady = steady.collect();
+        self.workloads.insert(kind, seen);
+    }
+}
+
+/// Whether only good programs are proven, and every rollback aims at one.
+fn check_proofs(record: &WorkloadRecord) -> Result<(), String> {
+    let history = &record.history;
+    let mut proven = history.revisions.iter().filter(|revision| revision.proven.is_some());
+    if let Some(bad) = proven.find(|it| SimProgram::of(&it.template.program.command).defect.is_some()) {
+        return Err(format!("revision {} has a defect and is proven", bad.number));
+    }
+    if history.rollout().is_some_and(|rollout| rollout.is_rollback()) && !history.is_proven(history.current) {
+        return Err(format!("a rollback aims at revision {}, which is not proven", history.current));
+    }
+    Ok(())
+}
+
+impl Check for RolloutCheck {
+    fn step(&mut self, input: &CheckInput<'_>) {
+        let (world, now) = (input.world, Instant::now());
+        if world.replicas.started() == 0 {
+            return;
+        }
+        let down =
+            world.hosts.iter().enumerate().filter(|(index, host)| host.node.is_none() || world.is_paused(*index));
+        self.down.extend(down.map(|(index, _)| (index, now)));
+        self.faulty = input.faulty.then_some(now).or(self.faulty);
+        let strict = world.replicas.places(&Kind::Strict.name());
+        let beside = (strict.len() > 1).then(|| format!("the strict workload runs on {strict:?}"));
+        for double in world.replicas.doubles().into_iter().chain(beside) {
+            input.findings.add("strict", double);
+        }
+        for (kind, record) in Kind::ALL.into_iter().filter_map(|kind| Some((kind, kind.record(world)?))) {
+            input.findings.expect("rollback", check_proofs(&record).map_err(|what| format!("{kind:?}: {what}")));
+            self.look(kind, record, input);
+        }
+    }
+
+    fn started(&mut self, host: usize, _input: &CheckInput<'_>) {
+        self.down.insert(host, Instant::now());
+        self.faulty = Some(Instant::now());
+    }
+
+    fn end(&mut self, input: &CheckInput<'_>) {
+        let under_way = Kind::ALL.into_iter().filter_map(|kind| Some((kind, kind.record(input.world)?)));
+        for (kind, _) in under_way.filter(|(_, record)| record.history.is_updating()) {
+            input.findings.add("rollout-end", format!("the rollout of {kind:?} has not ended"));
+        }
+    }
+}
+
+/// Whether every rollout has ended, and each workload has its number of healthy replicas, all of its current revision.
+///
+/// # Errors
+/// The first workload of which that is not true.
+pub fn have_settled(world: &World) -> Result<(), String> {
+    for (kind, record) in Kind::ALL.into_iter().filter_map(|kind| Some((kind, kind.record(world)?))) {
+        let (replicas, rollout) = (running(world, kind), record.history.rollout());
+        let is_right = |replica: &SeenReplica| replica.is_well && replica.command == record.spec.program.command;
+        if rollout.is_some_and(|rollout| rollout.state.is_under_way())
+            || replicas.len() != kind.policy().replicas as usize
+            || !replicas.values().all(is_right)
+        {
+            return Err(format!("{kind:?} runs {replicas:?} with {:?} in {rollout:?}", record.placements));
+        }
+    }
+    Ok(())
+}
