@@ -9,6 +9,7 @@ use postroad_cluster::{
     node::Node,
     relays::{link::Link, peer::Peer, service::Relay, session::Session, wire::session::NodeResponse},
     workload::{
+        checker::Checker,
         lease::{claimant::Claimant, voter::Voter},
         placement::Placement,
         planner::Planner,
@@ -32,6 +33,9 @@ pub(crate) const BALANCERS: &str = "node/balancers";
 
 /// The supervisor of the votes on workloads.
 pub(crate) const VOTERS: &str = "node/voters";
+
+/// The supervisor of the health checks of this node's replicas.
+pub(crate) const CHECKERS: &str = "node/checkers";
 
 /// The supervisor of the workloads that this node may run.
 pub(crate) const CLAIMANTS: &str = "node/claimants";
@@ -102,6 +106,11 @@ pub(crate) fn media(registry: &ActorRegistry) -> Option<Handle<MediaBalancer>> {
 /// The vote on a workload.
 pub(crate) fn voter(registry: &ActorRegistry, workload: &Name) -> Option<Handle<Voter, LeaseResponse>> {
     registry.find(&format!("{VOTERS}/{workload}"))
+}
+
+/// The health checks of this node's replica of a workload.
+pub(crate) fn checker(registry: &ActorRegistry, workload: &Name) -> Option<Handle<Checker>> {
+    registry.find(&format!("{CHECKERS}/{workload}"))
 }
 
 /// This node's part in running a workload.

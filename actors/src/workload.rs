@@ -2,14 +2,17 @@
 //!
 //! - `claimant`: the actor that wants the lease of one workload, or holds it, and runs the replica
 //! - `placement`: the actor that runs one of several replicas
-//! - `lifecycle`: what both do with a replica; `readiness`: how they ask it whether it is healthy
+//! - `lifecycle`: what both do with a replica
+//! - `checker`: the actor that checks the health of either kind of replica; `readiness`: how it asks a port
 //! - `voter`: the actor of a relay that votes on one workload
 //! - `planner`: the actor that has the cluster agree on who may run what, and who votes
-//! - `replicas`: the replicas of this node
+//! - `replicas`: the replicas of this node; `failures`: how they have failed; `secrets`: the values that they get
 //! - [`routing`]: which replica gets a connection
 //! - [`status`]: the workloads as people see them; `problems`: what of that needs attention
 
+mod checker;
 mod claimant;
+mod failures;
 mod lifecycle;
 mod placement;
 mod planner;
@@ -17,10 +20,15 @@ mod problems;
 mod readiness;
 mod replicas;
 pub mod routing;
+mod secrets;
 pub mod status;
 mod voter;
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::Arc,
+};
 
 use postroad_cluster::{
     id::{Name, NodeId},
@@ -29,11 +37,16 @@ use postroad_cluster::{
     report::FleetReport,
     snapshot::ActiveSnapshot,
     workload::{
+        checker::Checker,
+        condition::ReplicaCondition,
         lease::{LeasePolicy, VoterId, claimant as claim, keeper::Order, voter as vote},
         limits::STOP_GRACE,
         placement as placing,
         planner::{Event as PlannerEvent, Planner},
-        view::{ClosedIngress, PlacementView, ReplicaReport, ReplicaUsage, VoteReport, WorkloadItem, WorkloadView},
+        view::{
+            ClosedIngress, PlacementReport, PlacementView, ReplicaReport, ReplicaUsage, VoteReport, WorkloadItem,
+            WorkloadView,
+        },
         wire::{LeaseRequest, LeaseResponse},
     },
 };
@@ -43,11 +56,11 @@ use postroad_runtime::supervisor::{AddError, ChildSpec, SupervisorHandle};
 use tokio::sync::Notify;
 
 use self::{
-    claimant::ClaimantHandler, placement::PlacementHandler, planner::PlannerHandler, replicas::Replicas,
-    routing::Routing, status::WorkloadStatus, voter::VoterHandler,
+    checker::CheckerHandler, claimant::ClaimantHandler, failures::Failures, placement::PlacementHandler,
+    planner::PlannerHandler, replicas::Replicas, routing::Routing, status::WorkloadStatus, voter::VoterHandler,
 };
 use crate::{
-    addresses::{self, CLAIMANTS, PLACEMENTS, VOTERS},
+    addresses::{self, CHECKERS, CLAIMANTS, PLACEMENTS, VOTERS},
     component::{Component, StatusInput},
     context::NodeContext,
     ports::{
@@ -68,7 +81,8 @@ pub struct Workloads {
     relays: Arc<dyn RelayCaller>,
     /// This node's connections to workloads.
     pub routing: Arc<Routing>,
-    replicas: Replicas,
+    replicas: Arc<Replicas>,
+    failures: Failures,
     /// Notified when the control nodes should hear of a replica before the next report is due.
     report_soon: Arc<Notify>,
 }
@@ -89,9 +103,9 @@ impl Workloads {
         found: Vec<FoundReplica>,
         report_soon: Arc<Notify>,
     ) -> Arc<Self> {
-        let replicas = Replicas::new(runner, found, &node);
-        let routing = Routing::new(Arc::clone(&node), relays.clone(), relays.clone());
-        Arc::new(Self { node, consensus, relays, routing, replicas, report_soon })
+        let replicas = Arc::new(Replicas::new(runner, found, &node));
+        let routing = Routing::new(Arc::clone(&node), relays.clone(), relays.clone(), Arc::clone(&replicas));
+        Arc::new(Self { node, consensus, relays, routing, replicas, failures: Failures::default(), report_soon })
     }
 
     /// The workloads that this node may run, each with what its replica uses, if it runs one.
@@ -152,10 +166,10 @@ impl Workloads {
         for (workload, replica) in view.replicas() {
             self.replicas.set_stop_timeout(workload, replica.stop_timeout());
         }
+        self.reconcile_checkers(view);
         for (workload, item) in &view.workloads {
             if item.replica.is_some() && self.replicas.is_host() {
                 self.claim(workload, &item.lease);
-                self.replicas.replace_outdated(workload, item);
             }
             if item.lease.voters.contains(&me) {
                 self.vote(workload, &item.lease);
@@ -190,6 +204,26 @@ impl Workloads {
             if addresses::claimant(registry, &workload).is_none() && addresses::placement(registry, &workload).is_none()
             {
                 self.replicas.order(&workload, Order::Stop);
+            }
+        }
+    }
+
+    /// Gives each workload that this node may run a checker, and tells it what has changed for its replica.
+    fn reconcile_checkers(self: &Arc<Self>, view: &WorkloadView) {
+        let wanted: BTreeSet<&Name> =
+            view.replicas().map(|(name, _)| name).filter(|_| self.replicas.is_host()).collect();
+        for workload in wanted.iter().filter(|name| addresses::checker(&self.node.registry, name).is_none()) {
+            let (workloads, name) = (Arc::clone(self), (*workload).clone());
+            self.add(CHECKERS, workload, |supervisor, id| {
+                let begin = move |_: &_| Ok((Checker::default(), CheckerHandler::new(&workloads, &name)));
+                supervisor.add_actor(id, Restart::Permanent, begin).map(|_| ())
+            });
+        }
+        for workload in addresses::workloads(&self.node.registry, CHECKERS) {
+            if self.replicas.runs(&workload) {
+                self.replicas.inform_checker(&workload);
+            } else if !wanted.contains(&workload) {
+                self.remove(CHECKERS, &workload);
             }
         }
     }
@@ -288,8 +322,20 @@ impl Workloads {
 
     /// Whether the only replica has a health check that it does not pass.
     fn is_unready(&self, workload: &Name) -> bool {
-        let claimant = addresses::claimant(&self.node.registry, workload).and_then(|claimant| claimant.published());
-        self.replicas.health_check(workload).is_some() && claimant.is_some_and(|(claimant, _)| !claimant.is_ready())
+        addresses::claimant(&self.node.registry, workload).is_some() && self.replicas.is_unready(workload)
+    }
+
+    /// The health and the latest failure of this node's replicas.
+    fn conditions(&self, placements: &BTreeMap<Name, PlacementReport>) -> BTreeMap<Name, ReplicaCondition> {
+        let Some(accepted) = self.node.snapshot() else { return BTreeMap::new() };
+        let mut failures = self.failures.reports(&accepted.content.workloads);
+        let condition = |workload: &Name| {
+            let drains = placements.get(workload).is_some_and(|placement| placement.drains);
+            let running = self.replicas.health(workload).filter(|_| !drains);
+            let condition = ReplicaCondition { running, failure: failures.remove(workload) };
+            (condition != ReplicaCondition::default()).then(|| (workload.clone(), condition))
+        };
+        accepted.content.workloads.replicas().map(|(workload, _)| workload).filter_map(condition).collect()
     }
 
     fn votes(&self) -> impl Iterator<Item = (Name, VoteReport)> + '_ {
@@ -328,7 +374,7 @@ impl Component for Workloads {
             }));
         }
         children.extend(
-            ["voters", "claimants", "placements"]
+            ["voters", "checkers", "claimants", "placements"]
                 .map(|id| ChildSpec::supervisor(id, Restart::Permanent, |_| Vec::new())),
         );
         children
@@ -353,6 +399,7 @@ impl Component for Workloads {
         report.workloads.placements = placed.collect();
         report.workloads.closed = self.closed();
         report.workloads.unready = self.replicas.running().into_iter().filter(|name| self.is_unready(name)).collect();
+        report.workloads.conditions = self.conditions(&report.workloads.placements);
     }
 
     fn heard(&self, from: NodeId, report: &FleetReport) {

@@ -13,6 +13,7 @@ use postroad_cluster::{
     node::Node,
     relays::{link::Link, peer::Peer, service::Relay, session::Session},
     workload::{
+        checker::Checker,
         lease::{claimant::Claimant, voter::Voter},
         placement::Placement,
         planner::Planner,
@@ -63,6 +64,7 @@ pub fn play(file: &RecordingFile) -> Result<ReplayReport, String> {
         (Relay::NAME, V0) => turns(v0::relay::decode(bytes)),
         (Session::NAME, V0) => turns(v0::session::decode(bytes)),
         (Agent::NAME, _) => turns::<Agent>(codec::decode(bytes)),
+        (Checker::NAME, _) => turns::<Checker>(codec::decode(bytes)),
         (Claimant::NAME, _) => turns::<Claimant>(codec::decode(bytes)),
         (ControlConnections::NAME, _) => turns::<ControlConnections>(codec::decode(bytes)),
         (DatabaseBalancer::NAME, _) => turns::<DatabaseBalancer>(codec::decode(bytes)),

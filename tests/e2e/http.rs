@@ -22,7 +22,7 @@ use crate::support::{
 
 /// It answers with its host's number and what it was sent. The replica on the second host fails as the path says.
 const SERVER: &str = "#!/usr/bin/python3
-import http.server, json, subprocess, time
+import http.server, json, os, subprocess, time
 WHO = subprocess.check_output(['hostname', '-I'], text=True).split()[0].split('.')[-1]
 class Replica(http.server.BaseHTTPRequestHandler):
     protocol_version = 'HTTP/1.1'
@@ -47,6 +47,8 @@ class Replica(http.server.BaseHTTPRequestHandler):
             self.wfile.write(self.rfile.readline().upper())
             self.close_connection = True
             return
+        while os.path.exists(f'DIR/hangs-{WHO}'):
+            time.sleep(1)
         if self.path == '/slow':
             time.sleep(1)
         fails = WHO == '2'
@@ -79,7 +81,8 @@ fn curl(networks: Networks, arguments: &[&str]) -> (u16, Value) {
     (status.parse().unwrap(), serde_json::from_str(content).unwrap_or(Value::Null))
 }
 
-fn cluster_with_http() -> Option<Hosts> {
+/// A cluster with a replica on each of these nodes.
+fn cluster_with_http([first, second]: [&str; 2]) -> Option<Hosts> {
     programs::find(&["python3", "hostname", "ip", "curl"])?;
     let hosts = Hosts::apart(NAMES.len())?;
     let (certificate, key) = (hosts.path("http.pem"), hosts.path("http.key"));
@@ -95,7 +98,7 @@ fn cluster_with_http() -> Option<Hosts> {
     join_relays(&mut hosts);
     let program = hosts.path("api").display().to_string();
     let add = format!(
-        "workload add api --run {program} --port 8080 --on fra-1 --on par-1 --replicas 2 --from ams-1=http://example.org"
+        "workload add api --run {program} --port 8080 --on {first} --on {second} --replicas 2 --from ams-1=http://example.org"
     );
     hosts.say(0, &add).done();
     hosts.until(0, "status", |status| status["links"][0]["listener"] == "open");
@@ -107,7 +110,7 @@ fn cluster_with_http() -> Option<Hosts> {
 #[test]
 fn av42_requests_reach_a_replica_that_answers() {
     let _turn = turn::shared();
-    let Some(mut hosts) = cluster_with_http() else { return };
+    let Some(mut hosts) = cluster_with_http(["fra-1", "par-1"]) else { return };
     let networks = hosts.networks();
     let curl = move |arguments: &[&str]| curl(networks, arguments);
     let arrived = |what: &str| {
@@ -209,4 +212,43 @@ fn av42_requests_reach_a_replica_that_answers() {
         let log = hosts.log(0);
         log.contains("/hangs-up/post") && log.contains("/gives-up") && log.contains("499")
     });
+}
+
+// AV-40, AV-42: the replica accepts connections, so its check passes, and only the ingress can notice that it hangs.
+#[test]
+fn av42_a_hung_replica_on_the_own_host_does_not_get_all_requests() {
+    let _turn = turn::shared();
+    let Some(hosts) = cluster_with_http(["ams-1", "fra-1"]) else { return };
+    let networks = hosts.networks();
+    let curl = |arguments: &[&str], path: &str| {
+        curl(networks, &[arguments, &[&format!("http://example.org:8000{path}")]].concat())
+    };
+    // The hosts at which a request has arrived.
+    let arrived = |request: &str| -> Vec<String> {
+        let lines = fs::read_to_string(hosts.path("arrived")).unwrap();
+        lines.lines().filter_map(|line| line.strip_prefix(&format!("{request} "))).map(str::to_owned).collect()
+    };
+    hosts.until(0, "workload show api", |shown| {
+        shown["status"]["copies"]
+            .as_array()
+            .is_some_and(|all| all.iter().filter(|it| !it["healthy_since"].is_null()).count() == 2)
+    });
+    eventually("the own replica answers", || curl(&[], "/").1["who"] == "1");
+    fs::write(hosts.path("hangs-1"), "").unwrap();
+
+    let mut number = 0;
+    eventually("fifteen requests are answered, though the hung replica has got one of them", || {
+        number += 1;
+        let (status, said) = curl(&[], &format!("/get/{number}"));
+        assert_eq!((status, said["who"].as_str()), (200, Some("2")), "request {number}");
+        number >= 15 && (1..=number).any(|earlier| arrived(&format!("GET /get/{earlier}")).len() == 2)
+    });
+    eventually("the hung replica gets a POST, which no other replica gets", || {
+        number += 1;
+        let (status, _) = curl(&["--max-time", "3", "--data", "x"], &format!("/post/{number}"));
+        let at = arrived(&format!("POST /post/{number}"));
+        assert!(at.len() <= 1, "{at:?}");
+        status == 0 && at == ["1"]
+    });
+    eventually("the other replica gets the following POST", || curl(&["--max-time", "3", "--data", "x"], "/").0 == 200);
 }

@@ -11,15 +11,13 @@ use postroad_cluster::{
             claimant::{Cause, Claimant, Effect, Event},
             keeper::{Deadline, Order},
         },
-        readiness::{HealthCheck, Readiness},
         wire::{LeaseRequest, LeaseRequestKind, LeaseResponse},
     },
 };
 use postroad_core::codec;
 use postroad_runtime::{actor::EffectHandler, handle::Handle};
 
-use super::{Workloads, readiness, replicas::Asked};
-use crate::ports::sleep;
+use super::{Workloads, lifecycle::Ending, replicas::Asked};
 
 type Me = Handle<Claimant>;
 
@@ -70,7 +68,6 @@ impl ClaimantHandler {
             Some(replica) => {
                 self.workloads.replicas.start(&self.workload, epoch, replica, deadline);
                 self.watch(me);
-                self.watch_health(false, me);
             }
             // The node may not run it any more.
             None => _ = me.send(Event::Gone { epoch, cause: Cause::Kept }),
@@ -78,45 +75,14 @@ impl ClaimantHandler {
     }
 
     fn watch(&self, me: &Me) -> Option<Epoch> {
-        self.workloads.watch(&self.workload, me, |epoch, cause| Event::Gone { epoch, cause })
-    }
-
-    /// Checks the present replica until it stops, if it has a health check. `serves` says whether it counts as having
-    /// passed one.
-    fn watch_health(&self, serves: bool, me: &Me) {
-        let (workloads, workload, back) = (Arc::clone(&self.workloads), self.workload.clone(), me.clone());
-        let Some(check) = workloads.replicas.health_check(&workload) else { return };
-        let Some((epoch, ended)) = workloads.replicas.end_of(&workload) else { return };
-        me.spawn(async move {
-            tokio::select! {
-                biased;
-                _ = ended => {}
-                () = until_unhealthy(&workloads, &check, epoch, serves, &back) => {
-                    workloads.replicas.replace_unhealthy(&workload, epoch);
-                }
-            }
-        });
+        self.workloads.watch(&self.workload, me, |epoch, ending| match ending {
+            Ending::Stopped(cause) => Event::Gone { epoch, cause },
+            Ending::Failed { wait, moves } => Event::Failed { epoch, wait, moves },
+        })
     }
 
     fn order(&self, order: Order) {
         self.workloads.replicas.order(&self.workload, order);
-    }
-}
-
-/// Tells the claimant whether its replica may get connections, until that has to restart.
-async fn until_unhealthy(workloads: &Workloads, check: &HealthCheck, epoch: Epoch, serves: bool, me: &Me) {
-    let (mut found, mut told) = (Readiness { serves, misses: 0 }, false);
-    let mut note = |is_passed| {
-        let next = found.note(is_passed);
-        if found.serves != told {
-            told = found.serves;
-            let _ = me.send(Event::Checked { epoch, serves: told });
-            workloads.report_soon.notify_waiters();
-        }
-        next
-    };
-    while let Some(after) = readiness::check(&workloads.node, check.port, Some(check), &mut note).await {
-        sleep(&*workloads.node.clock, after).await;
     }
 }
 
@@ -147,7 +113,6 @@ impl EffectHandler<Claimant> for ClaimantHandler {
 
     fn on_start(&mut self, me: &Me) -> Option<Event> {
         // The replica may be of an earlier incarnation of this actor, or of the node.
-        self.watch_health(true, me);
         Some(self.watch(me).map_or(Event::Timer { number: 0 }, |epoch| Event::Found { epoch }))
     }
 }

@@ -1,21 +1,38 @@
 //! Handling of a replica that is the same with and without a lease.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use postroad_cluster::{
     id::{Name, Version},
-    workload::lease::{Epoch, claimant::Cause},
+    workload::{
+        checker::Remedy,
+        lease::{Epoch, claimant::Cause},
+        restart::{RestartBackoff, STEADY_AFTER},
+    },
 };
 use postroad_core::behavior::Behavior;
 use postroad_runtime::handle::Handle;
 use postroad_store::StoreError;
 
-use super::Workloads;
+use super::{Workloads, replicas::RunningReplica};
+
+/// How a replica has ended.
+pub(super) enum Ending {
+    /// It was stopped, or it ran an outdated version.
+    Stopped(Cause),
+    /// It exited or failed its health check.
+    Failed {
+        /// The restart delay of a strict replica.
+        wait: Duration,
+        /// Whether another node should try.
+        moves: bool,
+    },
+}
 
 impl Workloads {
     /// Writes down which replica comes next, and tells the actor `written` once that is on disk.
     pub(super) fn write_epoch<B: Behavior>(
-        &self,
+        self: &Arc<Self>,
         workload: &Name,
         epoch: Epoch,
         version: Version,
@@ -28,6 +45,9 @@ impl Workloads {
             Err(error) => back.fail(format!("an epoch was not stored: {error}")),
         };
         self.replicas.write(workload, epoch, version, Box::new(done));
+        let (workloads, workload) = (Arc::clone(self), workload.clone());
+        let _ =
+            me.try_spawn_in_trace(async move { workloads.failures.mark_output(&workloads.replicas, &workload).await });
     }
 
     /// Tells the actor when nothing of the present replica is left, and returns which one that is.
@@ -35,16 +55,47 @@ impl Workloads {
         self: &Arc<Self>,
         workload: &Name,
         me: &Handle<B>,
-        gone: fn(Epoch, Cause) -> B::Event,
+        gone: fn(Epoch, Ending) -> B::Event,
     ) -> Option<Epoch> {
         let (epoch, ended) = self.replicas.end_of(workload)?;
         let (workloads, workload, back) = (Arc::clone(self), workload.clone(), me.clone());
+        workloads.replicas.inform_checker(&workload);
         workloads.report_soon.notify_waiters();
         me.spawn(async move {
-            let cause = workloads.replicas.note_end(&workload, epoch, ended.await);
+            let end = ended.await;
+            let replica = workloads.replicas.release(&workload, epoch);
+            if let Some(replica) = replica.as_ref().filter(|replica| end.cause == Cause::Exited && !replica.is_ending) {
+                let reason = end.failure.clone().unwrap_or_else(|| "it exited".to_owned());
+                workloads.note_failure(&workload, replica, reason).await;
+            }
+            let cause = end.cause;
+            workloads.replicas.note_end(&workload, epoch, end);
             workloads.report_soon.notify_waiters();
-            let _ = back.send(gone(epoch, cause));
+            let ending = replica.map_or(Ending::Stopped(cause), |replica| workloads.ending(&workload, &replica, cause));
+            let _ = back.send(gone(epoch, ending));
         });
         Some(epoch)
+    }
+
+    /// Records a failure of the program with its last output, and has both reported at once.
+    pub(super) async fn note_failure(&self, workload: &Name, replica: &RunningReplica, reason: String) {
+        self.failures.note(&self.node, &self.replicas, workload, replica, reason).await;
+        self.report_soon.notify_waiters();
+    }
+
+    fn ending(&self, workload: &Name, replica: &RunningReplica, cause: Cause) -> Ending {
+        let wanted = self.item(workload).and_then(|item| item.replica);
+        if wanted.as_ref().is_some_and(|wanted| wanted.version > replica.version) {
+            return Ending::Stopped(Cause::Replaced);
+        }
+        if cause != Cause::Exited && replica.remedy.is_none() {
+            return Ending::Stopped(cause);
+        }
+        let was_steady = self.node.wall().since(replica.since) >= STEADY_AFTER;
+        let in_a_row = self.failures.count_in_a_row(workload, was_steady);
+        // By default a strict replica restarts at once: nobody serves meanwhile, and its node gives way if it fails often.
+        let backoff = wanted.map(|wanted| wanted.restart).filter(|restart| *restart != RestartBackoff::default());
+        let wait = backoff.map_or(Duration::ZERO, |backoff| backoff.wait(in_a_row));
+        Ending::Failed { wait, moves: replica.remedy == Some(Remedy::Move) }
     }
 }

@@ -14,7 +14,7 @@ use postroad_cluster::{
 use postroad_core::time::MonotonicTime;
 use postroad_runtime::{actor::EffectHandler, handle::Handle};
 
-use super::{Workloads, readiness, replicas::Asked};
+use super::{Workloads, replicas::Asked};
 use crate::ports::sleep;
 
 type Me = Handle<Placement>;
@@ -55,14 +55,6 @@ impl PlacementHandler {
             }
         });
     }
-
-    fn check(&self, port: u16, me: &Me, answer: impl FnOnce(bool) -> Event + Send + 'static) {
-        let (node, back) = (Arc::clone(&self.workloads.node), me.clone());
-        let own = self.workloads.replicas.health_check(&self.workload);
-        me.spawn(async move {
-            readiness::check(&node, port, own.as_ref(), move |is_passed| _ = back.send(answer(is_passed))).await;
-        });
-    }
 }
 
 impl EffectHandler<Placement> for PlacementHandler {
@@ -78,7 +70,7 @@ impl EffectHandler<Placement> for PlacementHandler {
                 workloads.replicas.start(workload, epoch, *replica, deadline(workloads.node.now()));
                 workloads.watch(workload, me, |epoch, _| Event::Gone { epoch });
             }
-            Effect::Check { epoch, port } => self.check(port, me, move |accepts| Event::Checked { epoch, accepts }),
+            Effect::Check { .. } => {}
             Effect::Stop => workloads.replicas.order(workload, Order::Stop),
             Effect::Report => workloads.report_soon.notify_waiters(),
             Effect::TimerAfter { number, after } => me.set_timer_after(after, 0, Event::Timer { number }),

@@ -1,4 +1,4 @@
-//! Asks a replica whether it is healthy.
+//! Asks a replica over its port whether it is healthy.
 
 use std::{
     future::poll_fn,
@@ -12,43 +12,46 @@ use postroad_transport::network::TcpStream;
 
 use crate::{context::NodeContext, ports::sleep};
 
-/// A program on the same host that takes longer to answer does not serve anybody well.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a replica has to close the connection of a check.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Connects to a replica, and asks it if it has a check of its own. `tell` hears the result before the connection has
+/// Connects to a replica, and sends it the HTTP request if there is one. `tell` hears the result before the connection has
 /// ended.
-pub(super) async fn check<T: Send>(
+pub(super) async fn check(
     node: &NodeContext,
     port: u16,
-    own: Option<&HealthCheck>,
-    tell: impl FnOnce(bool) -> T + Send,
-) -> T {
+    http: Option<&HealthCheck>,
+    timeout: Duration,
+    tell: impl FnOnce(Result<(), String>) + Send,
+) {
+    let what = http.map_or_else(|| format!("port {port}"), |http| format!("GET {}", http.path));
     let asking = async {
-        let mut tcp = node.network.tcp_connect((Ipv4Addr::LOCALHOST, port).into()).await.ok()?;
-        let is_passed = match own {
-            Some(own) => ask(&mut tcp, own).await?,
-            None => true,
-        };
-        Some((tcp, is_passed))
+        let connected = node.network.tcp_connect((Ipv4Addr::LOCALHOST, port).into()).await;
+        let mut tcp =
+            connected.map_err(|error| format!("127.0.0.1:{port} accepts no connection ({})", error.kind()))?;
+        let Some(http) = http else { return Ok((tcp, Ok(()))) };
+        let answer = ask(&mut tcp, http).await.ok_or_else(|| format!("{what} was closed without an answer"))?;
+        Ok((tcp, HealthCheck::judge(&answer).map_err(|answered| format!("{what} answered {answered}"))))
     };
-    let asked = tokio::select! {
+    let asked: Result<(TcpStream, Result<(), String>), String> = tokio::select! {
         biased;
         asked = asking => asked,
-        () = sleep(&*node.clock, CHECK_TIMEOUT) => None,
+        () = sleep(&*node.clock, timeout) => Err(format!("{what} gave no answer within {} s", timeout.as_secs())),
     };
-    let told = tell(matches!(asked, Some((_, true))));
-    if let Some((tcp, _)) = asked {
-        tokio::select! {
-            biased;
-            () = sleep(&*node.clock, CHECK_TIMEOUT) => {}
-            () = leave(tcp) => {}
-        }
+    let (tcp, result) = match asked {
+        Ok(answered) => answered,
+        Err(why) => return tell(Err(why)),
+    };
+    tell(result);
+    tokio::select! {
+        biased;
+        () = sleep(&*node.clock, LEAVE_TIMEOUT) => {}
+        () = leave(tcp) => {}
     }
-    told
 }
 
-/// Whether the replica says that it is healthy; nothing if it gives no answer.
-async fn ask(tcp: &mut TcpStream, check: &HealthCheck) -> Option<bool> {
+/// The beginning of the replica's answer, if it gives one.
+async fn ask(tcp: &mut TcpStream, check: &HealthCheck) -> Option<[u8; HealthCheck::ANSWER_BYTES]> {
     let request = check.request();
     let mut unsent = request.as_bytes();
     while !unsent.is_empty() {
@@ -59,7 +62,7 @@ async fn ask(tcp: &mut TcpStream, check: &HealthCheck) -> Option<bool> {
     while filled < answer.len() {
         filled += read(tcp, &mut answer[filled..]).await?;
     }
-    Some(HealthCheck::is_passed(&answer))
+    Some(answer)
 }
 
 /// Ends a connection as a client does that has nothing more to say. Many programs log one that is reset.

@@ -15,14 +15,15 @@ use postroad_cluster::{
     limits::REASON_BYTES_MAX,
     printable::cleaned,
     workload::{
+        check::Probe,
+        checker::{Event as CheckerEvent, Remedy, Watched},
+        condition::ReplicaHealth,
         lease::{
             Epoch,
-            claimant::Cause,
             keeper::{Deadline, Order},
         },
         limits::{END_BYTES_MAX, KILL_REPORTED_FOR},
-        readiness::HealthCheck,
-        view::{ReplicaReport, ReplicaUsage, ReplicaView, RunningReport, WorkloadItem, WorkloadView},
+        view::{ReplicaReport, ReplicaUsage, ReplicaView, RunningReport, WorkloadView},
     },
 };
 use postroad_core::{
@@ -33,12 +34,22 @@ use postroad_runtime::locks::lock;
 use postroad_store::{Done, KeyWrite, NodeStore, Table};
 use serde::{Deserialize, Serialize};
 
+pub(super) use self::running::RunningReplica;
+use self::unstarted::Unstarted;
+use super::secrets;
 use crate::{
+    addresses,
     context::NodeContext,
-    ports::replica::{
-        EndFuture, FoundReplica, OutputFuture, ReplicaEnd, ReplicaHandle, ReplicaRunner, ReplicaStart, StopKill,
+    ports::{
+        replica::{
+            EndFuture, FoundReplica, OutputFuture, OutputPart, ReplicaEnd, ReplicaRunner, ReplicaStart, StopKill,
+        },
+        sleep,
     },
 };
+
+mod running;
+mod unstarted;
 
 /// The replicas of this node.
 pub(super) struct Replicas {
@@ -46,6 +57,8 @@ pub(super) struct Replicas {
     /// Nothing if this host has never run workloads.
     runner: Option<Arc<dyn ReplicaRunner>>,
     running: Mutex<BTreeMap<Name, RunningReplica>>,
+    /// Held while a checker is told of its replica.
+    informing: Mutex<()>,
     /// Whether the node stops. Its replicas go on, and none is started any more.
     is_stopping: AtomicBool,
     /// How often each was started, and what it has used lately.
@@ -59,29 +72,15 @@ pub(super) struct Replicas {
 /// CPU time is measured over this at least, so that a short pause between two reports changes nothing.
 const USAGE_INTERVAL: Duration = Duration::from_secs(4);
 
+/// How long a failure waits for the replica's output. A disk that hangs must not hold up a restart or a rollback.
+const OUTPUT_TIMEOUT: Duration = Duration::from_millis(500);
+
 #[derive(Clone, Copy, Default)]
 struct KnownUsage {
     starts: u32,
     /// When a replica had used so much CPU time.
     sample: Option<(Epoch, MonotonicTime, Duration)>,
     cpu_percent: Option<u32>,
-}
-
-#[derive(Clone)]
-struct RunningReplica {
-    epoch: Epoch,
-    /// The entry since which a replica runs the program that this one has.
-    version: Version,
-    since: WallTime,
-    /// Whether it was told to stop so that another one takes its place.
-    is_replaced: bool,
-    /// Whether that was for its health check.
-    is_unhealthy: bool,
-    /// The stop timeout that this process has told its keeper.
-    stop_timeout: Option<Duration>,
-    /// The health check that it began with.
-    check: Option<HealthCheck>,
-    handle: Arc<dyn ReplicaHandle>,
 }
 
 /// What a node writes down before it asks for an epoch. It never asks for a lower one, and after a restart it knows what
@@ -102,27 +101,11 @@ fn key(workload: &Name) -> Vec<u8> {
     format!("asked/{workload}").into_bytes()
 }
 
-fn wanted_check(node: &NodeContext, workload: &Name) -> Option<HealthCheck> {
-    node.snapshot()?.content.workloads.checks.get(workload).cloned()
-}
-
 impl Asked {
     /// What is on disk, if this node has ever asked.
     pub(super) fn load(store: &NodeStore, workload: &Name) -> Result<Self, String> {
         let stored = store.get(Table::Promise, &key(workload)).map_err(|error| error.to_string())?;
         stored.map_or(Ok(Self::default()), |bytes| codec::decode(&bytes).map_err(|error| error.to_string()))
-    }
-}
-
-impl RunningReplica {
-    fn new(
-        epoch: Epoch,
-        version: Version,
-        since: WallTime,
-        check: Option<HealthCheck>,
-        handle: Arc<dyn ReplicaHandle>,
-    ) -> Self {
-        Self { epoch, version, since, is_replaced: false, is_unhealthy: false, stop_timeout: None, check, handle }
     }
 }
 
@@ -150,9 +133,8 @@ impl Replicas {
             // A replica of which nothing is known is replaced.
             let asked =
                 Asked::load(&node.store, &workload).ok().filter(|asked| asked.epoch == epoch).unwrap_or_default();
-            let (version, since) = (asked.version, asked.at);
-            let check = wanted_check(node, &workload);
-            (workload, RunningReplica::new(epoch, version, since, check, handle))
+            let replica = RunningReplica::found(node, &workload, epoch, asked.version, asked.at, handle);
+            (workload, replica)
         };
         let running = Mutex::new(found.into_iter().map(adopt).collect());
         let is_stopping = AtomicBool::default();
@@ -160,6 +142,7 @@ impl Replicas {
             node: Arc::clone(node),
             runner,
             running,
+            informing: Mutex::default(),
             is_stopping,
             usage: Mutex::default(),
             failures: Mutex::default(),
@@ -170,6 +153,15 @@ impl Replicas {
     /// Whether this host runs workloads.
     pub(super) fn is_host(&self) -> bool {
         self.runner.as_ref().is_some_and(|runner| runner.is_host())
+    }
+
+    /// A part of a workload's output; nothing if reading it fails or takes long.
+    pub(super) async fn output_soon(&self, workload: &Name, after: Option<u64>) -> Option<OutputPart> {
+        tokio::select! {
+            biased;
+            read = self.output(workload, after) => read.ok().map(Option::unwrap_or_default),
+            () = sleep(&*self.node.clock, OUTPUT_TIMEOUT) => None,
+        }
     }
 
     pub(super) fn output(&self, workload: &Name, after: Option<u64>) -> OutputFuture {
@@ -187,11 +179,15 @@ impl Replicas {
     pub(super) fn start(&self, workload: &Name, epoch: Epoch, replica: ReplicaView, deadline: Deadline) {
         let Some(runner) = self.runner.as_ref().filter(|_| !self.is_stopping.load(Ordering::Relaxed)) else { return };
         let stop_timeout = replica.stop_timeout();
-        let start = ReplicaStart { workload: workload.clone(), epoch, program: replica.program, deadline };
-        let (version, since) = (replica.version, self.node.wall());
         tracing::info!(%workload, epoch = epoch.0, "starting a replica of the workload");
-        let check = wanted_check(&self.node, workload);
-        let running = RunningReplica::new(epoch, version, since, check, runner.start(start));
+        let handle = match secrets::open(&self.node, &replica.program) {
+            Ok(secrets) => {
+                let program = replica.program.clone();
+                runner.start(ReplicaStart { workload: workload.clone(), epoch, program, deadline, secrets })
+            }
+            Err(reason) => Arc::new(Unstarted(reason)),
+        };
+        let running = RunningReplica::new(&self.node, workload, epoch, replica, self.node.wall(), handle);
         lock(&self.usage).entry(workload.clone()).or_default().starts += 1;
         lock(&self.running).insert(workload.clone(), running);
         self.set_stop_timeout(workload, stop_timeout);
@@ -210,7 +206,7 @@ impl Replicas {
         self.is_stopping.store(true, Ordering::Relaxed);
     }
 
-    fn get(&self, workload: &Name) -> Option<RunningReplica> {
+    pub(super) fn get(&self, workload: &Name) -> Option<RunningReplica> {
         lock(&self.running).get(workload).cloned()
     }
 
@@ -224,39 +220,76 @@ impl Replicas {
     }
 
     pub(super) fn order(&self, workload: &Name, order: Order) {
-        if let Some(replica) = self.get(workload) {
-            replica.handle.order(order);
+        let Some(replica) = self.get(workload) else { return };
+        match order {
+            Order::Stop | Order::Kill => self.stop(workload, &replica, order),
+            _ => replica.handle.order(order),
         }
     }
 
-    /// Stops a replica that runs something else than the workload does now.
-    pub(super) fn replace_outdated(&self, workload: &Name, item: &WorkloadItem) {
-        let Some(wanted) = &item.replica else { return };
+    /// Changes the replica of this epoch, if it is the present one.
+    pub(super) fn update(&self, workload: &Name, epoch: Epoch, change: impl FnOnce(&mut RunningReplica)) {
+        if let Some(replica) = lock(&self.running).get_mut(workload).filter(|replica| replica.epoch == epoch) {
+            change(replica);
+        }
+    }
+
+    /// Whether the present replica's health lets it get new work.
+    pub(super) fn serves(&self, workload: &Name) -> bool {
+        lock(&self.running).get(workload).is_some_and(|replica| replica.serves && !replica.is_ending)
+    }
+
+    /// The health of the present replica, unless that is ending.
+    pub(super) fn health(&self, workload: &Name) -> Option<ReplicaHealth> {
+        let replica = self.get(workload).filter(|replica| !replica.is_ending)?;
+        Some(ReplicaHealth { reloaded: replica.reloaded, ..replica.health? })
+    }
+
+    /// Whether the present replica has a health check of its own, and gets no work.
+    pub(super) fn is_unready(&self, workload: &Name) -> bool {
+        let check = self.get(workload).and_then(|replica| replica.check);
+        check.is_some_and(|check| !matches!(check.probe, Probe::Tcp { .. })) && !self.serves(workload)
+    }
+
+    /// Tells the checker which replica there is to check now.
+    pub(super) fn inform_checker(&self, workload: &Name) {
+        // The lock keeps an older state from overtaking a newer one.
+        let _in_order = lock(&self.informing);
+        if let Some(checker) = addresses::checker(&self.node.registry, workload) {
+            let _ = checker.send(CheckerEvent::Changed { replica: self.watched(workload) });
+        }
+    }
+
+    /// The present replica as its checker sees it, unless it is ending.
+    pub(super) fn watched(&self, workload: &Name) -> Option<Box<Watched>> {
+        let accepted = self.node.snapshot()?;
         let mut running = lock(&self.running);
-        let outdated =
-            running.get_mut(workload).filter(|replica| replica.version < wanted.version && !replica.is_replaced);
-        if let Some(replica) = outdated {
-            replica.is_replaced = true;
-            replica.handle.order(Order::Stop);
-        }
+        let replica = running.get_mut(workload).filter(|replica| !replica.is_ending)?;
+        Some(Box::new(replica.follow(self.node.me, workload, &accepted.content.workloads)))
     }
 
-    /// The health check of the present replica.
-    pub(super) fn health_check(&self, workload: &Name) -> Option<HealthCheck> {
-        self.get(workload)?.check
-    }
-
-    /// Stops a replica that has failed its health check, so that another one starts in its place.
-    pub(super) fn replace_unhealthy(&self, workload: &Name, epoch: Epoch) {
-        let version = lock(&self.running).get_mut(workload).filter(|replica| replica.epoch == epoch).map(|replica| {
-            (replica.is_replaced, replica.is_unhealthy) = (true, true);
-            replica.handle.order(Order::Stop);
-            replica.version
+    /// Takes all work from a replica that is ending, and ends its checks. Returns the replica as it was before.
+    pub(super) fn release(&self, workload: &Name, epoch: Epoch) -> Option<RunningReplica> {
+        let mut before = None;
+        self.update(workload, epoch, |replica| {
+            before = Some(replica.clone());
+            replica.is_ending = true;
         });
-        if let Some(version) = version {
-            let failure = (version, self.node.wall(), "it failed its health check".to_owned());
-            lock(&self.failures).insert(workload.clone(), failure);
-        }
+        self.inform_checker(workload);
+        before
+    }
+
+    /// Stops a replica that has failed its health check.
+    pub(super) fn stop_unhealthy(&self, workload: &Name, replica: &RunningReplica, reason: &str, remedy: Remedy) {
+        self.update(workload, replica.epoch, |replica| replica.remedy = Some(remedy));
+        let failure = (replica.version, self.node.wall(), cleaned(reason, END_BYTES_MAX));
+        lock(&self.failures).insert(workload.clone(), failure);
+        self.stop(workload, replica, Order::Stop);
+    }
+
+    pub(super) fn stop(&self, workload: &Name, replica: &RunningReplica, order: Order) {
+        self.release(workload, replica.epoch);
+        replica.handle.order(order);
     }
 
     /// The entry since which a replica runs what the present one does.
@@ -270,8 +303,8 @@ impl Replicas {
         Some((replica.epoch, replica.handle.ended()))
     }
 
-    /// Takes note of the end of a replica, and returns what that means for its lease.
-    pub(super) fn note_end(&self, workload: &Name, epoch: Epoch, end: ReplicaEnd) -> Cause {
+    /// Takes note of the end of a replica.
+    pub(super) fn note_end(&self, workload: &Name, epoch: Epoch, end: ReplicaEnd) {
         // First, so that no report shows the replica gone without its kill.
         self.note_kill(workload, epoch, end.kill);
         let ended = {
@@ -289,10 +322,6 @@ impl Replicas {
             let failure = (version, self.node.wall(), cleaned(&failure, END_BYTES_MAX));
             lock(&self.failures).insert(workload.clone(), failure);
         }
-        match end.cause {
-            Cause::Kept if ended.is_some_and(|replica| replica.is_replaced) => Cause::Replaced,
-            cause => cause,
-        }
     }
 
     fn note_kill(&self, workload: &Name, epoch: Epoch, kill: Option<StopKill>) {
@@ -300,7 +329,7 @@ impl Replicas {
             tracing::warn!(%workload, epoch = epoch.0, "a replica of the workload did not stop by itself: {kill}");
         }
         // Of one that hung, the failed check says more.
-        let is_unhealthy = self.get(workload).is_some_and(|replica| replica.is_unhealthy);
+        let is_unhealthy = self.get(workload).is_some_and(|replica| replica.remedy.is_some());
         match kill.filter(|_| !is_unhealthy) {
             Some(kill) => lock(&self.kills).insert(workload.clone(), (self.node.wall(), kill.to_string())),
             None => lock(&self.kills).remove(workload),

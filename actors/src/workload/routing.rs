@@ -29,6 +29,7 @@ use postroad_transport::{
 };
 
 use self::{loads::ReplicaLoads, places::ReplicaPlaces, requests::HttpRequests};
+use super::replicas::Replicas;
 use crate::{
     addresses,
     context::NodeContext,
@@ -44,6 +45,8 @@ pub struct Routing {
     node: Arc<NodeContext>,
     voters: Arc<dyn RelayCaller>,
     links: Arc<dyn LinkCarrier>,
+    /// The replicas on this node.
+    local: Arc<Replicas>,
     started: MonotonicTime,
     places: ReplicaPlaces,
     loads: Arc<ReplicaLoads>,
@@ -58,9 +61,14 @@ impl fmt::Debug for Routing {
 }
 
 impl Routing {
-    pub(super) fn new(node: Arc<NodeContext>, voters: Arc<dyn RelayCaller>, links: Arc<dyn LinkCarrier>) -> Arc<Self> {
+    pub(super) fn new(
+        node: Arc<NodeContext>,
+        voters: Arc<dyn RelayCaller>,
+        links: Arc<dyn LinkCarrier>,
+        local: Arc<Replicas>,
+    ) -> Arc<Self> {
         let (places, loads, requests) = Default::default();
-        let routing = Arc::new(Self { started: node.now(), node, voters, links, places, loads, requests });
+        let routing = Arc::new(Self { started: node.now(), node, voters, links, local, places, loads, requests });
         let router: Arc<dyn LinkRouter> = routing.clone();
         routing.links.set_router(Arc::downgrade(&router));
         routing
@@ -105,9 +113,10 @@ impl LinkRouter for Routing {
         let (registry, now) = (&self.node.registry, self.node.now());
         let claimant = addresses::claimant(registry, name).and_then(|claimant| claimant.published());
         let placement = addresses::placement(registry, name).and_then(|placement| placement.published());
-        let has_check = self.node.snapshot().is_some_and(|known| known.content.workloads.checks.contains_key(name));
-        claimant.is_some_and(|(claimant, _)| claimant.may_serve(now) && (!has_check || claimant.is_ready()))
-            || placement.is_some_and(|(placement, _)| placement.serves())
+        let is_placed = claimant.is_some_and(|(claimant, _)| claimant.may_serve(now))
+            || placement.is_some_and(|(placement, _)| placement.serves());
+        // Published states lag, and an unhealthy replica must lose its work at once.
+        is_placed && self.local.serves(name)
     }
 
     fn carry<'a>(

@@ -13,6 +13,13 @@ use crate::id::NodeId;
 const AVOIDED_FOR: Duration = Duration::from_secs(1);
 const AVOIDED_MAX: Duration = Duration::from_mins(1);
 
+/// A replica that has requests and answers none of them for this long may hang, so other replicas come first.
+pub const SILENT_AFTER: Duration = Duration::from_secs(1);
+
+/// For how long other replicas come first after a silent replica has left a request unanswered. It doubles each time, up
+/// to [`AVOIDED_MAX`].
+const STALLED_FOR: Duration = Duration::from_secs(5);
+
 /// How often a consumer checks where the replicas are. A waiting connection learns of a takeover at most this much
 /// later.
 pub const LOOK_INTERVAL: Duration = Duration::from_millis(250);
@@ -32,6 +39,13 @@ pub struct ReplicaLoad {
     /// How many connections in a row it has refused, or closed without an answer.
     refusals: u32,
     avoided_until: MonotonicTime,
+    /// How many HTTP requests wait for its answer.
+    waiting: usize,
+    /// When it got the first request since its last answer.
+    asked_at: Option<MonotonicTime>,
+    /// How often it was found stalled since its last answer.
+    stalls: u32,
+    stalled_until: MonotonicTime,
 }
 
 impl ReplicaLoad {
@@ -51,6 +65,34 @@ impl ReplicaLoad {
         self.refusals = 0;
     }
 
+    /// Notes an HTTP request that it gets.
+    pub fn asked(&mut self, now: MonotonicTime) {
+        self.waiting += 1;
+        self.asked_at.get_or_insert(now);
+    }
+
+    /// Notes that a request no longer waits. Any answer proves that the replica does not hang.
+    pub fn request_ended(&mut self, now: MonotonicTime, is_answered: bool) {
+        if is_answered {
+            (self.asked_at, self.stalls, self.stalled_until) = (None, 0, MonotonicTime::ZERO);
+        } else if self.is_silent(now) && now >= self.stalled_until {
+            self.stalled_until = now.saturating_add((STALLED_FOR * (1 << self.stalls.min(4))).min(AVOIDED_MAX));
+            self.stalls = self.stalls.saturating_add(1);
+        }
+        self.waiting = self.waiting.saturating_sub(1);
+    }
+
+    /// Whether requests wait for it, and it has answered none for [`SILENT_AFTER`]. A replica that was found stalled is
+    /// silent from its next request on, so it gets only one request until it answers.
+    #[must_use]
+    pub fn is_silent(&self, now: MonotonicTime) -> bool {
+        self.waiting > 0 && self.asked_at.is_some_and(|at| now.duration_since(at) >= SILENT_AFTER)
+    }
+
+    fn is_stalled(&self, now: MonotonicTime) -> bool {
+        now < self.stalled_until || self.is_silent(now)
+    }
+
     fn is_avoided(&self, now: MonotonicTime) -> bool {
         now < self.avoided_until
     }
@@ -65,16 +107,23 @@ pub struct Replica {
     pub is_reachable: bool,
     /// What the consumer has seen of it.
     pub load: ReplicaLoad,
+    /// Whether it has already failed the request that the connection is for.
+    pub was_tried: bool,
     /// A random tie-breaker, so that consumers do not all begin with the same replica.
     pub chance: u64,
 }
 
 /// The order in which the consumer `me` tries the replicas: its own first, then those with the fewest of its connections. One
-/// without a circuit is still tried, since the circuit may be about to open.
+/// without a circuit is still tried, since the circuit may be about to open. A replica that may hang comes last, also on
+/// the consumer's own node.
 #[must_use]
 pub fn order(me: NodeId, now: MonotonicTime, mut replicas: Vec<Replica>) -> Vec<NodeId> {
     replicas.retain(|replica| replica.node != me || replica.is_reachable);
-    replicas.sort_by_key(|it| (it.load.is_avoided(now), it.node != me, !it.is_reachable, it.load.open, it.chance));
+    replicas.sort_by_key(|it| {
+        let is_stalled = it.load.is_stalled(now);
+        let is_preferred = it.node == me && !is_stalled;
+        (it.was_tried, is_stalled, it.load.is_avoided(now), !is_preferred, !it.is_reachable, it.load.open, it.chance)
+    });
     replicas.into_iter().map(|replica| replica.node).collect()
 }
 
@@ -110,7 +159,7 @@ mod tests {
     fn av40_the_own_replica_comes_first_and_then_the_one_with_the_fewest_connections() {
         let with = |node, open| {
             let load = ReplicaLoad { open, ..ReplicaLoad::default() };
-            Replica { node: NodeId(node), is_reachable: true, load, chance: node }
+            Replica { node: NodeId(node), is_reachable: true, load, was_tried: false, chance: node }
         };
         let unreachable = |node| Replica { is_reachable: false, ..with(node, 0) };
         let refused = |node, second| {
@@ -118,7 +167,15 @@ mod tests {
             replica.load.refused(at(second));
             replica
         };
-        let table: [(&str, Vec<Replica>, &[u64]); 10] = [
+        let silent = |node, open| {
+            let mut replica = with(node, open);
+            replica.load.asked(at(9));
+            replica
+        };
+        let table: [(&str, Vec<Replica>, &[u64]); 13] = [
+            ("the own one hangs", vec![silent(1, 1), refused(2, 10), with(3, 9)], &[3, 2, 1]),
+            ("all are slow", vec![silent(1, 9), silent(2, 1)], &[2, 1]),
+            ("it has failed this request", vec![Replica { was_tried: true, ..with(1, 0) }, refused(2, 10)], &[2, 1]),
             ("there is none", vec![], &[]),
             ("the own one, however busy", vec![with(2, 0), with(1, 99)], &[1, 2]),
             ("the own one may not serve", vec![unreachable(1), with(2, 9)], &[2]),
@@ -154,6 +211,25 @@ mod tests {
         assert_eq!(avoided_for(&load, 900), 1);
         load.served();
         assert_eq!(refuse(&mut load, 1_000), 1);
+    }
+
+    // AV-42: a client that gives up does not clear the suspicion, and an answer does.
+    #[test]
+    fn av42_a_hung_replica_gets_a_single_request_now_and_then() {
+        let (mut load, mut asked) = (ReplicaLoad::default(), Vec::new());
+        for second in 0..200 {
+            if !load.is_stalled(at(second)) {
+                asked.push(second);
+                load.asked(at(second));
+                assert_eq!(load.is_stalled(at(second)), second > 0, "further requests go elsewhere meanwhile");
+                load.request_ended(at(second + 1), false);
+            }
+        }
+        assert_eq!(asked, [0, 6, 17, 38, 79, 140]);
+        load.asked(at(200));
+        load.request_ended(at(200), true);
+        load.asked(at(200));
+        assert!(!load.is_stalled(at(200)));
     }
 
     // AV-42

@@ -12,16 +12,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     lease::Epoch,
-    readiness::Readiness,
+    restart::STEADY_AFTER,
     view::{PlacementReport, PlacementView, ReplicaView},
 };
 use crate::id::Version;
-
-/// The wait before a replica that has failed is restarted grows up to this, so that a program that cannot run costs little.
-const RESTART_AFTER_MAX: Duration = Duration::from_mins(1);
-
-/// A replica that has run for longer than this has not failed at its start: the next one starts at once.
-const STEADY_AFTER: Duration = Duration::from_mins(1);
 
 /// The state of a node towards one workload.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -75,7 +69,9 @@ pub struct Running {
     /// Since when this node's process knows it.
     pub since: MonotonicTime,
     /// Whether it gets connections.
-    pub readiness: Readiness,
+    pub serves: bool,
+    /// Keeps its place for the recordings of release 0.1.0, which counted failed checks here.
+    misses: u32,
 }
 
 /// What happens.
@@ -93,11 +89,11 @@ pub enum Event {
         /// Log index of the program that this replica runs.
         version: Version,
     },
-    /// The port was tried.
+    /// The checker has come to a verdict.
     Checked {
         /// The replica.
         epoch: Epoch,
-        /// Whether it has accepted the connection, and passed its own check if it has one.
+        /// Whether it may get connections.
         accepts: bool,
     },
     /// Nothing of a replica is left.
@@ -123,12 +119,8 @@ pub enum Effect {
         #[serde(rename = "copy")]
         replica: Box<ReplicaView>,
     },
-    /// Try whether the replica accepts connections.
-    Check {
-        /// The replica.
-        epoch: Epoch,
-        port: u16,
-    },
+    /// Only the recordings of release 0.1.0 have this effect.
+    Check { epoch: Epoch, port: u16 },
     /// Stop the replica.
     Stop,
     /// Report to the control nodes now, before the next report is due.
@@ -167,7 +159,7 @@ impl Placement {
     /// Whether its replica gets connections.
     #[must_use]
     pub const fn serves(&self) -> bool {
-        matches!(self.phase, Phase::Running(running) if running.readiness.serves)
+        matches!(self.phase, Phase::Running(running) if running.serves)
     }
 
     /// What the node reports of it.
@@ -227,33 +219,26 @@ impl Placement {
             return self.follow(effects);
         }
         effects.push(Effect::Start { epoch, replica: Box::new(self.view.replica.clone()) });
-        self.run(now, epoch, version, self.view.port.is_none(), effects);
+        let has_check = self.view.port.is_some() || self.view.replica.check.is_some();
+        self.run(now, epoch, version, !has_check, effects);
     }
 
     fn run(&mut self, now: MonotonicTime, epoch: Epoch, version: Version, serves: bool, effects: &mut Vec<Effect>) {
-        self.phase = Phase::Running(Running { epoch, version, since: now, readiness: Readiness { serves, misses: 0 } });
+        self.phase = Phase::Running(Running { epoch, version, since: now, serves, misses: 0 });
         effects.push(Effect::Report);
-        if let Some(port) = self.view.port {
-            effects.push(Effect::Check { epoch, port });
-        }
     }
 
-    fn checked(&mut self, accepts: bool, effects: &mut Vec<Effect>) {
+    fn checked(&mut self, epoch: Epoch, serves: bool, effects: &mut Vec<Effect>) {
         let Phase::Running(running) = &mut self.phase else { return };
-        let (epoch, served) = (running.epoch, running.readiness.serves);
-        let next = running.readiness.note(accepts);
-        if running.readiness.serves != served {
+        if running.epoch == epoch && running.serves != serves {
+            running.serves = serves;
             effects.push(Effect::Report);
-        }
-        match next {
-            Some(after) => self.wake_after(after, effects),
-            None => self.end(epoch, effects),
         }
     }
 
     /// Lets open connections go on for a while, without new ones.
     fn drain(&mut self, running: Running, effects: &mut Vec<Effect>) {
-        if !running.readiness.serves || self.view.port.is_none() || self.view.drain_seconds == 0 {
+        if !running.serves || self.view.port.is_none() || self.view.drain_seconds == 0 {
             return self.end(running.epoch, effects);
         }
         self.phase = Phase::Draining { epoch: running.epoch };
@@ -271,9 +256,8 @@ impl Placement {
             Phase::Running(running) if running.epoch == epoch => {
                 let was_steady = now.duration_since(running.since) >= STEADY_AFTER;
                 self.failures = if was_steady { 0 } else { self.failures.saturating_add(1) };
-                if self.failures > 1 && self.view.is_wanted {
-                    // 1 s, 2 s, 4 s and so on.
-                    let after = Duration::from_secs(1 << (self.failures - 2).min(6)).min(RESTART_AFTER_MAX);
+                let after = self.view.replica.restart.wait(self.failures);
+                if !after.is_zero() && self.view.is_wanted {
                     self.wake_after(after, effects);
                     Phase::Waiting
                 } else {
@@ -293,12 +277,7 @@ impl Placement {
                 self.follow(effects);
             }
             Phase::Draining { epoch } => self.end(epoch, effects),
-            Phase::Running(running) => {
-                if let Some(port) = self.view.port {
-                    effects.push(Effect::Check { epoch: running.epoch, port });
-                }
-            }
-            Phase::Idle | Phase::Writing { .. } | Phase::Ending { .. } => {}
+            Phase::Idle | Phase::Running(_) | Phase::Writing { .. } | Phase::Ending { .. } => {}
         }
     }
 }
@@ -312,9 +291,13 @@ impl Behavior for Placement {
         match event {
             Event::Changed { view } => {
                 let had = core::mem::replace(&mut self.view, *view);
-                // The program has changed, so its earlier failures are no reason to wait.
-                if self.phase == Phase::Waiting && had.replica != self.view.replica {
-                    self.phase = Phase::Idle;
+                // The failures of another program, or a delay that is no longer set, are no reason to wait.
+                if (had.replica.version, had.replica.restart) != (self.view.replica.version, self.view.replica.restart)
+                {
+                    self.failures = 0;
+                    if self.phase == Phase::Waiting {
+                        self.phase = Phase::Idle;
+                    }
                 }
                 if had != self.view || self.phase == Phase::Idle && self.view.is_wanted {
                     self.follow(effects);
@@ -329,11 +312,7 @@ impl Behavior for Placement {
                 self.run(turn.now, epoch, version, true, effects);
                 self.follow(effects);
             }
-            Event::Checked { epoch, accepts } => {
-                if matches!(self.phase, Phase::Running(running) if running.epoch == epoch) {
-                    self.checked(accepts, effects);
-                }
-            }
+            Event::Checked { epoch, accepts } => self.checked(epoch, accepts, effects),
             Event::Gone { epoch } => self.gone(turn.now, epoch, effects),
         }
     }

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// A program that answers a request with how it is, and tells a silent client its host. Returns the switch for its health.
-fn program(world: &World, index: usize) -> Arc<AtomicBool> {
+pub(crate) fn program(world: &World, index: usize) -> Arc<AtomicBool> {
     let listener = world.hosts[index].applications.tcp_listen(SocketAddr::new(host(index).ip(), PORT)).unwrap();
     let is_healthy = Arc::new(AtomicBool::new(true));
     let switch = Arc::clone(&is_healthy);
@@ -70,6 +70,8 @@ fn a5_a_replica_keeps_its_lease_while_it_gets_ready() {
         is_healthy.store(true, Ordering::Relaxed);
         assert_eq!((served_by(&world, AMS).await, world.replicas.started()), (Some(WEB), 1));
 
+        // Until it has proved its revision, it is checked every second.
+        sleep(seconds(62)).await;
         is_healthy.store(false, Ordering::Relaxed);
         let took = until("it restarts", seconds(75), || world.replicas.started() == 2).await;
         assert!(took > seconds(45), "one miss proves nothing: {took:?}");

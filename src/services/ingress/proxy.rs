@@ -19,21 +19,31 @@ use hyper::{
     upgrade::OnUpgrade,
 };
 use hyper_util::rt::TokioIo;
-use postroad_actors::start::NodeHandle;
+use postroad_actors::{
+    start::NodeHandle,
+    workload::routing::stream::{ReplicaStream, Tried},
+};
 use postroad_cluster::{
     balancer::proxy_header::TrustedSources,
     id::NodeId,
-    workload::request::{RETRY_AFTER, RequestAttempts, RequestFailure},
+    workload::{
+        choice::SILENT_AFTER,
+        limits::REQUEST_TRIES_FOR,
+        request::{RETRY_AFTER, RequestAttempts, RequestFailure},
+    },
 };
 use postroad_host::{config::http::Http, system::limiter::Limiter};
-use tokio::io::copy_bidirectional;
+use tokio::{
+    io::copy_bidirectional,
+    time::{sleep, timeout},
+};
 
 use super::{
     access::{AccessEntry, LoggedBody},
     exchange::{Unanswered, exchange},
     headers::{self, Client, Origin},
     routes::HttpRoute,
-    upload::{Content, Payload, full_body},
+    upload::{Content, Payload, UploadState, full_body},
 };
 
 /// Where certificate authorities look for the proof of a name, always without TLS (RFC 8555, 8.3).
@@ -176,8 +186,10 @@ impl Proxy {
             (RequestAttempts { began: now(), tries: 0, unanswered: 0, is_repeatable }, BTreeSet::new());
         head.version = Version::HTTP_11;
         head.uri = head.uri.path_and_query().map_or_else(Default::default, |rest| rest.clone().into());
+        let may_overlap = is_repeatable && RequestAttempts::may_overlap(head.method.as_str());
+        let upload = Arc::clone(&payload.state);
         loop {
-            let replica = match routing.connect_to_replica(route.own).await {
+            let replica = match routing.connect_to_next_replica(route.own, Tried::Last(&tried)).await {
                 Ok(replica) => replica,
                 Err(refusal) => {
                     let outcome = Outcome::refused(StatusCode::SERVICE_UNAVAILABLE, &refusal.message);
@@ -188,10 +200,15 @@ impl Proxy {
             tried.insert(node);
             attempts.tries += 1;
             let request = Request::from_parts(head.clone(), payload.take());
-            let (failure, reason) = match exchange(replica, request, &payload.state).await {
+            let (node, answered) = tokio::select! {
+                biased;
+                answered = self.send(route, replica, request, &upload) => (node, answered),
+                Some((other, response)) = self.overtake(route, node, &head, &mut payload, &mut attempts, &mut tried),
+                    if may_overlap => (other, Ok(response)),
+            };
+            let (failure, reason) = match answered {
                 Ok(response) => {
-                    let failure =
-                        matches!(response.status().as_u16(), 502..=504).then_some(RequestFailure::Unavailable);
+                    let failure = failure_of(&response);
                     routing.note_answer(route.own, node, failure);
                     let has_other = routing.has_other_replica(route.own, &tried);
                     if failure.is_some_and(|failure| attempts.is_repeated(now(), failure, has_other)) {
@@ -217,6 +234,66 @@ impl Proxy {
             }
         }
     }
+
+    /// Sends a request to a replica, and waits for the head of its answer.
+    async fn send(
+        &self,
+        route: &HttpRoute,
+        replica: ReplicaStream,
+        request: Request<Content>,
+        upload: &UploadState,
+    ) -> Result<Response<Incoming>, Unanswered> {
+        let pending = self.node.components().workload.routing.note_request(route.own, replica.node);
+        let response = exchange(replica, request, upload).await?;
+        pending.answered();
+        Ok(response)
+    }
+
+    /// Sends a request to one more replica if the replica on `first` falls silent, and returns a good answer to that. The
+    /// first replica keeps the request, since it may only be slow.
+    async fn overtake(
+        &self,
+        route: &HttpRoute,
+        first: NodeId,
+        head: &Parts,
+        payload: &mut Payload,
+        attempts: &mut RequestAttempts,
+        tried: &mut BTreeSet<NodeId>,
+    ) -> Option<(NodeId, Response<Incoming>)> {
+        let (routing, now) = (&self.node.components().workload.routing, || self.node.context().now());
+        loop {
+            sleep(SILENT_AFTER).await;
+            if !attempts.is_repeated(now(), RequestFailure::Unavailable, routing.has_other_replica(route.own, tried)) {
+                return None;
+            }
+            if routing.is_silent(route.own, first) {
+                break;
+            }
+        }
+        let left = REQUEST_TRIES_FOR.saturating_sub(now().duration_since(attempts.began));
+        let connecting = routing.connect_to_next_replica(route.own, Tried::Excluded(tried));
+        let replica = timeout(left, connecting).await.ok()?.ok()?;
+        let node = replica.node;
+        tried.insert(node);
+        attempts.tries += 1;
+        let request = Request::from_parts(head.clone(), payload.take());
+        let upload = Arc::clone(&payload.state);
+        let failure = match self.send(route, replica, request, &upload).await {
+            Ok(response) if failure_of(&response).is_none() => return Some((node, response)),
+            Ok(_) => RequestFailure::Unavailable,
+            Err(_) => {
+                attempts.unanswered += 1;
+                RequestFailure::Unanswered
+            }
+        };
+        routing.note_answer(route.own, node, Some(failure));
+        None
+    }
+}
+
+/// The failure that an answer stands for, if another replica may do better.
+fn failure_of(response: &Response<Incoming>) -> Option<RequestFailure> {
+    matches!(response.status().as_u16(), 502..=504).then_some(RequestFailure::Unavailable)
 }
 
 /// Refuses what the program could understand otherwise than this host.

@@ -1,6 +1,6 @@
 //! How a connection reaches a replica: the only one on whichever node holds the lease, or the first of several that accepts.
 
-use std::{future::poll_fn, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, future::poll_fn, sync::Arc, time::Duration};
 
 use postroad_cluster::{
     id::NodeId,
@@ -36,6 +36,15 @@ pub(super) enum Reached {
     There(Box<dyn LinkStream>),
 }
 
+/// The nodes whose replicas have had a request before.
+#[derive(Clone, Copy, Debug)]
+pub enum Tried<'a> {
+    /// These replicas get it again only if no other accepts it.
+    Last(&'a BTreeSet<NodeId>),
+    /// These replicas do not get it again.
+    Excluded(&'a BTreeSet<NodeId>),
+}
+
 /// Carries an application's connection to a replica.
 pub(super) async fn carry(
     routing: &Routing,
@@ -44,9 +53,10 @@ pub(super) async fn carry(
     mut tcp: TcpStream,
     counters: Arc<FlowCounters>,
 ) -> Result<FlowEnd, String> {
+    let nobody = BTreeSet::new();
     let reached = tokio::select! {
         biased;
-        reached = reach(routing, flow, &own) => reached,
+        reached = reach(routing, flow, &own, Tried::Last(&nobody)) => reached,
         () = poll_fn(|waker| tcp.write.poll_closed(waker)) => return Ok(FlowEnd::Finished),
     };
     let Some((node, reached)) = reached else {
@@ -78,12 +88,17 @@ pub(super) async fn carry(
 }
 
 /// Connects to a replica, wherever one runs by then. Meanwhile a workload with one may get several, and the other way round.
-pub(super) async fn reach(routing: &Routing, flow: &dyn RoutedFlow, own: &OwnLink) -> Option<(NodeId, Reached)> {
+pub(super) async fn reach(
+    routing: &Routing,
+    flow: &dyn RoutedFlow,
+    own: &OwnLink,
+    tried: Tried<'_>,
+) -> Option<(NodeId, Reached)> {
     let (waiting, clock) = (routing.places.wait(own.id), &*routing.node.clock);
     let tries = async {
         loop {
             let reached = match routing.replicas(&own.name) {
-                Some(replicas) => reach_any(routing, flow, own, &replicas).await,
+                Some(replicas) => reach_any(routing, flow, own, &replicas, tried).await,
                 None => reach_holder(routing, flow, own, &waiting).await,
             };
             if reached.is_some() {
@@ -126,15 +141,19 @@ async fn reach_any(
     flow: &dyn RoutedFlow,
     own: &OwnLink,
     replicas: &TargetsView,
+    tried: Tried<'_>,
 ) -> Option<(NodeId, Reached)> {
     let (me, loads) = (routing.node.me, routing.loads.get(own.id));
+    let (Tried::Last(before) | Tried::Excluded(before)) = tried;
     let replica = |node: &NodeId| Replica {
         node: *node,
         is_reachable: if *node == me { routing.may_serve(&own.name) } else { routing.links.reaches(*node) },
         load: loads.get(node).copied().unwrap_or_default(),
+        was_tried: before.contains(node),
         chance: routing.node.entropy.next_u64(),
     };
-    for node in choice::order(me, routing.node.now(), replicas.nodes.iter().map(replica).collect()) {
+    let allowed = replicas.nodes.iter().map(replica).filter(|it| !it.was_tried || matches!(tried, Tried::Last(_)));
+    for node in choice::order(me, routing.node.now(), allowed.collect()) {
         let reached = tokio::select! {
             biased;
             reached = connect(routing, flow, own, node) => reached,

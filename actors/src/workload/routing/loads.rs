@@ -9,7 +9,7 @@ use postroad_cluster::{
     id::{LinkId, NodeId},
     workload::choice::ReplicaLoad,
 };
-use postroad_core::time::MonotonicTime;
+use postroad_core::time::{Clock, MonotonicTime};
 use postroad_runtime::locks::lock;
 
 /// The loads by this node's link with itself, and by the replica's node.
@@ -23,6 +23,15 @@ pub(super) struct Counted {
     node: NodeId,
 }
 
+/// An HTTP request that waits for a replica's answer until this is dropped.
+pub struct PendingRequest {
+    loads: Arc<ReplicaLoads>,
+    clock: Arc<dyn Clock>,
+    own: LinkId,
+    node: NodeId,
+    is_answered: bool,
+}
+
 impl ReplicaLoads {
     pub(super) fn get(&self, own: LinkId) -> BTreeMap<NodeId, ReplicaLoad> {
         lock(&self.0).get(&own).cloned().unwrap_or_default()
@@ -31,6 +40,11 @@ impl ReplicaLoads {
     pub(super) fn count(self: &Arc<Self>, own: LinkId, node: NodeId) -> Counted {
         lock(&self.0).entry(own).or_default().entry(node).or_default().open += 1;
         Counted { loads: Arc::clone(self), own, node }
+    }
+
+    pub(super) fn asked(self: &Arc<Self>, own: LinkId, node: NodeId, clock: Arc<dyn Clock>) -> PendingRequest {
+        lock(&self.0).entry(own).or_default().entry(node).or_default().asked(clock.now());
+        PendingRequest { loads: Arc::clone(self), clock, own, node, is_answered: false }
     }
 
     pub(super) fn refused(&self, own: LinkId, node: NodeId, now: MonotonicTime) {
@@ -55,6 +69,21 @@ impl ReplicaLoads {
     pub(super) fn keep(&self, own: LinkId, nodes: &BTreeSet<NodeId>) {
         if let Some(loads) = lock(&self.0).get_mut(&own) {
             loads.retain(|node, load| load.open > 0 || nodes.contains(node));
+        }
+    }
+}
+
+impl PendingRequest {
+    /// Notes that the replica has begun its answer.
+    pub fn answered(mut self) {
+        self.is_answered = true;
+    }
+}
+
+impl Drop for PendingRequest {
+    fn drop(&mut self) {
+        if let Some(load) = lock(&self.loads.0).get_mut(&self.own).and_then(|loads| loads.get_mut(&self.node)) {
+            load.request_ended(self.clock.now(), self.is_answered);
         }
     }
 }

@@ -25,6 +25,7 @@ use super::{
     connect::{self, Reached},
     loads::Counted,
 };
+pub use super::{connect::Tried, loads::PendingRequest};
 use crate::{ports::sleep, routed_link::RoutedFlow};
 
 /// How long a request waits for a replica: a takeover lasts some 8 s, and people do not wait for longer than this.
@@ -53,6 +54,14 @@ impl Routing {
     /// # Errors
     /// When none does for as long as flows wait, or too many are open.
     pub async fn connect_to_replica(&self, own: LinkId) -> Result<ReplicaStream, Refusal> {
+        self.connect_to_next_replica(own, Tried::Last(&BTreeSet::new())).await
+    }
+
+    /// The same for a request that other replicas may have had before.
+    ///
+    /// # Errors
+    /// When no replica accepts for as long as flows wait, or too many flows are open.
+    pub async fn connect_to_next_replica(&self, own: LinkId, tried: Tried<'_>) -> Result<ReplicaStream, Refusal> {
         let absent = |what: &str| Refusal::new(code::PATH_ABSENT, what, "See what is wrong: postroad workload list");
         let link = self.links.own_link(own);
         let link = link.ok_or_else(|| absent("this node no longer forwards connections to the workload"))?;
@@ -62,7 +71,7 @@ impl Routing {
         })?;
         let reached = tokio::select! {
             biased;
-            reached = connect::reach(self, &*flow, &link) => reached,
+            reached = connect::reach(self, &*flow, &link, tried) => reached,
             () = self.held_for_long(own) => None,
         };
         let (node, ends) = reached.ok_or_else(|| absent(&format!("no node runs {} now", link.name)))?;
@@ -92,6 +101,17 @@ impl Routing {
         let workloads = &accepted.content.workloads;
         let is_wanted = workloads.workloads.get(&link.name).is_some_and(|item| item.lease.wanted != Wanted::Stopped);
         !is_wanted && workloads.targets.get(&link.name).is_none_or(|targets| targets.nodes.is_empty())
+    }
+
+    /// Notes a request that is sent to a replica. Other replicas come first while it answers none.
+    #[must_use]
+    pub fn note_request(&self, own: LinkId, node: NodeId) -> PendingRequest {
+        self.loads.asked(own, node, self.node.clock.clone())
+    }
+
+    /// Whether a replica has requests of this node, and has answered none of them lately.
+    pub fn is_silent(&self, own: LinkId, node: NodeId) -> bool {
+        self.loads.get(own).get(&node).is_some_and(|load| load.is_silent(self.node.now()))
     }
 
     /// Notes how a replica has answered a request. Others are tried before one that has not (AV-42).

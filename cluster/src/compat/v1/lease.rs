@@ -25,9 +25,10 @@ use crate::{
 pub(crate) enum Unwritten {}
 
 /// Declares an old shape with its conversions. What stands in square brackets follows the field or variant before it, and the
-/// live type does not have it. Such a field is written empty and ignored when it is read.
+/// live type does not have it. Such a field is written empty and ignored when it is read. The fields after `without` are
+/// only in the live type.
 macro_rules! shape {
-    (struct $old:ident for $live:ty { $($field:ident: $type:ty $([$retired:ident: $retired_type:ty])?,)+ }) => {
+    (struct $old:ident for $live:ty { $($field:ident: $type:ty $([$retired:ident: $retired_type:ty])?,)+ } $(without $added:ident)*) => {
         #[derive(Serialize, Deserialize)]
         pub(crate) struct $old { $($field: $type, $($retired: $retired_type,)?)+ }
 
@@ -39,7 +40,7 @@ macro_rules! shape {
 
         impl From<$old> for $live {
             fn from(old: $old) -> Self {
-                Self { $($field: old.$field,)+ }
+                Self { $($field: old.$field,)+ $($added: Default::default(),)* }
             }
         }
     };
@@ -118,9 +119,8 @@ shape! { struct Claimant for claimant::Claimant {
     until: MonotonicTime [received: Option<Ended>],
     failures: VecDeque<MonotonicTime>,
     waits_until: MonotonicTime,
-    timer: u64,
-    ready: Option<Epoch>,
-} }
+    timer: u64 [ready: Option<Epoch>],
+} without gave_way }
 
 shape! { enum Phase for claimant::Phase {
     Looking,
@@ -154,8 +154,9 @@ shape! { enum ClaimantEvent for claimant::Event {
     Found { epoch: Epoch },
     Gone { epoch: Epoch, cause: Cause },
     Checked { epoch: Epoch, serves: bool },
-    // Only recordings hold events, and no recording of this level has this one.
+    // Only recordings hold events, and no recording of this level has the following ones.
     Withdrawn { version: u64 },
+    Failed { epoch: Epoch, wait: Duration, moves: bool },
 } }
 
 shape! { enum ClaimantEffect for claimant::Effect {

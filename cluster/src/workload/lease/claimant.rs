@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::event::{Cause, Effect, Event};
 use super::{Answer, Ask, Epoch, LeasePolicy, Terms, VoterId, Wanted, keeper::Deadline, promises::Promises};
-use crate::id::NodeId;
+use crate::{id::NodeId, workload::limits::FAILED_FOR};
 
 mod event;
 
@@ -36,6 +36,13 @@ const RETRY_SPREAD_MS: u64 = 300;
 /// After this many unplanned stops within [`FAILURES_WITHIN`], another node gets to try.
 const FAILURES_MAX: usize = 3;
 const FAILURES_WITHIN: Duration = Duration::from_mins(1);
+
+/// How much later a node asks for the lease for each of its replicas that never became healthy. The preferences and the
+/// looks of all candidates take less, so a node that has not tried yet comes first.
+const GAVE_WAY_DELAY: Duration = Duration::from_secs(3);
+
+/// The most such replicas that count, so that a takeover is never much later.
+const GAVE_WAY_MAX: usize = 5;
 
 /// The state of a node towards one workload.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -61,8 +68,8 @@ pub struct Claimant {
     pub waits_until: MonotonicTime,
     /// The number of the newest timer. Earlier timers are ignored.
     pub timer: u64,
-    /// The replica that passes its health check. The lease does not depend on that.
-    pub ready: Option<Epoch>,
+    /// When it gave way lately because its replica never became healthy.
+    pub gave_way: VecDeque<MonotonicTime>,
 }
 
 /// What a node does for a workload.
@@ -100,7 +107,7 @@ impl Claimant {
             failures: VecDeque::new(),
             waits_until: MonotonicTime::ZERO,
             timer: 0,
-            ready: None,
+            gave_way: VecDeque::new(),
         }
     }
 
@@ -108,12 +115,6 @@ impl Claimant {
     #[must_use]
     pub fn may_serve(&self, now: MonotonicTime) -> bool {
         matches!(self.phase, Phase::Holding { .. }) && now.saturating_add(self.terms.ending()) < self.until
-    }
-
-    /// Whether its present replica passes the workload's health check.
-    #[must_use]
-    pub fn is_ready(&self) -> bool {
-        matches!(self.phase, Phase::Holding { epoch } if self.ready == Some(epoch))
     }
 
     fn wake_after(&mut self, after: Duration, effects: &mut Vec<Effect>) {
@@ -137,7 +138,9 @@ impl Claimant {
     fn look(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
         let rank = self.policy.candidates.iter().position(|node| *node == self.me).unwrap_or(0) as u32;
         let free_at = self.promises.free_at(&self.policy, now).filter(|_| self.policy.admits(self.me));
-        let may_ask = free_at.map(|at| at.saturating_add(RANK_DELAY * rank).max(self.waits_until));
+        self.gave_way.retain(|at| now.duration_since(*at) < FAILED_FOR);
+        let delay = RANK_DELAY * rank + GAVE_WAY_DELAY * self.gave_way.len() as u32;
+        let may_ask = free_at.map(|at| at.saturating_add(delay).max(self.waits_until));
         if may_ask.is_some_and(|at| at <= now) {
             return self.claim(now, effects);
         }
@@ -285,6 +288,7 @@ impl Claimant {
             // The program has changed, so earlier failures no longer count.
             Phase::Looking => {
                 self.failures.clear();
+                self.gave_way.clear();
                 self.waits_until = turn.now;
             }
             _ => {}
@@ -327,6 +331,28 @@ impl Claimant {
         self.leave(turn.now, epoch, after, effects);
     }
 
+    /// Restarts a failed replica after a wait, or lets another node try.
+    fn failed(&mut self, turn: Turn, epoch: Epoch, wait: Duration, moves: bool, effects: &mut Vec<Effect>) {
+        let is_wanted = self.phase == (Phase::Holding { epoch }) && self.policy.admits(self.me);
+        if !is_wanted || wait.is_zero() && !moves {
+            return self.gone(turn, epoch, Cause::Exited, effects);
+        }
+        if moves {
+            self.gave_way.push_front(turn.now);
+            self.gave_way.truncate(GAVE_WAY_MAX);
+        }
+        if moves || self.fails_often(turn.now) {
+            return self.leave(turn.now, epoch, wait.max(self.terms.duration * 2), effects);
+        }
+        if wait >= self.terms.duration {
+            return self.leave(turn.now, epoch, wait, effects);
+        }
+        // The promises are not given back, so the workload stays here if they outlast the wait.
+        (self.phase, self.waits_until) = (Phase::Looking, turn.now.saturating_add(wait));
+        self.forget_answers();
+        self.wake_after(Duration::ZERO, effects);
+    }
+
     fn fails_often(&mut self, now: MonotonicTime) -> bool {
         self.failures.push_back(now);
         self.failures.retain(|at| now.duration_since(*at) < FAILURES_WITHIN);
@@ -358,7 +384,11 @@ impl Behavior for Claimant {
             Event::Withdrawn { version } if version >= self.policy.revision => {
                 self.follow(turn, LeasePolicy { wanted: Wanted::Stopped, ..self.policy.clone() }, effects);
             }
-            Event::Timer { .. } | Event::Viewed { .. } | Event::PolicyChanged { .. } | Event::Withdrawn { .. } => {}
+            Event::Timer { .. }
+            | Event::Viewed { .. }
+            | Event::PolicyChanged { .. }
+            | Event::Withdrawn { .. }
+            | Event::Checked { .. } => {}
             Event::Found { epoch } => {
                 self.asked = self.asked.max(epoch);
                 self.phase = Phase::Holding { epoch };
@@ -367,7 +397,7 @@ impl Behavior for Claimant {
                 }
                 self.wake_after(Duration::ZERO, effects);
             }
-            Event::Checked { epoch, serves } => self.ready = serves.then_some(epoch),
+            Event::Failed { epoch, wait, moves } => self.failed(turn, epoch, wait, moves, effects),
             Event::Gone { epoch, cause } => self.gone(turn, epoch, cause, effects),
         }
     }

@@ -3,13 +3,12 @@
 use postroad_core::time::MonotonicTime;
 
 use super::*;
-use crate::workload::{record::ProgramSpec, view::ReplicaView};
+use crate::workload::{restart::RestartBackoff, view::ReplicaView};
 
 const PORT: u16 = 8_080;
 
 fn view(version: u64) -> PlacementView {
-    let replica =
-        ReplicaView { version: Version(version), program: ProgramSpec::default(), stop_timeout_seconds: None };
+    let replica = ReplicaView { version: Version(version), ..ReplicaView::default() };
     PlacementView {
         revision: version,
         replica,
@@ -41,7 +40,7 @@ fn serving() -> (Placement, Epoch) {
     assert_eq!(on(&mut node, 0, changed(view(7))), [write(epoch, 7)]);
     let started = on(&mut node, 0, Event::Written { epoch });
     let replica = Box::new(view(7).replica);
-    assert_eq!(started, [Effect::Start { epoch, replica }, Effect::Report, Effect::Check { epoch, port: PORT }]);
+    assert_eq!(started, [Effect::Start { epoch, replica }, Effect::Report]);
     assert!(!node.serves());
     on(&mut node, 0, Event::Checked { epoch, accepts: false });
     assert!(!node.serves(), "it gets no connections before it accepts them");
@@ -50,13 +49,11 @@ fn serving() -> (Placement, Epoch) {
     (node, epoch)
 }
 
-// AV-30, AV-31: a replica that two checks in a row find deaf gets no more connections and is restarted.
+// AV-30, AV-31: a replica that its checker finds unhealthy gets no more connections and is restarted.
 #[test]
 fn av31_a_replica_that_accepts_nothing_is_replaced() {
     let (mut node, epoch) = serving();
-    on(&mut node, 30, Event::Checked { epoch, accepts: false });
-    assert!(node.serves(), "one miss proves nothing");
-    assert_eq!(on(&mut node, 60, Event::Checked { epoch, accepts: false }), [Effect::Report, Effect::Stop]);
+    assert_eq!(on(&mut node, 60, Event::Checked { epoch, accepts: false }), [Effect::Report]);
     assert!(!node.serves());
     assert_eq!(on(&mut node, 61, Event::Gone { epoch }), [write(epoch.next(), 7)]);
 }
@@ -114,13 +111,25 @@ fn a_program_that_cannot_run_is_tried_less_and_less_often() {
     assert_eq!(on(&mut node, 11, changed(view(8))), [write(Epoch((8 << 32) + 1), 8)]);
 }
 
+#[test]
+fn a_restart_delay_holds_from_the_first_failure() {
+    let (mut node, epoch) = serving();
+    let mut slow = view(7);
+    slow.replica.restart = RestartBackoff { delay_seconds: Some(20), delay_max_seconds: None };
+    on(&mut node, 1, changed(slow.clone()));
+    let effects = on(&mut node, 500, Event::Gone { epoch });
+    assert_eq!(effects, [Effect::TimerAfter { number: node.timer, after: Duration::from_secs(20) }]);
+    slow.replica.reloaded = Version(9);
+    assert_eq!(on(&mut node, 501, changed(slow)), [], "an order to reload is no reason to start sooner");
+}
+
 // A restarted node goes on with its replica, whether or not it reaches anybody.
 #[test]
 fn a_found_replica_goes_on() {
     let mut node = Placement::new(view(7), Epoch(0));
     let epoch = Epoch((7 << 32) + 4);
     let effects = on(&mut node, 0, Event::Found { epoch, version: Version(7) });
-    assert_eq!(effects, [Effect::Report, Effect::Check { epoch, port: PORT }]);
+    assert_eq!(effects, [Effect::Report]);
     assert_eq!(on(&mut node, 0, changed(view(7))), []);
     assert!(node.serves(), "without a pause");
     let mut node = Placement::new(view(7), Epoch(0));

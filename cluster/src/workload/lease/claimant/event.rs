@@ -45,17 +45,20 @@ pub enum Event {
     Found { epoch: Epoch },
     /// Nothing is left of the replica, and that is proven.
     Gone { epoch: Epoch, cause: Cause },
-    /// The health checks of a replica have come to another result.
-    Checked {
-        /// The replica.
-        epoch: Epoch,
-        /// Whether it may get connections.
-        serves: bool,
-    },
+    /// Only the recordings of release 0.1.0 have this event. The lease does not depend on a replica's health.
+    Checked { epoch: Epoch, serves: bool },
     /// The node may not run the workload any more, and may see no later policy.
     Withdrawn {
         /// The version of the snapshot that says so.
         version: u64,
+    },
+    /// Nothing is left of a replica that has exited or failed its health check, and that is proven.
+    Failed {
+        epoch: Epoch,
+        /// The restart delay.
+        wait: Duration,
+        /// Whether it never became healthy, so that another node should try.
+        moves: bool,
     },
 }
 
@@ -112,6 +115,7 @@ impl postroad_core::behavior::Event for Event {
             Self::Checked { .. } => "checked",
             Self::Gone { .. } => "gone",
             Self::Withdrawn { .. } => "withdrawn",
+            Self::Failed { .. } => "failed",
         }
     }
 

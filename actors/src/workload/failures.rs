@@ -1,0 +1,124 @@
+//! The latest failure of each workload's program on this node, with the last lines that the failed replica wrote.
+
+use std::{cmp::Reverse, collections::BTreeMap, sync::Mutex};
+
+use postroad_cluster::{
+    id::{Name, Version},
+    workload::{
+        condition::{OUTPUT_LINES_MAX, ReplicaFailure},
+        view::WorkloadView,
+    },
+};
+use postroad_runtime::locks::lock;
+
+use super::{
+    replicas::{Replicas, RunningReplica},
+    secrets,
+};
+use crate::context::NodeContext;
+
+/// The most failures in one report that carry their output, so that the report of a node on which everything fails stays
+/// small. Revisions on trial come first, and then the newest failures.
+const OUTPUTS_MAX: usize = 16;
+
+/// What stands in the place of a secret.
+const BLANK: &str = "[secret]";
+
+/// A shorter line of a secret with several lines, such as a brace, gives nothing away.
+const SECRET_LINE_BYTES_MIN: usize = 4;
+
+#[derive(Default)]
+pub(super) struct Failures(Mutex<BTreeMap<Name, Known>>);
+
+#[derive(Default)]
+struct Known {
+    latest: Option<ReplicaFailure>,
+    /// How many strict replicas in a row have failed soon after their start.
+    in_a_row: u32,
+    /// Where the output of the present replica begins.
+    output_from: Option<u64>,
+}
+
+/// The texts to hide in what a replica has written, the longest first; nothing if its secrets cannot be opened.
+fn hidden(node: &NodeContext, replica: &RunningReplica) -> Option<Vec<String>> {
+    let mut texts = Vec::new();
+    for secret in secrets::open(node, &replica.program).ok()? {
+        let value = String::from_utf8_lossy(&secret.value);
+        let is_telling =
+            |line: &&str| !line.is_empty() && (line.len() >= SECRET_LINE_BYTES_MIN || *line == value.trim());
+        texts.extend(value.lines().map(str::trim).filter(is_telling).map(str::to_owned));
+    }
+    texts.sort_by_key(|text| Reverse(text.len()));
+    Some(texts)
+}
+
+fn blank(text: &str, hidden: &[String]) -> String {
+    hidden.iter().fold(text.to_owned(), |text, secret| text.replace(secret, BLANK))
+}
+
+impl Failures {
+    /// Notes where the output ends before a replica starts, so that its failure does not show the lines of earlier ones.
+    pub(super) async fn mark_output(&self, replicas: &Replicas, workload: &Name) {
+        let end = replicas.output_soon(workload, None).await.map(|part| part.position);
+        // If the replica has started meanwhile, some of its own lines may lie before that position.
+        let from = end.filter(|_| !replicas.runs(workload));
+        lock(&self.0).entry(workload.clone()).or_default().output_from = from;
+    }
+
+    /// Records a failure once its output has been read, because the first report of it decides a rollout.
+    pub(super) async fn note(
+        &self,
+        node: &NodeContext,
+        replicas: &Replicas,
+        workload: &Name,
+        replica: &RunningReplica,
+        reason: String,
+    ) {
+        let (at, version) = (node.wall(), replica.version);
+        let from = lock(&self.0).get(workload).and_then(|known| known.output_from);
+        let mut part = replicas.output_soon(workload, None).await.unwrap_or_default();
+        if from.is_some() {
+            // If this part ends earlier, the replica has written so much that the newest part is all its own.
+            let own = replicas.output_soon(workload, from).await;
+            part = own.filter(|own| own.position >= part.position).unwrap_or(part);
+        }
+        let (last, hidden) = (&part.lines[part.lines.len().saturating_sub(OUTPUT_LINES_MAX)..], hidden(node, replica));
+        let output = hidden.map(|hidden| last.iter().map(|line| blank(line, &hidden)).collect()).unwrap_or_default();
+        let mut all = lock(&self.0);
+        let known = all.entry(workload.clone()).or_default();
+        let before = known.latest.as_ref().filter(|latest| latest.version == version).map_or(0, |latest| latest.count);
+        known.latest = Some(ReplicaFailure { version, at, reason, output, count: before.saturating_add(1) }.bounded());
+        if before == 0 {
+            known.in_a_row = 0;
+        }
+    }
+
+    /// Counts the end of a failed replica, and returns how many in a row have failed soon after their start.
+    pub(super) fn count_in_a_row(&self, workload: &Name, was_steady: bool) -> u32 {
+        let mut all = lock(&self.0);
+        let known = all.entry(workload.clone()).or_default();
+        known.in_a_row = if was_steady { 0 } else { known.in_a_row.saturating_add(1) };
+        known.in_a_row
+    }
+
+    /// The failures of the versions that this node is to run. Those of earlier versions are forgotten.
+    pub(super) fn reports(&self, view: &WorkloadView) -> BTreeMap<Name, ReplicaFailure> {
+        let wanted: BTreeMap<&Name, (Version, bool)> = view
+            .replicas()
+            .map(|(name, replica)| (name, (replica.version, replica.prove_after_seconds.is_some())))
+            .collect();
+        let mut all = lock(&self.0);
+        all.retain(|workload, _| wanted.contains_key(workload));
+        let mut failures = Vec::new();
+        for (workload, known) in all.iter_mut() {
+            let (version, is_on_trial) = wanted[workload];
+            known.latest.take_if(|latest| latest.version < version);
+            failures.extend(known.latest.clone().map(|latest| (is_on_trial, workload.clone(), latest)));
+        }
+        failures.sort_by_key(|(is_on_trial, _, failure)| Reverse((*is_on_trial, failure.at)));
+        for (.., failure) in failures.iter_mut().skip(OUTPUTS_MAX) {
+            failure.output.clear();
+        }
+        failures.into_iter().map(|(_, workload, failure)| (workload, failure)).collect()
+    }
+}

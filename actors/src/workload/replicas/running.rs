@@ -1,0 +1,121 @@
+//! A replica that runs on this node, and what its checker needs to know of it.
+
+use std::{sync::Arc, time::Duration};
+
+use postroad_cluster::{
+    id::{Name, NodeId, Version},
+    workload::{
+        check::CheckPlan,
+        checker::{Remedy, Watched},
+        condition::ReplicaHealth,
+        lease::Epoch,
+        record::ProgramSpec,
+        view::{ReplicaView, WorkloadView},
+    },
+};
+use postroad_core::time::WallTime;
+
+use crate::{context::NodeContext, ports::replica::ReplicaHandle};
+
+#[derive(Clone)]
+pub(in crate::workload) struct RunningReplica {
+    pub(in crate::workload) epoch: Epoch,
+    /// The entry since which a replica runs the program that this one has.
+    pub(in crate::workload) version: Version,
+    pub(in crate::workload) since: WallTime,
+    pub(in crate::workload) program: Arc<ProgramSpec>,
+    /// The health check of its own version.
+    pub(super) check: Option<CheckPlan>,
+    /// Whether it was running before the node's process started.
+    is_found: bool,
+    /// Whether it was told to stop, or has exited.
+    pub(in crate::workload) is_ending: bool,
+    /// The checker's verdict, and what the checker has found.
+    pub(in crate::workload) serves: bool,
+    pub(in crate::workload) health: Option<ReplicaHealth>,
+    /// What follows its stop, if it was stopped for its health.
+    pub(in crate::workload) remedy: Option<Remedy>,
+    /// The latest order to reload that it has received, or that came before its start.
+    pub(in crate::workload) reloaded: Version,
+    /// The stop timeout that this process has told its keeper.
+    pub(super) stop_timeout: Option<Duration>,
+    pub(in crate::workload) handle: Arc<dyn ReplicaHandle>,
+}
+
+/// What the node is to run of a workload.
+fn wanted<'a>(view: &'a WorkloadView, workload: &Name) -> Option<&'a ReplicaView> {
+    let placed = view.placements.get(workload).map(|placement| &placement.replica);
+    placed.or_else(|| view.workloads.get(workload)?.replica.as_ref())
+}
+
+/// The check of a replica. Format level 1 has only the HTTP path, and the port of a replica without a lease.
+fn check_of(replica: &ReplicaView, view: &WorkloadView, workload: &Name) -> Option<CheckPlan> {
+    replica.check.clone().or_else(|| match view.checks.get(workload) {
+        Some(http) => CheckPlan::of(Some(http.port), Some(&http.path), None),
+        None => CheckPlan::of(view.placements.get(workload)?.port, None, None),
+    })
+}
+
+impl RunningReplica {
+    pub(super) fn new(
+        node: &NodeContext,
+        workload: &Name,
+        epoch: Epoch,
+        replica: ReplicaView,
+        since: WallTime,
+        handle: Arc<dyn ReplicaHandle>,
+    ) -> Self {
+        Self {
+            epoch,
+            version: replica.version,
+            since,
+            check: node.snapshot().and_then(|accepted| check_of(&replica, &accepted.content.workloads, workload)),
+            program: Arc::new(replica.program),
+            is_found: false,
+            is_ending: false,
+            serves: false,
+            health: None,
+            remedy: None,
+            reloaded: replica.reloaded,
+            stop_timeout: None,
+            handle,
+        }
+    }
+
+    /// A replica of the node's last process. It is taken to be what the snapshot that this process has stored asks for.
+    pub(super) fn found(
+        node: &NodeContext,
+        workload: &Name,
+        epoch: Epoch,
+        version: Version,
+        since: WallTime,
+        handle: Arc<dyn ReplicaHandle>,
+    ) -> Self {
+        let stored = node.snapshot().and_then(|accepted| wanted(&accepted.content.workloads, workload).cloned());
+        let replica = ReplicaView { version, ..stored.unwrap_or_default() };
+        Self { is_found: true, serves: true, ..Self::new(node, workload, epoch, replica, since, handle) }
+    }
+
+    /// Takes over what has changed for its own version, and returns what its checker needs to know.
+    pub(super) fn follow(&mut self, me: NodeId, workload: &Name, view: &WorkloadView) -> Watched {
+        let wanted = wanted(view, workload);
+        let own = wanted.filter(|wanted| wanted.version == self.version);
+        if let Some(own) = own {
+            self.check = check_of(own, view, workload);
+        }
+        let strict = view.workloads.get(workload).filter(|item| item.replica.is_some());
+        let lease = strict.filter(|_| !view.placements.contains_key(workload)).map(|item| &item.lease);
+        Watched {
+            epoch: self.epoch,
+            version: self.version,
+            check: self.check.clone(),
+            prove_after: own.and_then(|own| own.prove_after_seconds).map(|seconds| Duration::from_secs(seconds.into())),
+            is_found: self.is_found,
+            has_lease: lease.is_some(),
+            may_move: lease.is_some_and(|lease| lease.candidates.iter().any(|node| *node != me && lease.admits(*node))),
+            is_outdated: lease.is_some() && wanted.is_some_and(|wanted| wanted.version > self.version),
+            reload: wanted.map(|wanted| wanted.reloaded).unwrap_or_default(),
+            reloaded: self.reloaded,
+        }
+    }
+}

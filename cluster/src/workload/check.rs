@@ -1,0 +1,180 @@
+//! Health checks as an operator sets them, and as a node carries them out (AV-30, AV-31).
+
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::readiness::HealthCheck;
+use crate::{
+    id::Name,
+    refusal::{Refusal, code},
+};
+
+/// The default time between two checks of a healthy replica (AV-31).
+pub const INTERVAL_SECONDS: u32 = 30;
+
+/// The default timeout of a check. A program on the same host that takes longer does not serve anybody well.
+pub const TIMEOUT_SECONDS: u32 = 2;
+
+/// The default number of checks that must fail in a row (AV-31).
+pub const THRESHOLD: u32 = 2;
+
+/// The default time that a replica has to pass its first check. A hung update is rolled back only after this time.
+pub const START_PERIOD_SECONDS: u32 = 120;
+
+/// The longest interval and start period, so that a broken replica is noticed within hours.
+pub const PERIOD_SECONDS_MAX: u32 = 3_600;
+
+/// The longest timeout. A replica has one check at a time, so a hung check delays the next.
+pub const TIMEOUT_SECONDS_MAX: u32 = 300;
+
+/// The highest threshold.
+pub const THRESHOLD_MAX: u32 = 100;
+
+/// The most bytes of a check's command, which every revision stores. A longer one belongs in a script.
+const COMMAND_BYTES_MAX: usize = 1 << 10;
+
+/// A workload's health check, apart from the HTTP path, which is `WorkloadSpec::health`. What is not set has its default.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CheckSpec {
+    /// Whether the check is a connection to the workload's port.
+    pub tcp: bool,
+    /// A program and its arguments, which exits with status 0 while the replica is healthy.
+    pub command: Option<Vec<String>>,
+    pub interval_seconds: Option<u32>,
+    pub timeout_seconds: Option<u32>,
+    /// How many checks must fail in a row until the replica is unhealthy.
+    pub threshold: Option<u32>,
+    /// How long a replica has to pass its first check.
+    pub start_period_seconds: Option<u32>,
+}
+
+/// How a replica is asked.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Probe {
+    Http(HealthCheck),
+    Tcp { port: u16 },
+    Command(Vec<String>),
+}
+
+/// How a node checks a replica.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckPlan {
+    pub probe: Probe,
+    pub interval: Duration,
+    pub timeout: Duration,
+    pub threshold: u32,
+    /// The start period, if the operator has set one.
+    pub start_period: Option<Duration>,
+}
+
+impl CheckSpec {
+    /// Refuses a check that cannot work. `port` and `path` are the workload's port and HTTP path.
+    ///
+    /// # Errors
+    /// What is wrong, and how to set it instead.
+    pub fn check(&self, name: &Name, port: Option<u16>, path: Option<&str>) -> Result<(), Refusal> {
+        let invalid = |what: String, hint: &str| Err(Refusal::new(code::WORKLOAD_INVALID, what, hint));
+        if [path.is_some(), self.tcp, self.command.is_some()].into_iter().filter(|is_set| *is_set).count() > 1 {
+            let hint = "Choose one of --health PATH, --health-tcp and --health-command COMMAND";
+            return invalid(format!("{name} has more than one health check"), hint);
+        }
+        if self.command.is_none() && port.is_none() {
+            let hint = "Say on which port the program accepts connections: --port PORT";
+            return invalid(format!("{name} has a health check and no port"), hint);
+        }
+        if let Some(words) = &self.command {
+            let hint = "Write it like this: --health-command \"/usr/bin/redis-cli ping\"";
+            if !words.first().is_some_and(|program| program.starts_with('/')) {
+                return invalid(format!("the health command of {name} does not begin with an absolute path"), hint);
+            }
+            if words.iter().any(|word| word.contains('\0')) {
+                return invalid(format!("the health command of {name} contains a NUL character"), hint);
+            }
+            if words.iter().map(|word| word.len() + 1).sum::<usize>() > COMMAND_BYTES_MAX {
+                let what = format!("the health command of {name} is longer than {COMMAND_BYTES_MAX} bytes");
+                return invalid(what, "Put the command into a script, and name the script");
+            }
+        }
+        for (value, max, what, example) in [
+            (self.interval_seconds, PERIOD_SECONDS_MAX, "interval", "--health-interval 10"),
+            (self.timeout_seconds, TIMEOUT_SECONDS_MAX, "timeout", "--health-timeout 5"),
+            (self.threshold, THRESHOLD_MAX, "threshold", "--health-threshold 3"),
+            (self.start_period_seconds, PERIOD_SECONDS_MAX, "start period", "--health-start-period 300"),
+        ] {
+            if let Some(value) = value.filter(|value| !(1..=max).contains(value)) {
+                let hint = format!("Choose from 1 to {max}: {example}");
+                return invalid(format!("the {what} of the health check of {name} cannot be {value}"), &hint);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl CheckPlan {
+    /// The check of a workload with this port, HTTP path and settings. Without a check of its own, its port must accept
+    /// connections (AV-30). A workload without a port and without a command has no check.
+    #[must_use]
+    pub fn of(port: Option<u16>, path: Option<&str>, spec: Option<&CheckSpec>) -> Option<Self> {
+        let spec = spec.cloned().unwrap_or_default();
+        let probe = match (spec.command, path) {
+            (Some(command), _) => Probe::Command(command),
+            (None, Some(path)) => Probe::Http(HealthCheck { port: port?, path: path.to_owned() }),
+            (None, None) => Probe::Tcp { port: port? },
+        };
+        let seconds = |seconds: u32| Duration::from_secs(seconds.into());
+        Some(Self {
+            probe,
+            interval: seconds(spec.interval_seconds.unwrap_or(INTERVAL_SECONDS)),
+            timeout: seconds(spec.timeout_seconds.unwrap_or(TIMEOUT_SECONDS)),
+            threshold: spec.threshold.unwrap_or(THRESHOLD),
+            start_period: spec.start_period_seconds.map(seconds),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn command(words: &[&str]) -> CheckSpec {
+        CheckSpec { command: Some(words.iter().map(|word| (*word).to_owned()).collect()), ..CheckSpec::default() }
+    }
+
+    #[test]
+    fn a_check_that_cannot_work_is_refused() {
+        let (name, none) = ("api".parse().unwrap(), CheckSpec::default);
+        let tcp = || CheckSpec { tcp: true, ..none() };
+        for (spec, port, path, expected) in [
+            (tcp(), Some(80), None, ""),
+            (command(&["/bin/true"]), None, None, ""),
+            (CheckSpec { threshold: Some(3), ..none() }, Some(80), Some("/up"), ""),
+            (tcp(), None, None, "no port"),
+            (CheckSpec { threshold: Some(3), ..none() }, None, None, "no port"),
+            (tcp(), Some(80), Some("/up"), "more than one"),
+            (command(&[]), None, None, "absolute path"),
+            (command(&["true"]), None, None, "absolute path"),
+            (command(&["/bin/true", "a\0"]), None, None, "NUL"),
+            (command(&["/bin/true", &"a".repeat(2_000)]), None, None, "longer than"),
+            (CheckSpec { interval_seconds: Some(0), ..tcp() }, Some(80), None, "interval"),
+            (CheckSpec { timeout_seconds: Some(301), ..tcp() }, Some(80), None, "timeout"),
+            (CheckSpec { threshold: Some(0), ..tcp() }, Some(80), None, "threshold"),
+            (CheckSpec { start_period_seconds: Some(u32::MAX), ..tcp() }, Some(80), None, "start period"),
+        ] {
+            let message = spec.check(&name, port, path).err().map(|refusal| refusal.message).unwrap_or_default();
+            assert!(message.contains(expected) && message.is_empty() == expected.is_empty(), "{spec:?}: {message}");
+        }
+    }
+
+    // AV-30, AV-31
+    #[test]
+    fn av30_the_port_is_checked_unless_the_workload_has_its_own_check() {
+        let plan = CheckPlan::of(Some(80), None, None).unwrap();
+        assert_eq!((plan.probe, plan.interval.as_secs(), plan.threshold), (Probe::Tcp { port: 80 }, 30, 2));
+        assert!(matches!(CheckPlan::of(Some(80), Some("/up"), None).unwrap().probe, Probe::Http(_)));
+        assert!(matches!(CheckPlan::of(None, None, Some(&command(&["/bin/true"]))).unwrap().probe, Probe::Command(_)));
+        assert_eq!(CheckPlan::of(None, None, None), None);
+    }
+}

@@ -1,0 +1,324 @@
+//! Decides whether a node's replica of one workload is healthy, in the same way with and without a lease (AV-30, AV-31).
+//!
+//! A replica gets work once it passes a check. It is stopped when it fails several checks in a row, or passes none within
+//! its start period. A replica whose revision is on trial is checked every second until it has proved itself.
+
+use core::time::Duration;
+
+use postroad_core::{
+    behavior::{Behavior, Turn},
+    time::{MonotonicTime, WallTime},
+};
+use serde::{Deserialize, Serialize};
+
+pub use self::event::{Effect, Event, Remedy, Watched};
+use super::{
+    check::{PERIOD_SECONDS_MAX, Probe, START_PERIOD_SECONDS},
+    condition::ReplicaHealth,
+    lease::Epoch,
+};
+use crate::id::Version;
+
+mod event;
+
+/// The time between two checks of a replica that has just started. It grows by as much every ten seconds, up to
+/// [`START_INTERVAL_MAX`].
+const START_INTERVAL: Duration = Duration::from_millis(250);
+const START_INTERVAL_MAX: Duration = Duration::from_secs(2);
+
+/// The longest time between two checks of a replica on trial. With the default threshold and timeout, a replica is then
+/// found unhealthy at most 3 s after its first failed check, which leaves 2 s to begin the rollback.
+const TRIAL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How many checks in a row a replica must pass if the replica before it was unhealthy (AV-31).
+const PASSES_TO_RETURN: u32 = 2;
+
+/// How long a strict replica gets no new work before it is stopped for a newer version, so that requests on their way are
+/// answered. It is short because no other replica serves meanwhile.
+const STRICT_DRAIN: Duration = Duration::from_millis(500);
+
+/// What a node knows of the health of its replicas of one workload.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Checker {
+    /// The present replica.
+    pub watch: Option<Watch>,
+    /// What became of the replicas before it.
+    pub earlier: Earlier,
+    /// The number of the newest timer. Earlier timers are ignored.
+    pub timer: u64,
+}
+
+/// What became of a version's replicas since the last healthy one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Earlier {
+    pub version: Version,
+    /// How many have missed their start period.
+    pub late: u32,
+    /// Whether one has turned unhealthy.
+    pub was_unhealthy: bool,
+}
+
+/// A replica and what its checks have found.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Watch {
+    pub replica: Watched,
+    pub stage: Stage,
+    /// When the replica started or was found, and once it is healthy, since when it is.
+    pub since: MonotonicTime,
+    /// How many checks in a row contradict the stage: passed ones before it is healthy, and failed ones afterwards.
+    pub streak: u32,
+    /// Why the latest check failed, if it did.
+    pub failed_check: Option<String>,
+    /// Whether a check is under way.
+    pub is_checking: bool,
+    /// The latest order to reload that was passed on.
+    pub reload_sent: Version,
+}
+
+/// How far a replica has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Stage {
+    /// It was running when the node started, and keeps its work until its first check says otherwise.
+    Found,
+    /// It has not passed its check yet.
+    Starting,
+    /// Its start period is over, and it is left running because it has nowhere to go.
+    Late,
+    Healthy {
+        since: WallTime,
+        has_proved: bool,
+    },
+    /// It gets no new work, and is about to be replaced.
+    Draining,
+    /// It is being stopped.
+    Ending,
+}
+
+impl Watch {
+    fn serves(&self) -> bool {
+        match self.stage {
+            Stage::Found | Stage::Healthy { .. } => true,
+            // Connecting to the only replica is the same test as its check, and a waiting connection tries sooner.
+            Stage::Starting | Stage::Late => {
+                let probe = self.replica.check.as_ref().map(|check| &check.probe);
+                self.replica.has_lease && matches!(probe, Some(Probe::Tcp { .. }))
+            }
+            Stage::Draining | Stage::Ending => false,
+        }
+    }
+
+    /// The part of its health that is reported at once when it changes.
+    const fn news(&self) -> (Epoch, Stage, bool) {
+        (self.replica.epoch, self.stage, self.failed_check.is_some())
+    }
+}
+
+impl Checker {
+    /// The health of the present replica, unless that is being stopped.
+    fn health(&self) -> Option<ReplicaHealth> {
+        let watch = self.watch.as_ref()?;
+        let (healthy_since, has_proved) = match watch.stage {
+            Stage::Healthy { since, has_proved } => (Some(since), has_proved),
+            Stage::Found | Stage::Starting | Stage::Late => (None, false),
+            Stage::Draining | Stage::Ending => return None,
+        };
+        let Watched { version, reloaded, .. } = watch.replica;
+        Some(ReplicaHealth { version, healthy_since, has_proved, failed_check: watch.failed_check.clone(), reloaded })
+    }
+
+    fn verdict(&self) -> Option<(Epoch, bool)> {
+        self.watch.as_ref().map(|watch| (watch.replica.epoch, watch.serves()))
+    }
+
+    fn wake_after(&mut self, after: Duration, effects: &mut Vec<Effect>) {
+        self.timer += 1;
+        effects.push(Effect::TimerAfter { number: self.timer, after });
+    }
+
+    fn follow(&mut self, turn: Turn, replica: Watched, effects: &mut Vec<Effect>) {
+        let is_due = if let Some(watch) = self.watch.as_mut().filter(|watch| watch.replica.epoch == replica.epoch) {
+            let had = core::mem::replace(&mut watch.replica, replica);
+            had.check != watch.replica.check || had.prove_after != watch.replica.prove_after
+        } else {
+            self.begin(turn.now, replica);
+            true
+        };
+        let Some(watch) = &mut self.watch else { return };
+        match watch.stage {
+            Stage::Draining | Stage::Ending => {}
+            Stage::Found | Stage::Healthy { .. } if watch.replica.is_outdated && watch.replica.check.is_some() => {
+                watch.stage = Stage::Draining;
+                self.wake_after(STRICT_DRAIN, effects);
+            }
+            _ if watch.replica.is_outdated => {
+                watch.stage = Stage::Ending;
+                effects.push(Effect::Stop { epoch: watch.replica.epoch });
+            }
+            _ if is_due => self.check(turn, effects),
+            _ => {}
+        }
+    }
+
+    fn begin(&mut self, now: MonotonicTime, replica: Watched) {
+        if self.earlier.version != replica.version {
+            self.earlier = Earlier { version: replica.version, ..Earlier::default() };
+        }
+        let (stage, reload_sent) = (if replica.is_found { Stage::Found } else { Stage::Starting }, replica.reloaded);
+        self.watch =
+            Some(Watch { replica, stage, since: now, streak: 0, failed_check: None, is_checking: false, reload_sent });
+    }
+
+    fn check(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
+        let Some(watch) = self.watch.as_mut().filter(|watch| !watch.is_checking) else { return };
+        self.timer += 1;
+        let Some(check) = &watch.replica.check else { return self.passed(turn, effects) };
+        watch.is_checking = true;
+        effects.push(Effect::Check { epoch: watch.replica.epoch, probe: check.probe.clone(), timeout: check.timeout });
+    }
+
+    fn passed(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
+        let Some(watch) = &mut self.watch else { return };
+        watch.failed_check = None;
+        if !matches!(watch.stage, Stage::Healthy { .. }) {
+            watch.streak += 1;
+            if self.earlier.was_unhealthy && watch.replica.check.is_some() && watch.streak < PASSES_TO_RETURN {
+                return self.wake_after(START_INTERVAL, effects);
+            }
+            (watch.stage, watch.since) = (Stage::Healthy { since: turn.wall, has_proved: false }, turn.now);
+            (self.earlier.late, self.earlier.was_unhealthy) = (0, false);
+        }
+        watch.streak = 0;
+        if let (Stage::Healthy { has_proved, .. }, Some(after)) = (&mut watch.stage, watch.replica.prove_after) {
+            *has_proved |= turn.now.duration_since(watch.since) >= after;
+        }
+        self.plan_next(turn.now, effects);
+    }
+
+    /// Sets the timer for a healthy replica's next check, or for the end of its trial if it has no check.
+    fn plan_next(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
+        let Some(watch) = &self.watch else { return };
+        let is_unproved = matches!(watch.stage, Stage::Healthy { has_proved: false, .. });
+        let trial = watch.replica.prove_after.filter(|_| is_unproved);
+        let after = match (&watch.replica.check, trial) {
+            (Some(check), Some(_)) => check.interval.min(TRIAL_INTERVAL),
+            (Some(check), None) => check.interval,
+            (None, Some(trial)) => trial.saturating_sub(now.duration_since(watch.since)),
+            (None, None) => return,
+        };
+        self.wake_after(after, effects);
+    }
+
+    fn failed(&mut self, now: MonotonicTime, why: String, effects: &mut Vec<Effect>) {
+        let Some(watch) = &mut self.watch else { return };
+        let reason = format!("it failed its health check: {why}");
+        watch.failed_check = Some(why);
+        if !matches!(watch.stage, Stage::Healthy { .. }) {
+            return self.failed_to_start(now, effects);
+        }
+        watch.streak += 1;
+        if watch.replica.check.as_ref().is_none_or(|check| watch.streak < check.threshold) {
+            return self.plan_next(now, effects);
+        }
+        (watch.stage, self.earlier.was_unhealthy) = (Stage::Ending, true);
+        effects.push(Effect::Fail { epoch: watch.replica.epoch, reason, remedy: Remedy::Restart });
+    }
+
+    fn failed_to_start(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
+        let Some(watch) = &mut self.watch else { return };
+        let chosen = watch.replica.check.as_ref().and_then(|check| check.start_period);
+        // The default doubles, so that a program that is only slow is not moved from node to node for ever.
+        let default = (START_PERIOD_SECONDS << self.earlier.late.min(5)).min(PERIOD_SECONDS_MAX);
+        let period = chosen.unwrap_or_else(|| Duration::from_secs(default.into()));
+        let waited = now.duration_since(watch.since);
+        let remedy = match (watch.replica.may_move, chosen) {
+            (true, _) => Remedy::Move,
+            (false, Some(_)) => Remedy::Restart,
+            (false, None) => Remedy::Wait,
+        };
+        let stage = match remedy {
+            _ if waited < period => Stage::Starting,
+            Remedy::Wait => Stage::Late,
+            Remedy::Move | Remedy::Restart => Stage::Ending,
+        };
+        if stage != Stage::Starting && stage != watch.stage {
+            let why = watch.failed_check.as_deref().unwrap_or_default();
+            let reason = format!("it was not healthy within its start period of {} s: {why}", period.as_secs());
+            effects.push(Effect::Fail { epoch: watch.replica.epoch, reason, remedy });
+        }
+        (watch.stage, watch.streak) = (stage, 0);
+        if stage == Stage::Ending {
+            self.earlier.late = self.earlier.late.saturating_add(1);
+            return;
+        }
+        let tens = u32::try_from(waited.as_secs() / 10).unwrap_or(u32::MAX);
+        self.wake_after(START_INTERVAL.saturating_mul(tens.saturating_add(1)).min(START_INTERVAL_MAX), effects);
+    }
+
+    fn checked(&mut self, turn: Turn, epoch: Epoch, failure: Option<String>, effects: &mut Vec<Effect>) {
+        let Some(watch) = self.watch.as_mut().filter(|watch| watch.replica.epoch == epoch) else { return };
+        watch.is_checking = false;
+        match failure {
+            _ if matches!(watch.stage, Stage::Draining | Stage::Ending) => {}
+            Some(why) if watch.replica.check.is_some() => self.failed(turn.now, why, effects),
+            // A check that was removed meanwhile cannot fail.
+            _ => self.passed(turn, effects),
+        }
+    }
+
+    fn wake(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
+        let Some(watch) = &mut self.watch else { return };
+        match watch.stage {
+            Stage::Draining => {
+                watch.stage = Stage::Ending;
+                effects.push(Effect::Stop { epoch: watch.replica.epoch });
+            }
+            Stage::Ending => {}
+            _ => self.check(turn, effects),
+        }
+    }
+
+    /// Passes on an order to reload once the replica is healthy. Before that, the signal could end a program that has not
+    /// installed its handler yet.
+    fn reload(&mut self, effects: &mut Vec<Effect>) {
+        let Some(watch) = &mut self.watch else { return };
+        if matches!(watch.stage, Stage::Healthy { .. }) && watch.replica.reload > watch.reload_sent {
+            watch.reload_sent = watch.replica.reload;
+            effects.push(Effect::Reload { epoch: watch.replica.epoch, order: watch.reload_sent });
+        }
+    }
+}
+
+impl Behavior for Checker {
+    const NAME: &'static str = "checker";
+    type Event = Event;
+    type Effect = Effect;
+
+    fn on(&mut self, turn: Turn, event: Event, effects: &mut Vec<Effect>) {
+        let (told, health, news) = (self.verdict(), self.health(), self.watch.as_ref().map(Watch::news));
+        // The actor that runs the replica may have restarted, and asks for the verdict in this way.
+        let tells_again = matches!(event, Event::Changed { .. });
+        let first = effects.len();
+        match event {
+            Event::Changed { replica: Some(replica) } => self.follow(turn, *replica, effects),
+            Event::Changed { replica: None } => self.watch = None,
+            Event::Checked { epoch, failure } => self.checked(turn, epoch, failure, effects),
+            Event::Timer { number } if number == self.timer => self.wake(turn, effects),
+            Event::Timer { .. } => {}
+        }
+        self.reload(effects);
+        let verdict = self.verdict();
+        if let Some((epoch, serves)) = verdict.filter(|_| tells_again || verdict != told) {
+            // Before all else, so that a replica loses its work before it is stopped.
+            effects.insert(first, Effect::Tell { epoch, serves });
+        }
+        if let Some(watch) = &self.watch {
+            let (is_news, found) = (Some(watch.news()) != news, self.health());
+            if is_news || found != health {
+                effects.push(Effect::Report { epoch: watch.replica.epoch, health: found, is_news });
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

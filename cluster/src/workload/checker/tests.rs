@@ -1,0 +1,161 @@
+//! The checker against programs whose health is a function of time.
+
+use super::*;
+use crate::workload::check::{CheckPlan, CheckSpec};
+
+/// A checker with a clock, in milliseconds. Checks take no time.
+#[derive(Default)]
+struct Bench {
+    checker: Checker,
+    now: u64,
+    due: Option<(u64, u64)>,
+    checks: Vec<u64>,
+    /// Each change of the verdict.
+    told: Vec<(u64, bool)>,
+    failures: Vec<(u64, Remedy)>,
+    /// Stops and reloads.
+    others: Vec<(u64, Effect)>,
+}
+
+impl Bench {
+    fn on(&mut self, event: Event, is_well: &impl Fn(u64) -> bool) {
+        let (mut effects, now) = (Vec::new(), self.now);
+        self.checker.on(Turn { now: MonotonicTime(now * 1_000_000), ..Turn::default() }, event, &mut effects);
+        for effect in effects {
+            match effect {
+                Effect::Check { epoch, .. } => {
+                    self.checks.push(now);
+                    self.on(Event::Checked { epoch, failure: (!is_well(now)).then(|| "ill".to_owned()) }, is_well);
+                }
+                Effect::Tell { serves, .. } if self.told.last().is_some_and(|(_, last)| *last) != serves => {
+                    self.told.push((now, serves));
+                }
+                Effect::Fail { remedy, .. } => self.failures.push((now, remedy)),
+                Effect::TimerAfter { number, after } => self.due = Some((now + after.as_millis() as u64, number)),
+                Effect::Stop { .. } | Effect::Reload { .. } => self.others.push((now, effect)),
+                Effect::Tell { .. } | Effect::Report { .. } => {}
+            }
+        }
+    }
+
+    /// Watches a replica until a time.
+    fn run(&mut self, replica: &Watched, until: u64, is_well: impl Fn(u64) -> bool) -> &mut Self {
+        self.on(Event::Changed { replica: Some(Box::new(replica.clone())) }, &is_well);
+        while let Some((at, number)) = self.due.take_if(|(at, _)| *at <= until) {
+            self.now = at;
+            self.on(Event::Timer { number }, &is_well);
+        }
+        self.now = until;
+        self
+    }
+
+    fn has_proved(&self) -> bool {
+        self.checker.health().is_some_and(|health| health.has_proved)
+    }
+}
+
+fn replica(spec: &CheckSpec) -> Watched {
+    Watched { check: CheckPlan::of(Some(80), Some("/up"), Some(spec)), ..Watched::default() }
+}
+
+fn plain() -> Watched {
+    replica(&CheckSpec::default())
+}
+
+fn on_trial(replica: Watched) -> Watched {
+    Watched { prove_after: Some(Duration::from_mins(1)), ..replica }
+}
+
+// AV-30, AV-31
+#[test]
+fn av31_two_failed_checks_take_a_replica_out_and_two_passed_ones_bring_the_next_back() {
+    let mut bench = Bench::default();
+    bench.run(&plain(), 200_000, |at| (1_000..100_000).contains(&at) && at != 31_000);
+    assert_eq!(bench.checks, [0, 250, 500, 750, 1_000, 31_000, 61_000, 91_000, 121_000, 151_000]);
+    assert_eq!(bench.failures, [(151_000, Remedy::Restart)]);
+    assert_eq!(bench.checker.health(), None);
+    bench.run(&Watched { epoch: Epoch(1), ..plain() }, 210_000, |_| true);
+    assert_eq!(bench.told, [(1_000, true), (151_000, false), (200_250, true)]);
+}
+
+#[test]
+fn the_interval_and_the_threshold_are_settings() {
+    let mut bench = Bench::default();
+    let spec = CheckSpec { interval_seconds: Some(5), threshold: Some(3), ..CheckSpec::default() };
+    bench.run(&replica(&spec), 60_000, |at| at == 0);
+    assert_eq!((bench.checks, bench.failures), (vec![0, 5_000, 10_000, 15_000], vec![(15_000, Remedy::Restart)]));
+}
+
+// AV-24
+#[test]
+fn av24_a_replica_on_trial_that_turns_unhealthy_never_proves_itself() {
+    for (ill_from, found) in [(40_000, 41_000), (60_000, 61_000)] {
+        let mut bench = Bench::default();
+        bench.run(&on_trial(plain()), found - 1, |at| at < ill_from);
+        assert!(!bench.has_proved());
+        bench.run(&on_trial(plain()), 99_000, |at| at < ill_from);
+        assert_eq!(bench.failures, [(found, Remedy::Restart)]);
+    }
+}
+
+#[test]
+fn a_trial_ends_after_its_time_with_and_without_a_check() {
+    for (replica, checks) in [(plain(), 62), (Watched::default(), 0)] {
+        let (mut bench, replica) = (Bench::default(), on_trial(replica));
+        assert!(!bench.run(&replica, 59_999, |_| true).has_proved());
+        assert!(bench.run(&replica, 60_000, |_| true).has_proved());
+        assert_eq!(bench.run(&replica, 100_000, |_| true).checks.len(), checks);
+    }
+}
+
+#[test]
+fn a_replica_that_misses_its_start_period_moves_restarts_or_waits() {
+    let short = CheckSpec { start_period_seconds: Some(5), ..CheckSpec::default() };
+    for (replica, second, remedy, comes_up) in [
+        (Watched { may_move: true, ..plain() }, 120, Remedy::Move, false),
+        (replica(&short), 5, Remedy::Restart, false),
+        (plain(), 120, Remedy::Wait, true),
+    ] {
+        let mut bench = Bench::default();
+        bench.run(&replica, 400_000, |at| at > 300_000);
+        let [(at, found)] = bench.failures[..] else { panic!("{:?}", bench.failures) };
+        assert!((second * 1_000..=second * 1_000 + 2_000).contains(&at), "{at}");
+        assert_eq!((found, !bench.told.is_empty()), (remedy, comes_up));
+    }
+}
+
+#[test]
+fn a_slow_program_gets_more_time_at_its_next_start() {
+    let (mut bench, first) = (Bench::default(), Watched { may_move: true, ..plain() });
+    bench.run(&first, 200_000, |_| false);
+    bench.run(&Watched { epoch: Epoch(1), ..first }, 500_000, |at| at > 400_000);
+    assert_eq!((bench.failures.len(), bench.told.len()), (1, 1));
+}
+
+#[test]
+fn a_found_replica_keeps_its_work_until_a_check_fails() {
+    let (mut checker, mut effects) = (Checker::default(), Vec::new());
+    let found = Some(Box::new(Watched { is_found: true, ..plain() }));
+    checker.on(Turn::default(), Event::Changed { replica: found }, &mut effects);
+    assert_eq!(effects[0], Effect::Tell { epoch: Epoch(0), serves: true });
+    effects.clear();
+    checker.on(Turn::default(), Event::Checked { epoch: Epoch(0), failure: Some("ill".to_owned()) }, &mut effects);
+    assert_eq!(effects[0], Effect::Tell { epoch: Epoch(0), serves: false });
+}
+
+#[test]
+fn an_outdated_replica_loses_its_work_before_it_is_stopped() {
+    let mut bench = Bench::default();
+    bench.run(&plain(), 10_000, |_| true).run(&Watched { is_outdated: true, ..plain() }, 99_000, |_| false);
+    assert_eq!(bench.told, [(0, true), (10_000, false)]);
+    assert_eq!((bench.others, bench.failures), (vec![(10_500, Effect::Stop { epoch: Epoch(0) })], vec![]));
+}
+
+#[test]
+fn a_reload_is_passed_on_once_and_only_to_a_healthy_replica() {
+    let (mut bench, ordered) = (Bench::default(), Watched { reload: Version(9), ..plain() });
+    bench.run(&ordered, 5_000, |at| at >= 1_000).run(&ordered, 99_000, |_| true);
+    assert_eq!(bench.others, [(1_000, Effect::Reload { epoch: Epoch(0), order: Version(9) })]);
+    bench.run(&Watched { epoch: Epoch(1), reloaded: Version(9), ..ordered }, 200_000, |_| true);
+    assert_eq!(bench.others.len(), 1, "a replica that starts after the order needs no signal");
+}

@@ -1,0 +1,94 @@
+//! What a node reports of the health of a replica, and of its failures. Rollouts are decided by these reports.
+
+use postroad_core::time::WallTime;
+use serde::{Deserialize, Serialize};
+
+use super::limits::END_BYTES_MAX;
+use crate::{id::Version, printable::cleaned};
+
+/// The most lines of output that a failure carries: enough for a stack trace.
+pub const OUTPUT_LINES_MAX: usize = 20;
+
+/// The most bytes of these lines together. The log keeps them with a failed rollout.
+const OUTPUT_BYTES_MAX: usize = 2 << 10;
+
+/// The most characters of one line, so that a long line leaves room for others.
+const LINE_CHARS_MAX: usize = 300;
+
+/// A node's replicas of one workload. The report changes only when something happens.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaCondition {
+    /// The replica that runs and has not been told to stop.
+    pub running: Option<ReplicaHealth>,
+    /// The latest failure of the version that the node is to run. It stays while later replicas of that version run.
+    pub failure: Option<ReplicaFailure>,
+}
+
+/// The health of a running replica.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaHealth {
+    /// The version of the view that it was started with.
+    pub version: Version,
+    /// Since when it is healthy, if it is. A replica without a check is healthy while it runs.
+    pub healthy_since: Option<WallTime>,
+    /// Whether it has been healthy for as long as its view asks for, and has passed a check after that time.
+    pub has_proved: bool,
+    /// Why its latest check failed, if it did.
+    pub failed_check: Option<String>,
+    /// The latest order to reload that it has received, or that came before its start.
+    pub reloaded: Version,
+}
+
+/// A failure of the program. A replica that is told to stop, or that loses its lease, has not failed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaFailure {
+    /// The version of the view that the replica was started with.
+    pub version: Version,
+    /// When the node noticed the failure.
+    pub at: WallTime,
+    /// What happened, for people.
+    pub reason: String,
+    /// The last lines that the replica wrote.
+    pub output: Vec<String>,
+    /// How many replicas of this version have failed on the node.
+    pub count: u32,
+}
+
+impl ReplicaCondition {
+    /// Whether a healthy replica runs.
+    #[must_use]
+    pub fn is_healthy(&self) -> bool {
+        self.running.as_ref().is_some_and(|health| health.healthy_since.is_some())
+    }
+}
+
+impl ReplicaFailure {
+    /// The failure with its text printable and within its bounds, whatever a program or another node has written.
+    #[must_use]
+    pub fn bounded(self) -> Self {
+        let mut bytes = 0;
+        let lines = self.output.iter().rev().take(OUTPUT_LINES_MAX);
+        let lines = lines.map(|line| cleaned(&line.replace('\t', " "), LINE_CHARS_MAX));
+        let fits = |line: &String| {
+            bytes += line.len();
+            bytes <= OUTPUT_BYTES_MAX
+        };
+        let mut output: Vec<String> = lines.take_while(fits).collect();
+        output.reverse();
+        Self { reason: cleaned(&self.reason, END_BYTES_MAX), output, ..self }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_keeps_the_end_of_the_output() {
+        let of = |output: Vec<String>| ReplicaFailure { output, ..ReplicaFailure::default() }.bounded().output;
+        let short = of((0..100).map(|line| format!("\u{1b}{line}")).collect());
+        assert_eq!((short.len(), short[19].as_str()), (20, "·99"));
+        let long = of(vec!["x".repeat(9_000); 100]);
+        assert_eq!((long.len(), long[0].len()), (6, 300));
+    }
+}

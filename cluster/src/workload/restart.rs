@@ -1,0 +1,94 @@
+//! How long a node waits before it restarts a replica that has failed.
+
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    id::Name,
+    refusal::{Refusal, code},
+};
+
+/// The default for the longest wait, so that a program that cannot run costs little.
+pub const DELAY_MAX_SECONDS: u32 = 60;
+
+/// The longest wait that can be set.
+pub const DELAY_SECONDS_MAX: u32 = 3_600;
+
+/// A replica that has run for this long did not fail at its start, so the failures before it no longer count.
+pub const STEADY_AFTER: Duration = Duration::from_mins(1);
+
+/// The wait before a restart. It doubles with each failure in a row.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RestartBackoff {
+    /// The first wait. By default the first restart is immediate, and the second waits 1 s.
+    pub delay_seconds: Option<u32>,
+    /// The longest wait.
+    pub delay_max_seconds: Option<u32>,
+}
+
+impl RestartBackoff {
+    /// Refuses waits that are too long, or that contradict each other.
+    ///
+    /// # Errors
+    /// What is wrong, and how to set it instead.
+    pub fn check(&self, name: &Name) -> Result<(), Refusal> {
+        let invalid = |what: String, hint: String| Err(Refusal::new(code::WORKLOAD_INVALID, what, hint));
+        for (value, flag) in [(self.delay_seconds, "--restart-delay"), (self.delay_max_seconds, "--restart-delay-max")]
+        {
+            if let Some(value) = value.filter(|value| !(1..=DELAY_SECONDS_MAX).contains(value)) {
+                let hint = format!("Choose from 1 to {DELAY_SECONDS_MAX} seconds: {flag} 10");
+                return invalid(format!("{name} cannot wait {value} s before a restart"), hint);
+            }
+        }
+        match (self.delay_seconds, self.delay_max_seconds) {
+            (Some(first), Some(longest)) if first > longest => invalid(
+                format!("the first restart delay of {name}, {first} s, is more than its longest, {longest} s"),
+                format!("Raise the longest delay: --restart-delay-max {first}"),
+            ),
+            _ => Ok(()),
+        }
+    }
+
+    /// The wait after so many replicas in a row have failed soon after their start; zero of them if the last one was
+    /// steady.
+    #[must_use]
+    pub fn wait(&self, failures: u32) -> Duration {
+        let (first, doublings) = match self.delay_seconds {
+            Some(first) => (first, failures.saturating_sub(1)),
+            None if failures < 2 => return Duration::ZERO,
+            None => (1, failures - 2),
+        };
+        let longest = self.delay_max_seconds.unwrap_or_else(|| DELAY_MAX_SECONDS.max(first));
+        Duration::from_secs(first.saturating_mul(2_u32.saturating_pow(doublings)).min(longest).into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_wait_doubles_from_the_first_to_the_longest() {
+        for (delay_seconds, delay_max_seconds, expected) in [
+            (None, None, [0, 0, 1, 2, 4, 60]),
+            (None, Some(3), [0, 0, 1, 2, 3, 3]),
+            (Some(5), None, [5, 5, 10, 20, 40, 60]),
+            (Some(5), Some(5), [5; 6]),
+            (Some(90), None, [90; 6]),
+        ] {
+            let backoff = RestartBackoff { delay_seconds, delay_max_seconds };
+            assert_eq!([0, 1, 2, 3, 4, u32::MAX].map(|failures| backoff.wait(failures).as_secs()), expected);
+            assert!(backoff.check(&"api".parse().unwrap()).is_ok());
+        }
+    }
+
+    #[test]
+    fn waits_that_cannot_be_kept_are_refused() {
+        for (delay_seconds, delay_max_seconds) in [(Some(0), None), (None, Some(3_601)), (Some(10), Some(5))] {
+            let refusal = RestartBackoff { delay_seconds, delay_max_seconds }.check(&"api".parse().unwrap());
+            assert_eq!(refusal.unwrap_err().code, code::WORKLOAD_INVALID);
+        }
+    }
+}
