@@ -33,8 +33,8 @@ use postroad_cluster::{
         view::{HealthReport, HealthView, ProbeError, ProbeFigures, ProbeReport, ProbeStep, Target},
     },
     id::{
-        Challenge, ChannelToken, CircuitId, Generation, LaneToken, LinkId, Name, NodeId, Role, TokenId, TunnelId,
-        Version,
+        Challenge, ChannelToken, CircuitId, Generation, LaneToken, LinkId, Name, NodeId, Role, SecretKeyBytes,
+        SecretKeyId, TokenId, TunnelId, Version,
     },
     media::{
         self,
@@ -63,7 +63,8 @@ use postroad_cluster::{
     vote::Verdict,
     workload::{
         WorkloadAction,
-        change::{Change, ReplicaOrder, Step},
+        change::{Change, ReplicaOrder, RolloutStep, Step},
+        condition::ReplicaFailure,
         ingress::{HttpAddress, RoutesView},
         lease::{
             self, Answer, Ask, Ended, Epoch, LeasePolicy, Reply, Terms, VoterId, VoterView, Wanted, voter::VoteRecord,
@@ -72,6 +73,9 @@ use postroad_cluster::{
         record::{
             FailoverSpeed, Limits, PlacementRecord, ProgramSpec, Stopped, WorkloadRecord, WorkloadRecords, WorkloadSpec,
         },
+        revision::History,
+        rollout::{Failure, FailureKind, Rollout, RolloutState},
+        secret::{Ciphertext, Sealed, SecretAction},
         view::{
             ClosedIngress, PlacementReport, PlacementView, ReplicaReport, ReplicaUsage, ReplicaView, RunningReport,
             TargetsView, VoteReport, WorkloadItem, WorkloadReport, WorkloadView,
@@ -319,6 +323,7 @@ fn workloads(golden: &mut Golden) {
         command: vec!["/srv/api".to_owned(), "--port".to_owned()],
         environment: BTreeMap::from([("HOME".to_owned(), "/srv".to_owned())]),
         limits: Limits { memory_bytes: Some(1 << 30), cpu_percent: Some(150), tasks: None },
+        ..ProgramSpec::default()
     };
     let spec = WorkloadSpec {
         program: program.clone(),
@@ -326,9 +331,7 @@ fn workloads(golden: &mut Golden) {
         failover: FailoverSpeed::Slow,
         port: Some(8_080),
         consumers: BTreeMap::from([(NodeId(300), "127.0.0.1:9000".to_owned())]),
-        policy: Policy::default(),
-        health: None,
-        stop_timeout_seconds: None,
+        ..WorkloadSpec::default()
     };
     let order = |order| WorkloadAction::Order { name: name("api"), order };
     let steps = [
@@ -369,15 +372,19 @@ fn workloads(golden: &mut Golden) {
         former_voters: [1, 2].map(VoterId).into(),
         stopped: Some(Stopped { at, last: Some(NodeId(3)) }),
         placements: BTreeMap::new(),
+        history: History::default(),
+        reloaded: Version(0),
     };
+    rollouts(golden, record.clone());
+    secrets(golden);
     checked_replicas(golden, record.clone());
     several_replicas(golden, record.clone());
     golden.check(
         "workload.records",
-        &WorkloadRecords { workloads: BTreeMap::from([(name("api"), record)]), drained: BTreeSet::new() },
+        &WorkloadRecords { workloads: BTreeMap::from([(name("api"), record)]), ..Default::default() },
     );
     golden.check("workload.records.drained", &WorkloadRecords { drained: [NodeId(3)].into(), ..Default::default() });
-    let replica = Some(ReplicaView { version: Version(8), program, stop_timeout_seconds: None });
+    let replica = Some(ReplicaView { version: Version(8), program, ..ReplicaView::default() });
     let item = WorkloadItem { lease: lease_policy(), replica };
     let view = WorkloadView { workloads: BTreeMap::from([(name("api"), item)]), ..WorkloadView::default() };
     golden.check("workload.view", &view);
@@ -423,10 +430,11 @@ fn several_replicas(golden: &mut Golden, mut record: WorkloadRecord) {
     golden.check("workload.policy.available", &Policy::AVAILABLE);
     golden.check("workload.policy.surge", &Policy { max_surge: 2, ..policy });
     record.spec.policy = policy;
-    record.placements = [(NodeId(3), PlacementRecord { replica_version: Version(8), is_leaving: true })].into();
+    record.placements =
+        [(NodeId(3), PlacementRecord { replica_version: Version(8), is_leaving: true, revision: 0 })].into();
     let placement = PlacementView {
         revision: 9,
-        replica: ReplicaView { version: Version(8), program: record.spec.program.clone(), stop_timeout_seconds: None },
+        replica: ReplicaView { version: Version(8), program: record.spec.program.clone(), ..ReplicaView::default() },
         oldest: Version(7),
         is_wanted: true,
         port: Some(8_080),
@@ -434,7 +442,7 @@ fn several_replicas(golden: &mut Golden, mut record: WorkloadRecord) {
     };
     golden.check(
         "workload.records.placed",
-        &WorkloadRecords { workloads: [(name("api"), record)].into(), drained: BTreeSet::new() },
+        &WorkloadRecords { workloads: [(name("api"), record)].into(), ..Default::default() },
     );
     let placements = [(name("api"), placement)].into();
     golden.check("workload.view.placed", &WorkloadView { placements, ..WorkloadView::default() });
@@ -455,6 +463,61 @@ fn several_replicas(golden: &mut Golden, mut record: WorkloadRecord) {
     golden.check("workload.report.closed", &WorkloadReport { closed, ..WorkloadReport::default() });
 }
 
+/// A workload that has been rolled back, from one that has no history.
+fn rollouts(golden: &mut Golden, mut record: WorkloadRecord) {
+    let (node, at, reason) = (NodeId(3), record.made, "exit status 1".to_owned());
+    let output = vec!["panic".to_owned()];
+    let failure = Box::new(ReplicaFailure { version: Version(8), at, reason: reason.clone(), output, count: 1 });
+    let steps = [
+        RolloutStep::Proven(2),
+        RolloutStep::ReplicaFailed { node, failure },
+        RolloutStep::NodeLost(node),
+        RolloutStep::Stalled { node: None, reason: reason.clone() },
+        RolloutStep::Finished,
+    ];
+    let step = |(at, step)| (name(&format!("api-{at}")), Step { revision: 9, change: Change::Rollout(step) });
+    let actions = [
+        ("plan.rollout", WorkloadAction::Plan { steps: steps.into_iter().enumerate().map(step).collect() }),
+        ("rollback", WorkloadAction::Rollback { name: name("api"), revision: 1 }),
+        ("reload", WorkloadAction::Order { name: name("api"), order: ReplicaOrder::Reload }),
+    ];
+    for (text, action) in actions {
+        golden.check_since(Level(2), &format!("command.workload.{text}"), &command(Action::Capability(action.into())));
+    }
+    record.history = record.history().into_owned();
+    record.history.rollouts.push(Rollout {
+        entry: Version(8),
+        began: at,
+        revision: 2,
+        fallback: Some(1),
+        is_manual_rollback: false,
+        state: RolloutState::RolledBack,
+        since: at,
+        rollback_began: Some(at),
+        failures: vec![Failure { kind: FailureKind::Replica, node: Some(node), at, reason }],
+        rollback_failures: Vec::new(),
+        output: "panic".to_owned(),
+        is_dismissed: true,
+    });
+    let records = WorkloadRecords { workloads: [(name("api"), record)].into(), ..WorkloadRecords::default() };
+    golden.check_since(Level(2), "workload.records.history", &records);
+}
+
+fn secrets(golden: &mut Golden) {
+    let (id, key) = (SecretKeyId(7), SecretKeyBytes([9; 32]));
+    let sealed = Sealed { key: id, ciphertext: Ciphertext(vec![1, 2]) };
+    for (text, action) in [
+        ("set", SecretAction::Set { name: name("token"), sealed, is_text: true }),
+        ("remove", SecretAction::Remove { name: name("token") }),
+    ] {
+        let action = Action::Capability(WorkloadAction::Secret(action).into());
+        golden.check_since(Level(2), &format!("command.secret.{text}"), &command(action));
+    }
+    golden.check_since(Level(2), "control.request.secret_keys", &ControlRequest::SecretKeys { ids: [id].into() });
+    golden.check_since(Level(2), "control.request.secret_key_store", &ControlRequest::SecretKeyStore { id, key });
+    golden.check_since(Level(2), "control.response.secret_keys", &ControlResponse::SecretKeys([(id, key)].into()));
+}
+
 /// A workload that has a health check, from one that has none.
 fn checked_replicas(golden: &mut Golden, mut record: WorkloadRecord) {
     record.spec.health = Some("/up".to_owned());
@@ -464,7 +527,7 @@ fn checked_replicas(golden: &mut Golden, mut record: WorkloadRecord) {
     golden.check("workload.view.checks", &WorkloadView { checks, ..WorkloadView::default() });
     golden.check("workload.report.unready", &WorkloadReport { unready: [name("api")].into(), ..Default::default() });
     let workloads = [(name("api"), record)].into();
-    golden.check("workload.records.checked", &WorkloadRecords { workloads, drained: BTreeSet::new() });
+    golden.check("workload.records.checked", &WorkloadRecords { workloads, ..Default::default() });
 }
 
 fn leases(golden: &mut Golden) {
