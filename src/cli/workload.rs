@@ -1,32 +1,40 @@
 //! `postroad workload`: programs that the cluster keeps running.
 
+mod change;
 mod check;
 pub(super) mod drain;
 mod explain;
 mod file;
 mod flags;
+mod follow;
+mod history;
 mod logs;
 mod mcp;
+mod request;
+mod settings;
 mod text;
 mod undo;
 mod wait;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use axum::http::Method;
 use clap::{Args, Subcommand};
-use postroad_actors::workload::status::{ReplicaStatus, WorkloadState, WorkloadStatus};
-use postroad_admin::api::types::{Workload, WorkloadAdd, WorkloadOrder, WorkloadPage, WorkloadSet, WorkloadSpec};
-use postroad_cluster::{id::Name, workload::policy::Policy};
-use postroad_host::output::{errors::Failure, progress::ProgressOutput, result::Output};
+use postroad_actors::workload::status::{WorkloadState, WorkloadStatus};
+use postroad_admin::api::types::{Workload, WorkloadOrder, WorkloadPage};
+use postroad_cluster::id::Name;
+use postroad_host::output::{errors::Failure, result::Output};
 use serde_json::json;
 
 pub use self::file::SCHEMA;
+pub(super) use self::follow::{Following, follow_all};
 use self::{
     flags::{Flags, Removals},
-    wait::wait,
+    follow::Follower,
+    request::{at, present},
+    wait::{is_replaced, runs, wait},
 };
-use super::{Context, confirm, confirm_by, read, read_to_change};
+use super::{Context, confirm, read};
 
 /// Run programs that restart on another node when their node fails
 #[derive(Debug, Args)]
@@ -53,24 +61,25 @@ enum Verb {
         workload: Name,
         #[command(flatten)]
         flags: Flags,
+        /// Return once the cluster has accepted the workload, without waiting until it runs
+        #[arg(long)]
+        detach: bool,
     },
     /// Change a workload; values that you do not give stay as they are
     #[command(after_help = "Example: postroad workload set api --run \"/srv/api --port 9090\"\n\n\
-                            Replicas restart if the program changes. An empty value removes a limit, as in --memory=")]
+                            A change of the program or its health check is a rollout. One replica proves the new \
+                            revision first, and a revision that fails is rolled back. The exit status is 0 only if \
+                            the revision is proven and runs everywhere. An empty value removes a setting, as in \
+                            --memory=")]
     Set {
         /// The workload's name
         workload: Name,
         #[command(flatten)]
         flags: Flags,
-        /// Take this node off the workload's list of nodes; can be repeated
-        #[arg(long, value_name = "NODE")]
-        off: Vec<String>,
-        /// Remove this environment variable; can be repeated
-        #[arg(long, value_name = "NAME")]
-        no_env: Vec<String>,
-        /// Stop accepting connections for the workload on this node; can be repeated
-        #[arg(long, value_name = "NODE")]
-        no_from: Vec<String>,
+        #[command(flatten)]
+        removals: Removals,
+        #[command(flatten)]
+        following: Following,
     },
     /// Create or update a workload from a file, after showing the changes
     #[command(after_help = "Example: postroad workload apply api.toml\n\n\
@@ -81,6 +90,45 @@ enum Verb {
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
+        #[command(flatten)]
+        following: Following,
+    },
+    /// Follow a workload's latest rollout to its end
+    #[command(after_help = "Example: postroad workload wait api --timeout 600\n\n\
+                            The exit status is that of the command that began the rollout: 0 only if the revision is \
+                            proven and runs everywhere. This command works on any node.")]
+    Wait {
+        /// The workload's name
+        workload: Name,
+        /// Stop following the rollout after this many seconds, with exit status 5 [default: follow it to its end]
+        #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
+        timeout: Option<u32>,
+    },
+    /// List a workload's revisions and rollouts, with the last output of failed replicas
+    #[command(after_help = "Example: postroad workload history api")]
+    History {
+        /// The workload's name
+        workload: Name,
+    },
+    /// Return a workload to an earlier revision
+    #[command(after_help = "Example: postroad workload rollback api 3\n\n\
+                            After an automatic rollback, this command does not go back further unless you name an \
+                            earlier revision. It then only accepts the failure, which ends its alert.")]
+    Rollback {
+        /// The workload's name
+        workload: Name,
+        /// The revision's number, as workload history shows it [default: the proven one before the current one]
+        revision: Option<u32>,
+        #[command(flatten)]
+        following: Following,
+    },
+    /// Send the reload signal to every replica, which keeps running
+    #[command(after_help = "Example: postroad workload reload web\n\n\
+                            The workload needs a --reload-signal. A reload is no rollout: all replicas get the signal \
+                            at once, and nothing is rolled back.")]
+    Reload {
+        /// The workload's name
+        workload: Name,
     },
     /// Print an example file for apply, with every key explained
     #[command(after_help = "Example: postroad workload example > api.toml")]
@@ -115,7 +163,7 @@ enum Verb {
     },
     /// Stop a workload wherever it runs, until it is started again
     #[command(after_help = "Example: postroad workload stop api\n\n\
-                            A replica gets SIGTERM, and is killed after the workload's --stop-timeout.")]
+                            A replica gets its --stop-signal, and is killed after the workload's --stop-timeout.")]
     Stop {
         /// The workload's name
         workload: Name,
@@ -186,11 +234,17 @@ impl Command {
     /// Why it was not done.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         match &self.verb {
-            Verb::Add { workload, flags } => add(context, workload, flags),
-            Verb::Set { workload, flags, off, no_env, no_from } => {
-                set(context, workload, flags, &Removals { off, no_env, no_from })
+            Verb::Add { workload, flags, detach } => change::add(context, workload, flags, *detach),
+            Verb::Set { workload, flags, removals, following } => {
+                change::set(context, workload, flags, removals, following)
             }
-            Verb::Apply { file, yes } => apply(context, file, *yes),
+            Verb::Apply { file, yes, following } => change::apply(context, file, *yes, following),
+            Verb::Wait { workload, timeout } => change::await_rollout(context, workload, *timeout),
+            Verb::History { workload } => history(context, workload),
+            Verb::Rollback { workload, revision, following } => {
+                change::rollback(context, workload, *revision, following)
+            }
+            Verb::Reload { workload } => order(context, workload, &WorkloadOrder::Reload),
             Verb::Example => {
                 Ok(Output::new(json!({ "example": file::SCHEMA.example() }), file::SCHEMA.example().trim_end()))
             }
@@ -204,137 +258,10 @@ impl Command {
             Verb::Restart { workload } => order(context, workload, &WorkloadOrder::Restart),
             Verb::Retry { workload } => order(context, workload, &WorkloadOrder::Retry),
             Verb::Move { workload, to } => order(context, workload, &WorkloadOrder::Move { to: to.clone() }),
-            Verb::Disable { workload, on, yes } => disable(context, workload, on.as_deref(), *yes),
+            Verb::Disable { workload, on, yes } => change::disable(context, workload, on.as_deref(), *yes),
             Verb::Logs(logs) => logs.run(context),
             Verb::Remove { workload, yes, force } => remove(context, workload, *yes, *force),
         }
-    }
-}
-
-fn at(workload: &Name) -> String {
-    format!("/api/workloads/{workload}")
-}
-
-/// The workload as it is, which every node can tell.
-fn present(context: &Context, workload: &Name) -> Result<Output, Failure> {
-    context.ask(Method::GET, &format!("/api/console/workloads/{workload}"), None)
-}
-
-fn runs(status: &WorkloadStatus) -> bool {
-    status.is_settled()
-}
-
-/// Whether it runs as it should, and the replicas that are not wanted any more have stopped.
-fn has_moved(status: &WorkloadStatus) -> bool {
-    runs(status) && !status.replicas.iter().any(ReplicaStatus::is_stopping)
-}
-
-/// Whether every replica has begun after the change.
-fn is_replaced(before: Option<&WorkloadStatus>, status: &WorkloadStatus) -> bool {
-    let old = |epoch| before.is_some_and(|before| before.replicas.iter().any(|replica| replica.epoch == epoch));
-    runs(status) && !status.replicas.iter().any(|replica| replica.is_old || old(replica.epoch))
-}
-
-fn add(context: &Context, name: &Name, flags: &Flags) -> Result<Output, Failure> {
-    let mut spec = WorkloadSpec::default();
-    flags.apply(&mut spec);
-    if spec.program.command.is_empty() {
-        return Err(Failure::usage(format!("{name} has no program to run")).hint(format!(
-            "Name the program: postroad workload add {name} --run \"/srv/{name} --port 8080\" --on any"
-        )));
-    }
-    if flags.on.is_empty() {
-        return Err(Failure::usage(format!("{name} has no node that may run it")).hint(
-            "Name the nodes in order of preference: --on NODE --on NODE; or allow every node that runs workloads: \
-             --on any",
-        ));
-    }
-    add_as(context, name, spec)
-}
-
-fn add_as(context: &Context, name: &Name, spec: WorkloadSpec) -> Result<Output, Failure> {
-    let wanted = WorkloadAdd { name: name.to_string(), spec };
-    context.ask(Method::POST, "/api/workloads", Some(&json!(wanted)))?;
-    let output = wait(context, name, None, runs)?;
-    let undo = format!("To undo: postroad workload stop {name} && postroad workload remove {name} --yes");
-    Ok(Output { human: format!("{}\n{undo}", output.human), ..output })
-}
-
-fn set(context: &Context, name: &Name, flags: &Flags, removals: &Removals<'_>) -> Result<Output, Failure> {
-    let before: Workload = read_to_change::<_, WorkloadSpec>(&present(context, name)?)?;
-    let mut spec = before.spec.clone();
-    flags.apply(&mut spec);
-    removals.apply(name, &mut spec)?;
-    set_to(context, name, &before, spec)
-}
-
-fn set_to(context: &Context, name: &Name, before: &Workload, spec: WorkloadSpec) -> Result<Output, Failure> {
-    let runs_other = spec.program != before.spec.program || spec.health != before.spec.health;
-    let kind = |spec: &WorkloadSpec| (spec.policy.replicas, spec.policy.available_mode);
-    let moves = spec.on != before.spec.on || kind(&spec) != kind(&before.spec);
-    let undo = undo::command(name, &before.spec, &spec);
-    let wanted = WorkloadSet { spec, changed: before.changed };
-    let mut output = context.ask(Method::POST, &at(name), Some(&json!(wanted)))?;
-    let status = before.status.as_ref();
-    let is_wanted = |status: &WorkloadStatus| !matches!(status.state, WorkloadState::Stopping | WorkloadState::Stopped);
-    if (runs_other || moves) && status.is_some_and(is_wanted) {
-        output = wait(context, name, status, |now| if runs_other { is_replaced(status, now) } else { has_moved(now) })?;
-    } else {
-        output.human = text::state(&read(&output)?);
-    }
-    if let Some(undo) = undo {
-        output.human = format!("{}\nTo undo: {undo}", output.human);
-    }
-    Ok(output)
-}
-
-/// Takes everything from a workload that could move or stop its replica on one node (AV-63).
-fn disable(context: &Context, name: &Name, on: Option<&str>, yes: bool) -> Result<Output, Failure> {
-    let before: Workload = read_to_change::<_, WorkloadSpec>(&present(context, name)?)?;
-    let replicas = before.status.iter().flat_map(WorkloadStatus::serving);
-    let running: Vec<&str> = replicas.map(|replica| replica.node.as_str()).collect();
-    let preferred = before.spec.on.iter().map(String::as_str).find(|node| running.contains(node));
-    let Some(survivor) = on.or(preferred).or(running.first().copied()).map(str::to_owned) else {
-        return Err(Failure::usage(format!("{name} is not running, so there is no node to keep it on"))
-            .hint(format!("Name the node: postroad workload disable {name} --on NODE")));
-    };
-    if let Some(status) = &before.status {
-        let known = status.candidates.iter().find(|candidate| candidate.node == survivor);
-        let obstacle = known.map_or(Some("that node is not on the workload's list"), |known| known.obstacle.as_deref());
-        if let Some(obstacle) = obstacle {
-            return Err(Failure::refused(
-                "AVAILABILITY_NODE_UNFIT",
-                format!("{survivor} cannot run {name}: {obstacle}"),
-            )
-            .hint(format!("See which nodes can: postroad workload show {name}")));
-        }
-    }
-    confirm_by(name.as_str(), yes, &format!("workload {name} stays on {survivor}, and stops if that node fails"))?;
-    let policy = Policy { drain_seconds: before.spec.policy.drain_seconds, ..Policy::AVAILABLE };
-    set_to(context, name, &before, WorkloadSpec { on: vec![survivor], policy, ..before.spec.clone() })
-}
-
-fn apply(context: &Context, path: &Path, yes: bool) -> Result<Output, Failure> {
-    let (name, flags) = file::read(path)?;
-    let mut spec = WorkloadSpec::default();
-    flags.apply(&mut spec);
-    let before: Option<Workload> = match present(context, &name) {
-        Ok(output) => Some(read_to_change::<_, WorkloadSpec>(&output)?),
-        Err(failure) if failure.code == "WORKLOAD_UNKNOWN" => None,
-        Err(failure) => return Err(failure),
-    };
-    if let Some(before) = before.as_ref().filter(|before| before.spec == spec) {
-        let human = format!("nothing to change: {}", text::state(before));
-        return Ok(Output::new(json!(before), human));
-    }
-    let what = if before.is_some() { "changes" } else { "is added" };
-    let changes = text::changes(before.as_ref().map(|before| &before.spec), &spec);
-    let progress = ProgressOutput::new(context.style, context.global.json);
-    progress.line(format!("workload {name} {what}:\n{changes}"));
-    confirm(yes, &format!("workload {name} {what}"))?;
-    match before {
-        Some(before) => set_to(context, &name, &before, spec),
-        None => add_as(context, &name, spec),
     }
 }
 
@@ -351,14 +278,29 @@ fn show(context: &Context, name: &Name) -> Result<Output, Failure> {
     Ok(output)
 }
 
+fn history(context: &Context, name: &Name) -> Result<Output, Failure> {
+    let mut output = request::history(context, name)?;
+    output.human = history::show(&read(&output)?, context.style);
+    Ok(output)
+}
+
 fn order(context: &Context, name: &Name, order: &WorkloadOrder) -> Result<Output, Failure> {
     let before: Workload = read(&present(context, name)?)?;
-    context.ask(Method::POST, &format!("{}/order", at(name)), Some(&json!(order)))?;
-    let before = before.status.as_ref();
+    let answer = context.ask(Method::POST, &format!("{}/order", at(name)), Some(&json!(order)))?;
+    let entry = read::<Workload>(&answer)?.entry.unwrap_or_default();
+    let queued = match order {
+        WorkloadOrder::Restart => Follower::new(context, &Following::default()).await_turn(answer)?,
+        _ => None,
+    };
+    let before = queued.as_ref().or(before.status.as_ref());
     let mut output = wait(context, name, before, |status| match order {
         WorkloadOrder::Start | WorkloadOrder::Retry => runs(status),
         WorkloadOrder::Stop => status.state == WorkloadState::Stopped,
         WorkloadOrder::Restart => is_replaced(before, status),
+        WorkloadOrder::Reload => {
+            let mut staying = status.replicas.iter().filter(|replica| !replica.is_stopping()).peekable();
+            staying.peek().is_some() && staying.all(|replica| replica.reloaded >= entry)
+        }
         WorkloadOrder::Move { to } => runs(status) && status.replicas.iter().all(|replica| replica.node == *to),
     })?;
     match (order, output.exit) {
@@ -369,6 +311,11 @@ fn order(context: &Context, name: &Name, order: &WorkloadOrder) -> Result<Output
             let back = before.and_then(|before| before.replicas.first());
             let undo = back.map(|replica| format!("\nTo undo: postroad workload move {name} {}", replica.node));
             output.human.extend(undo);
+        }
+        (WorkloadOrder::Reload, None) => {
+            let status = read::<Workload>(&output)?.status;
+            output.warnings.extend(status.iter().flat_map(wait::unreached));
+            output.human = format!("{}\nIts replicas got the reload signal", output.human);
         }
         _ => {}
     }

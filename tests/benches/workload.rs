@@ -1,7 +1,12 @@
 //! How long the clients of a workload wait when the node that runs it dies, and when only the program does.
+//! It also measures what bad and good updates cost them.
 //!
-//! `cargo bench --bench workload` takes some ten minutes; `-- quick` one. Goals: 9 s and 1 s.
+//! `cargo bench --bench workload` takes some fifteen minutes. `-- quick` has a few kills and takes one minute, and
+//! `-- deploys` has only the updates and takes four. Goals: 9 s and 1 s, and a rollback within 5 s of the failed check.
 
+#[allow(dead_code, reason = "the tests need the rest")]
+#[path = "../support/deploys.rs"]
+mod deploys;
 #[allow(dead_code, reason = "the tests need the rest")]
 #[path = "../support/hosts.rs"]
 mod hosts;
@@ -70,8 +75,36 @@ fn report(what: &str, mut took: Vec<Duration>) {
     println!("{what}: {} times; median {:.2} s, 99 % {:.2} s, longest {:.2} s", took.len(), at(50), at(99), at(100));
 }
 
+/// Every kind of update at the default times, side by side.
+fn updates() {
+    let deploys = deploys::all("").expect("the hosts need networks of their own, and so the benchmark needs root");
+    let row = |cells: [&str; 7]| {
+        let [case, requests, lost, noticed, begun, recovered, all] = cells;
+        println!("{case:<25}{requests:>9}{lost:>6}{noticed:>17}{begun:>19}{recovered:>19}{all:>9}");
+    };
+    row(["update", "requests", "lost", "defect to check", "check to rollback", "check to recovery", "in all"]);
+    let seconds = |seconds: Option<f64>| seconds.map_or_else(|| "-".to_owned(), |seconds| format!("{seconds:.1} s"));
+    for deploy in &deploys {
+        let [noticed, begun, recovered] = [0, 1, 2].map(|at| seconds(deploy.seconds_of_rollback().map(|all| all[at])));
+        let (requests, lost) = (deploy.requests.to_string(), deploy.lost.len().to_string());
+        row([&deploy.case.to_string(), &requests, &lost, &noticed, &begun, &recovered, &seconds(deploy.seconds())]);
+    }
+    deploys.iter().for_each(deploys::Deploy::check);
+}
+
 fn main() {
-    let kills = if std::env::args().any(|word| word == "quick") { KILLS_QUICK } else { KILLS };
+    let is_named = |name: &str| std::env::args().any(|word| word == name);
+    if is_named("quick") {
+        accidents(KILLS_QUICK);
+    } else if !is_named("deploys") {
+        accidents(KILLS);
+    }
+    if is_named("deploys") || !is_named("quick") {
+        updates();
+    }
+}
+
+fn accidents(kills: usize) {
     let mut hosts = cluster(SERVER);
     join_relays(&mut hosts);
     let ([port, ingress], program) = ([free_port(), free_port()], hosts.path("api").display().to_string());

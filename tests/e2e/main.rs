@@ -8,6 +8,8 @@ mod support {
     pub(crate) mod balancer;
     pub(crate) mod browser;
     pub(crate) mod codes;
+    #[allow(dead_code, reason = "the release tests and the benchmark need the rest")]
+    pub(crate) mod deploys;
     pub(crate) mod echo;
     pub(crate) mod fleet;
     pub(crate) mod hosts;
@@ -50,6 +52,7 @@ mod contract;
 mod control_names;
 mod demo;
 mod demo_media;
+mod deploys;
 mod dns;
 mod getting_started;
 mod health;

@@ -51,7 +51,7 @@ fn a_workload_runs_on_one_node_whatever_happens() {
     let _turn = turn::shared();
     let mut hosts = cluster(PROGRAM);
     let program = hosts.path("api").display().to_string();
-    let add = format!("workload add api --run {program} --on fra-1 --on par-1 --env GREETING=hello");
+    let add = format!("workload add api --run {program} --on fra-1 --on par-1 --env GREETING=hello --prove-after 1");
     refused(hosts.say(0, "workload show api"), "WORKLOAD_UNKNOWN");
     let hint = refused(hosts.say(0, &add.replace(" --on fra-1 --on par-1", " --on any")), "AVAILABILITY_FEW_RELAYS");
     for (host, name) in NAMES.iter().enumerate().skip(1) {
@@ -215,7 +215,7 @@ fn several_replicas_share_the_work() {
     let described = |replicas: u32| {
         format!(
             "[workload]\nname = \"api\"\nrun = \"{program}\"\non = \"fra-1, par-1, ams-1\"\nreplicas = {replicas}\n\
-             port = 8080\n[environment]\nPORT = \"8080\"\n[from]\nams-1 = \"127.0.0.1:9000\"\n"
+             port = 8080\nprove_after_seconds = 1\n[environment]\nPORT = \"8080\"\n[from]\nams-1 = \"127.0.0.1:9000\"\n"
         )
     };
     let apply = format!("workload apply {} --yes", file.display());

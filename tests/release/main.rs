@@ -5,6 +5,7 @@
 #[path = "../support"]
 mod support {
     pub(crate) mod balancer;
+    pub(crate) mod deploys;
     pub(crate) mod hosts;
     pub(crate) mod mariadb;
     pub(crate) mod mysql_node;
@@ -26,6 +27,7 @@ mod balancer_patroni;
 mod behind;
 mod clients;
 mod commands;
+mod deploys;
 mod fleet;
 mod keepers;
 mod outage;

@@ -86,6 +86,8 @@ fn raise_level(mut fleet: Fleet) {
     let raised = fleet.hosts.until(0, RAISE, |_| true);
     assert!(raised["before"].as_u64() < raised["level"].as_u64(), "{raised}");
     fleet.assert_serves();
+    // From this level on, an update waits until its revision is proven.
+    fleet.hosts.until(0, "workload set api --prove-after 1", |_| true);
     fleet.change_everything(1);
     assert!(flow.echoes());
     let list = fleet.hosts.say(2, "node list").done();

@@ -56,6 +56,26 @@ impl CommandOutput {
     }
 }
 
+/// A command that has not ended yet.
+pub(crate) struct RunningCommand {
+    child: Child,
+    errors: tempfile::NamedTempFile,
+}
+
+impl RunningCommand {
+    /// What it has written to standard error so far.
+    pub(crate) fn progress(&self) -> String {
+        fs::read_to_string(self.errors.path()).unwrap()
+    }
+
+    pub(crate) fn end(self) -> CommandOutput {
+        let output = self.child.wait_with_output().unwrap();
+        let text = fs::read_to_string(self.errors.path()).unwrap() + &String::from_utf8_lossy(&output.stdout);
+        let json = serde_json::from_slice(&output.stdout).unwrap_or(Value::Null);
+        CommandOutput { exit: output.status.code().unwrap_or(-1), json, text }
+    }
+}
+
 impl Hosts {
     pub(crate) fn new(count: usize) -> Self {
         let ports = free_ports(count);
@@ -124,6 +144,15 @@ impl Hosts {
         let text = String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned();
         let json = serde_json::from_slice(&output.stdout).unwrap_or(Value::Null);
         CommandOutput { exit: output.status.code().unwrap_or(-1), json, text }
+    }
+
+    /// Starts a command on a host, and does not wait for it. The line must make it end, as by `--timeout`.
+    pub(crate) fn begin(&self, host: usize, line: &str) -> RunningCommand {
+        let arguments: Vec<&str> = ["--json"].into_iter().chain(line.split_whitespace()).collect();
+        let errors = tempfile::NamedTempFile::new().unwrap();
+        let mut command = self.command(host, &arguments);
+        let child = command.stdout(Stdio::piped()).stderr(errors.reopen().unwrap()).spawn().unwrap();
+        RunningCommand { child, errors }
     }
 
     /// Repeats the command until it answers and its output satisfies `wanted`. A status of a cluster with a problem is

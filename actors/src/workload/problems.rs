@@ -1,20 +1,35 @@
 //! Problems of workloads.
 
-use postroad_cluster::printable::some;
+use postroad_cluster::{printable::some, workload::rollout::RolloutState};
 use postroad_core::time::WallTime;
 
 use super::status::{WorkloadState, WorkloadStatus};
-use crate::problem::{Kind, ProblemCollector, Severity, lasting};
+use crate::problem::{Kind, ProblemCollector, Severity, at_once, lasting};
 
 pub(super) fn find(workloads: &[WorkloadStatus], now: WallTime, collector: &mut ProblemCollector<'_>) {
     for workload in workloads {
-        if let Some((kind, message, hint)) = problem(workload, now) {
+        for (kind, message, hint) in [problem(workload, now), failed_rollout(workload)].into_iter().flatten() {
             collector.add(kind, format!("workload {}", workload.name), message, hint);
         }
     }
 }
 
-/// The worst problem of a workload, with what was found and what to do.
+/// A failed rollout stays a problem after its rollback, because the operator may believe that the new version runs.
+fn failed_rollout(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
+    let rollout = workload.failed_rollout().filter(|_| workload.state != WorkloadState::Stopped)?;
+    let (name, target) = (&workload.name, rollout.target());
+    let message = format!("a rollout of workload {name} has failed: {}", rollout.summary());
+    let end = if matches!(rollout.state, RolloutState::RollingBack | RolloutState::RolledBack) {
+        format!("roll out a fix, or stay with revision {target}: postroad workload rollback {name} {target}")
+    } else {
+        "fix the cause on its nodes, or roll out a fix".to_owned()
+    };
+    let hint = format!("See the failed replica's output: postroad workload history {name}; then {end}");
+    let began = rollout.rollback_began.filter(|_| !rollout.is_manual_rollback).unwrap_or(rollout.since);
+    Some((at_once(Severity::Degraded, "WORKLOAD_ROLLOUT_FAILED").since(began), message, hint))
+}
+
+/// The worst other problem of a workload, with what was found and what to do.
 fn problem(workload: &WorkloadStatus, now: WallTime) -> Option<(Kind, String, String)> {
     let (name, reason) = (&workload.name, workload.reason.clone().unwrap_or_default());
     let look = format!("See its nodes, and why each does not run it: postroad workload show {name}");

@@ -10,22 +10,25 @@ use postroad_cluster::{
         limits::END_BYTES_MAX,
         planner::{Agreed, Planner},
         record::{FailoverSpeed, WorkloadRecord},
-        view::{ReplicaReport, ReplicaUsage, RunningReport, VoteReport},
+        view::{ReplicaReport, VoteReport},
     },
 };
 use postroad_core::time::WallTime;
 use serde::{Deserialize, Serialize};
 
+pub use self::{
+    replica::ReplicaStatus,
+    rollout::{RolloutError, RolloutStatus},
+};
 use crate::component::StatusInput;
 
 mod loss;
 mod reason;
+mod replica;
+mod rollout;
 
 /// A replica that is replaced by another one is back within this.
 const REPLACED_WITHIN: Duration = Duration::from_mins(1);
-
-/// Why a replica that is not wanted gets no connections.
-const ABOUT_TO_STOP: &str = "it is about to stop";
 
 /// Why a removed node can take nothing over.
 const REMOVED: &str =
@@ -71,6 +74,15 @@ pub struct WorkloadStatus {
     /// The nodes whose hosts would take along the majority that a takeover needs, each with what would be left.
     #[serde(default)]
     pub single_points: Vec<(String, String)>,
+    /// The revision that its specification describes. Nodes of earlier releases name none.
+    #[serde(default)]
+    pub revision: Option<u32>,
+    /// The latest rollout, whether it is under way or has ended.
+    #[serde(default)]
+    pub rollout: Option<RolloutStatus>,
+    /// Whether a restart waits for the end of that rollout.
+    #[serde(default)]
+    pub is_restart_queued: bool,
 }
 
 /// A replica that was told to stop, and had to be killed.
@@ -113,23 +125,6 @@ impl WorkloadState {
             Self::Unknown => "unknown",
         }
     }
-}
-
-/// A replica that runs.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReplicaStatus {
-    /// The name of its node.
-    pub node: String,
-    pub epoch: u64,
-    pub since: WallTime,
-    /// What its host cannot promise of it.
-    pub gap: Option<String>,
-    /// Why it gets no connections, if so.
-    pub obstacle: Option<String>,
-    /// Whether it runs what the workload did before, and is to be replaced.
-    pub is_old: bool,
-    /// What it uses of its host.
-    pub usage: ReplicaUsage,
 }
 
 /// A node that may run a workload.
@@ -176,16 +171,12 @@ struct View<'a> {
 
 impl View<'_> {
     fn workload(&self, name: &Name, record: &WorkloadRecord) -> WorkloadStatus {
-        let replicas = if record.has_lease() {
-            self.replica(name, record).into_iter().collect()
-        } else {
-            self.placed(name, record)
-        };
+        let history = record.history();
         let mut status = WorkloadStatus {
             name: name.clone(),
             state: WorkloadState::Unknown,
             reason: None,
-            replicas,
+            replicas: self.replicas(name, record),
             starting: self.starting(name, record),
             wanted: record.spec.policy.replicas,
             available_mode: record.spec.policy.available_mode,
@@ -198,6 +189,9 @@ impl View<'_> {
             ran_last: Vec::new(),
             unreached: self.unreached(record),
             single_points: self.single_points(record),
+            revision: Some(history.current),
+            rollout: history.rollout().map(|rollout| RolloutStatus::of(rollout, &|node| self.input.name(node))),
+            is_restart_queued: history.is_restart_queued,
         };
         if status.replicas.is_empty() {
             status.ran_last = self.ran_last(name, record);
@@ -255,20 +249,6 @@ impl View<'_> {
         self.input.reports.get(&node)?.workloads.replicas.get(name)
     }
 
-    /// The replica with the highest epoch. An older one is about to stop. Nodes that may not run it could claim
-    /// anything, unless the voters still support them.
-    fn replica(&self, name: &Name, record: &WorkloadRecord) -> Option<ReplicaStatus> {
-        let nodes = record.lease.candidates.iter().copied().chain(self.planner.holder(name, record));
-        let running = nodes.filter_map(|node| Some((node, self.report(name, node)?.running.as_ref()?)));
-        let (node, running) = running.max_by_key(|(_, running)| running.epoch)?;
-        let obstacle = if record.is_wanted() && !record.lease.admits(node) {
-            Some(ABOUT_TO_STOP.to_owned())
-        } else {
-            self.input.reports[&node].workloads.unready.contains(name).then(|| self.why_unready(name))
-        };
-        Some(ReplicaStatus { obstacle, ..self.running(name, node, running) })
-    }
-
     /// A node may have left the candidates by that very stop. What is older than the workload was of another one.
     fn killed(&self, name: &Name, record: &WorkloadRecord) -> Vec<KilledReplica> {
         let killed = self.input.reports.keys().filter_map(|node| {
@@ -283,41 +263,6 @@ impl View<'_> {
         let nodes: BTreeSet<NodeId> = record.placements.keys().copied().chain(last).collect();
         let members = nodes.into_iter().filter(|node| self.planner.agreed.nodes.contains_key(node));
         members.map(|node| self.input.name(node)).collect()
-    }
-
-    /// Why a replica that runs gets no connections. The path may have a typo, so it is named.
-    fn why_unready(&self, name: &Name) -> String {
-        let check = self.planner.agreed.workloads.get(name).and_then(|record| record.spec.health_check());
-        let request = check.map(|check| format!(", a GET of {} on port {}", check.path, check.port));
-        format!("it has not passed its health check{}", request.unwrap_or_default())
-    }
-
-    fn running(&self, name: &Name, node: NodeId, running: &RunningReport) -> ReplicaStatus {
-        let RunningReport { epoch, since, gap } = running.clone();
-        let usage = self.input.reports.get(&node).and_then(|report| report.workloads.usage.get(name));
-        let usage = usage.copied().unwrap_or_default();
-        ReplicaStatus { node: self.input.name(node), epoch: epoch.0, since, gap, obstacle: None, is_old: false, usage }
-    }
-
-    /// The replicas of a workload that has several.
-    fn placed(&self, name: &Name, record: &WorkloadRecord) -> Vec<ReplicaStatus> {
-        let placed = record.placements.iter().filter_map(|(node, placement)| {
-            let running = self.report(name, *node)?.running.as_ref()?;
-            // Without that report the node has not heard yet that its only replica is one of several now.
-            let Some(report) = self.input.reports[node].workloads.placements.get(name).copied() else {
-                return Some(self.running(name, *node, running));
-            };
-            let obstacle = match record.spec.port {
-                _ if report.serves => None,
-                _ if report.drains || placement.is_leaving => Some(ABOUT_TO_STOP.to_owned()),
-                _ if record.spec.health.is_some() => Some(self.why_unready(name)),
-                Some(port) => Some(format!("it accepts no connections on port {port} yet")),
-                None => Some("it is about to start".to_owned()),
-            };
-            let is_old = report.serves && !placement.is_leaving && report.version < record.replica_version;
-            Some(ReplicaStatus { obstacle, is_old, ..self.running(name, *node, running) })
-        });
-        placed.collect()
     }
 
     /// Only consumers can say so.
@@ -376,14 +321,6 @@ impl View<'_> {
     }
 }
 
-impl ReplicaStatus {
-    /// Whether it is being stopped, or is going to be.
-    #[must_use]
-    pub fn is_stopping(&self) -> bool {
-        self.obstacle.as_deref() == Some(ABOUT_TO_STOP)
-    }
-}
-
 impl VoterStatus {
     /// Whom it supports and for how long, or why it does not vote.
     #[must_use]
@@ -409,7 +346,7 @@ impl WorkloadStatus {
         self.voters.len() / 2 + 1
     }
 
-    /// The replicas that get connections.
+    /// The healthy replicas, which get connections.
     pub fn serving(&self) -> impl Iterator<Item = &ReplicaStatus> {
         self.replicas.iter().filter(|replica| replica.obstacle.is_none())
     }
@@ -427,6 +364,12 @@ impl WorkloadStatus {
     #[must_use]
     pub const fn needs_lease(&self) -> bool {
         self.wanted == 1 && !self.available_mode
+    }
+
+    /// Whether it is to run, as far as that is known.
+    #[must_use]
+    pub const fn is_wanted(&self) -> bool {
+        !matches!(self.state, WorkloadState::Stopping | WorkloadState::Stopped)
     }
 
     /// Whether it runs as it was asked to, with a lease or without.

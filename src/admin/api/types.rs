@@ -14,11 +14,14 @@ use postroad_trust::ControlKeys;
 use serde::{Deserialize, Serialize};
 
 pub use self::media::{MediaChange, MediaContent, MediaPublish, MediaVersion};
+pub use self::secret::{Secret, SecretChange, SecretList, SecretRollout, SecretSet};
 pub use self::workload::{
-    Workload, WorkloadAdd, WorkloadOrder, WorkloadOutput, WorkloadPage, WorkloadSet, WorkloadSpec,
+    Program, RolloutRecord, Workload, WorkloadAdd, WorkloadHistory, WorkloadOrder, WorkloadOutput, WorkloadPage,
+    WorkloadRevision, WorkloadRollback, WorkloadSet, WorkloadSpec,
 };
 
 mod media;
+mod secret;
 mod workload;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

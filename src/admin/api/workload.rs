@@ -1,14 +1,16 @@
 //! The handlers of `/api/workloads`: programs that the cluster keeps running, and where.
 
-use postroad_actors::workload::status::{WorkloadState, WorkloadStatus};
+use postroad_actors::workload::status::{RolloutStatus, WorkloadState, WorkloadStatus};
 use postroad_cluster::{
-    command::Action,
-    id::{Name, Version},
+    command::{Action, Outcome},
+    id::{Name, NodeId, Version},
+    refusal::{Refusal, code},
     state::ClusterState,
     workload::{
         WorkloadAction,
         change::ReplicaOrder,
         record::{WorkloadRecord, WorkloadSpec},
+        revision::Template,
     },
 };
 use postroad_host::output::errors::Failure;
@@ -17,7 +19,10 @@ use serde_json::json;
 use super::{
     ApiResult, ApiState, node_of,
     request::{ApiRequest, OpenTo, Route, data, delete, get, post},
-    types::{self, Workload, WorkloadAdd, WorkloadOrder, WorkloadOutput, WorkloadPage, WorkloadSet},
+    types::{
+        self, RolloutRecord, Workload, WorkloadAdd, WorkloadHistory, WorkloadOrder, WorkloadOutput, WorkloadPage,
+        WorkloadRevision, WorkloadRollback, WorkloadSet,
+    },
     unknown,
 };
 
@@ -26,6 +31,9 @@ pub(super) const ROUTES: &[Route] = &[
     post("workloads", &ApiState::workload_add),
     get("console/workloads/{name}", &ApiState::workload_show),
     get("console/workloads/{name}/output", &ApiState::workload_output).open_to(OpenTo::Operators),
+    get("console/rollouts/{name}", &ApiState::workload_history),
+    get("console/rollouts/{name}/output", &ApiState::workload_history_with_output).open_to(OpenTo::Operators),
+    post("workloads/{name}/rollback", &ApiState::workload_rollback),
     post("workloads/{name}", &ApiState::workload_set),
     delete("workloads/{name}", &ApiState::workload_remove),
     post("workloads/{name}/order", &ApiState::workload_order),
@@ -57,7 +65,65 @@ impl ApiState {
         if self.consensus().is_err() {
             return self.page_of_control(call).await;
         }
-        self.workload(&call.parameter).await
+        self.workload(&call.parameter, None).await
+    }
+
+    /// The history, with the output of failed replicas if this node may read it. The sender of a forwarded request may
+    /// be any member, so it gets none here.
+    async fn workload_history(&self, call: &ApiRequest) -> ApiResult {
+        if self.consensus().is_ok() {
+            return self.history(&call.parameter, !call.forwarded).await;
+        }
+        let address = format!("/api/console/rollouts/{}/output", call.parameter);
+        if !call.forwarded
+            && let Some(Ok(page)) = self.of_control(&address).await
+        {
+            return Ok(page);
+        }
+        self.page_of_control(call).await
+    }
+
+    async fn workload_history_with_output(&self, call: &ApiRequest) -> ApiResult {
+        self.history(&call.parameter, true).await
+    }
+
+    async fn history(&self, text: &str, has_output: bool) -> ApiResult {
+        let (state, warnings) = self.state().await?;
+        let (name, record) = find(&state, text)?;
+        let status = self.workload_status(name).await;
+        let (history, spec) = (record.history(), described(&state, &record.spec));
+        let revisions = history.revisions.iter().map(|revision| WorkloadRevision {
+            number: revision.number,
+            made: revision.made,
+            proven: revision.proven,
+            spec: spec.clone().with(revision.template.clone()),
+        });
+        let rollouts = history.rollouts.iter().map(|rollout| RolloutRecord {
+            rollout: RolloutStatus::of(rollout, &|node| named(&state, node)),
+            output: has_output.then(|| rollout.output.clone()),
+        });
+        let page = WorkloadHistory {
+            name: name.clone(),
+            now: self.context().wall(),
+            current: history.current,
+            rollback_target: history.rollback_target(),
+            revisions: revisions.collect(),
+            rollouts: rollouts.collect(),
+            status,
+        };
+        Ok(data(page).warn(warnings))
+    }
+
+    async fn workload_rollback(&self, call: &ApiRequest) -> ApiResult {
+        let wanted: WorkloadRollback = call.read()?;
+        let (state, _) = self.state().await?;
+        let (name, record) = find(&state, &call.parameter)?;
+        let Some(revision) = wanted.revision.or_else(|| record.history().rollback_target()) else {
+            let message = format!("workload {name} has no earlier proven revision to return to");
+            let hint = format!("See its revisions: postroad workload history {name}");
+            return Err(Refusal::new(code::WORKLOAD_NO_PROVEN_REVISION, message, hint).into());
+        };
+        self.change_workload(WorkloadAction::Rollback { name: name.clone(), revision }, name).await
     }
 
     /// What replicas have written on this host; `after=` for what has come since.
@@ -104,6 +170,7 @@ impl ApiState {
             WorkloadOrder::Stop => ReplicaOrder::Stop,
             WorkloadOrder::Restart => ReplicaOrder::Restart,
             WorkloadOrder::Retry => ReplicaOrder::Retry,
+            WorkloadOrder::Reload => ReplicaOrder::Reload,
             WorkloadOrder::Move { to } => {
                 let (node, record) = node_of(&state, &to)?;
                 self.check_candidate(name, record.name.as_str()).await?;
@@ -115,8 +182,7 @@ impl ApiState {
 
     /// Refuses to move a replica that runs to a node that could not run it.
     async fn check_candidate(&self, name: &Name, node: &str) -> Result<(), Failure> {
-        let workloads = self.status().await.into_inner().workloads;
-        let status = workloads.into_iter().find(|status| status.name == *name);
+        let status = self.workload_status(name).await;
         let known = status.and_then(|status| status.candidates.into_iter().find(|candidate| candidate.node == node));
         // The rules refuse a drained one, and say how that ends.
         match known.filter(|candidate| !candidate.is_drained).and_then(|candidate| candidate.obstacle) {
@@ -158,7 +224,7 @@ impl ApiState {
 
     /// `vouched=1` removes one of which something may still run.
     async fn workload_remove(&self, call: &ApiRequest) -> ApiResult {
-        let removed = self.workload(&call.parameter).await?;
+        let removed = self.workload(&call.parameter, None).await?;
         let (state, _) = self.state().await?;
         let (name, _) = find(&state, &call.parameter)?;
         let is_vouched = call.filters().get("vouched") == "1";
@@ -169,35 +235,65 @@ impl ApiState {
 
     /// Changes a workload, and returns it as it is then.
     async fn change_workload(&self, action: WorkloadAction, name: &Name) -> ApiResult {
-        self.propose(Action::Capability(action.into())).await?;
-        self.workload(name.as_str()).await
+        let outcome = self.propose(Action::Capability(action.into())).await?;
+        let entry = if let Outcome::Done { version } = outcome { Some(version.0) } else { None };
+        self.workload(name.as_str(), entry).await
     }
 
-    async fn workload(&self, text: &str) -> ApiResult {
+    async fn workload(&self, text: &str, entry: Option<u64>) -> ApiResult {
         let (state, warnings) = self.state().await?;
         let (name, record) = find(&state, text)?;
-        let status = self.status().await.into_inner().workloads.into_iter().find(|status| status.name == *name);
-        Ok(data(described(&state, name, record, status)).warn(warnings))
+        let status = self.workload_status(name).await;
+        let history = record.history();
+        let rollouts = history.rollouts.iter().map(|rollout| RolloutStatus::of(rollout, &|node| named(&state, node)));
+        let workload = Workload {
+            name: name.clone(),
+            spec: described(&state, &record.spec),
+            made: record.made,
+            changed: record.changed.0,
+            status,
+            rollouts: rollouts.collect(),
+            as_of: state.version.0,
+            entry,
+        };
+        Ok(data(workload).warn(warnings))
+    }
+
+    async fn workload_status(&self, name: &Name) -> Option<WorkloadStatus> {
+        self.status().await.into_inner().workloads.into_iter().find(|status| status.name == *name)
     }
 }
 
-fn described(state: &ClusterState, name: &Name, record: &WorkloadRecord, status: Option<WorkloadStatus>) -> Workload {
-    let WorkloadSpec { program, on, failover, port, consumers, policy, health, stop_timeout_seconds } =
-        record.spec.clone();
-    let named = |node| state.nodes.get(&node).map_or_else(|| node.to_string(), |record| record.name.to_string());
-    let from = consumers.into_iter().map(|(node, listen)| (named(node), listen)).collect();
-    let on = on.into_iter().map(named).collect();
-    let spec = types::WorkloadSpec { program, on, failover, port, from, policy, health, stop_timeout_seconds };
-    Workload { name: name.clone(), spec, made: record.made, changed: record.changed.0, status }
+fn named(state: &ClusterState, node: NodeId) -> String {
+    state.nodes.get(&node).map_or_else(|| node.to_string(), |record| record.name.to_string())
+}
+
+fn described(state: &ClusterState, spec: &WorkloadSpec) -> types::WorkloadSpec {
+    let placement = types::WorkloadSpec {
+        on: spec.on.iter().map(|node| named(state, *node)).collect(),
+        from: spec.consumers.iter().map(|(node, listen)| (named(state, *node), listen.clone())).collect(),
+        failover: spec.failover,
+        policy: spec.policy,
+        prove_after_seconds: spec.prove_after_seconds,
+        ..types::WorkloadSpec::default()
+    };
+    placement.with(Template::of(spec))
 }
 
 fn stored(state: &ClusterState, spec: types::WorkloadSpec) -> Result<WorkloadSpec, Failure> {
-    let types::WorkloadSpec { program, on, failover, port, from, policy, health, stop_timeout_seconds } = spec;
+    let template = spec.template();
+    let types::WorkloadSpec { on, failover, from, policy, prove_after_seconds, .. } = spec;
     let id = |node: &String| node_of(state, node).map(|(node, _)| node);
     let on = on.iter().map(id).collect::<Result<_, _>>()?;
-    let consumers =
-        from.iter().map(|(node, listen)| Ok((id(node)?, listen.clone()))).collect::<Result<_, Failure>>()?;
-    Ok(WorkloadSpec { program, on, failover, port, consumers, policy, health, stop_timeout_seconds })
+    let consumers = from.into_iter().map(|(node, listen)| Ok((id(&node)?, listen))).collect::<Result<_, Failure>>()?;
+    Ok(template.within(&WorkloadSpec {
+        on,
+        failover,
+        consumers,
+        policy,
+        prove_after_seconds,
+        ..WorkloadSpec::default()
+    }))
 }
 
 fn find<'a>(state: &'a ClusterState, text: &str) -> Result<(&'a Name, &'a WorkloadRecord), Failure> {

@@ -14,6 +14,7 @@ pub mod explain;
 pub mod health;
 pub mod media;
 pub mod overview;
+pub mod rollout;
 mod table;
 mod text;
 pub mod topology;

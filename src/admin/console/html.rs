@@ -30,6 +30,7 @@ pub const PAGES: &[Page] = &[
     control::PAGE,
     health::PAGE,
     workload::PAGE,
+    workload::ROLLOUTS,
     media::PAGE,
     explain::PAGE,
     tree::PAGE,

@@ -161,6 +161,9 @@ mod tests {
             made: WallTime(0),
             changed: 1,
             status: None,
+            rollouts: Vec::new(),
+            as_of: 1,
+            entry: None,
         };
         let text = output(&workload, Style::default()).human;
         assert!(text.contains("starts it within 9 s") && text.contains("stops its replica after 3 s"), "{text}");

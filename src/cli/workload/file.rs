@@ -1,5 +1,6 @@
 //! `postroad workload apply`: a workload as a file describes it.
 
+mod keys;
 mod values;
 
 use std::path::Path;
@@ -8,11 +9,9 @@ use postroad_cluster::{
     id::Name,
     printable::cleaned,
     workload::{
-        limits::{
-            DRAIN_SECONDS_MAX, FAILBACK_SECONDS_MAX, NODES_MAX, REPLACE_AFTER_SECONDS, REPLACE_AFTER_SECONDS_MAX,
-            REPLICAS_MAX, STOP_TIMEOUT_SECONDS_MAX,
-        },
+        limits::NODES_MAX,
         record::FailoverSpeed,
+        secret::{SecretTarget, SecretUse},
     },
 };
 use postroad_host::{
@@ -20,12 +19,17 @@ use postroad_host::{
         ConfigError, Location,
         file::{self, Content},
         invalid,
-        keys::{Key, Kind, List, Schema, Value},
+        keys::Value,
     },
     output::errors::Failure,
 };
 
-use super::{flags::Flags, text};
+pub use self::keys::SCHEMA;
+use super::{
+    flags::Flags,
+    settings::{self, SettingFlags},
+    text,
+};
 use crate::cli::link::End;
 
 /// How to get a valid file.
@@ -33,173 +37,6 @@ const EXAMPLE: &str = "postroad workload example";
 
 /// How much of a wrong value an error repeats.
 const SHOWN_CHARS_MAX: usize = 100;
-
-/// What such a file may contain.
-pub const SCHEMA: Schema = Schema {
-    keys: KEYS,
-    lists: &[ENVIRONMENT, FROM],
-    aliases: &[("copies", "replicas"), ("grace_seconds", "replace_after_seconds"), ("calm", "slow")],
-    heading: "# A workload. Every key is listed with its default, or with an example if it has none. Remove the # \
-              before a\n\
-              # key to change it. Only workload.name, workload.run and workload.on are required. Apply the file as \
-              often as\n\
-              # you like: postroad workload apply FILE\n",
-};
-
-const ENVIRONMENT: List = List {
-    section: "environment",
-    kind: Kind::Text,
-    name: |name| if name.contains('=') { Err("must have no =".to_owned()) } else { Ok(()) },
-    example: "#GREETING = \"hello\"\n",
-    says: "The program's environment variables. It inherits none from the node, and gets a standard PATH unless one is set here.",
-    why: "everyone who can read the console sees these values, so do not put passwords here",
-};
-
-const FROM: List = List {
-    section: "from",
-    kind: Kind::Text,
-    name: |name| name.parse::<Name>().map(|_| ()).map_err(|_| Kind::Name.expected()),
-    example: "#ams-1 = \"127.0.0.1:9000\"\n",
-    says: "The nodes that accept connections for the workload, each with the address that it listens on, or with HTTP \
-           URLs separated by spaces.",
-    why: "each of these nodes forwards its connections to wherever the workload runs",
-};
-
-const fn key(
-    name: &'static str,
-    kind: Kind,
-    example: &'static str,
-    summary: &'static str,
-    reason: &'static str,
-) -> Key {
-    Key { section: "workload", name, kind, default: None, example, summary, reason }
-}
-
-const fn number(min: u32, max: u32) -> Kind {
-    Kind::Number { min: min as u64, max: max as u64 }
-}
-
-const KEYS: &[Key] = &[
-    key("name", Kind::Name, "api", "The workload's name. It is required.", "commands and logs use this name"),
-    key(
-        "run",
-        Kind::Text,
-        "/srv/api --port 8080",
-        "The program's absolute path and its arguments, quoted as in a shell or given as a list. It is required.",
-        "the program must stay in the foreground, and is restarted whenever it exits",
-    ),
-    key(
-        "on",
-        Kind::Text,
-        "web-1, web-2",
-        "The nodes that may run the workload, in order of preference, or any. It is required.",
-        "the program must already be installed on each of these nodes",
-    ),
-    key(
-        "replicas",
-        number(1, REPLICAS_MAX),
-        "3",
-        "How many replicas run at a time, each on a different node. If unset, there is one, in the mode given below.",
-        "the failure of one node then costs only one replica",
-    ),
-    key(
-        "mode",
-        Kind::Choice(&text::MODES),
-        "available",
-        "For a single replica: strict never runs two at once, and available starts the new replica before the old \
-         one stops. If unset, it is strict.",
-        "a web server may run twice for a moment, and most programs that write may not",
-    ),
-    key(
-        "port",
-        number(1, u16::MAX as u32),
-        "8080",
-        "The port on 127.0.0.1 that the program listens on.",
-        "connections from the nodes in [from] are forwarded to this port",
-    ),
-    key(
-        "health",
-        Kind::Text,
-        "/healthz",
-        "An HTTP path on that port. A healthy replica answers it with a status from 200 to 399.",
-        "a program that hangs still accepts connections",
-    ),
-    key(
-        "failover",
-        Kind::Choice(&["fast", "normal", "slow"]),
-        "slow",
-        "How soon another node takes over the only replica: after 8, 15 or 40 s. If unset, it is fast.",
-        "with faster failover, a shorter network outage is enough to stop the replica",
-    ),
-    key(
-        "failback_seconds",
-        number(0, FAILBACK_SECONDS_MAX),
-        "300",
-        "How many seconds a node that is earlier in the list must be healthy before the workload moves back to it. \
-         If unset, the workload never moves back.",
-        "moving back briefly interrupts a workload that has only one replica",
-    ),
-    key(
-        "replace_after_seconds",
-        number(REPLACE_AFTER_SECONDS, REPLACE_AFTER_SECONDS_MAX),
-        "15",
-        "In available mode or with several replicas: how many seconds a node may be unreachable before its replica \
-         is replaced. If unset, it is 15.",
-        "a node that only restarts should keep its replica",
-    ),
-    key(
-        "max_unavailable",
-        number(1, REPLICAS_MAX),
-        "1",
-        "With several replicas: how many may be out of service at once during a change. If unset, it is 1.",
-        "the remaining replicas must carry the load",
-    ),
-    key(
-        "max_surge",
-        number(0, REPLICAS_MAX),
-        "1",
-        "With several replicas: how many extra replicas a change may start before it stops old ones. If unset, it is \
-         0.",
-        "extra replicas need free nodes",
-    ),
-    key(
-        "drain_seconds",
-        number(0, DRAIN_SECONDS_MAX),
-        "5",
-        "In available mode or with several replicas: how many seconds a replica keeps serving its open connections \
-         before it stops. If unset, it is 5.",
-        "requests in progress can finish, while new connections go to other replicas",
-    ),
-    key(
-        "stop_timeout_seconds",
-        number(1, STOP_TIMEOUT_SECONDS_MAX),
-        "60",
-        "How many seconds a replica has between SIGTERM and SIGKILL when it is stopped, restarted or moved. If \
-         unset, it is 30.",
-        "a database needs time to save its data, but in strict mode the next replica waits that long",
-    ),
-    key(
-        "memory",
-        Kind::Text,
-        "512M",
-        "The memory limit of each replica, such as 512M. If unset, there is no limit.",
-        "a limit keeps one workload from starving the others",
-    ),
-    key(
-        "cpu_percent",
-        number(1, 100_000),
-        "150",
-        "The CPU time limit of each replica, in percent of one core. If unset, there is no limit.",
-        "a limit keeps one workload from starving the others",
-    ),
-    key(
-        "tasks",
-        number(1, u32::MAX),
-        "200",
-        "The limit on processes and threads of each replica. If unset, there is no limit.",
-        "a limit keeps one workload from starving the others",
-    ),
-];
 
 /// Reads a file: the workload's name, and what commands would say of it.
 pub(super) fn read(path: &Path) -> Result<(Name, Flags), Failure> {
@@ -220,7 +57,7 @@ fn parse(path: &Path, content: &str) -> Result<(Name, Flags), Failure> {
         FailoverSpeed::ALL.into_iter().find(|speed| speed.as_str() == text).ok_or_else(String::new)
     });
     let mode = reader.parsed("mode", |text| Ok(text == text::MODES[1]));
-    let health = reader.parsed("health", |text| Ok(text.trim().to_owned()));
+    let settings = reader.settings();
     let usual = |number| text::OrUsual(Some(number));
     let flags = Flags {
         run,
@@ -230,7 +67,6 @@ fn parse(path: &Path, content: &str) -> Result<(Name, Flags), Failure> {
         cpu: reader.number("cpu_percent"),
         tasks: reader.number("tasks"),
         port: reader.number("port").map(|port| port as u16),
-        health,
         from: reader.list("from").map(|(node, address)| End { node, address: address.trim().to_owned() }).collect(),
         failover,
         replicas: reader.number("replicas"),
@@ -241,6 +77,7 @@ fn parse(path: &Path, content: &str) -> Result<(Name, Flags), Failure> {
         surge: reader.number("max_surge").map(usual),
         drain: reader.number("drain_seconds").map(usual),
         stop_timeout: reader.number("stop_timeout_seconds").map(usual),
+        settings,
     };
     match name {
         Some(name) if reader.content.errors.is_empty() => Ok((name, flags)),
@@ -272,6 +109,42 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
+    fn settings(&mut self) -> SettingFlags {
+        let [user, group, workdir, env_file, health] = ["user", "group", "workdir", "env_file", "health"]
+            .map(|name| self.parsed(name, |text| Ok(text.trim().to_owned())));
+        let [stop_signal, reload_signal] =
+            ["stop_signal", "reload_signal"].map(|name| self.parsed(name, settings::signal));
+        let health_command = self.parsed("health_command", text::command);
+        let number = |name| self.number(name).map(|number| text::OrUsual(Some(number)));
+        SettingFlags {
+            user,
+            group,
+            workdir,
+            env_file,
+            stop_signal,
+            reload_signal,
+            restart_delay: number("restart_delay_seconds"),
+            restart_delay_max: number("restart_delay_max_seconds"),
+            health,
+            health_tcp: matches!(self.content.values.get(&("workload", "health_tcp")), Some((Value::Flag(true), _))),
+            health_command,
+            health_interval: number("health_interval_seconds"),
+            health_timeout: number("health_timeout_seconds"),
+            health_threshold: number("health_threshold"),
+            health_start_period: number("health_start_period_seconds"),
+            prove_after: number("prove_after_seconds"),
+            secret_file: self.secrets("secret_files", SecretTarget::File),
+            secret_env: self.secrets("secret_env", SecretTarget::Variable),
+        }
+    }
+
+    /// The schema has refused every value of these sections that is no name.
+    fn secrets(&self, section: &str, target: fn(String) -> SecretTarget) -> Vec<SecretUse> {
+        self.list(section)
+            .filter_map(|(place, name)| Some(SecretUse::newest(name.parse().ok()?, target(place))))
+            .collect()
+    }
+
     /// Parses a value as its flag would. Returns nothing if the value is missing or invalid.
     fn parsed<T>(&mut self, name: &'static str, parse: impl FnOnce(&str) -> Result<T, String>) -> Option<T> {
         let (value, location) = self.content.values.get(&("workload", name))?;
@@ -330,6 +203,24 @@ mod tests {
             text::command_line(&name, &spec),
             "postroad workload add api --run '/srv/api --port 8080' --on web-1 --on web-2 --env 'GREETING=hello' --memory \
              536870912 --port 8080 --from 'ams-1=127.0.0.1:9000' --replicas 2"
+        );
+    }
+
+    #[test]
+    fn a_file_has_every_setting_of_a_process_and_its_check() {
+        let text = "[workload]\nname = \"api\"\nrun = \"/a\"\non = \"any\"\nuser = 33\ngroup = \"www\"\nworkdir = \"/srv\"\n\
+                    env_file = \"/a.env\"\nstop_signal = \"quit\"\nreload_signal = \"SIGHUP\"\nrestart_delay_seconds = 2\n\
+                    restart_delay_max_seconds = 3\nhealth_tcp = true\nhealth_command = [\"/c\", 1]\n\
+                    health_interval_seconds = 4\nhealth_timeout_seconds = 5\nhealth_threshold = 6\n\
+                    health_start_period_seconds = 7\nprove_after_seconds = 0\n\
+                    [secret_files]\n\"key.pem\" = \"key\"\n[secret_env]\nPASSWORD = \"db\"\n";
+        let (name, spec) = parsed(text).unwrap();
+        assert_eq!(
+            text::command_line(&name, &spec),
+            "postroad workload add api --run /a --on any --health-tcp --health-command '/c 1' --health-interval 4 \
+             --health-timeout 5 --health-threshold 6 --health-start-period 7 --user 33 --group www --workdir /srv \
+             --env-file /a.env --stop-signal SIGQUIT --reload-signal SIGHUP --restart-delay 2 --restart-delay-max 3 \
+             --prove-after 0 --secret-file 'key=key.pem' --secret-env 'PASSWORD=db'"
         );
     }
 
@@ -395,6 +286,8 @@ mod tests {
             ("[workload]\nreplicas = 501\n", "at most 500"),
             ("[workload]\nname = \"api\"\nrun = \"/a\"\non = []\n", "list the nodes"),
             ("[workload]\nname = \"api\"\nrun = [\"a\"]\non = \"any\"\n", "api.toml:3:7"),
+            ("[workload]\nstop_signal = \"KILL\"\n", "it must be one of SIGTERM"),
+            ("[secret_files]\n\"../a\" = \"db\"\n", "must be a file name"),
             ("[environment]\nA = [1]\n", "environment.A is a list"),
             ("[environment]\n\"A=\" = 1\n", "must have no ="),
         ] {

@@ -13,7 +13,7 @@ use postroad_cluster::{
 };
 use postroad_host::output::errors::Failure;
 
-use super::text;
+use super::{settings::SettingFlags, text};
 use crate::cli::link::{End, end};
 
 /// What a workload is.
@@ -25,8 +25,8 @@ pub(super) struct Flags {
     /// A node that may run the workload; repeat in order of preference. `any` allows every node that runs workloads
     #[arg(long, value_name = "NODE")]
     pub(super) on: Vec<String>,
-    /// An environment variable; can be repeated. Do not put passwords here: everyone who can read the console sees the
-    /// value
+    /// An environment variable; can be repeated. Everyone who can read the console sees the value, so use
+    /// --secret-env for passwords
     #[arg(long, value_name = "NAME=VALUE", value_parser = text::variable)]
     pub(super) env: Vec<(String, String)>,
     /// The memory limit of each replica, such as 512M or 1.5G [default: no limit]
@@ -41,10 +41,6 @@ pub(super) struct Flags {
     /// The port on 127.0.0.1 that the program listens on; --from and --health use it
     #[arg(long, value_name = "PORT", value_parser = text::port)]
     pub(super) port: Option<u16>,
-    /// An HTTP path that is requested on --port every 30 s. A replica gets connections once it answers with a status
-    /// from 200 to 399, and is restarted after two failures in a row
-    #[arg(long, value_name = "PATH")]
-    pub(super) health: Option<String>,
     /// A node that accepts connections for the workload, and the address that it listens on; can be repeated. With a
     /// URL such as <https://example.org/shop>, the node is an HTTP ingress, as configured under [http] in its
     /// postroad.toml
@@ -81,9 +77,11 @@ pub(super) struct Flags {
     /// it stops [default: 5]
     #[arg(long, value_name = "SECONDS", value_parser = text::or_usual)]
     pub(super) drain: Option<text::OrUsual>,
-    /// How many seconds a replica has between SIGTERM and SIGKILL when it is stopped, restarted or moved [default: 30]
+    /// How many seconds a replica has between its stop signal and SIGKILL when it is stopped, restarted or moved [default: 30]
     #[arg(long, value_name = "SECONDS", value_parser = text::or_usual)]
     pub(super) stop_timeout: Option<text::OrUsual>,
+    #[command(flatten)]
+    pub(super) settings: SettingFlags,
 }
 
 /// Where a node accepts what is meant for a workload.
@@ -132,7 +130,7 @@ impl Flags {
             spec.stop_timeout_seconds = seconds.filter(|seconds| *seconds != STOP_TIMEOUT_SECONDS);
         }
         spec.port = self.port.or(spec.port).filter(|port| *port > 0);
-        spec.health = self.health.clone().or_else(|| spec.health.take()).filter(|path| !path.is_empty());
+        self.settings.apply(spec);
         let mut from = BTreeMap::<String, Vec<&str>>::new();
         self.from.iter().for_each(|end| from.entry(end.node.clone()).or_default().push(&end.address));
         // A node accepts requests at several addresses, and connections at one: the cluster refuses more.
@@ -175,19 +173,37 @@ impl Flags {
 }
 
 /// What is taken from a workload.
-pub(super) struct Removals<'a> {
-    pub(super) off: &'a [String],
-    pub(super) no_env: &'a [String],
-    pub(super) no_from: &'a [String],
+#[derive(Clone, Debug, Args)]
+pub(super) struct Removals {
+    /// Take this node off the workload's list of nodes; can be repeated
+    #[arg(long, value_name = "NODE")]
+    off: Vec<String>,
+    /// Remove this environment variable; can be repeated
+    #[arg(long, value_name = "NAME")]
+    no_env: Vec<String>,
+    /// Stop accepting connections for the workload on this node; can be repeated
+    #[arg(long, value_name = "NODE")]
+    no_from: Vec<String>,
+    /// Stop giving this secret to the replicas; can be repeated
+    #[arg(long, value_name = "NAME")]
+    no_secret: Vec<Name>,
 }
 
-impl Removals<'_> {
-    pub(super) fn apply(&self, name: &Name, spec: &mut WorkloadSpec) -> Result<(), Failure> {
+impl Removals {
+    /// Changes a workload by the flags and these removals. Secrets go first, so that one command can give a secret
+    /// another file or variable.
+    pub(super) fn apply_with(&self, flags: &Flags, name: &Name, spec: &mut WorkloadSpec) -> Result<(), Failure> {
         let absent = |what: String| {
             Err(Failure::usage(format!("{name} {what}"))
                 .hint(format!("See its definition: postroad workload show {name}")))
         };
-        for node in self.off {
+        if let Some(secret) = self.no_secret.iter().find(|secret| spec.secrets.iter().all(|used| used.name != **secret))
+        {
+            return absent(format!("does not use the secret {secret}"));
+        }
+        spec.secrets.retain(|used| !self.no_secret.contains(&used.name));
+        flags.apply(spec);
+        for node in &self.off {
             if spec.on.is_empty() {
                 return Err(Failure::usage(format!("any node may run {name}, so none can be taken off"))
                     .hint(format!("List the nodes that may run it: postroad workload set {name} --on NODE")));
@@ -202,12 +218,12 @@ impl Removals<'_> {
                 "Let any node run it: postroad workload set {name} --on any; or another one: --on NODE"
             )));
         }
-        for variable in self.no_env {
+        for variable in &self.no_env {
             if spec.program.environment.remove(variable).is_none() {
                 return absent(format!("has no variable {variable}"));
             }
         }
-        for node in self.no_from {
+        for node in &self.no_from {
             if spec.from.remove(node).is_none() {
                 return absent(format!("is not reached from {node}"));
             }

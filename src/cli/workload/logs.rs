@@ -76,7 +76,7 @@ impl Logs {
         if !self.on.is_empty() {
             return Ok(self.on.clone());
         }
-        let workload: Workload = read(&super::present(context, &self.workload)?)?;
+        let workload: Workload = read(&super::request::present(context, &self.workload)?)?;
         let found = workload.status.as_ref().map(wrote_last).unwrap_or_default();
         // Without any, this host says that there is nothing.
         Ok(if found.is_empty() { vec![String::new()] } else { found })

@@ -21,6 +21,8 @@ use postroad_host::output::{
     result::Style,
 };
 
+use super::settings;
+
 /// The words of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Words(pub(super) Vec<String>);
@@ -128,6 +130,15 @@ pub(super) fn next_step(name: &Name, status: &WorkloadStatus) -> Option<String> 
     }
 }
 
+/// The last output of a failed replica, in lines that cannot pass for the command's own.
+pub(super) fn failed_output(output: &str) -> Vec<String> {
+    if output.is_empty() {
+        return vec!["There is no output of a failed replica".to_owned()];
+    }
+    let lines = output.lines().map(|line| format!("  | {}", printable(line)));
+    ["The last output of the failed replica:".to_owned()].into_iter().chain(lines).collect()
+}
+
 /// The nodes whose replicas serve.
 fn nodes(status: &WorkloadStatus) -> String {
     status.serving().map(|replica| replica.node.as_str()).collect::<Vec<_>>().join(", ")
@@ -155,7 +166,7 @@ fn coloured(status: &WorkloadStatus, style: Style) -> String {
 }
 
 pub(super) fn list(page: &WorkloadPage, style: Style) -> String {
-    let columns = ["workload", "state", "replicas", "nodes", "since", "could take over"];
+    let columns = ["workload", "state", "replicas", "revision", "nodes", "since", "could take over"];
     grid::workload::workloads(page).select(&columns).list(style)
 }
 
@@ -176,9 +187,6 @@ pub(super) fn show(workload: &Workload, style: Style) -> String {
     if let Some(port) = spec.port {
         line("port", port.to_string());
     }
-    if let Some(path) = &spec.health {
-        line("health", format!("GET {path}"));
-    }
     let kind: Vec<String> = policy(&spec.policy)
         .into_iter()
         .filter(|(name, value, usual)| *name != "failback" && value != usual)
@@ -187,7 +195,9 @@ pub(super) fn show(workload: &Workload, style: Style) -> String {
     if !kind.is_empty() {
         line("policy", kind.join(", "));
     }
-    line("stop", format!("SIGTERM, then SIGKILL after {} s", spec.stop_timeout().as_secs()));
+    for (label, text) in settings::lines(spec) {
+        line(label, printable(&text).into_owned());
+    }
     if let Some(delay) = spec.policy.failback_delay_seconds {
         line("failback", format!("to a preferred node, once that node has been healthy for {delay} s"));
         if let (Some(primary), Some(status)) = (spec.on.first(), status) {
@@ -220,9 +230,19 @@ fn usage(usage: &ReplicaUsage) -> Option<String> {
 fn describe(spec: &WorkloadSpec, status: &WorkloadStatus, style: Style, line: &mut impl FnMut(&str, String)) {
     let because = status.reason.as_ref().map_or_else(String::new, |reason| format!(": {reason}"));
     line("state", format!("{}{because}", coloured(status, style)));
+    if let Some(revision) = status.revision {
+        line("revision", revision.to_string());
+    }
+    if let Some(rollout) = status.open_rollout() {
+        let summary = printable(&rollout.summary()).into_owned();
+        line("rollout", if rollout.has_failed { style.bad(summary) } else { summary });
+    }
     for replica in &status.replicas {
         let is_old = replica.is_old.then(|| "it still runs the workload's previous definition".to_owned());
-        let notes = replica.obstacle.clone().into_iter().chain(is_old).chain(usage(&replica.usage));
+        let revision = replica.revision.map(|revision| format!("revision {revision}"));
+        let missed = replica.failed_check.as_ref().map(|why| format!("its latest health check failed: {why}"));
+        let notes =
+            revision.into_iter().chain(replica.obstacle.clone().or(missed)).chain(is_old).chain(usage(&replica.usage));
         let begun =
             format!("on {} since {}, epoch {}", replica.node, relative_time(replica.since, now()), replica.epoch);
         line("replica", [begun].into_iter().chain(notes).collect::<Vec<_>>().join("; "));
@@ -315,7 +335,6 @@ pub(super) fn flags(spec: &WorkloadSpec) -> Vec<(&'static str, String)> {
     let limits = [("memory", memory_bytes), ("cpu", cpu_percent.map(u64::from)), ("tasks", tasks.map(u64::from))];
     flags.extend(limits.into_iter().filter_map(|(name, limit)| Some((name, limit?.to_string()))));
     flags.extend(spec.port.map(|port| ("port", port.to_string())));
-    flags.extend(spec.health.clone().map(|path| ("health", path)));
     flags.extend(spec.from.iter().map(|(node, listen)| ("from", format!("{node}={listen}"))));
     if spec.failover != FailoverSpeed::default() {
         flags.push(("failover", spec.failover.as_str().to_owned()));
@@ -323,12 +342,14 @@ pub(super) fn flags(spec: &WorkloadSpec) -> Vec<(&'static str, String)> {
     flags.extend(spec.stop_timeout_seconds.map(|seconds| ("stop-timeout", seconds.to_string())));
     let policy = policy(&spec.policy).into_iter().filter(|(_, value, usual)| value != usual);
     flags.extend(policy.map(|(name, value, _)| (name, value)));
+    flags.extend(settings::flags(spec));
     flags
 }
 
 /// A flag with its value, as a part of a command that a shell reads.
 pub(super) fn flag(name: &str, value: String) -> String {
     match value.chars().next() {
+        None if name == settings::TCP => format!(" --{name}"),
         None => format!(" --{name}="),
         // By itself it would be taken for the next flag.
         Some('-') => format!(" --{name}={}", words(&[value])),
@@ -363,12 +384,12 @@ mod tests {
         let replica = |node, obstacle: Option<&str>| json!({ "node": node, "epoch": 1, "since": 0, "obstacle": obstacle, "is_old": false, "usage": ReplicaUsage::default() });
         let workload = json!({
             "name": "api", "state": "degraded", "reason": "one is not ready", "wanted": 2, "failover": "fast",
-            "copies": [replica("fra", None), replica("par", Some("not ready"))], "candidates": [], "voters": [],
+            "revision": 4, "copies": [replica("fra", None), replica("par", Some("not ready"))], "candidates": [], "voters": [],
         });
         let mut page =
             WorkloadPage { now: WallTime(60_000), workloads: vec![serde_json::from_value(workload).unwrap()] };
-        let expected = "workload  state     replicas  nodes       since      could take over\n\
-                        api       degraded  1 of 2    fra, (par)  1 min ago  no other node\n\
+        let expected = "workload  state     replicas  revision  nodes       since      could take over\n\
+                        api       degraded  1 of 2    4         fra, (par)  1 min ago  no other node\n\
                         api is degraded: one is not ready";
         assert_eq!(list(&page, Style::default()), expected);
         page.workloads.clear();

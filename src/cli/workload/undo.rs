@@ -1,16 +1,35 @@
 //! Builds the command that undoes a change to a workload. The command is printed only if it restores the old state.
 
 use clap::{Args as _, FromArgMatches as _};
-use postroad_admin::api::types::WorkloadSpec;
+use postroad_admin::api::types::{Workload, WorkloadSpec};
 use postroad_cluster::id::Name;
 
-use super::{Command, Verb, flags::Removals, text};
+use super::{
+    Command, Verb,
+    settings::{CHECK_KINDS, TCP},
+    text,
+};
+
+/// The command that takes a change back: a rollback if that restores everything, since it needs no new proof.
+pub(super) fn advice(before: &Workload, after: &Workload) -> Option<String> {
+    let revision = before.status.as_ref().and_then(|status| status.revision);
+    let rollout = after.rollouts.last().filter(|rollout| rollout.rollback_began.is_none());
+    let is_restored = before.spec != after.spec && after.spec.clone().with(before.spec.template()) == before.spec;
+    match rollout.and_then(|rollout| rollout.fallback) {
+        Some(fallback) if is_restored && revision == Some(fallback) => {
+            Some(format!("postroad workload rollback {} {fallback}", after.name))
+        }
+        _ => command(&after.name, &before.spec, &after.spec),
+    }
+}
 
 /// The command that makes `after` what it was before; nothing if no single one does, as where only the order of nodes differs.
-pub(super) fn command(name: &Name, before: &WorkloadSpec, after: &WorkloadSpec) -> Option<String> {
+fn command(name: &Name, before: &WorkloadSpec, after: &WorkloadSpec) -> Option<String> {
     let flags = flags(before, after);
     let mut undone = after.clone();
-    apply(flags.iter().map(|(flag, value)| format!("--{flag}={value}")), name, &mut undone)?;
+    let word =
+        |(flag, value): &(String, String)| if flag == TCP { format!("--{TCP}") } else { format!("--{flag}={value}") };
+    apply(flags.iter().map(word), name, &mut undone)?;
     let shown = flags.into_iter().map(|(flag, value)| text::flag(&flag, value));
     (undone == *before && before != after).then(|| format!("postroad workload set {name}{}", shown.collect::<String>()))
 }
@@ -28,6 +47,12 @@ fn flags(before: &WorkloadSpec, after: &WorkloadSpec) -> Vec<(String, String)> {
             "env" | "from" => (format!("no-{flag}"), key(value)),
             "on" if value == "any" || before.contains(&("on", "any".to_owned())) => continue,
             "on" => ("off".to_owned(), value.clone()),
+            "secret-file" => ("no-secret".to_owned(), key(value)),
+            "secret-env" => ("no-secret".to_owned(), value.rsplit('=').next().unwrap_or_default().to_owned()),
+            kind if CHECK_KINDS.contains(&kind) && before.iter().any(|(known, _)| CHECK_KINDS.contains(known)) => {
+                continue;
+            }
+            TCP => ("health".to_owned(), String::new()),
             _ if before.iter().any(|(known, _)| known == flag) => continue,
             "failover" => ("failover".to_owned(), "fast".to_owned()),
             "replicas" => ("replicas".to_owned(), "1".to_owned()),
@@ -43,11 +68,8 @@ fn flags(before: &WorkloadSpec, after: &WorkloadSpec) -> Vec<(String, String)> {
 fn apply(flags: impl Iterator<Item = String>, name: &Name, spec: &mut WorkloadSpec) -> Option<()> {
     let line = ["workload", "set", name.as_str()].map(str::to_owned).into_iter().chain(flags);
     let parsed = Command::augment_args(clap::Command::new("workload")).try_get_matches_from(line).ok()?;
-    let Verb::Set { flags, off, no_env, no_from, .. } = Command::from_arg_matches(&parsed).ok()?.verb else {
-        return None;
-    };
-    flags.apply(spec);
-    Removals { off: &off, no_env: &no_env, no_from: &no_from }.apply(name, spec).ok()
+    let Verb::Set { flags, removals, .. } = Command::from_arg_matches(&parsed).ok()?.verb else { return None };
+    removals.apply_with(&flags, name, spec).ok()
 }
 
 #[cfg(test)]
@@ -83,6 +105,55 @@ mod tests {
                 assert_eq!(&changed, to, "{line}");
             }
         }
+    }
+
+    #[test]
+    fn every_setting_can_be_set_shown_exported_and_cleared() {
+        let name: Name = "api".parse().unwrap();
+        let plain = spec("--run /srv/a --on any");
+        for (setting, shown) in [
+            ("--user www", "user www"),
+            ("--group 33", "group 33"),
+            ("--workdir /srv", "workdir /srv"),
+            ("--env-file=-/etc/a.env", "env file -/etc/a.env"),
+            ("--stop-signal SIGQUIT", "stop SIGQUIT, then"),
+            ("--reload-signal SIGHUP", "reload SIGHUP"),
+            ("--restart-delay 7", "restart 7 s after a failure"),
+            ("--restart-delay-max 9", "up to 9 s"),
+            ("--port 80 --health /up", "health GET /up"),
+            ("--port 80 --health-tcp", "a connection to port 80"),
+            ("--health-command /bin/true", "health /bin/true"),
+            ("--port 80 --health-interval 7", "every 7 s"),
+            ("--port 80 --health-timeout 7", "timeout 7 s"),
+            ("--port 80 --health-threshold 7", "threshold 7"),
+            ("--port 80 --health-start-period 7", "start period 7 s"),
+            ("--prove-after 0", "healthy for 0 s"),
+            ("--secret-file db", "secret db as the file db"),
+            ("--secret-file db=key.pem", "secret db as the file key.pem"),
+            ("--secret-env PASSWORD=db", "secret db as the variable PASSWORD"),
+        ] {
+            let changed = spec(&format!("--run /srv/a --on any {setting}"));
+            let lines = super::super::settings::lines(&changed);
+            assert!(lines.iter().any(|(label, text)| format!("{label} {text}").contains(shown)), "{lines:?}");
+            let exported = text::command_line(&name, &changed).replace('\'', "");
+            assert_eq!(exported, format!("postroad workload add api --run /srv/a --on any {setting}"));
+            assert!(command(&name, &plain, &changed).is_some(), "{setting} cannot be cleared");
+        }
+    }
+
+    #[test]
+    fn a_kind_of_check_replaces_the_previous_kind_and_keeps_its_timing() {
+        let mut changed = spec("--run /srv/a --on any --health /up --health-interval 5");
+        for (flag, expected) in [
+            ("--health-tcp", "--health-tcp --health-interval 5"),
+            ("--health-command=/bin/true", "--health-command /bin/true --health-interval 5"),
+            ("--health=/up", "--health /up --health-interval 5"),
+            ("--health=", "--health="),
+        ] {
+            apply([flag.to_owned()].into_iter(), &"api".parse().unwrap(), &mut changed).unwrap();
+            assert_eq!(changed, spec(&format!("--run /srv/a --on any {expected}")), "{flag}");
+        }
+        assert_eq!((changed.check, changed.health), (None, None));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use postroad_admin::api::types::Workload;
 use postroad_cluster::{id::Name, refusal::Kind, workload::limits::STOP_TIMEOUT_SECONDS_MAX};
 use postroad_host::output::{errors::Failure, progress::ProgressOutput, result::Output};
 
-use super::{present, text};
+use super::{request::present, text};
 use crate::cli::{Context, read};
 
 /// How long a command waits for the next replica that is as it was asked to be. One starts within seconds, unless it
@@ -24,6 +24,21 @@ const STEADY_ANSWERS: usize = 4;
 
 /// Unreached nodes that a command names; `status` has all.
 const NAMED_MAX: usize = 5;
+
+pub(super) fn runs(status: &WorkloadStatus) -> bool {
+    status.is_settled()
+}
+
+/// Whether it runs as it should, and the replicas that are not wanted any more have stopped.
+pub(super) fn has_moved(status: &WorkloadStatus) -> bool {
+    runs(status) && !status.replicas.iter().any(ReplicaStatus::is_stopping)
+}
+
+/// Whether every replica has begun after the change.
+pub(super) fn is_replaced(before: Option<&WorkloadStatus>, status: &WorkloadStatus) -> bool {
+    let old = |epoch| before.is_some_and(|before| before.replicas.iter().any(|replica| replica.epoch == epoch));
+    runs(status) && !status.replicas.iter().any(|replica| replica.is_old || old(replica.epoch))
+}
 
 /// Waits until the workload is as wanted, and says how it is then. `before` is what was known of it before the change.
 pub(super) fn wait(
@@ -97,7 +112,7 @@ fn earlier<'a>(
 }
 
 /// A warning for each replica that was killed since the change.
-fn kills(workload: &Workload, before: Option<&WorkloadStatus>, status: &WorkloadStatus) -> Vec<String> {
+pub(super) fn kills(workload: &Workload, before: Option<&WorkloadStatus>, status: &WorkloadStatus) -> Vec<String> {
     let new = status.killed.iter().filter(|kill| before.is_some_and(|before| !before.killed.contains(kill)));
     let longer = (2 * workload.spec.stop_timeout().as_secs()).min(STOP_TIMEOUT_SECONDS_MAX.into());
     let warnings = new.map(|kill| {
@@ -110,6 +125,6 @@ fn kills(workload: &Workload, before: Option<&WorkloadStatus>, status: &Workload
     warnings.collect()
 }
 
-fn unreached(status: &WorkloadStatus) -> impl Iterator<Item = String> {
+pub(super) fn unreached(status: &WorkloadStatus) -> impl Iterator<Item = String> {
     status.unreached.iter().take(NAMED_MAX).map(|(node, why)| format!("{node} does not get this change: {why}"))
 }

@@ -24,7 +24,7 @@ use postroad_cluster::{
     },
     id::{Name, NodeId, Version},
     media::view::BalancerReport,
-    workload::view::ReplicaUsage,
+    workload::{rollout::RolloutState, view::ReplicaUsage},
 };
 use postroad_core::{
     behavior::{Behavior as _, Turn},
@@ -98,7 +98,7 @@ const LABELS: &[(&str, &str)] = &[
     ("severity", "`ok`, `at risk`, `degraded` or `failing`."),
     (
         "state",
-        "For a media relay: `up`, `returning`, `draining` or `down`. For `postroad_health`: a severity, with `well` for `ok`.",
+        "For a media relay: `up`, `returning`, `draining` or `down`. For a rollout: one of [its states](../deploys.md#states). For `postroad_health`: a severity, with `well` for `ok`.",
     ),
     ("step", "A step of a probe, such as `connect`."),
     ("subject", "What a problem is about, such as `link db`."),
@@ -165,7 +165,8 @@ fn of_node() -> String {
         relay_names: [(NodeId(2), "x".to_owned())].into(),
         link_flows: one(),
         leadership: Some(Leadership { is_leader: true, term: 1 }),
-        replicas: [(name(), ReplicaCounts { running: 1, wanted: 1 })].into(),
+        replicas: [(name(), ReplicaCounts { running: 1, healthy: 1, wanted: 1 })].into(),
+        revisions: [(name(), (1, Some(RolloutState::Done)))].into(),
         ..Summary::default()
     };
     summary.text() + &metrics::text(&stats, &[actor], &servers, &workloads, &mut Totals::default())

@@ -15,7 +15,8 @@ const FILES: [(&str, &[&str], &[&str]); 4] = [
 ];
 
 /// Sections whose keys are the user's names.
-const LISTS: [&str; 6] = ["balancers", "nodes", "environment", "from", "pins", "prefix_pins"];
+const LISTS: [&str; 8] =
+    ["balancers", "nodes", "environment", "from", "pins", "prefix_pins", "secret_files", "secret_env"];
 
 fn of_example(file: &str, example: &str, found: &mut Lines) {
     let (mut section, mut choices) = (String::new(), "");

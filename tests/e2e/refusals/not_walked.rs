@@ -2,6 +2,10 @@
 
 /// Each reason with its codes. Where another test does it, that is the reason: its name and its file.
 pub(crate) const NOT_WALKED: &[(&str, &[&str])] = &[
+    (
+        "av36_a_failed_rollout_says_what_went_wrong_until_the_operator_accepts_it in tests/e2e/deploys.rs",
+        &["WORKLOAD_NO_PROVEN_REVISION", "WORKLOAD_REVISION_UNKNOWN"],
+    ),
     ("a_table_is_published_compared_and_restored in tests/e2e/media_commands.rs", &["MEDIA_VERSION_UNKNOWN"]),
     (
         "what_needs_the_next_level_is_refused_with_the_nodes_that_are_behind in simulations/tests/worlds/level.rs",
@@ -208,6 +212,15 @@ pub(crate) const NOT_WALKED: &[(&str, &[&str])] = &[
             "NODE_HAS_WORKLOADS",
             "LOGS_ABSENT",
         ],
+    ),
+    (
+        "a_secret_reaches_its_replica_and_nothing_else in tests/e2e/secrets.rs",
+        &["SECRET_UNKNOWN", "SECRET_INVALID", "SECRET_IN_USE"],
+    ),
+    (
+        "a_secret_survives_on_a_control_node_that_missed_it_and_on_one_that_is_promoted_later in \
+         simulations/tests/worlds/secrets.rs",
+        &["SECRET_KEY_NOT_STORED"],
     ),
     ("several_replicas_share_the_work in tests/e2e/workload.rs", &["AVAILABILITY_SEVERAL_COPIES"]),
     ("a_drained_relay_is_replaced_as_a_voter in simulations/tests/worlds/workload.rs", &["NODE_VOTES"]),

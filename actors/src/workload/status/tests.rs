@@ -12,9 +12,11 @@ use postroad_cluster::{
     report::FleetReport,
     state::{ClusterState, NodeRecord},
     workload::{
+        condition::{ReplicaCondition, ReplicaHealth},
         lease::{Epoch, LeasePolicy, Terms},
         record::{PlacementRecord, WorkloadSpec},
-        view::{PlacementReport, WorkloadReport},
+        revision::History,
+        view::{PlacementReport, RunningReport, WorkloadReport},
     },
 };
 use postroad_core::level::Level;
@@ -48,6 +50,8 @@ fn agreed(wanted: Wanted) -> ClusterState {
         former_voters: voters,
         stopped: None,
         placements: BTreeMap::new(),
+        history: History::default(),
+        reloaded: Version(0),
     };
     let mut state = ClusterState::default();
     state.workloads.workloads.insert(api(), record);
@@ -110,6 +114,30 @@ fn a_workload_that_does_not_run_says_why() {
     let alone = BTreeMap::from([(NodeId(1), report(None, None))]);
     let reason = status(Wanted::Running, alone).reason.expect("it is down");
     assert_eq!(reason, "1 of 3 relays vote on it, and 2 are needed; missing: n2, n3");
+}
+
+// AV-30, AV-31
+#[test]
+fn only_healthy_replicas_count() {
+    let found = |healthy_since: Option<WallTime>| {
+        let mut state = agreed(Wanted::Running);
+        let spec = &mut state.workloads.workloads.get_mut(&api()).expect("it was added").spec;
+        (spec.port, spec.health) = (Some(80), Some("/up".to_owned()));
+        let mut reports: BTreeMap<_, _> =
+            (1..=3).map(|node| (NodeId(node), report((node == 1).then_some(7), None))).collect();
+        let failed_check = Some("status\n500".to_owned());
+        let health = ReplicaHealth { version: Version(1), healthy_since, failed_check, ..ReplicaHealth::default() };
+        let conditions = &mut reports.get_mut(&NodeId(1)).expect("it reports").workloads.conditions;
+        conditions.insert(api(), ReplicaCondition { running: Some(health), failure: None });
+        show(state, reports)
+    };
+    let missed_once = found(Some(WallTime(0)));
+    assert_eq!(missed_once.serving().count(), 1);
+    assert_eq!(missed_once.placements()["n1"], "revision 1 has failed a health check: status·500");
+    let unhealthy = found(None);
+    assert_eq!((unhealthy.state, unhealthy.replicas.len(), unhealthy.serving().count()), (WorkloadState::Down, 1, 0));
+    let reason = "on n1 it has not passed its health check, a GET of /up on port 80: status·500";
+    assert_eq!(unhealthy.reason.as_deref(), Some(reason));
 }
 
 #[test]

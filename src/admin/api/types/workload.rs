@@ -2,24 +2,30 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use postroad_actors::workload::status::WorkloadStatus;
+use postroad_actors::workload::status::{RolloutStatus, WorkloadStatus};
 use postroad_cluster::{
     id::Name,
     workload::{
-        limits::STOP_TIMEOUT_SECONDS,
+        check::CheckSpec,
+        limits::{PROVE_AFTER_SECONDS, STOP_TIMEOUT_SECONDS},
         policy::Policy,
-        record::{FailoverSpeed, ProgramSpec},
+        record::{FailoverSpeed, Limits, ProgramSpec},
+        restart::RestartBackoff,
+        revision::Template,
+        secret::SecretUse,
+        settings::ProcessSettings,
     },
 };
 use postroad_core::time::WallTime;
 use serde::{Deserialize, Serialize};
 
-/// A workload as its operator described it.
+/// A workload as its operator described it. Newer settings are fields of this struct and are left out while unset, so
+/// that an older node refuses them instead of dropping them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct WorkloadSpec {
     /// What a replica runs.
-    pub program: ProgramSpec,
+    pub program: Program,
     /// The names of the nodes that may run it, the preferred one first; without any, all that run workloads.
     #[serde(alias = "nodePriority")]
     pub on: Vec<String>,
@@ -37,9 +43,59 @@ pub struct WorkloadSpec {
     /// How long a replica has for a planned stop, where that is not the default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stop_timeout_seconds: Option<u32>,
+    /// The user, directory and signals of a replica's process.
+    #[serde(skip_serializing_if = "is_default")]
+    pub process: ProcessSettings,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub secrets: Vec<SecretUse>,
+    /// The health check, apart from its HTTP path.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub check: Option<CheckSpec>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub restart: RestartBackoff,
+    /// How long a replica must stay healthy to prove a revision, where that is not the default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prove_after_seconds: Option<u32>,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+/// What a replica runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Program {
+    /// The path of the program, then its arguments.
+    pub command: Vec<String>,
+    pub environment: BTreeMap<String, String>,
+    pub limits: Limits,
 }
 
 impl WorkloadSpec {
+    /// The part of the specification that a revision holds.
+    #[must_use]
+    pub fn template(&self) -> Template {
+        let Self { program, port, health, check, restart, stop_timeout_seconds, process, secrets, .. } = self.clone();
+        let Program { command, environment, limits } = program;
+        let program = ProgramSpec { command, environment, limits, settings: process, secrets };
+        Template { program, port, health, check, restart, stop_timeout_seconds }
+    }
+
+    /// The same specification with the content of another revision.
+    #[must_use]
+    pub fn with(self, template: Template) -> Self {
+        let Template { program, port, health, check, restart, stop_timeout_seconds } = template;
+        let ProgramSpec { command, environment, limits, settings: process, secrets } = program;
+        let program = Program { command, environment, limits };
+        Self { program, port, health, check, restart, stop_timeout_seconds, process, secrets, ..self }
+    }
+
+    /// How long a replica must stay healthy to prove a revision.
+    #[must_use]
+    pub fn prove_after(&self) -> Duration {
+        Duration::from_secs(self.prove_after_seconds.unwrap_or(PROVE_AFTER_SECONDS).into())
+    }
+
     /// How long a replica has for a planned stop.
     #[must_use]
     pub fn stop_timeout(&self) -> Duration {
@@ -64,6 +120,57 @@ pub struct Workload {
     pub changed: u64,
     /// Its state.
     pub status: Option<WorkloadStatus>,
+    /// Its latest rollouts, the oldest first.
+    #[serde(default)]
+    pub rollouts: Vec<RolloutStatus>,
+    /// The index of the latest log entry that this answer reflects. A node that has lost its leader may lag behind.
+    #[serde(default)]
+    pub as_of: u64,
+    /// In the answer to a change, the index of the change's log entry. A rollout that the change began has this id.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub entry: Option<u64>,
+}
+
+/// The latest revisions and rollouts of a workload, each list with the oldest first.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkloadHistory {
+    pub name: Name,
+    /// The time of the answer.
+    pub now: WallTime,
+    /// The revision that the specification describes.
+    pub current: u32,
+    /// The revision to which `workload rollback` returns if it names none.
+    pub rollback_target: Option<u32>,
+    pub revisions: Vec<WorkloadRevision>,
+    pub rollouts: Vec<RolloutRecord>,
+    pub status: Option<WorkloadStatus>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkloadRevision {
+    pub number: u32,
+    pub made: WallTime,
+    /// When a replica had been healthy for long enough.
+    pub proven: Option<WallTime>,
+    /// The specification after a rollback to this revision.
+    pub spec: WorkloadSpec,
+}
+
+/// A rollout with the last output of its failed replica.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RolloutRecord {
+    pub rollout: RolloutStatus,
+    /// Output may be secret, so only control nodes and operators' nodes get it.
+    pub output: Option<String>,
+}
+
+/// What `workload rollback` asks for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct WorkloadRollback {
+    /// By default, the proven revision before the current one.
+    #[serde(default)]
+    pub revision: Option<u32>,
 }
 
 /// Every workload.
@@ -101,7 +208,7 @@ pub struct WorkloadSet {
     pub changed: u64,
 }
 
-/// What `workload start|stop|restart|retry|move` ask for.
+/// What `workload start|stop|restart|retry|move|reload` ask for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum WorkloadOrder {
@@ -118,6 +225,8 @@ pub enum WorkloadOrder {
         /// The node's name.
         to: String,
     },
+    /// Its replicas get the reload signal.
+    Reload,
 }
 
 #[cfg(test)]
@@ -140,5 +249,13 @@ mod tests {
             "drain_seconds": 9, "available_mode": true, "copies": 1,
         });
         assert_eq!((json!(spec.on), json!(spec.policy)), (json!(["b", "a"]), answered));
+    }
+
+    #[test]
+    fn a_specification_without_newer_settings_has_only_the_fields_of_earlier_releases() {
+        let spec = json!(WorkloadSpec::default());
+        let fields = |object: &serde_json::Value| object.as_object().unwrap().keys().cloned().collect::<Vec<_>>();
+        assert_eq!(fields(&spec), ["failover", "from", "on", "policy", "port", "program"]);
+        assert_eq!(fields(&spec["program"]), ["command", "environment", "limits"]);
     }
 }

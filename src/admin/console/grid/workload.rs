@@ -4,8 +4,8 @@ use postroad_actors::workload::status::{ReplicaStatus, WorkloadState, WorkloadSt
 use postroad_core::time::WallTime;
 use postroad_host::output::format::relative_time;
 
-use super::{Cell, CellStyle, Form, Grid, Layout, State, Target, cell};
-use crate::api::types::WorkloadPage;
+use super::{Cell, CellStyle, Form, Grid, Layout, State, Target, cell, rollout};
+use crate::{api::types::WorkloadPage, model::query::Query};
 
 const fn state(state: WorkloadState) -> State {
     match state {
@@ -22,15 +22,21 @@ pub fn workloads(page: &WorkloadPage) -> Grid {
         let word = cell(workload.state.as_str()).style(state(workload.state).style());
         Some(cell(format!("{} is ", workload.name)).and(word).and(format!(": {}", workload.reason.as_ref()?)).narrow())
     });
+    let rollouts = page.workloads.iter().filter_map(|workload| {
+        let open = workload.open_rollout()?;
+        Some(cell(format!("{}: {}", workload.name, open.summary())).style(rollout::state(open).style()))
+    });
     let add = cell("postroad workload add NAME --run COMMAND --on any").form(&Form::Code);
     Grid::new("Workloads")
         .about("programs that move when their node dies")
         .empty(cell("There is no workload yet. Add one: ").and(add))
         .lines(reasons)
+        .lines(rollouts)
         .of(&page.workloads)
         .column("workload", |workload| workload.name.as_str())
         .column("state", |workload| state(workload.state).named(workload.state.as_str()))
         .column("replicas", |workload| format!("{} of {}", workload.serving().count(), workload.wanted))
+        .column("revision", revision)
         .column("nodes", |workload| Cell::list(workload.replicas.iter().map(|replica| place(replica, page.now))))
         .narrow("since", |workload| {
             workload.replicas.iter().map(|replica| replica.since).max().map(|since| relative_time(since, page.now))
@@ -51,6 +57,13 @@ pub fn workloads(page: &WorkloadPage) -> Grid {
             row.target = workload.replicas.first().map(|replica| Target::Node(replica.node.clone()));
         })
         .done()
+}
+
+/// The current revision, and the state of a rollout that is under way or has failed. It links to the history.
+fn revision(workload: &WorkloadStatus) -> Cell {
+    let Some(number) = workload.revision else { return Cell::default() };
+    let open = workload.open_rollout().map(|open| format!(", {}", open.state.as_str()));
+    cell(number.to_string()).and(open).to(Target::Page(format!("/rollouts/{}", workload.name), Query::default()))
 }
 
 /// The node of a replica, in parentheses in text while the replica gets no connections.

@@ -1,9 +1,15 @@
 //! The workloads as HTML: where each replica runs, who could take it over, and which relays vote on that.
 
+use maud::{Markup, html};
+
 use super::table::section;
-use crate::console::{
-    grid::workload::workloads,
-    page::{Page, read},
+use crate::{
+    api::types::WorkloadHistory,
+    console::{
+        grid::{rollout, workload::workloads},
+        page::{Page, read},
+    },
+    model::query::Query,
 };
 
 pub const PAGE: Page = Page {
@@ -15,3 +21,19 @@ pub const PAGE: Page = Page {
     grids: Some(|output| Ok(vec![workloads(&read(output)?)])),
     ..Page::EMPTY
 };
+
+pub const ROLLOUTS: Page = Page {
+    path: "/rollouts/NAME",
+    name: "Rollouts",
+    html: Some(|output, query| {
+        let history: WorkloadHistory = read(output)?;
+        Ok((format!("Rollouts of {}", history.name), rollouts(&history, query)))
+    }),
+    ..Page::EMPTY
+};
+
+fn rollouts(history: &WorkloadHistory, query: &Query) -> Markup {
+    let revisions = rollout::revisions(history, "runs", |revision| revision.spec.program.command.join(" "));
+    let grids = [rollout::placements(history), rollout::rollouts(history), revisions];
+    html! { @for grid in &grids { (section(grid, query)) } }
+}

@@ -7,7 +7,10 @@ use postroad_actors::{
     status::{CanLose, Status},
     workload::status::{WorkloadState, WorkloadStatus},
 };
-use postroad_cluster::id::{Name, NodeId};
+use postroad_cluster::{
+    id::{Name, NodeId},
+    workload::rollout::RolloutState,
+};
 use postroad_host::output::metrics::Text;
 
 /// The part of a node's status that becomes metrics.
@@ -22,6 +25,8 @@ pub struct Summary {
     pub leadership: Option<Leadership>,
     /// Known on control nodes that reach the leader.
     pub replicas: BTreeMap<Name, ReplicaCounts>,
+    /// The current revision of each workload, and the state of its latest rollout. Known on control nodes.
+    pub revisions: BTreeMap<Name, (u32, Option<RolloutState>)>,
 }
 
 /// A control node's place in the present Raft term.
@@ -35,6 +40,7 @@ pub struct Leadership {
 #[derive(Clone, Copy, Debug)]
 pub struct ReplicaCounts {
     pub running: usize,
+    pub healthy: usize,
     pub wanted: u32,
 }
 
@@ -46,7 +52,7 @@ impl ReplicaCounts {
             // A zero would claim an outage that nobody has seen.
             WorkloadState::Unknown => return None,
         };
-        Some(Self { running: workload.replicas.len(), wanted })
+        Some(Self { running: workload.replicas.len(), healthy: workload.serving().count(), wanted })
     }
 }
 
@@ -66,6 +72,11 @@ impl From<&Status> for Summary {
                 .workloads
                 .iter()
                 .filter_map(|it| Some((it.name.clone(), ReplicaCounts::of(it)?)))
+                .collect(),
+            revisions: status
+                .workloads
+                .iter()
+                .filter_map(|it| Some((it.name.clone(), (it.revision?, it.rollout.as_ref().map(|it| it.state)))))
                 .collect(),
         }
     }
@@ -95,6 +106,7 @@ impl Summary {
             family.value(&[("link", link)], flows);
         }
         self.write_replicas(&mut text);
+        self.write_revisions(&mut text);
         text.0
     }
 
@@ -116,10 +128,29 @@ impl Summary {
         for (workload, counts) in &self.replicas {
             family.value(&[("workload", workload.as_str())], counts.running);
         }
+        let help = "Replicas of a workload that are healthy and get connections; on control nodes.";
+        let mut family = text.family("postroad_workload_replicas_healthy", "gauge", help);
+        for (workload, counts) in &self.replicas {
+            family.value(&[("workload", workload.as_str())], counts.healthy);
+        }
         let help = "Replicas that a workload should have, or 0 if it was stopped; on control nodes.";
         let mut family = text.family("postroad_workload_replicas_wanted", "gauge", help);
         for (workload, counts) in &self.replicas {
             family.value(&[("workload", workload.as_str())], counts.wanted);
+        }
+    }
+
+    fn write_revisions(&self, text: &mut Text) {
+        let help = "The number of a workload's current revision, which falls in a rollback; on control nodes.";
+        let mut family = text.family("postroad_workload_revision", "gauge", help);
+        for (workload, (revision, _)) in &self.revisions {
+            family.value(&[("workload", workload.as_str())], revision);
+        }
+        let help = "The state of a workload's latest rollout. Only the current state has a series; on control nodes.";
+        let mut family = text.family("postroad_workload_rollout", "gauge", help);
+        for (workload, state) in self.revisions.iter().filter_map(|(workload, (_, state))| Some((workload, (*state)?)))
+        {
+            family.value(&[("workload", workload.as_str()), ("state", state.as_str())], 1);
         }
     }
 }

@@ -10,11 +10,12 @@ use serde_json::{Value, json};
 const MANAGE: &str = "manage_availability";
 
 /// The tools that only read, each with its verb.
-const READERS: [(&str, &str); 5] = [
+const READERS: [(&str, &str); 6] = [
     ("list_workloads", "list"),
     ("show_workload", "show"),
     ("explain_workload", "explain"),
     ("check_workload", "check"),
+    ("show_workload_history", "history"),
     ("read_workload_logs", "logs"),
 ];
 

@@ -1,0 +1,140 @@
+//! The running replicas of a workload: which revision each runs, and whether it is healthy.
+
+use postroad_cluster::{
+    id::{Name, NodeId, Version},
+    printable::cleaned,
+    workload::{
+        condition::ReplicaCondition,
+        limits::END_BYTES_MAX,
+        record::WorkloadRecord,
+        view::{ReplicaUsage, RunningReport},
+    },
+};
+use postroad_core::time::WallTime;
+use serde::{Deserialize, Serialize};
+
+use super::View;
+
+/// Why a replica that is not wanted gets no connections.
+const ABOUT_TO_STOP: &str = "it is about to stop";
+
+/// A replica that runs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaStatus {
+    /// The name of its node.
+    pub node: String,
+    pub epoch: u64,
+    pub since: WallTime,
+    /// What its host cannot promise of it.
+    pub gap: Option<String>,
+    /// Why it does not count as healthy, if so.
+    pub obstacle: Option<String>,
+    /// Whether it runs what the workload did before, and is to be replaced.
+    pub is_old: bool,
+    /// What it uses of its host.
+    pub usage: ReplicaUsage,
+    /// The revision that it runs. That is unknown once its node has been told to replace it.
+    #[serde(default)]
+    pub revision: Option<u32>,
+    /// Why its latest health check failed, if it did.
+    #[serde(default)]
+    pub failed_check: Option<String>,
+    /// The index of the log entry of the latest reload that needs nothing more from this replica.
+    #[serde(default)]
+    pub reloaded: u64,
+}
+
+impl ReplicaStatus {
+    /// Whether it is being stopped, or is going to be.
+    #[must_use]
+    pub fn is_stopping(&self) -> bool {
+        self.obstacle.as_deref() == Some(ABOUT_TO_STOP)
+    }
+}
+
+impl View<'_> {
+    pub(super) fn replicas(&self, name: &Name, record: &WorkloadRecord) -> Vec<ReplicaStatus> {
+        if record.has_lease() {
+            return self.leased(name, record).into_iter().collect();
+        }
+        record.placements.keys().filter_map(|node| self.placed(name, record, *node)).collect()
+    }
+
+    /// The replica with the highest epoch. An older one is about to stop. Nodes that may not run it could claim
+    /// anything, unless the voters still support them.
+    fn leased(&self, name: &Name, record: &WorkloadRecord) -> Option<ReplicaStatus> {
+        let nodes = record.lease.candidates.iter().copied().chain(self.planner.holder(name, record));
+        let running = nodes.filter_map(|node| Some((node, self.report(name, node)?.running.as_ref()?)));
+        let (node, running) = running.max_by_key(|(_, running)| running.epoch)?;
+        let mut replica = self.running(name, record, node, running);
+        let condition = self.condition(name, node);
+        let is_unready = self.input.reports[&node].workloads.unready.contains(name);
+        if record.is_wanted() && !record.lease.admits(node) || condition.is_some_and(|it| it.running.is_none()) {
+            replica.obstacle = Some(ABOUT_TO_STOP.to_owned());
+        } else if is_unready || condition.is_some_and(|it| !it.is_healthy()) {
+            replica.obstacle = Some(why_unhealthy(record, node, &replica));
+        }
+        Some(replica)
+    }
+
+    /// A replica of a workload without a lease.
+    fn placed(&self, name: &Name, record: &WorkloadRecord, node: NodeId) -> Option<ReplicaStatus> {
+        let mut replica = self.running(name, record, node, self.report(name, node)?.running.as_ref()?);
+        // Without that report the node has not heard yet that its only replica is one of several now.
+        let Some(report) = self.input.reports[&node].workloads.placements.get(name) else { return Some(replica) };
+        let is_leaving = record.placements[&node].is_leaving;
+        let health = self.condition(name, node).map(|condition| condition.running.as_ref());
+        replica.obstacle = match health {
+            _ if report.serves && health.flatten().is_none_or(|health| health.healthy_since.is_some()) => None,
+            _ if report.drains || is_leaving => Some(ABOUT_TO_STOP.to_owned()),
+            Some(None) => Some(ABOUT_TO_STOP.to_owned()),
+            _ => Some(why_unhealthy(record, node, &replica)),
+        };
+        replica.is_old = report.serves && !is_leaving && !record.runs_current(node, report.version);
+        replica.revision = revision(record, node, report.version);
+        Some(replica)
+    }
+
+    /// Nodes report conditions from format level 2 on.
+    fn condition(&self, name: &Name, node: NodeId) -> Option<&ReplicaCondition> {
+        self.input.reports.get(&node)?.workloads.conditions.get(name)
+    }
+
+    fn running(&self, name: &Name, record: &WorkloadRecord, node: NodeId, running: &RunningReport) -> ReplicaStatus {
+        let RunningReport { epoch, since, gap } = running.clone();
+        let usage = self.input.reports.get(&node).and_then(|report| report.workloads.usage.get(name));
+        let health = self.condition(name, node).and_then(|condition| condition.running.as_ref());
+        ReplicaStatus {
+            node: self.input.name(node),
+            epoch: epoch.0,
+            since,
+            gap,
+            obstacle: None,
+            is_old: false,
+            usage: usage.copied().unwrap_or_default(),
+            revision: health.and_then(|health| revision(record, node, health.version)),
+            failed_check: health.and_then(|health| Some(cleaned(health.failed_check.as_ref()?, END_BYTES_MAX))),
+            reloaded: health.map_or(0, |health| health.reloaded.0),
+        }
+    }
+}
+
+/// The revision of a replica that was started with `version`.
+fn revision(record: &WorkloadRecord, node: NodeId, version: Version) -> Option<u32> {
+    let is_placed = record.placements.get(&node).is_some_and(|placement| version >= placement.replica_version);
+    (is_placed || record.runs_current(node, version)).then(|| record.revision_on(node))
+}
+
+/// Why a replica that runs gets no connections. The check may have a typo, so it is named.
+fn why_unhealthy(record: &WorkloadRecord, node: NodeId, replica: &ReplicaStatus) -> String {
+    let template = record.template_on(node);
+    let command = template.check.as_ref().and_then(|check| check.command.as_ref()?.first());
+    let check = match (command, template.health_check(), template.port) {
+        (Some(program), ..) => format!("the command {program}"),
+        (None, Some(check), _) => format!("a GET of {} on port {}", check.path, check.port),
+        (None, None, Some(port)) => return format!("it accepts no connections on port {port} yet"),
+        (None, None, None) => return "it is about to start".to_owned(),
+    };
+    let why = replica.failed_check.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+    format!("it has not passed its health check, {check}{why}")
+}

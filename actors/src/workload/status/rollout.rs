@@ -1,0 +1,153 @@
+//! Rollouts as people see them: how far a rollout has come, what each node does in it, and why it has failed.
+
+use std::collections::BTreeMap;
+
+use postroad_cluster::{
+    id::NodeId,
+    workload::rollout::{Failure, FailureKind, Rollout, RolloutState},
+};
+use postroad_core::time::WallTime;
+use serde::{Deserialize, Serialize};
+
+use super::{ReplicaStatus, WorkloadStatus};
+
+/// A rollout, without the failed replica's output: every member may read a status, and output may be secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RolloutStatus {
+    /// The index of the log entry that began it.
+    pub id: u64,
+    pub state: RolloutState,
+    /// The revision that it brings. In a rollback by an operator, the revision that it takes back.
+    pub revision: u32,
+    /// The proven revision that a rollback returns to.
+    pub fallback: Option<u32>,
+    pub is_manual_rollback: bool,
+    pub began: WallTime,
+    /// When it entered its state.
+    pub since: WallTime,
+    pub rollback_began: Option<WallTime>,
+    /// The first failure of `revision` (AV-24).
+    pub error: Option<RolloutError>,
+    /// The first failure of `fallback` during the rollback.
+    pub rollback_error: Option<RolloutError>,
+    /// Whether the cluster has given up on what the operator asked for.
+    pub has_failed: bool,
+    /// Whether an operator has accepted the failure.
+    pub is_dismissed: bool,
+}
+
+/// Why an attempt of a rollout failed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RolloutError {
+    pub kind: FailureKind,
+    /// The name of the failed replica's node.
+    pub node: Option<String>,
+    pub at: WallTime,
+    pub reason: String,
+}
+
+impl RolloutError {
+    fn sentence(&self) -> String {
+        let place = self.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
+        format!("{place}: {}", self.reason)
+    }
+}
+
+impl RolloutStatus {
+    /// Describes a rollout of the log. `name` gives the name of a node.
+    #[must_use]
+    pub fn of(rollout: &Rollout, name: &dyn Fn(NodeId) -> String) -> Self {
+        let error = |failure: &Failure| RolloutError {
+            kind: failure.kind,
+            node: failure.node.map(name),
+            at: failure.at,
+            reason: failure.reason.clone(),
+        };
+        Self {
+            id: rollout.entry.0,
+            state: rollout.state,
+            revision: rollout.revision,
+            fallback: rollout.fallback,
+            is_manual_rollback: rollout.is_manual_rollback,
+            began: rollout.began,
+            since: rollout.since,
+            rollback_began: rollout.rollback_began,
+            error: rollout.failures.first().map(error),
+            rollback_error: rollout.rollback_failures.first().map(error),
+            has_failed: rollout.has_failed(),
+            is_dismissed: rollout.is_dismissed,
+        }
+    }
+
+    /// The revision that every replica is to run in the end.
+    #[must_use]
+    pub fn target(&self) -> u32 {
+        self.fallback.filter(|_| self.rollback_began.is_some()).unwrap_or(self.revision)
+    }
+
+    /// The rollout's state with its cause, as a sentence without a full stop.
+    #[must_use]
+    pub fn summary(&self) -> String {
+        let (revision, target) = (self.revision, self.target());
+        let why = |error: &Option<RolloutError>| error.as_ref().map(RolloutError::sentence).unwrap_or_default();
+        let cause = if self.is_manual_rollback {
+            format!("an operator took back revision {revision}")
+        } else {
+            format!("revision {revision} failed{}", why(&self.error))
+        };
+        match self.state {
+            RolloutState::Proving if self.error.is_some() => {
+                format!("revision {revision} is tried again, after it failed{}", why(&self.error))
+            }
+            RolloutState::Proving => format!("revision {revision} is on trial until a replica has stayed healthy"),
+            RolloutState::Replacing => format!("revision {revision} is proven, and the other replicas follow"),
+            RolloutState::Done => format!("revision {revision} is proven and rolled out"),
+            RolloutState::Failed => format!("{cause}; there is no proven revision to return to"),
+            RolloutState::RollingBack => format!("{cause}; rolling back to revision {target}"),
+            RolloutState::RolledBack => format!("{cause}; rolled back to revision {target}"),
+            RolloutState::RollbackFailed => {
+                format!("{cause}; the rollback to revision {target} failed{}", why(&self.rollback_error))
+            }
+            RolloutState::Superseded if self.has_failed => format!("{cause}; a later change superseded the rollout"),
+            RolloutState::Superseded => format!("a later change superseded the rollout of revision {target}"),
+        }
+    }
+}
+
+impl ReplicaStatus {
+    /// What the replica runs and whether it is healthy, in words that change only when that does.
+    fn progress(&self) -> String {
+        let revision = self.revision.map_or_else(|| "the outgoing revision".to_owned(), |it| format!("revision {it}"));
+        match (&self.obstacle, &self.failed_check) {
+            _ if self.is_stopping() => format!("{revision} is stopping"),
+            (Some(_), _) => format!("{revision} has started and is not healthy yet"),
+            (None, Some(why)) => format!("{revision} has failed a health check: {why}"),
+            (None, None) => format!("{revision} is healthy"),
+        }
+    }
+}
+
+impl WorkloadStatus {
+    /// What happens on each node that has a replica or is about to get one, or that cannot be reached.
+    #[must_use]
+    pub fn placements(&self) -> BTreeMap<String, String> {
+        let is_candidate = |node: &String| self.candidates.iter().any(|candidate| candidate.node == *node);
+        let unreached = self.unreached.iter().filter(|(node, _)| is_candidate(node));
+        let unreached = unreached.map(|(node, why)| (node.clone(), format!("the node gets no changes: {why}")));
+        let starting = self.starting.iter().map(|node| (node.clone(), "a replica is about to start".to_owned()));
+        let running = self.replicas.iter().map(|replica| (replica.node.clone(), replica.progress()));
+        unreached.chain(starting).chain(running).collect()
+    }
+
+    /// The latest rollout, if it has failed and nobody has accepted that.
+    #[must_use]
+    pub fn failed_rollout(&self) -> Option<&RolloutStatus> {
+        self.rollout.as_ref().filter(|rollout| rollout.has_failed && !rollout.is_dismissed)
+    }
+
+    /// The latest rollout, if it is under way or needs attention.
+    #[must_use]
+    pub fn open_rollout(&self) -> Option<&RolloutStatus> {
+        self.rollout.as_ref().filter(|rollout| rollout.state.is_under_way()).or_else(|| self.failed_rollout())
+    }
+}

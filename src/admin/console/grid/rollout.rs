@@ -1,0 +1,76 @@
+//! The grids of one workload's history: what its nodes do now, its rollouts, and its revisions.
+
+use postroad_actors::workload::status::{RolloutStatus, WorkloadStatus};
+use postroad_host::output::format::relative_time;
+
+use super::{Fold, Grid, Layout, State, cell};
+use crate::api::types::{RolloutRecord, WorkloadHistory, WorkloadRevision};
+
+pub(super) const fn state(rollout: &RolloutStatus) -> State {
+    match (rollout.has_failed, rollout.state.is_under_way()) {
+        (true, _) if rollout.is_dismissed => State::Quiet,
+        (true, _) => State::Bad,
+        (false, true) => State::Busy,
+        (false, false) => State::Good,
+    }
+}
+
+pub fn placements(history: &WorkloadHistory) -> Grid {
+    let placements = history.status.as_ref().map(WorkloadStatus::placements).unwrap_or_default();
+    Grid::new(format!("Workload {}", history.name))
+        .about("what each node does now")
+        .empty("No replica runs.")
+        .of(&placements)
+        .column("node", |(node, _)| node)
+        .column("replica", |(_, progress)| cell(progress).layout(Layout::Wrap))
+        .rows(|(node, _), row| row.key = Some(format!("node {node}")))
+        .done()
+}
+
+pub fn rollouts(history: &WorkloadHistory) -> Grid {
+    let course = |RolloutRecord { rollout, output }: &RolloutRecord| {
+        let note = match output.as_deref() {
+            _ if rollout.error.is_none() && rollout.rollback_error.is_none() => None,
+            None => Some("Only control nodes and operators' nodes show the output of replicas."),
+            Some("") => Some("The failed replica wrote no output."),
+            Some(_) => Some("The last output of the failed replica:"),
+        };
+        let fold = note.map(|note| Fold {
+            key: format!("output {}", rollout.id),
+            items: vec![cell(note).dim()],
+            preformatted: output.clone().filter(|output| !output.is_empty()),
+        });
+        cell(rollout.summary()).layout(Layout::Wrap).fold(fold)
+    };
+    Grid::new("Rollouts")
+        .about("the latest first; a failed one opens to its replica's output")
+        .empty("There has been no rollout.")
+        .of(history.rollouts.iter().rev())
+        .column("began", |record| relative_time(record.rollout.began, history.now))
+        .column("state", |record| state(&record.rollout).named(record.rollout.state.as_str()))
+        .column("what happened", course)
+        .rows(|record, row| row.key = Some(format!("rollout {}", record.rollout.id)))
+        .done()
+}
+
+/// The revisions, the latest first. The last column is the caller's.
+pub fn revisions(history: &WorkloadHistory, heading: &str, describe: impl Fn(&WorkloadRevision) -> String) -> Grid {
+    let standing = |revision: &WorkloadRevision| {
+        let rollouts = history.rollouts.iter().map(|record| &record.rollout);
+        let mut own = rollouts.filter(|rollout| rollout.revision == revision.number && !rollout.is_manual_rollback);
+        let (state, word) = match revision.proven {
+            Some(_) => (State::Good, "proven"),
+            None if own.any(|rollout| rollout.has_failed) => (State::Bad, "failed"),
+            None => (State::Quiet, "not proven"),
+        };
+        state.named(if revision.number == history.current { format!("current, {word}") } else { word.to_owned() })
+    };
+    Grid::new("Revisions")
+        .of(history.revisions.iter().rev())
+        .column(">revision", |revision| revision.number.to_string())
+        .column("made", |revision| relative_time(revision.made, history.now))
+        .column("state", standing)
+        .column(heading, |revision| cell(describe(revision)).layout(Layout::Wrap))
+        .rows(|revision, row| row.key = Some(format!("revision {}", revision.number)))
+        .done()
+}

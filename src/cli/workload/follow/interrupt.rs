@@ -1,0 +1,64 @@
+//! Ctrl-C while a command follows a rollout. The command says that the rollout continues, and then dies of the signal.
+//! A shell would go on with its script after a command that merely exits.
+
+use std::{
+    fs,
+    sync::{Mutex, MutexGuard, Once, PoisonError},
+    thread,
+};
+
+use nix::sys::signal::{SigSet, Signal, raise};
+use postroad_host::output::result::{Output, print};
+
+/// What the command prints if it is interrupted now.
+static RESULT: Mutex<Option<Output>> = Mutex::new(None);
+
+fn result() -> MutexGuard<'static, Option<Output>> {
+    RESULT.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Once this is dropped, Ctrl-C prints nothing.
+pub(super) struct Interrupt(());
+
+impl Interrupt {
+    /// Must be called on the command's only thread, so that no other thread gets the signal.
+    pub(super) fn catch(json: bool) -> Self {
+        static CAUGHT: Once = Once::new();
+        CAUGHT.call_once(|| {
+            let signals = SigSet::from(Signal::SIGINT);
+            if is_ignored() || signals.thread_block().is_err() {
+                return;
+            }
+            thread::spawn(move || {
+                // These calls fail only for a signal that does not exist.
+                let _ = signals.wait();
+                // The lock is kept, so that the command cannot print a second result.
+                let mut result = result();
+                if let Some(output) = result.take() {
+                    let _ = print(&Ok(output), json);
+                }
+                let _ = signals.thread_unblock().and_then(|()| raise(Signal::SIGINT));
+                drop(result);
+            });
+        });
+        Self(())
+    }
+
+    #[expect(clippy::unused_self, reason = "the result is printed only while this value exists")]
+    pub(super) fn prepare(&self, output: Output) {
+        *result() = Some(output);
+    }
+}
+
+impl Drop for Interrupt {
+    fn drop(&mut self) {
+        *result() = None;
+    }
+}
+
+/// A script's background commands ignore Ctrl-C, and a blocked signal would be delivered nonetheless.
+fn is_ignored() -> bool {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    mask.is_some_and(|mask| mask & (1 << (Signal::SIGINT as u32 - 1)) != 0)
+}

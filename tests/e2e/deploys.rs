@@ -1,0 +1,157 @@
+//! Rollouts as an operator and a deploy script see them. `tests/release/deploys.rs` has every kind of bad version.
+
+use std::{fs, os::unix::process::ExitStatusExt as _, process::Stdio};
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+
+use crate::support::{
+    deploys::{Case, Version},
+    fleet::{eventually, request},
+    hosts::{CommandOutput, Hosts},
+    ports::free_port,
+    programs, turn,
+    workloads::cluster,
+};
+
+// AV-24, AV-25, AV-31
+#[test]
+fn av25_a_version_that_turns_unhealthy_is_rolled_back_although_the_leader_dies() {
+    let _turn = turn::shared();
+    let Some(_) = programs::find(&["python3", "ip"]) else { return };
+    let case = Case { version: Version::Unhealthy, kills_leader: true, unhealthy_after: 1, flags: "--drain 1" };
+    let Some(deploy) = case.run() else { return };
+    deploy.check();
+}
+
+/// The version `bad` fails with markup in its output. Every version ends with the test's directory.
+const PROGRAM: &str = "#!/bin/sh
+[ \"$VERSION\" = bad ] && { echo '<i>no database</i>'; exit 7; }
+trap 'echo $VERSION >>DIR/reloaded' HUP
+: >DIR/ready-$VERSION
+while [ -e $0 ]; do sleep 0.1; done
+";
+
+/// One node, whose workload `api` has the proven revision 1. Returns the address of its console too.
+fn proven() -> (Hosts, String) {
+    let (mut hosts, console) = (cluster(PROGRAM), format!("127.0.0.1:{}", free_port()));
+    hosts.configure(0, &format!("[workload]\nrun = \"on\"\n[console]\nserve = \"on\"\nlisten = \"{console}\"\n"));
+    hosts.signal(0, Signal::TERM);
+    hosts.start(0);
+    hosts.until(0, "control list", |control| control["leader"].is_u64());
+    let flags = "--on ams-1 --mode available --drain 0 --env VERSION=1 --reload-signal HUP --prove-after 1 --detach";
+    hosts.say(0, &format!("workload add api --run {} {flags}", hosts.path("api").display())).done();
+    ended(hosts.say(0, "workload wait api"), 0, "done");
+    (hosts, console)
+}
+
+#[track_caller]
+fn ended(output: CommandOutput, exit: i32, outcome: &str) -> Value {
+    assert_eq!((output.exit, output.json["data"]["outcome"].as_str()), (exit, Some(outcome)), "{}", output.text);
+    let CommandOutput { mut json, .. } = output;
+    json["data"].take()
+}
+
+// AV-24, AV-36
+#[test]
+fn av36_a_failed_rollout_says_what_went_wrong_until_the_operator_accepts_it() {
+    let _turn = turn::shared();
+    let (hosts, console) = proven();
+    hosts.say(0, "workload rollback api").failed(3, "WORKLOAD_NO_PROVEN_REVISION");
+    let failed = hosts.command(0, &["workload", "set", "api", "--env", "VERSION=bad", "--prove-after", "600"]).output();
+    let failed = failed.unwrap();
+    let text = String::from_utf8_lossy(&failed.stdout);
+    assert_eq!(failed.status.code(), Some(1), "{failed:?}");
+    for part in [
+        "revision 2 failed on ams-1: ",
+        "rolled back to revision 1",
+        "  | <i>no database</i>",
+        "Serving now: revision 1 on ams-1",
+        "postroad workload rollback api 1",
+        "To undo: postroad workload set api --prove-after 1",
+    ] {
+        assert!(text.contains(part), "{part:?} is not in\n{text}");
+    }
+    assert_eq!(ended(hosts.say(0, "workload wait api"), 1, "failed")["rollout"]["error"]["node"], "ams-1");
+
+    // The status is open to every member, so it has the failure and not the output.
+    let status = hosts.say(0, "status").text;
+    assert!(status.contains("WORKLOAD_ROLLOUT_FAILED") && !status.contains("no database"), "{status}");
+    let page = |path| request(&console, "GET", path, "").2;
+    let rollouts = page("/rollouts/api");
+    assert!(rollouts.contains("&lt;i&gt;no database") && !rollouts.contains("<i>no"), "{rollouts}");
+    assert!(page("/workloads").contains("href=\"/rollouts/api\""));
+    eventually("the metrics show the rollback", || {
+        let metrics = page("/metrics");
+        [
+            "rollout{workload=\"api\",state=\"rolled-back\"} 1",
+            "revision{workload=\"api\"} 1",
+            "replicas_healthy{workload=\"api\"} 1",
+        ]
+        .iter()
+        .all(|line| metrics.contains(&format!("postroad_workload_{line}")))
+    });
+
+    hosts.say(0, "workload rollback api 2").failed(3, "WORKLOAD_NO_PROVEN_REVISION");
+    hosts.say(0, "workload rollback api 9").failed(3, "WORKLOAD_REVISION_UNKNOWN");
+    assert_eq!(ended(hosts.say(0, "workload rollback api"), 0, "done")["status"]["revision"], 1);
+    assert!(!hosts.say(0, "status").text.contains("WORKLOAD_ROLLOUT_FAILED"));
+
+    let good = ended(hosts.say(0, "workload set api --env VERSION=3 --prove-after 1"), 0, "done");
+    assert_eq!(good["status"]["copies"][0]["revision"], 3, "{good}");
+    eventually("the program handles its signal", || hosts.path("ready-3").exists());
+    let reloaded = hosts.say(0, "workload reload api").done();
+    assert_eq!(reloaded["status"]["copies"][0]["epoch"], good["status"]["copies"][0]["epoch"]);
+    eventually("the program has reloaded", || fs::read_to_string(hosts.path("reloaded")).is_ok_and(|it| it == "3\n"));
+
+    let back = ended(hosts.say(0, "workload rollback api"), 0, "done");
+    assert_eq!(back["spec"]["program"]["environment"]["VERSION"], "1");
+    let history = hosts.say(0, "workload history api").done();
+    assert_eq!((&history["current"], &history["rollouts"][1]["output"]), (&1.into(), &"<i>no database</i>".into()));
+    let table = hosts.command(0, &["workload", "history", "api"]).output().unwrap().stdout;
+    let table = String::from_utf8_lossy(&table);
+    assert!(["current, proven", "failed", "env VERSION=bad"].iter().all(|part| table.contains(part)), "{table}");
+    hosts.say(0, "workload stop api").done();
+}
+
+// AV-62
+#[test]
+fn a_timeout_an_interruption_a_later_change_and_a_stop_are_told_apart() {
+    let _turn = turn::shared();
+    let (hosts, _) = proven();
+    let is_on_trial = |revision: u32| hosts.until(0, "workload show api", |it| it["status"]["revision"] == revision);
+    let detached = ended(hosts.say(0, "workload set api --env VERSION=2 --prove-after 600 --detach"), 0, "detached");
+    // The same command again must not pass for a success.
+    let again = ended(hosts.say(0, "workload set api --env VERSION=2 --timeout 1"), 5, "timed-out");
+    assert_eq!((&again["rollout"]["id"], &again["rollout"]["state"]), (&detached["rollout"]["id"], &"proving".into()));
+
+    let progress = hosts.path("progress");
+    let mut waits = hosts.command(0, &["--json", "workload", "wait", "api", "--timeout", "90"]);
+    let waits = waits.stdout(Stdio::piped()).stderr(fs::File::create(&progress).unwrap()).spawn().unwrap();
+    eventually("the command follows", || fs::read_to_string(&progress).is_ok_and(|it| it.contains("is on trial")));
+    // A test that runs in the background of a script inherits an ignored SIGINT.
+    let status = fs::read_to_string("/proc/self/status").unwrap();
+    let ignored = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    let is_ignored = ignored.unwrap() & 2 != 0;
+    kill_process(Pid::from_child(&waits), Signal::INT).unwrap();
+    let waits = if is_ignored {
+        Some(waits)
+    } else {
+        let interrupted = waits.wait_with_output().unwrap();
+        let said: Value = serde_json::from_slice(&interrupted.stdout).unwrap_or_default();
+        assert_eq!((interrupted.status.signal(), &said["data"]["outcome"]), (Some(2), &"interrupted".into()), "{said}");
+        None
+    };
+
+    let third = hosts.begin(0, "workload set api --env VERSION=3 --timeout 90");
+    is_on_trial(3);
+    if let Some(waits) = waits {
+        assert_eq!(waits.wait_with_output().unwrap().status.code(), Some(3), "an ignored signal stays ignored");
+    }
+    let fourth = hosts.begin(0, "workload set api --env VERSION=4 --timeout 90");
+    assert_eq!(ended(third.end(), 3, "superseded")["rollout"]["revision"], 3);
+    eventually("the command follows", || fourth.progress().contains("revision 4 is on trial"));
+    hosts.say(0, "workload stop api").done();
+    ended(fourth.end(), 3, "stopped");
+    ended(hosts.say(0, "workload set api --env VERSION=5"), 0, "deferred");
+}

@@ -1,0 +1,23 @@
+//! Updates to a version that crashes, one that turns unhealthy, one that hangs and a good one, at the default times.
+
+use crate::support::{deploys, programs, turn};
+
+// AV-24, AV-25, AV-30, AV-31: with and without the leader's death, a good update loses no request, and a bad one only
+// those that its first replica answers wrongly.
+#[test]
+fn av24_no_update_takes_the_service_down() {
+    let _turn = turn::alone();
+    let Some(_) = programs::find(&["python3", "ip"]) else { return };
+    // The benchmark waits for the default start period.
+    let Some(deploys) = deploys::all("--health-start-period 30") else { return };
+    for deploy in &deploys {
+        let (lost, times) = (deploy.lost.len(), deploy.seconds_of_rollback());
+        println!(
+            "{}: {lost} of {} requests lost; {times:?}, {:?} s in all",
+            deploy.case,
+            deploy.requests,
+            deploy.seconds()
+        );
+    }
+    deploys.iter().for_each(deploys::Deploy::check);
+}

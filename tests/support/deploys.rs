@@ -1,0 +1,327 @@
+//! One update of a web server with three replicas, while a client asks it ten times a second. The tests and the
+//! benchmark share it.
+
+use std::{
+    collections::BTreeSet,
+    fmt, fs,
+    io::{Read as _, Write as _},
+    net::TcpStream,
+    panic::resume_unwind,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread::{self, JoinHandle, sleep},
+    time::{Duration, Instant},
+};
+
+use rustix::process::Signal;
+use serde_json::Value;
+
+use super::{
+    hosts::{CommandOutput, Hosts, PATIENCE},
+    networks::Networks,
+    workloads::cluster_on,
+};
+
+/// The first three hosts are control nodes, and the last three run the replicas.
+const HOSTS: [&str; 5] = ["ams-1", "fra-1", "web-1", "web-2", "web-3"];
+const LEADER: usize = 0;
+/// The host of the ingress, the client and the commands. It is a control node that does not lead.
+const FRONT: usize = 1;
+/// A host that is neither a control node nor an operator's.
+const MEMBER: usize = 4;
+
+const ASK_EVERY: Duration = Duration::from_millis(100);
+
+/// It notes its start, the beginning of its defect, and each request that it answers wrongly. Replicas outlive their
+/// nodes, so it exits once the test's directory is gone.
+const SERVER: &str = "#!/usr/bin/python3
+import http.server, os, sys, threading, time
+VERSION, AFTER = os.environ['VERSION'], int(os.environ.get('AFTER', 0))
+def note(file: str, text: str) -> None:
+    with open('DIR/' + file, 'a') as lines:
+        lines.write(text + '\\n')
+def defect() -> None:
+    print('version', VERSION, 'is broken', flush=True)
+    note('defect', str(int(time.time() * 1000)))
+    broken.set()
+def watch() -> None:
+    while os.path.exists(sys.argv[0]):
+        time.sleep(1)
+    os._exit(0)
+class Replica(http.server.BaseHTTPRequestHandler):
+    def do_GET(self) -> None:
+        if VERSION == 'unhealthy' and first.acquire(blocking=False):
+            threading.Timer(AFTER, defect).start()
+        is_wrong = broken.is_set()
+        if is_wrong:
+            note('wrong', self.path)
+        if VERSION == 'hang':
+            threading.Event().wait()
+        self.send_response(500 if is_wrong else 200)
+        self.send_header('Content-Length', str(len(VERSION)))
+        self.end_headers()
+        self.wfile.write(VERSION.encode())
+    def log_message(self, *arguments: object) -> None:
+        pass
+broken, first = threading.Event(), threading.Lock()
+note('started-' + VERSION, os.readlink('/proc/self/ns/net'))
+if VERSION in ('crash', 'hang'):
+    defect()
+if VERSION == 'crash':
+    sys.exit(7)
+threading.Thread(target=watch, daemon=True).start()
+http.server.ThreadingHTTPServer(('127.0.0.1', 8080), Replica).serve_forever()
+";
+
+/// What the new version does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Version {
+    /// It exits at once.
+    Crash,
+    /// It answers well at first, and later with status 500.
+    Unhealthy,
+    /// It accepts connections and never answers.
+    Hang,
+    Good,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Case {
+    pub(crate) version: Version,
+    pub(crate) kills_leader: bool,
+    /// The seconds after which an unhealthy version turns so.
+    pub(crate) unhealthy_after: u32,
+    /// Flags of the update, in place of the defaults.
+    pub(crate) flags: &'static str,
+}
+
+/// What the client, the command and the replicas have seen of an update.
+#[derive(Debug)]
+pub(crate) struct Deploy {
+    pub(crate) case: Case,
+    pub(crate) command: CommandOutput,
+    pub(crate) requests: usize,
+    /// The paths of the requests that failed, each with what came instead of an answer.
+    pub(crate) lost: Vec<(String, String)>,
+    /// The paths that the new version has answered wrongly.
+    wrong: BTreeSet<String>,
+    /// How many hosts have ever started the new version.
+    pub(crate) hosts_reached: usize,
+    /// The versions that answered after the command had ended.
+    serving: BTreeSet<String>,
+    /// When the new version's defect began, in milliseconds since 1970.
+    defect_at: Option<u64>,
+}
+
+impl Version {
+    const fn as_str(self) -> &'static str {
+        match self {
+            Self::Crash => "crash",
+            Self::Unhealthy => "unhealthy",
+            Self::Hang => "hang",
+            Self::Good => "good",
+        }
+    }
+}
+
+impl fmt::Display for Case {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.version.as_str(), if self.kills_leader { ", leader killed" } else { "" })
+    }
+}
+
+/// Runs every version with and without the leader's death, side by side. `hang_flags` are for the version that hangs.
+/// Returns nothing where hosts cannot have networks of their own.
+pub(crate) fn all(hang_flags: &'static str) -> Option<Vec<Deploy>> {
+    let cases = [Version::Crash, Version::Unhealthy, Version::Hang, Version::Good].into_iter().flat_map(|version| {
+        let flags = if version == Version::Hang { hang_flags } else { "" };
+        [false, true].map(|kills_leader| Case { version, kills_leader, unhealthy_after: 40, flags })
+    });
+    let start = |case: Case| thread::Builder::new().name(case.to_string()).spawn(move || case.run()).unwrap();
+    let threads: Vec<_> = cases.map(start).collect();
+    // All have ended, and removed their networks, before the first panic goes on.
+    let ended: Vec<_> = threads.into_iter().map(JoinHandle::join).collect();
+    ended.into_iter().map(|result| result.unwrap_or_else(|panic| resume_unwind(panic))).collect()
+}
+
+/// A cluster whose workload `api` runs a proven revision, with the default times.
+fn serving_cluster() -> Option<Hosts> {
+    let mut hosts = cluster_on(Hosts::apart(HOSTS.len())?, SERVER);
+    (FRONT..HOSTS.len()).for_each(|host| hosts.configure(host, "[workload]\nrun = \"on\"\n"));
+    hosts.configure(FRONT, "[http]\nlisten = \"127.0.0.1:8000\"\n");
+    for (host, name) in HOSTS.iter().enumerate().skip(1) {
+        if host < 3 {
+            hosts.join_control(host, name);
+            hosts.promote(host, name).done();
+        } else {
+            hosts.say(host, &Hosts::join(&hosts.token("node"), name)).done();
+            hosts.start(host);
+        }
+    }
+    let add = format!(
+        "workload add api --run {} --env VERSION=old --port 8080 --health /health --replicas 3 --on web-1 --on web-2 \
+         --on web-3 --from fra-1=http://example.org --prove-after 1 --detach",
+        hosts.path("api").display()
+    );
+    hosts.say(FRONT, &add).done();
+    hosts.until(MEMBER, "workload show api", |_| true);
+    hosts.say(MEMBER, "workload wait api --timeout 120").done();
+    let (networks, deadline) = (hosts.networks(), Instant::now() + PATIENCE);
+    while let Err(error) = networks.on(FRONT, || get("/first")) {
+        assert!(Instant::now() < deadline, "the ingress does not answer: {error}\n{}", hosts.log(FRONT));
+        sleep(ASK_EVERY);
+    }
+    // An election on a busy machine may have chosen another node.
+    while hosts.until(FRONT, "control list", |control| control["leader"].is_u64())["leader"] != 1 {
+        assert!(Instant::now() < deadline + PATIENCE, "{} does not become the leader", HOSTS[LEADER]);
+        hosts.say(FRONT, "control step-down");
+    }
+    Some(hosts)
+}
+
+impl Case {
+    /// Returns nothing where hosts cannot have networks of their own.
+    pub(crate) fn run(self) -> Option<Deploy> {
+        let mut hosts = serving_cluster()?;
+        let version = self.version.as_str();
+        let [started, defect, wrong] = [&*format!("started-{version}"), "defect", "wrong"].map(|file| hosts.path(file));
+        let client = Client::start(hosts.networks());
+        let line = format!(
+            "workload set api --env VERSION={version} --env AFTER={} --prove-after= --timeout 240 {}",
+            self.unhealthy_after, self.flags
+        );
+        let running = hosts.begin(FRONT, &line);
+        if self.kills_leader {
+            // For a bad version the worst moment is that at which a node has a failure to report.
+            let moment = if self.version == Version::Good { &started } else { &defect };
+            let deadline = Instant::now() + 2 * PATIENCE + Duration::from_secs(self.unhealthy_after.into());
+            while !moment.exists() && Instant::now() < deadline {
+                sleep(Duration::from_millis(10));
+            }
+            hosts.signal(LEADER, Signal::KILL);
+        }
+        let command = running.end();
+        let (requests, lost) = client.stop();
+        let serving = hosts.networks().on(FRONT, || (0..12).map(|_| get("/last").unwrap_or_else(|why| why)).collect());
+        let lines = |path| fs::read_to_string(path).unwrap_or_default().lines().map(str::to_owned).collect::<Vec<_>>();
+        let deploy = Deploy {
+            case: self,
+            command,
+            requests,
+            lost,
+            wrong: lines(&wrong).into_iter().collect(),
+            hosts_reached: BTreeSet::from_iter(lines(&started)).len(),
+            serving,
+            defect_at: lines(&defect).first().and_then(|time| time.parse().ok()),
+        };
+        let history = hosts.until(MEMBER, "workload history api", |history| history["rollouts"][1].is_object());
+        assert!(history["rollouts"][1]["output"].is_null(), "any member reads the replicas' output: {history}");
+        hosts.say(FRONT, "workload stop api");
+        Some(deploy)
+    }
+}
+
+impl Deploy {
+    fn rollout(&self) -> &Value {
+        &self.command.json["data"]["rollout"]
+    }
+
+    /// Asserts what an operator is promised. The times are the benchmark's subject.
+    #[track_caller]
+    pub(crate) fn check(&self) {
+        let Self { case, command, .. } = self;
+        let is_good = case.version == Version::Good;
+        let (data, said) = (&command.json["data"], format!("{case}: {}", command.text));
+        let expected = if is_good { (0, "done", "done", 2, 3) } else { (1, "failed", "rolled-back", 1, 1) };
+        let [outcome, state] = [&data["outcome"], &self.rollout()["state"]].map(|it| it.as_str().unwrap_or_default());
+        let revision = data["status"]["revision"].as_u64().unwrap_or_default();
+        assert_eq!((command.exit, outcome, state, revision, self.hosts_reached), expected, "{said}");
+        assert_eq!(Vec::from_iter(&self.serving), [if is_good { "good" } else { "old" }], "{said}");
+        let unexplained: Vec<_> = self.lost.iter().filter(|(path, _)| !self.wrong.contains(path)).collect();
+        assert!(self.requests > 0 && unexplained.is_empty(), "requests were lost: {unexplained:?}\n{said}");
+        for node in &HOSTS[2..] {
+            assert!(command.text.contains(&format!("  {node}: ")), "{node} has no line: {said}");
+        }
+        if !is_good {
+            let broken = format!("version {} is broken", case.version.as_str());
+            assert!(data["output"].as_str().is_some_and(|output| output.contains(&broken)), "{said}");
+        }
+    }
+
+    /// The seconds from the defect to the failed check, and from that check to the start and to the end of the
+    /// rollback. A good version has none of them.
+    pub(crate) fn seconds_of_rollback(&self) -> Option<[f64; 3]> {
+        let rollout = self.rollout();
+        let failed = rollout["error"]["at"].as_u64()?;
+        let spans = [
+            (self.defect_at?, failed),
+            (failed, rollout["rollback_began"].as_u64()?),
+            (failed, rollout["since"].as_u64()?),
+        ];
+        Some(spans.map(|(from, to)| Duration::from_millis(to.saturating_sub(from)).as_secs_f64()))
+    }
+
+    /// The seconds from the change to the end of its rollout or rollback.
+    pub(crate) fn seconds(&self) -> Option<f64> {
+        let [began, ended] = ["began", "since"].map(|time| self.rollout()[time].as_u64());
+        Some(Duration::from_millis(ended?.saturating_sub(began?)).as_secs_f64())
+    }
+}
+
+/// The body of a good answer from the ingress, or what came instead.
+fn get(path: &str) -> Result<String, String> {
+    let exchange = || {
+        let mut tcp = TcpStream::connect("127.0.0.1:8000")?;
+        tcp.set_read_timeout(Some(PATIENCE))?;
+        tcp.write_all(format!("GET {path} HTTP/1.1\r\nHost: example.org\r\nConnection: close\r\n\r\n").as_bytes())?;
+        let mut answer = String::new();
+        tcp.read_to_string(&mut answer).map(|_| answer)
+    };
+    let answer = exchange().map_err(|error| error.to_string())?;
+    match answer.split_once("\r\n\r\n") {
+        Some((head, body)) if head.starts_with("HTTP/1.1 200") => Ok(body.to_owned()),
+        _ => Err(answer),
+    }
+}
+
+/// Begins a request ten times a second, whether or not the earlier ones were answered.
+struct Client {
+    is_over: Arc<AtomicBool>,
+    thread: Option<JoinHandle<Vec<(String, Option<String>)>>>,
+}
+
+impl Client {
+    fn start(networks: Networks) -> Self {
+        let is_over = Arc::new(AtomicBool::new(false));
+        let seen = Arc::clone(&is_over);
+        let ask = move || {
+            let (began, mut requests) = (Instant::now(), Vec::new());
+            for number in (0..).take_while(|_| !seen.load(Ordering::Relaxed)) {
+                sleep((ASK_EVERY * number).saturating_sub(began.elapsed()));
+                let path = format!("/{number}");
+                let request = thread::Builder::new().stack_size(128 << 10).spawn(move || {
+                    let failure = get(&path).err();
+                    (path, failure)
+                });
+                requests.push(request.unwrap());
+            }
+            requests.into_iter().map(|request| request.join().unwrap()).collect()
+        };
+        Self { is_over, thread: Some(thread::spawn(move || networks.on(FRONT, ask))) }
+    }
+
+    /// The number of requests, and those that failed.
+    fn stop(mut self) -> (usize, Vec<(String, String)>) {
+        self.is_over.store(true, Ordering::Relaxed);
+        let all = self.thread.take().unwrap().join().unwrap();
+        (all.len(), all.into_iter().filter_map(|(path, failure)| Some((path, failure?))).collect())
+    }
+}
+
+impl Drop for Client {
+    fn drop(&mut self) {
+        self.is_over.store(true, Ordering::Relaxed);
+    }
+}
