@@ -167,6 +167,18 @@ codes! {
     WORKLOAD_INVALID: Refused,
     /// The workload changed after the command had read it.
     WORKLOAD_CHANGED: Refused,
+    /// The workload has no revision of that number, or no longer keeps it.
+    WORKLOAD_REVISION_UNKNOWN: NotFound,
+    /// A rollback needs a proven revision, and there is none, or the named one is not proven.
+    WORKLOAD_NO_PROVEN_REVISION: Refused,
+    /// There is no such secret, or that version of it is no longer kept.
+    SECRET_UNKNOWN: NotFound,
+    /// The secret's value is empty or too large, or a workload cannot get it in the way that it asks for.
+    SECRET_INVALID: Refused,
+    /// The secret cannot be removed while a workload uses it.
+    SECRET_IN_USE: Refused,
+    /// The secret's key could not be stored on a majority of the control nodes, so the secret was not changed.
+    SECRET_KEY_NOT_STORED: NotHere,
     /// There are too few relays to vote on the workload's lease.
     AVAILABILITY_FEW_RELAYS: Refused,
     /// The workload is not stopped, or one of its replicas may still be running.

@@ -27,6 +27,7 @@ use crate::{
 };
 
 mod links;
+mod secrets;
 
 const HOUR: u64 = 3_600_000;
 const START: u64 = 1_000 * HOUR;

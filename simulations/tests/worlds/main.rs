@@ -33,6 +33,7 @@ mod planned_stop;
 mod readiness;
 mod recovery;
 mod relays;
+mod replica_health;
 mod revocation;
 mod rollouts;
 mod secrets;

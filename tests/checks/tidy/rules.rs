@@ -232,7 +232,7 @@ pub(crate) const ORDER: &[Order] = &[
         source: "cluster/trust/src/",
         layers: &[
             "error+key+serial",
-            "certificate signed token",
+            "certificate secret signed token",
             "identity renewal",
             "authority issuer",
             "anchors grant",
@@ -285,7 +285,7 @@ pub(crate) const ORDER: &[Order] = &[
     Order {
         source: "actors/src/",
         layers: &[
-            "addresses identity ports problem relay_call routed_link trace",
+            "addresses identity keyring ports problem relay_call routed_link trace",
             "component context",
             "agreement dial snapshot",
             "*",

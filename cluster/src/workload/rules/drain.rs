@@ -30,7 +30,7 @@ pub(crate) fn set(
 
 /// Where this entry has the only replica start on a drained node, another one starts it: it would have to move at once.
 pub(crate) fn divert_starts(records: &mut WorkloadRecords, entry: Entry) {
-    let WorkloadRecords { workloads, drained } = records;
+    let WorkloadRecords { workloads, drained, .. } = records;
     for lease in workloads.values_mut().map(|record| &mut record.lease) {
         if lease.revision == entry.version.0
             && matches!(lease.wanted, Wanted::OnlyOn(only) if drained.contains(&only))
