@@ -8,6 +8,7 @@
 //! - `reports`: what it keeps of reports; `forward`: how it passes them to the leader
 //! - [`client`]: how control nodes call each other; [`remote`]: how one node reads a page of another, or has it act
 //! - `certificate`: how a node gets its next certificate
+//! - [`secrets`]: how a secret is set; [`secret_keys`]: how its key gets to the nodes that may have it
 //! - `log_trace`: trace spans of entries of the Raft log
 //! - [`status`] and `problems`: its part of `status`
 
@@ -28,6 +29,8 @@ mod publisher;
 pub mod remote;
 mod reporting;
 mod reports;
+pub mod secret_keys;
+pub mod secrets;
 pub mod service;
 mod signer;
 pub mod status;

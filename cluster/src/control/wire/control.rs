@@ -1,6 +1,6 @@
 //! Messages of the control protocol (`postroad-control/LEVEL`): from any node to a control node, and among control nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_core::{codec::Message, trace::TraceId};
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,7 @@ use crate::{
         wire::update::{ForwardedReport, SnapshotPoll, SnapshotUpdate},
     },
     delta::Delta,
-    id::{NodeId, PublicKeyBytes, Version},
+    id::{NodeId, PublicKeyBytes, SecretKeyBytes, SecretKeyId, Version},
     refusal::Refusal,
     report::FleetReport,
     snapshot::SignedSnapshot,
@@ -95,6 +95,10 @@ pub enum ControlRequest {
     ReportsForward(Vec<ForwardedReport>),
     /// The last report of each node; from another control node to the leader, from level 2 on.
     FleetReports,
+    /// Keys of secrets; at level 2 and above. A control node gets any, another node those of its own snapshot.
+    SecretKeys { ids: BTreeSet<SecretKeyId> },
+    /// Stores the key of a value that the sender is about to propose; between control nodes, at level 2 and above.
+    SecretKeyStore { id: SecretKeyId, key: SecretKeyBytes },
 }
 
 /// A control node's answer.
@@ -141,6 +145,8 @@ pub enum ControlResponse {
     SnapshotUpdate(Box<SnapshotUpdate>),
     /// The answer to [`ControlRequest::FleetReports`].
     FleetReports(BTreeMap<NodeId, FleetReport>),
+    /// Those of the requested keys that the control node has and that the caller may have.
+    SecretKeys(BTreeMap<SecretKeyId, SecretKeyBytes>),
 }
 
 impl Message for ControlResponse {
