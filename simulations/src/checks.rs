@@ -69,6 +69,24 @@ impl Check for level::LevelCheck {
     }
 }
 
+impl Check for rollouts::RolloutCheck {
+    fn step(&mut self, input: &CheckInput<'_>) {
+        for (check, what) in self.look(input.world, input.faulty) {
+            input.findings.add(check, what);
+        }
+    }
+
+    fn started(&mut self, host: usize, _input: &CheckInput<'_>) {
+        self.note_start(host);
+    }
+
+    fn end(&mut self, input: &CheckInput<'_>) {
+        for kind in rollouts::unfinished(input.world) {
+            input.findings.add("rollout-end", format!("the rollout of {kind:?} has not ended"));
+        }
+    }
+}
+
 /// What a check looks at.
 pub struct CheckInput<'a> {
     pub world: &'a World,

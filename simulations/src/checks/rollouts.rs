@@ -9,7 +9,6 @@ use postroad_cluster::{
 };
 use tokio::time::Instant;
 
-use super::{Check, CheckInput};
 use crate::{
     deploys::Kind,
     replicas::{SeenReplica, SimProgram},
@@ -82,8 +81,9 @@ impl RolloutCheck {
         Ok(())
     }
 
-    fn look(&mut self, kind: Kind, record: WorkloadRecord, input: &CheckInput<'_>) {
-        let (now, mut well) = (Instant::now(), running(input.world, kind));
+    fn follow(&mut self, kind: Kind, record: WorkloadRecord, world: &World) -> Result<(), String> {
+        let mut taken = Ok(());
+        let (now, mut well) = (Instant::now(), running(world, kind));
         well.retain(|_, replica| replica.is_well);
         let mut seen = self.workloads.remove(&kind).unwrap_or_else(|| Seen {
             at: now,
@@ -99,8 +99,7 @@ impl RolloutCheck {
         // While a control node that was ahead is down, the record may be an older one.
         if record.lease.revision >= seen.record.lease.revision {
             if now.duration_since(seen.at) < LOOK_GAP {
-                let taken = self.check_taken(&seen, &record, input.world);
-                input.findings.expect("rollout-availability", taken.map_err(|what| format!("{kind:?}: {what}")));
+                taken = self.check_taken(&seen, &record, world);
             }
             (seen.at, seen.record) = (now, record);
         }
@@ -110,6 +109,7 @@ impl RolloutCheck {
         });
         seen.steady = steady.collect();
         self.workloads.insert(kind, seen);
+        taken
     }
 }
 
@@ -126,38 +126,44 @@ fn check_proofs(record: &WorkloadRecord) -> Result<(), String> {
     Ok(())
 }
 
-impl Check for RolloutCheck {
-    fn step(&mut self, input: &CheckInput<'_>) {
-        let (world, now) = (input.world, Instant::now());
+impl RolloutCheck {
+    /// What is wrong in the world now, each with the name of its property.
+    pub(super) fn look(&mut self, world: &World, is_faulty: bool) -> Vec<(&'static str, String)> {
+        let now = Instant::now();
         if world.replicas.started() == 0 {
-            return;
+            return Vec::new();
         }
         let down =
             world.hosts.iter().enumerate().filter(|(index, host)| host.node.is_none() || world.is_paused(*index));
         self.down.extend(down.map(|(index, _)| (index, now)));
-        self.faulty = input.faulty.then_some(now).or(self.faulty);
+        self.faulty = is_faulty.then_some(now).or(self.faulty);
         let strict = world.replicas.places(&Kind::Strict.name());
         let beside = (strict.len() > 1).then(|| format!("the strict workload runs on {strict:?}"));
-        for double in world.replicas.doubles().into_iter().chain(beside) {
-            input.findings.add("strict", double);
+        let mut found: Vec<_> = world.replicas.doubles().into_iter().chain(beside).map(|it| ("strict", it)).collect();
+        for (kind, record) in records(world) {
+            let results =
+                [("rollback", check_proofs(&record)), ("rollout-availability", self.follow(kind, record, world))];
+            found.extend(
+                results.into_iter().filter_map(|(check, it)| Some((check, format!("{kind:?}: {}", it.err()?)))),
+            );
         }
-        for (kind, record) in Kind::ALL.into_iter().filter_map(|kind| Some((kind, kind.record(world)?))) {
-            input.findings.expect("rollback", check_proofs(&record).map_err(|what| format!("{kind:?}: {what}")));
-            self.look(kind, record, input);
-        }
+        found
     }
 
-    fn started(&mut self, host: usize, _input: &CheckInput<'_>) {
+    /// Notes that a host was down, which may have been between two looks.
+    pub(super) fn note_start(&mut self, host: usize) {
         self.down.insert(host, Instant::now());
         self.faulty = Some(Instant::now());
     }
+}
 
-    fn end(&mut self, input: &CheckInput<'_>) {
-        let under_way = Kind::ALL.into_iter().filter_map(|kind| Some((kind, kind.record(input.world)?)));
-        for (kind, _) in under_way.filter(|(_, record)| record.history.is_updating()) {
-            input.findings.add("rollout-end", format!("the rollout of {kind:?} has not ended"));
-        }
-    }
+fn records(world: &World) -> impl Iterator<Item = (Kind, WorkloadRecord)> {
+    Kind::ALL.into_iter().filter_map(|kind| Some((kind, kind.record(world)?)))
+}
+
+/// The workloads whose rollout is under way.
+pub(super) fn unfinished(world: &World) -> impl Iterator<Item = Kind> {
+    records(world).filter(|(_, record)| record.history.is_updating()).map(|(kind, _)| kind)
 }
 
 /// Whether every rollout has ended, and each workload has its number of healthy replicas, all of its current revision.
@@ -165,7 +171,7 @@ impl Check for RolloutCheck {
 /// # Errors
 /// The first workload of which that is not true.
 pub fn have_settled(world: &World) -> Result<(), String> {
-    for (kind, record) in Kind::ALL.into_iter().filter_map(|kind| Some((kind, kind.record(world)?))) {
+    for (kind, record) in records(world) {
         let (replicas, rollout) = (running(world, kind), record.history.rollout());
         let is_right = |replica: &SeenReplica| replica.is_well && replica.command == record.spec.program.command;
         if rollout.is_some_and(|rollout| rollout.state.is_under_way())

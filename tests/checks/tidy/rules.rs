@@ -302,6 +302,7 @@ pub(crate) const ORDER: &[Order] = &[
             "clock disk lease mesh mutation network recording",
             "alert replicas probe lanes",
             "event_log world",
+            "deploys",
             "faults traffic",
             "checks scenario",
             "balancer report",

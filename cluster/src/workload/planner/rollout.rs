@@ -58,18 +58,18 @@ impl Planner {
         let Some(rollout) = record.history.rollout().filter(is_open).filter(|_| record.is_wanted()) else {
             return self.next_change(now, name, record);
         };
-        let witnesses = self.witnesses(now, name, record);
-        let verdict = failed(record, rollout, &witnesses)
-            .or_else(|| proven(record, &witnesses))
+        let conditions = self.conditions(now, name, record);
+        let verdict = failed(record, rollout, &conditions)
+            .or_else(|| proven(record, &conditions))
             .or_else(|| self.lost(now, record, rollout))
-            .or_else(|| self.stalled(now, name, record, &witnesses));
+            .or_else(|| self.stalled(now, name, record, &conditions));
         verdict.map(Change::Rollout).or_else(|| self.next_change(now, name, record)).or_else(|| {
-            self.is_finished(now, name, record, &witnesses).then_some(Change::Rollout(RolloutStep::Finished))
+            self.is_finished(now, name, record, &conditions).then_some(Change::Rollout(RolloutStep::Finished))
         })
     }
 
     /// The reachable nodes that are to run a replica, with what they say of it.
-    fn witnesses(&self, now: MonotonicTime, name: &Name, record: &WorkloadRecord) -> Witnesses<'_> {
+    fn conditions(&self, now: MonotonicTime, name: &Name, record: &WorkloadRecord) -> Conditions<'_> {
         let has_majority = |node: &NodeId| {
             let supports = |voter: &&VoterId| self.vote(name, **voter).is_some_and(|vote| vote.holder == Some(*node));
             record.lease.voters.iter().filter(supports).count() > record.lease.voters.len() / 2
@@ -92,7 +92,7 @@ impl Planner {
         now: MonotonicTime,
         name: &Name,
         record: &WorkloadRecord,
-        witnesses: &Witnesses<'_>,
+        conditions: &Conditions<'_>,
     ) -> Option<RolloutStep> {
         let waited = now.duration_since(self.rollouts.get(name)?.since);
         let spec = &record.spec;
@@ -104,15 +104,15 @@ impl Planner {
         if waited < ROLLOUT_STALLS_AFTER + allowed {
             return None;
         }
-        let is_unwell = |node: &&NodeId| record.has_current(**node) && !is_healthy(record, witnesses, **node);
-        let (node, why) = if let Some(node) = witnesses.keys().find(is_unwell) {
+        let is_unwell = |node: &&NodeId| record.has_current(**node) && !is_healthy(record, conditions, **node);
+        let (node, why) = if let Some(node) = conditions.keys().find(is_unwell) {
             (Some(*node), "its replica did not become healthy; look at its output and its health check".to_owned())
-        } else if witnesses.is_empty() {
+        } else if conditions.is_empty() {
             (None, "no reachable node runs a replica; look at the nodes and the relays".to_owned())
         } else if let Some(node) = staying(record).find(|node| !self.serves(now, name, record, *node)) {
             (Some(node), "its replica does not serve, so no other may be replaced; look at that node".to_owned())
         } else {
-            let (replicas, wanted) = (witnesses.len(), spec.policy.replicas);
+            let (replicas, wanted) = (conditions.len(), spec.policy.replicas);
             (None, format!("{replicas} of {wanted} replicas run; look at the nodes that may run one"))
         };
         Some(RolloutStep::Stalled { node, reason: format!("no progress for {} min: {why}", waited.as_secs() / 60) })
@@ -120,7 +120,13 @@ impl Planner {
 
     /// Whether the current revision is proven and healthy on every node that can be reached. A lost node's replica is
     /// replaced when the node returns.
-    fn is_finished(&self, now: MonotonicTime, name: &Name, record: &WorkloadRecord, witnesses: &Witnesses<'_>) -> bool {
+    fn is_finished(
+        &self,
+        now: MonotonicTime,
+        name: &Name,
+        record: &WorkloadRecord,
+        conditions: &Conditions<'_>,
+    ) -> bool {
         #[cfg(feature = "mutations")]
         if crate::mutation::has(crate::mutation::RolloutFault::Endless) && record.history.is_updating() {
             return false;
@@ -128,7 +134,7 @@ impl Planner {
         if record.history.awaits_proof() {
             return false;
         }
-        let healthy = witnesses.keys().filter(|node| is_healthy(record, witnesses, **node)).count();
+        let healthy = conditions.keys().filter(|node| is_healthy(record, conditions, **node)).count();
         if record.has_lease() {
             return healthy > 0;
         }
@@ -137,7 +143,7 @@ impl Planner {
             let is_done = if is_leaving {
                 record.has_current(node)
             } else {
-                is_healthy(record, witnesses, node) && self.serves(now, name, record, node)
+                is_healthy(record, conditions, node) && self.serves(now, name, record, node)
             };
             is_done || !is_host || self.is_lost(now, record, node)
         };
@@ -210,7 +216,7 @@ impl Planner {
 }
 
 /// What the nodes that run a workload's replicas say of them.
-type Witnesses<'a> = BTreeMap<NodeId, &'a ReplicaCondition>;
+type Conditions<'a> = BTreeMap<NodeId, &'a ReplicaCondition>;
 
 fn staying(record: &WorkloadRecord) -> impl Iterator<Item = NodeId> {
     record.placements.iter().filter(|(_, placement)| !placement.is_leaving).map(|(node, _)| *node)
@@ -231,21 +237,21 @@ fn oldest(record: &WorkloadRecord, node: NodeId) -> Version {
     record.placements.get(&node).map_or(record.replica_version, |placement| placement.replica_version)
 }
 
-fn running<'a>(record: &WorkloadRecord, witnesses: &Witnesses<'a>, node: NodeId) -> Option<&'a ReplicaHealth> {
-    witnesses.get(&node).copied()?.running.as_ref().filter(|health| health.version >= oldest(record, node))
+fn running<'a>(record: &WorkloadRecord, conditions: &Conditions<'a>, node: NodeId) -> Option<&'a ReplicaHealth> {
+    conditions.get(&node).copied()?.running.as_ref().filter(|health| health.version >= oldest(record, node))
 }
 
 /// Whether a node runs a healthy replica of the current revision.
-fn is_healthy(record: &WorkloadRecord, witnesses: &Witnesses<'_>, node: NodeId) -> bool {
-    record.has_current(node) && running(record, witnesses, node).is_some_and(|health| health.healthy_since.is_some())
+fn is_healthy(record: &WorkloadRecord, conditions: &Conditions<'_>, node: NodeId) -> bool {
+    record.has_current(node) && running(record, conditions, node).is_some_and(|health| health.healthy_since.is_some())
 }
 
 /// A failure that the rollout has not counted yet, of a replica that it has started.
-fn failed(record: &WorkloadRecord, rollout: &Rollout, witnesses: &Witnesses<'_>) -> Option<RolloutStep> {
+fn failed(record: &WorkloadRecord, rollout: &Rollout, conditions: &Conditions<'_>) -> Option<RolloutStep> {
     if !rollout.state.is_under_way() {
         return None;
     }
-    let failures = witnesses.iter().filter_map(|(node, condition)| Some((*node, condition.failure.as_ref()?)));
+    let failures = conditions.iter().filter_map(|(node, condition)| Some((*node, condition.failure.as_ref()?)));
     let own = failures.filter(|(node, failure)| {
         let is_counted = rollout.attempts().iter().any(|known| (known.node, known.at) == (Some(*node), failure.at));
         record.has_current(*node) && failure.version >= oldest(record, *node).max(record.replica_version) && !is_counted
@@ -255,10 +261,10 @@ fn failed(record: &WorkloadRecord, rollout: &Rollout, witnesses: &Witnesses<'_>)
 }
 
 /// The revision that a replica has proven: the current one, or an earlier one while there is none to return to.
-fn proven(record: &WorkloadRecord, witnesses: &Witnesses<'_>) -> Option<RolloutStep> {
+fn proven(record: &WorkloadRecord, conditions: &Conditions<'_>) -> Option<RolloutStep> {
     let history = &record.history;
-    let has_proved = |node: &NodeId| running(record, witnesses, *node).is_some_and(|health| health.has_proved);
-    let numbers = witnesses.keys().copied().filter(has_proved).map(|node| record.revision_on(node));
+    let has_proved = |node: &NodeId| running(record, conditions, *node).is_some_and(|health| health.has_proved);
+    let numbers = conditions.keys().copied().filter(has_proved).map(|node| record.revision_on(node));
     let is_needed =
         |number: &u32| history.awaits_proof() && (*number == history.current || history.last_proven().is_none());
     // The earlier one first, so that the current one has a way back while its other replicas follow.
