@@ -231,7 +231,7 @@ fn av42_a_hung_replica_on_the_own_host_does_not_get_all_requests() {
     hosts.until(0, "workload show api", |shown| {
         shown["status"]["copies"]
             .as_array()
-            .is_some_and(|all| all.iter().filter(|it| !it["healthy_since"].is_null()).count() == 2)
+            .is_some_and(|all| all.iter().filter(|it| it["obstacle"].is_null()).count() == 2)
     });
     eventually("the own replica answers", || curl(&[], "/").1["who"] == "1");
     fs::write(hosts.path("hangs-1"), "").unwrap();

@@ -59,9 +59,7 @@ fn blank(text: &str, hidden: &[String]) -> String {
 impl Failures {
     /// Notes where the output ends before a replica starts, so that its failure does not show the lines of earlier ones.
     pub(super) async fn mark_output(&self, replicas: &Replicas, workload: &Name) {
-        let end = replicas.output_soon(workload, None).await.map(|part| part.position);
-        // If the replica has started meanwhile, some of its own lines may lie before that position.
-        let from = end.filter(|_| !replicas.runs(workload));
+        let from = replicas.output_soon(workload, None).await.map(|part| part.position);
         lock(&self.0).entry(workload.clone()).or_default().output_from = from;
     }
 

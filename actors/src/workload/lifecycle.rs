@@ -44,10 +44,12 @@ impl Workloads {
             Ok(()) => _ = back.send(written),
             Err(error) => back.fail(format!("an epoch was not stored: {error}")),
         };
-        self.replicas.write(workload, epoch, version, Box::new(done));
         let (workloads, workload) = (Arc::clone(self), workload.clone());
-        let _ =
-            me.try_spawn_in_trace(async move { workloads.failures.mark_output(&workloads.replicas, &workload).await });
+        me.spawn_in_trace(async move {
+            // First, because the replica starts as soon as the epoch is written.
+            workloads.failures.mark_output(&workloads.replicas, &workload).await;
+            workloads.replicas.write(&workload, epoch, version, Box::new(done));
+        });
     }
 
     /// Tells the actor when nothing of the present replica is left, and returns which one that is.

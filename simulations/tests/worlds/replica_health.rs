@@ -17,7 +17,8 @@ use crate::{
     readiness::program,
     support::{ms, run, seconds, until, within},
     workload::{
-        AMS, DB, INGRESS, PAR, PORT, WEB, api, change, connect, moved, next_byte, order, record, spec, world_with,
+        AMS, DB, INGRESS, PAR, PORT, WEB, api, change, connect, moved, next_byte, order, place, record, spec,
+        world_with,
     },
 };
 
@@ -75,17 +76,24 @@ async fn request(world: &World, from: usize) -> String {
 fn av32_a_strict_replica_that_never_becomes_healthy_moves_on() {
     run(|| async {
         let world = world(920, &[WEB, DB, PAR], &SimProgram::good("v1", None), |_| {}).await;
-        for index in [WEB, DB, PAR] {
-            program(&world, index).store(index == PAR, Ordering::Relaxed);
+        let switches = [PAR, WEB, DB].map(|index| (index, program(&world, index)));
+        for (_, is_healthy) in &switches {
+            is_healthy.store(false, Ordering::Relaxed);
         }
         moved(&world, WEB, seconds(10)).await;
-        let took = moved(&world, DB, seconds(130)).await;
-        assert!(took >= seconds(119), "it gets its start period: {took:?}");
-        sleep(seconds(1)).await;
+        let mut tried = vec![host(WEB)];
+        for count in [2, 3] {
+            let took = until("another replica starts", seconds(130), || world.replicas.started() == count).await;
+            assert!(took >= seconds(119), "each gets its start period: {took:?}");
+            let next = place(&world).unwrap();
+            assert!(!tried.contains(&next), "{next:?} after {tried:?}");
+            tried.push(next);
+        }
         let failure = heard(&world, WEB).failure.expect("the leader has heard of it");
         assert!(failure.reason.ends_with("start period of 120 s: GET /up answered with status 503"), "{failure:?}");
-        moved(&world, PAR, seconds(130)).await;
-        assert_eq!(connect(&world, AMS).await.map(|(_, by)| by), Some(PAR));
+        let (last, is_healthy) = switches.iter().find(|(index, _)| host(*index) == tried[2]).unwrap();
+        is_healthy.store(true, Ordering::Relaxed);
+        assert_eq!(connect(&world, AMS).await.map(|(_, by)| by), Some(*last));
         assert_eq!((world.replicas.started(), world.replicas.doubles()), (3, vec![]));
     });
 }

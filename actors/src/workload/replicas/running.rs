@@ -18,28 +18,28 @@ use postroad_core::time::WallTime;
 use crate::{context::NodeContext, ports::replica::ReplicaHandle};
 
 #[derive(Clone)]
-pub(in crate::workload) struct RunningReplica {
-    pub(in crate::workload) epoch: Epoch,
+pub(crate) struct RunningReplica {
+    pub(crate) epoch: Epoch,
     /// The entry since which a replica runs the program that this one has.
-    pub(in crate::workload) version: Version,
-    pub(in crate::workload) since: WallTime,
-    pub(in crate::workload) program: Arc<ProgramSpec>,
+    pub(crate) version: Version,
+    pub(crate) since: WallTime,
+    pub(crate) program: Arc<ProgramSpec>,
     /// The health check of its own version.
     pub(super) check: Option<CheckPlan>,
     /// Whether it was running before the node's process started.
     is_found: bool,
     /// Whether it was told to stop, or has exited.
-    pub(in crate::workload) is_ending: bool,
+    pub(crate) is_ending: bool,
     /// The checker's verdict, and what the checker has found.
-    pub(in crate::workload) serves: bool,
-    pub(in crate::workload) health: Option<ReplicaHealth>,
+    pub(crate) serves: bool,
+    pub(crate) health: Option<ReplicaHealth>,
     /// What follows its stop, if it was stopped for its health.
-    pub(in crate::workload) remedy: Option<Remedy>,
+    pub(crate) remedy: Option<Remedy>,
     /// The latest order to reload that it has received, or that came before its start.
-    pub(in crate::workload) reloaded: Version,
+    pub(crate) reloaded: Version,
     /// The stop timeout that this process has told its keeper.
     pub(super) stop_timeout: Option<Duration>,
-    pub(in crate::workload) handle: Arc<dyn ReplicaHandle>,
+    pub(crate) handle: Arc<dyn ReplicaHandle>,
 }
 
 /// What the node is to run of a workload.
