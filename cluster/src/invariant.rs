@@ -118,7 +118,7 @@ pub fn sessions_unique(relay: &Relay) -> Result<(), String> {
 /// # Errors
 /// The first registration that violates this.
 pub fn check_registrations_live(relay: &Relay) -> Result<(), String> {
-    for (link, known) in &relay.registrations {
+    for (link, known) in &*relay.registrations {
         let there = relay.sessions.contains_key(&known.node) == known.held_until.is_none();
         holds(there, || format!("{link} is registered by {}, which is not here", known.node))?;
         let route = relay.policy.as_ref().and_then(|held| held.policy.routes.get(link));
@@ -132,7 +132,7 @@ pub fn check_registrations_live(relay: &Relay) -> Result<(), String> {
 /// # Errors
 /// The first registration that did.
 pub fn registrations_guarded(before: &Relay, after: &Relay) -> Result<(), String> {
-    for (link, known) in &after.registrations {
+    for (link, known) in &*after.registrations {
         let older = before.registrations.get(link).filter(|older| older.node == known.node);
         holds(older.is_none_or(|older| older.generation <= known.generation), || {
             format!("{link} went back to generation {}", known.generation)
@@ -148,7 +148,7 @@ pub fn registrations_guarded(before: &Relay, after: &Relay) -> Result<(), String
 /// The first channel that violates this.
 pub fn channels_joined(relay: &Relay) -> Result<(), String> {
     let mut tokens = BTreeSet::new();
-    for (key, channel) in &relay.channels {
+    for (key, channel) in &*relay.channels {
         let joined = relay.policy.as_ref().is_some_and(|held| held.is_allowed(key.low, key.high));
         holds(joined, || format!("a channel joins {} and {}, but no link does", key.low, key.high))?;
         for end in &channel.ends {

@@ -1,12 +1,15 @@
 //! Large values in the state of a behavior.
 
-use core::{fmt, ops::Deref};
+use core::{
+    fmt,
+    ops::{Deref, DerefMut},
+};
 use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A value that is replaced but never changed, so that its copies share it. An actor copies its behavior's state several
-/// times a second, to publish it and for its journal. It is encoded and printed like the value itself.
+/// A value that its copies share until one of them changes it. An actor copies its behavior's state several times a second,
+/// to publish it and for its journal. It is encoded and printed like the value itself.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Shared<T>(Arc<T>);
 
@@ -21,6 +24,12 @@ impl<T> Deref for Shared<T> {
 
     fn deref(&self) -> &T {
         &self.0
+    }
+}
+
+impl<T: Clone> DerefMut for Shared<T> {
+    fn deref_mut(&mut self) -> &mut T {
+        Arc::make_mut(&mut self.0)
     }
 }
 

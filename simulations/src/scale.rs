@@ -17,7 +17,7 @@ use postroad_actors::{
 };
 use postroad_cluster::{
     command::Action,
-    limits::{POLICY_LEASE_RENEW_INTERVAL, SESSION_RETRY_MAX},
+    limits::{HANDSHAKES_MAX, POLICY_LEASE_RENEW_INTERVAL, SESSION_RETRY_MAX},
     relays::{service::Relay, wire::session::NodeResponse},
 };
 use postroad_core::codec;
@@ -112,8 +112,9 @@ async fn rest(fleet: &Fleet, meter: &Meter, column: &mut Column) -> Result<(), S
     column.add("at rest: a node sends, B/s", mean(nodes().map(|it| it.sent.bytes).sum()) / seconds, Goal::Flat);
     column.add("  packets a minute", mean(nodes().map(|it| it.sent.packets).sum()), Goal::Flat);
     column.add("  and receives, B/s", mean(nodes().map(|it| it.received.bytes).sum()) / seconds, Goal::Flat);
-    let busiest = nodes().map(|it| it.sent.bytes).max().unwrap_or_default();
-    column.add("the busiest node sends, B/s", busiest / seconds, Goal::AtMost(2_000));
+    let busiest = size.plain_nodes().max_by_key(|node| of(*node).sent.bytes).ok_or("all nodes are relays")?;
+    column.add("the busiest node sends, B/s", of(busiest).sent.bytes / seconds, Goal::AtMost(2_000));
+    tracing::debug!(busiest, status = ?status(fleet.node(busiest).components(), None, &[], &ProblemAges::default()));
     let relay = (CONTROLS..size.relays).map(|relay| of(relay).sent.bytes).max().unwrap_or_default();
     column.add("the busiest relay sends, B/s", relay / seconds, Goal::Linear);
     let leader = fleet.world.leader().ok_or("nobody leads")?;
@@ -207,7 +208,7 @@ async fn lose_relay(fleet: &mut Fleet, column: &mut Column) -> Result<(), String
     // The relay's own node has restarted, and has dialled each of the others.
     let elsewhere = (at_others(fleet) - before).saturating_sub(size.relays as u64 - 1);
     column.add("handshakes at that relay", handshakes(fleet, relay), Goal::AtMost(size.nodes as u64));
-    column.add("  in its busiest second", peak, Goal::AtMost((size.nodes as u64 / 2).max(20)));
+    column.add("  in its busiest second", peak, Goal::AtMost(HANDSHAKES_MAX as u64));
     column.add("handshakes of other nodes at other relays", elsewhere, Goal::AtMost(0));
     Ok(())
 }

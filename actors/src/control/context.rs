@@ -4,6 +4,7 @@
 use std::{
     collections::BTreeMap,
     fmt,
+    pin::Pin,
     sync::{Arc, Mutex, OnceLock, RwLock, Weak},
 };
 
@@ -21,8 +22,25 @@ use postroad_runtime::locks::{lock, read, write};
 use postroad_transport::connection::Connection;
 use tokio::sync::Notify;
 
-use super::{client::ControlClient, reports::ReportQueue, service::ApiHandler};
+use super::{client::ControlClient, reports::ReportQueue};
 use crate::{addresses, component::Reporter, context::NodeContext};
+
+/// Handles API requests that come over the control protocol.
+pub trait ApiHandler: Send + Sync {
+    /// Answers one request with a status and a JSON body.
+    fn answer(
+        &self,
+        method: String,
+        path: String,
+        body: Vec<u8>,
+    ) -> Pin<Box<dyn Future<Output = (u16, Vec<u8>)> + Send>>;
+
+    /// Whether other nodes may request it: every member may read pages, control nodes may also act for their consoles.
+    fn is_open_to_nodes(&self, method: &str, path: &str) -> bool;
+
+    /// Whether of other members only operators and control nodes may read this page, which may hold secrets.
+    fn is_for_operators(&self, path: &str) -> bool;
+}
 
 /// What the actors of the control plane share.
 pub struct ControlContext {

@@ -1,6 +1,6 @@
 //! What a control node answers: snapshots, certificates, commands and reports.
 
-use std::{collections::BTreeSet, future::Future, pin::Pin, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc};
 
 use postroad_cluster::{
     command::{Action, Command, Outcome},
@@ -27,6 +27,7 @@ use postroad_runtime::locks::lock;
 use postroad_transport::connection::Connection;
 use postroad_trust::{Issuer, PeerIdentity, PublicKey, Subject};
 
+pub use super::context::ApiHandler;
 use crate::{
     addresses,
     control::{
@@ -42,23 +43,6 @@ use crate::{
     },
     ports::sleep,
 };
-
-/// Handles API requests that come over the control protocol.
-pub trait ApiHandler: Send + Sync {
-    /// Answers one request with a status and a JSON body.
-    fn answer(
-        &self,
-        method: String,
-        path: String,
-        body: Vec<u8>,
-    ) -> Pin<Box<dyn Future<Output = (u16, Vec<u8>)> + Send>>;
-
-    /// Whether other nodes may request it: every member may read pages, control nodes may also act for their consoles.
-    fn is_open_to_nodes(&self, method: &str, path: &str) -> bool;
-
-    /// Whether of other members only operators and control nodes may read this page, which may hold secrets.
-    fn is_for_operators(&self, path: &str) -> bool;
-}
 
 /// Whether a node may read a page of another one.
 fn may_read(peer: &PeerIdentity, api: Option<&dyn ApiHandler>, path: &str) -> bool {

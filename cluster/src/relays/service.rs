@@ -93,14 +93,14 @@ pub struct Relay {
     /// The one session of each node, by its connection.
     pub sessions: BTreeMap<NodeId, u64>,
     /// Endpoints by link.
-    pub registrations: BTreeMap<LinkId, Registration>,
+    pub registrations: Shared<BTreeMap<LinkId, Registration>>,
     /// Channels by pair and circuit.
-    pub channels: BTreeMap<ChannelKey, Channel>,
+    pub channels: Shared<BTreeMap<ChannelKey, Channel>>,
     /// What happened since the start.
     pub counters: Counters,
-    links_of: BTreeMap<NodeId, BTreeSet<LinkId>>,
-    channels_of: BTreeMap<NodeId, BTreeSet<ChannelKey>>,
-    tokens: BTreeSet<ChannelToken>,
+    links_of: Shared<BTreeMap<NodeId, BTreeSet<LinkId>>>,
+    channels_of: Shared<BTreeMap<NodeId, BTreeSet<ChannelKey>>>,
+    tokens: Shared<BTreeSet<ChannelToken>>,
     asks: BTreeMap<u64, Asked>,
     last_ask: u64,
     waiting: BTreeMap<u64, PendingRequest>,

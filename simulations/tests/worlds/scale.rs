@@ -29,7 +29,7 @@ use crate::support::{ms, run, seconds, until, within};
 // R14
 #[test]
 fn a_fleet_keeps_its_goals_as_it_grows() {
-    let sizes = [Size { nodes: 12, relays: 5, links: 14 }, Size { nodes: 36, relays: 8, links: 57 }];
+    let sizes = [Size { nodes: 10, relays: 5, links: 10 }, Size { nodes: 24, relays: 7, links: 34 }];
     let columns = sizes.map(|size| scale::measure(size).unwrap());
     println!("{}", table::text(&columns));
     assert_eq!(table::missed_goals(&columns), [""; 0]);

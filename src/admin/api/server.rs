@@ -56,6 +56,12 @@ const OBSERVATION_INTERVAL: Duration = Duration::from_secs(5);
 
 /// With every sixth of these checks, other nodes are asked for their own problems too, where people are notified.
 const FLEET_OBSERVATION_EVERY: u64 = 6;
+
+/// A control node that does not lead fetches all reports for each check. In a fleet of more than [`SMALL_FLEET_MAX`] nodes
+/// it makes only every third one, which is often enough to keep each "since".
+const FOLLOWER_OBSERVATION_EVERY: u64 = 3;
+
+const SMALL_FLEET_MAX: usize = 50;
 const _: () = assert!(2 * FLEET_OBSERVATION_EVERY <= REMEMBERED_CHECKS, "no answer outlives the memory");
 
 /// Routes a call within its timeout. A call that may change something is traced: it starts a trace, unless the node
@@ -210,6 +216,11 @@ pub fn serve(path: &Path, node: Arc<NodeHandle>, stop: StopSignal, acts: bool) -
         let mut recent = RecentProblems::default();
         for count in 0_u64.. {
             ticks.tick().await;
+            let followed = observer.control().group().filter(|group| !group.is_leader());
+            let is_costly = followed.is_some_and(|group| group.state().nodes.len() > SMALL_FLEET_MAX);
+            if is_costly && !count.is_multiple_of(FOLLOWER_OBSERVATION_EVERY) {
+                continue;
+            }
             observer.observe_problems(count.is_multiple_of(FLEET_OBSERVATION_EVERY), &mut recent).await;
         }
     });
