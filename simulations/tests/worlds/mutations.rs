@@ -87,20 +87,20 @@ fn an_early_acknowledgement_is_found() {
 
 #[test]
 fn a_rollout_that_takes_too_many_replicas_is_found() {
-    assert_found_in_rollouts(Mutation::HastyRollout, 5, "rollout-availability");
+    assert_found_in_rollouts(Mutation::HastyRollout, 10, "rollout-availability");
 }
 
 #[test]
 fn a_rollout_that_never_ends_is_found() {
-    assert_found_in_rollouts(Mutation::EndlessRollout, 5, "rollout-end");
+    assert_found_in_rollouts(Mutation::EndlessRollout, 10, "rollout-end");
 }
 
 #[test]
 fn a_rollback_to_an_unproven_revision_is_found() {
-    assert_found_in_rollouts(Mutation::BlindRollback, 5, "rollback");
+    assert_found_in_rollouts(Mutation::BlindRollback, 10, "rollback");
 }
 
 #[test]
 fn a_rollout_with_two_strict_replicas_is_found() {
-    assert_found_in_rollouts(Mutation::UnleasedUpdate, 5, "strict");
+    assert_found_in_rollouts(Mutation::UnleasedUpdate, 10, "strict");
 }

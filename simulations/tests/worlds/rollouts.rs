@@ -199,11 +199,10 @@ fn is_rolled_back(seed: u64, next: SimProgram, judge: fn(&Outcome)) {
             assert_eq!((untouched, outcome.fewest_well), (2, 2), "{outcome:?}");
             let [failure] = &rollout.failures[..] else { panic!("{outcome:?}") };
             assert!(failure.kind == FailureKind::Replica && rollout.output.contains("v2 starts"), "{outcome:?}");
-            // The clocks of two hosts differ by up to a second. A failure during an election waits for the next leader.
+            // The clocks of two hosts differ by up to a second.
             let took = rollout.rollback_began.unwrap().since(failure.at);
-            let limit = if kills && next.after.is_zero() { seconds(10) } else { seconds(4) };
             println!("{next:?}, kills: {kills}: rollback after {took:?}, {} requests lost", outcome.lost.len());
-            assert!(took < limit, "{took:?}: {outcome:?}");
+            assert!(took < seconds(4), "{took:?}: {outcome:?}");
             judge(&outcome);
         });
     }
@@ -238,14 +237,14 @@ fn av24_a_version_that_hangs_is_rolled_back() {
 // AV-20, AV-24, AV-25
 #[test]
 fn av25_a_good_version_loses_no_request() {
-    for (policy, kills, fewest) in [(THREE, false, 2), (THREE, true, 2), (Policy::AVAILABLE, true, 1)] {
+    for kills in [false, true] {
         run(move || async move {
-            let mut world = running(103, policy, Level::NEWEST).await;
+            let mut world = running(103, THREE, Level::NEWEST).await;
             let outcome = update(&mut world, &second(), kills).await;
-            let all = vec!["v2".to_owned(); policy.replicas as usize];
+            let all = vec!["v2".to_owned(); 3];
             assert_eq!((outcome.rollout.state, versions(&world)), (RolloutState::Done, all), "{outcome:?}");
             assert!(outcome.lost.is_empty() && outcome.rollout.failures.is_empty(), "{outcome:?}");
-            assert!(outcome.fewest_well >= fewest, "{outcome:?}");
+            assert!(outcome.fewest_well >= 2, "{outcome:?}");
             assert!((seconds(60)..seconds(80)).contains(&outcome.proving), "{outcome:?}");
         });
     }

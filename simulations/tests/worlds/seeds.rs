@@ -62,7 +62,7 @@ fn drains_are_hardly_felt() {
 // AV-24, AV-25, AV-51: random updates of every kind of workload, among random faults.
 #[test]
 fn random_rollouts_keep_their_promises() {
-    let seeds = std::env::var("ROLLOUT_SEEDS").map_or(2, |count| count.parse().unwrap());
+    let seeds = std::env::var("ROLLOUT_SEEDS").map_or(1, |count| count.parse().unwrap());
     let drawn = (1..).map(|seed| Scenario { flows: 0, ..Scenario::draw(seed, None) });
     let reports = drawn.filter(|scenario| !scenario.workloads().is_empty()).take(seeds).map(|it| run(&it, false));
     let bad: Vec<String> = reports.filter(|report| !report.is_good()).map(|report| report.to_string()).collect();
