@@ -12,13 +12,13 @@ use crate::support::{
     hosts::{CommandOutput, Hosts},
     ports::free_address,
     turn,
-    workloads::{NAMES, cluster_on, join_relays},
+    workloads::{NAMES, cluster, join_relays},
 };
 
 /// A program that copies its secrets to where the test reads them, and refuses a password that begins with `wrong`.
 const PROGRAM: &str = "#!/bin/sh
 case $PASSWORD in wrong*) echo the database has refused the password; exit 1;; esac
-{ printf %s \"$PASSWORD\"; cat \"$CREDENTIALS_DIRECTORY/tls.key\"; } >DIR/got.new && mv DIR/got.new DIR/got
+{ printf %s \"$PASSWORD\"; cat \"$CREDENTIALS_DIRECTORY/tls.key\"; } >OUT.new && mv OUT.new OUT
 while :; do sleep 0.2; done
 ";
 
@@ -98,26 +98,32 @@ fn argument_lists(hosts: &Hosts) -> Vec<(String, Vec<u8>)> {
 /// All pages, API answers and recordings that the nodes give out.
 fn shown(hosts: &Hosts, console: &str, traces: &[&str]) -> Vec<(String, Vec<u8>)> {
     let mut found = Vec::new();
-    let mut page = |path: String| {
-        let (status, _, body) = request(console, "GET", &path, "");
+    // Another node may be too slow for a page, so the required ones are requested until they come.
+    let mut page = |path: String, is_required: bool| {
+        let mut body = String::new();
+        eventually(&format!("{path} is shown"), || {
+            let (status, _, answer) = request(console, "GET", &path, "");
+            body = answer;
+            status == 200 || !is_required
+        });
         found.push((path, body.clone().into_bytes()));
-        (status, body)
+        body
     };
     for path in ["/", "/workloads", "/control", "/tree", "/metrics", "/api/console/audit", "/api/console/alerts"] {
-        assert_eq!(page(path.to_owned()).0, 200, "{path}");
+        page(path.to_owned(), true);
     }
     for trace in traces {
-        assert_eq!(page(format!("/api/console/trace/{trace}")).0, 200);
+        page(format!("/api/console/trace/{trace}"), true);
     }
     for node in NAMES {
-        let actors: Value =
-            serde_json::from_str(&page(format!("/api/console/actors?limit=100&node={node}")).1).unwrap();
+        let actors = page(format!("/api/console/actors?limit=100&node={node}"), true);
+        let actors: Value = serde_json::from_str(&actors).unwrap();
         let rows = actors["data"]["rows"].as_array().unwrap_or_else(|| panic!("{actors}"));
         assert!(rows.iter().any(|row| row["path"] == "node/self"), "{actors}");
         for path in rows.iter().filter_map(|row| row["path"].as_str()) {
-            page(format!("/api/console/actor/{path}?node={node}"));
-            let (status, body) = page(format!("/api/console/recording/{path}?node={node}"));
-            assert!(status == 200 || path != "node/self", "{node}: {body}");
+            // That actor holds the node's snapshot. Others may have ended meanwhile.
+            page(format!("/api/console/actor/{path}?node={node}"), path == "node/self");
+            page(format!("/api/console/recording/{path}?node={node}"), path == "node/self");
         }
     }
     for line in
@@ -141,7 +147,9 @@ fn ciphertext(files: &[(String, Vec<u8>)]) -> Option<Vec<u8>> {
 #[test]
 fn a_secret_reaches_its_replica_and_nothing_else() {
     let _turn = turn::shared();
-    let (mut hosts, address) = (cluster_on(Hosts::new(NAMES.len()), PROGRAM), free_address());
+    let (mut hosts, address) = (cluster(""), free_address());
+    // `cluster` would take a part of the variable's name for its own placeholder.
+    fs::write(hosts.path("api"), PROGRAM.replace("OUT", &hosts.path("got").display().to_string())).unwrap();
     let verbose = "[workload]\nrun = \"on\"\n[log]\nlevel = \"debug\"\n";
     hosts.signal(0, rustix::process::Signal::TERM);
     hosts.configure(0, &format!("{verbose}[console]\nserve = \"on\"\nlisten = \"{address}\"\n"));
@@ -225,6 +233,8 @@ fn a_secret_reaches_its_replica_and_nothing_else() {
     }
     let hashes = [password("second"), key.clone()].map(|value| sha256(&[&value]));
     let wanted: Vec<Vec<u8>> = forms(&marker).into_iter().chain(hashes.iter().flat_map(|hash| forms(hash))).collect();
+    let received = fs::read(hosts.path("got")).unwrap();
+    assert!(wanted.iter().any(|form| holds(&received, form)), "the search finds a value where there is one");
     for (place, content) in &places {
         let found = wanted.iter().find(|form| holds(content, form));
         assert_eq!(found.map(|form| form.escape_ascii().to_string()), None, "{place} holds a value or its hash");

@@ -140,13 +140,12 @@ impl SecretKey {
     }
 
     fn context(&self, cluster: &Name) -> String {
-        format!("postroad secret 1 {cluster} {}", self.id)
+        format!("postroad-secret/1 {cluster} {}", self.id)
     }
 }
 
 fn storage_cipher(node: &SigningKey) -> LessSafeKey {
-    let extracted =
-        hkdf::Salt::new(hkdf::HKDF_SHA256, b"postroad stored secret keys 1").extract(node.seed().as_slice());
+    let extracted = hkdf::Salt::new(hkdf::HKDF_SHA256, b"postroad-secret-keys/1").extract(node.seed().as_slice());
     let derived = extracted.expand(&[], &CHACHA20_POLY1305).expect("32 bytes are far below the limit of HKDF");
     LessSafeKey::new(UnboundKey::from(derived))
 }
