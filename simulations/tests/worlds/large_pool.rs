@@ -27,6 +27,11 @@ use crate::support::{AMS, FAR_PORT, Fleet, NEAR_PORT, ms, run, seconds, until, w
 /// The default spread and two spares.
 const CHANNELS: usize = 4;
 
+/// A circuit also keeps the channel that carries it.
+fn are_few(relays: &BTreeSet<usize>) -> bool {
+    (CHANNELS..=CHANNELS + 1).contains(&relays.len())
+}
+
 async fn join(world: &mut World, name: String, role: Role) -> usize {
     let index = world.add(HostPlan { name: name.leak(), role });
     world.join(index).await.unwrap();
@@ -53,7 +58,7 @@ async fn grow(fleet: &mut Fleet, relays: usize) {
 async fn pool(seed: u64, relays: usize) -> Fleet {
     let mut fleet = Fleet::new(seed, PathCondition::default(), 2).await;
     grow(&mut fleet, relays).await;
-    settles(&fleet, "the circuits have their channels", seconds(10), |relays| relays.len() == CHANNELS).await;
+    settles(&fleet, "the circuits have their channels", seconds(10), are_few).await;
     fleet
 }
 
@@ -81,7 +86,7 @@ async fn settles(fleet: &Fleet, what: &str, limit: Duration, is_right: impl Fn(&
         }
         sleep(ms(100)).await;
     }
-    panic!("not within {limit:?}: {what}: {:?} of {:?}\n{:#?}", channels(fleet), fleet.relays, fleet.pair());
+    panic!("not within {limit:?}: {what}: {:?} of {:?}\n{:?}", channels(fleet), fleet.relays, fleet.pair());
 }
 
 /// The bytes, with the headers of IPv4 and UDP, of the datagrams that are sent in this time and match.
@@ -118,7 +123,8 @@ fn a_node_at_rest_exchanges_as_little_with_18_relays_as_with_three() {
             assert_eq!(fleet.service(*relay).counters.dropped, 0);
         }
         let status = fleet.fleet_status();
-        assert_eq!((status.relays.ready, status.problems.len()), (18, 0), "{:#?}", status.problems);
+        let problems: Vec<&str> = status.problems.iter().map(|problem| problem.code.as_str()).collect();
+        assert_eq!((status.relays.ready, problems), (18, vec!["CONTROL_FEW_VOTERS"]), "{:#?}", status.problems);
 
         fleet.crash(fleet.db);
         let is_named = || fleet.status(fleet.web).problems.iter().any(|problem| problem.code == "LINK_DOWN");
@@ -141,7 +147,7 @@ fn a_dead_relay_is_left_at_once_and_replaced_and_not_dialled_once_removed() {
         let slowest = flow.busy(ms(4_900)).await;
         assert!(slowest < ms(150), "{slowest:?}");
         assert!(!fleet.session_is_up(fleet.web, relay), "the node that has lost a message knows it");
-        let is_replaced = |relays: &BTreeSet<usize>| relays.len() == CHANNELS && !relays.contains(&relay);
+        let is_replaced = |relays: &BTreeSet<usize>| are_few(relays) && !relays.contains(&relay);
         settles(&fleet, "another relay has its channels", seconds(5), is_replaced).await;
         let state = || fleet.fleet_status().relays.list.into_iter().find(|known| known.id == id).map(|it| it.state);
         until("the fleet knows", seconds(15), || state() == Some(RelayState::Unreachable)).await;
@@ -201,7 +207,7 @@ fn channels_go_to_near_relays_and_leave_draining_ones_and_follow_an_operator() {
         }
         let slowest = flow.busy(seconds(3)).await;
         assert!(slowest < ms(200) && !near.contains(&fleet.current_relay()), "{slowest:?}");
-        let has_left = |relays: &BTreeSet<usize>| relays.len() == CHANNELS && relays.is_disjoint(&near);
+        let has_left = |relays: &BTreeSet<usize>| are_few(relays) && relays.is_disjoint(&near);
         settles(&fleet, "the draining relays have no channels", seconds(10), has_left).await;
 
         let used: BTreeSet<usize> = channels(&fleet).into_iter().flatten().collect();
@@ -240,6 +246,21 @@ fn all_relays_learn_a_new_address_without_waiting_for_their_pings() {
     });
 }
 
+#[test]
+fn a_connection_right_after_the_start_costs_no_further_circuit() {
+    run(|| async {
+        let mut fleet = pool(417, 8).await;
+        for _ in 0..4 {
+            fleet.world.stop(fleet.web).await;
+            fleet.start(fleet.web).await;
+            until("a circuit is established", seconds(2), || !channels(&fleet).is_empty()).await;
+            let _flow = fleet.open().await;
+            sleep(seconds(8)).await;
+            assert_eq!(fleet.circuits(fleet.web).len(), 2, "{:?}", fleet.pair());
+        }
+    });
+}
+
 // RP-13
 #[test]
 fn pairs_spread_over_the_whole_pool() {
@@ -256,7 +277,7 @@ fn pairs_spread_over_the_whole_pool() {
         sleep(seconds(15)).await;
         let mut ends = BTreeMap::<NodeId, usize>::new();
         for circuit in nodes.iter().flat_map(|node| fleet.status(*node).circuits) {
-            assert_eq!(circuit.channels.len(), CHANNELS, "{circuit:#?}");
+            assert!((CHANNELS..=CHANNELS + 1).contains(&circuit.channels.len()), "{circuit:#?}");
             *ends.entry(circuit.relay.unwrap()).or_default() += 1;
         }
         let all: usize = ends.values().sum();

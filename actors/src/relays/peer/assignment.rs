@@ -123,12 +123,14 @@ fn pair_relays(
 ) -> BTreeMap<NodeId, PairRelay> {
     let round_trips = round_trips(established.values().map(|it| &it.status));
     let links = context.peer_links();
+    // A circuit with flows stays where it is, so assigning other relays would cost the pair a further circuit.
+    let is_in_use = |relay| established.values().any(|circuit| circuit.busy && circuit.status.relay == Some(relay));
     let pair_relay = |relay, round_trip| PairRelay {
         round_trip,
         away: context.exclusion_for_links(relay, links.with(peer)),
         shares: shares(context, relay),
         carries: established.values().any(|circuit| circuit.summary().relay == Some(relay)),
-        place: ranking.place(relay),
+        place: if is_in_use(relay) { 0 } else { ranking.place(relay) },
     };
     round_trips.into_iter().map(|(relay, round_trip)| (relay, pair_relay(relay, round_trip))).collect()
 }

@@ -29,9 +29,9 @@ impl Ranking {
         })
     }
 
-    /// The place of a relay in the order; the same for all relays of a small pool.
+    /// The place of a relay in the order, from 1 on; 0 for all relays of a small pool.
     pub(super) fn place(&self, relay: NodeId) -> usize {
-        self.order.iter().position(|known| *known == relay).unwrap_or(self.order.len())
+        self.order.iter().position(|known| *known == relay).map_or(0, |place| place + 1)
     }
 
     fn next(&self, context: &RelaysContext, peer: NodeId) -> Option<Self> {
