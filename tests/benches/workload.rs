@@ -78,16 +78,35 @@ fn report(what: &str, mut took: Vec<Duration>) {
 /// Every kind of update at the default times, side by side.
 fn updates() {
     let deploys = deploys::all("").expect("the hosts need networks of their own, and so the benchmark needs root");
-    let row = |cells: [&str; 7]| {
-        let [case, requests, lost, noticed, begun, recovered, all] = cells;
-        println!("{case:<25}{requests:>9}{lost:>6}{noticed:>17}{begun:>19}{recovered:>19}{all:>9}");
+    let row = |cells: [&str; 8]| {
+        let [case, requests, by_new, lost, noticed, begun, recovered, all] = cells;
+        println!("{case:<25}{requests:>9}{by_new:>16}{lost:>6}{noticed:>17}{begun:>19}{recovered:>19}{all:>9}");
     };
-    row(["update", "requests", "lost", "defect to check", "check to rollback", "check to recovery", "in all"]);
+    row([
+        "update",
+        "requests",
+        "by new version",
+        "lost",
+        "defect to check",
+        "check to rollback",
+        "check to recovery",
+        "in all",
+    ]);
     let seconds = |seconds: Option<f64>| seconds.map_or_else(|| "-".to_owned(), |seconds| format!("{seconds:.1} s"));
     for deploy in &deploys {
         let [noticed, begun, recovered] = [0, 1, 2].map(|at| seconds(deploy.seconds_of_rollback().map(|all| all[at])));
-        let (requests, lost) = (deploy.requests.to_string(), deploy.lost.len().to_string());
-        row([&deploy.case.to_string(), &requests, &lost, &noticed, &begun, &recovered, &seconds(deploy.seconds())]);
+        let [requests, by_new, lost] =
+            [deploy.requests, deploy.answered_by_new, deploy.lost.len()].map(|it| it.to_string());
+        row([
+            &deploy.case.to_string(),
+            &requests,
+            &by_new,
+            &lost,
+            &noticed,
+            &begun,
+            &recovered,
+            &seconds(deploy.seconds()),
+        ]);
     }
     deploys.iter().for_each(deploys::Deploy::check);
 }

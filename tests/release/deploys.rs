@@ -11,13 +11,9 @@ fn av24_no_update_takes_the_service_down() {
     // The benchmark waits for the default start period.
     let Some(deploys) = deploys::all("--health-start-period 30") else { return };
     for deploy in &deploys {
-        let (lost, times) = (deploy.lost.len(), deploy.seconds_of_rollback());
-        println!(
-            "{}: {lost} of {} requests lost; {times:?}, {:?} s in all",
-            deploy.case,
-            deploy.requests,
-            deploy.seconds()
-        );
+        let deploys::Deploy { case, requests, answered_by_new, lost, .. } = deploy;
+        println!("{case}: {requests} requests, {answered_by_new} answered by the new version, {} lost", lost.len());
+        println!("  rollback {:.1?} s, in all {:.1?} s", deploy.seconds_of_rollback(), deploy.seconds());
     }
     deploys.iter().for_each(deploys::Deploy::check);
 }

@@ -103,6 +103,8 @@ pub(crate) struct Deploy {
     pub(crate) case: Case,
     pub(crate) command: CommandOutput,
     pub(crate) requests: usize,
+    /// How many requests the new version has answered well. A proof without any says little.
+    pub(crate) answered_by_new: usize,
     /// The paths of the requests that failed, each with what came instead of an answer.
     pub(crate) lost: Vec<(String, String)>,
     /// The paths that the new version has answered wrongly.
@@ -203,13 +205,17 @@ impl Case {
             hosts.signal(LEADER, Signal::KILL);
         }
         let command = running.end();
-        let (requests, lost) = client.stop();
+        let answers = client.stop();
+        let requests = answers.len();
+        let answered_by_new = answers.iter().filter(|(_, answer)| answer.as_deref() == Ok(version)).count();
+        let lost = answers.into_iter().filter_map(|(path, answer)| Some((path, answer.err()?))).collect();
         let serving = hosts.networks().on(FRONT, || (0..12).map(|_| get("/last").unwrap_or_else(|why| why)).collect());
         let lines = |path| fs::read_to_string(path).unwrap_or_default().lines().map(str::to_owned).collect::<Vec<_>>();
         let deploy = Deploy {
             case: self,
             command,
             requests,
+            answered_by_new,
             lost,
             wrong: lines(&wrong).into_iter().collect(),
             hosts_reached: BTreeSet::from_iter(lines(&started)).len(),
@@ -286,10 +292,13 @@ fn get(path: &str) -> Result<String, String> {
     }
 }
 
+/// A request's path, and what [`get`] made of it.
+type Exchange = (String, Result<String, String>);
+
 /// Begins a request ten times a second, whether or not the earlier ones were answered.
 struct Client {
     is_over: Arc<AtomicBool>,
-    thread: Option<JoinHandle<Vec<(String, Option<String>)>>>,
+    thread: Option<JoinHandle<Vec<Exchange>>>,
 }
 
 impl Client {
@@ -302,8 +311,8 @@ impl Client {
                 sleep((ASK_EVERY * number).saturating_sub(began.elapsed()));
                 let path = format!("/{number}");
                 let request = thread::Builder::new().stack_size(128 << 10).spawn(move || {
-                    let failure = get(&path).err();
-                    (path, failure)
+                    let answer = get(&path);
+                    (path, answer)
                 });
                 requests.push(request.unwrap());
             }
@@ -312,11 +321,9 @@ impl Client {
         Self { is_over, thread: Some(thread::spawn(move || networks.on(FRONT, ask))) }
     }
 
-    /// The number of requests, and those that failed.
-    fn stop(mut self) -> (usize, Vec<(String, String)>) {
+    fn stop(mut self) -> Vec<Exchange> {
         self.is_over.store(true, Ordering::Relaxed);
-        let all = self.thread.take().unwrap().join().unwrap();
-        (all.len(), all.into_iter().filter_map(|(path, failure)| Some((path, failure?))).collect())
+        self.thread.take().unwrap().join().unwrap()
     }
 }
 

@@ -96,6 +96,7 @@ impl ApiState {
             number: revision.number,
             made: revision.made,
             proven: revision.proven,
+            previous: revision.previous,
             spec: spec.clone().with(revision.template.clone()),
         });
         let rollouts = history.rollouts.iter().map(|rollout| RolloutRecord {

@@ -10,12 +10,15 @@ use postroad_host::output::{format::relative_time, result::Style};
 use super::text;
 
 pub(super) fn show(history: &WorkloadHistory, style: Style) -> String {
-    let change = |revision: &WorkloadRevision| {
-        let before = history.revisions.iter().rfind(|earlier| earlier.number < revision.number);
-        before
-            .map_or_else(|| text::words(&revision.spec.program.command), |before| changes(&before.spec, &revision.spec))
+    let change = |revision: &WorkloadRevision| match history
+        .revisions
+        .iter()
+        .find(|earlier| Some(earlier.number) == revision.previous)
+    {
+        Some(before) => format!("as {}, but {}", before.number, changes(&before.spec, &revision.spec)),
+        None => text::words(&revision.spec.program.command),
     };
-    let mut lines = vec![grid::rollout::revisions(history, "change from the line below", change).list(style)];
+    let mut lines = vec![grid::rollout::revisions(history, "runs", change).list(style)];
     for RolloutRecord { rollout, output } in history.rollouts.iter().rev() {
         let began = relative_time(rollout.began, history.now);
         lines.push(printable(&format!("{began}: {}", rollout.summary())).into_owned());
@@ -50,5 +53,5 @@ fn changes(before: &WorkloadSpec, after: &WorkloadSpec) -> String {
     });
     let renewed = renewed.map(|used| format!("another value of the secret {}", used.name));
     let all: Vec<String> = set.chain(gone.map(|gone| format!("no {gone}"))).chain(renewed).collect();
-    if all.is_empty() { "none".to_owned() } else { all.join(", ") }
+    if all.is_empty() { "rolled out again".to_owned() } else { all.join(", ") }
 }

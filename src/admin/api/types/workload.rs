@@ -152,6 +152,8 @@ pub struct WorkloadRevision {
     pub made: WallTime,
     /// When a replica had been healthy for long enough.
     pub proven: Option<WallTime>,
+    /// The proven revision that this one was to replace.
+    pub previous: Option<u32>,
     /// The specification after a rollback to this revision.
     pub spec: WorkloadSpec,
 }

@@ -15,7 +15,7 @@ use serde_json::json;
 use crate::cli::workload::text;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::cli::workload) enum Outcome {
+pub(in crate::cli) enum Outcome {
     Done,
     /// The command did not wait.
     Detached,
@@ -33,7 +33,7 @@ pub(in crate::cli::workload) enum Outcome {
 
 impl Outcome {
     /// The value of `outcome` in the JSON.
-    pub(in crate::cli::workload) const fn as_str(self) -> &'static str {
+    pub(in crate::cli) const fn as_str(self) -> &'static str {
         match self {
             Self::Done => "done",
             Self::Detached => "detached",
@@ -48,7 +48,7 @@ impl Outcome {
     }
 
     /// Gives an answer this outcome and its exit status.
-    pub(in crate::cli::workload) fn mark(self, mut output: Output) -> Output {
+    pub(in crate::cli) fn mark(self, mut output: Output) -> Output {
         output.exit = match self {
             Self::Done | Self::Detached | Self::Deferred => None,
             Self::Failed => Some(Kind::Failed),
