@@ -65,6 +65,8 @@ pub struct Circuit {
     rounds_left: u8,
     /// The transport's count of traffic at the last tick.
     traffic: u64,
+    /// Whether the size of packets could explain a silence.
+    has_large_packets: bool,
 }
 
 impl Circuit {
@@ -89,6 +91,7 @@ impl Circuit {
             round_at: now.saturating_add(PATH_PROBE_INTERVAL),
             rounds_left: 0,
             traffic: 0,
+            has_large_packets: false,
         }
     }
 
@@ -264,6 +267,7 @@ impl Circuit {
     }
 
     fn tick(&mut self, now: MonotonicTime, counters: TransportCounters, effects: &mut Vec<Effect>) {
+        self.has_large_packets = counters.has_large_packets;
         self.detect_failure(now, counters, effects);
         if counters.traffic != self.traffic {
             (self.traffic, self.rounds_left) = (counters.traffic, self.rounds_left.max(1));
@@ -421,7 +425,9 @@ impl Circuit {
     fn probe(&mut self, now: MonotonicTime, relay: NodeId, round: Option<u64>, effects: &mut Vec<Effect>) {
         let Some(channel) = self.channels.get_mut(&relay) else { return };
         self.sequence += 1;
-        let bytes = channel.send(now, self.sequence, self.packet_bytes, round);
+        // The acknowledgement of a lone message is delayed, so each one begins a silence. That must be cheap.
+        let may_be_bare = round.is_some() || (self.failure_detector.checks > 0 && !self.has_large_packets);
+        let bytes = channel.send(now, self.sequence, self.packet_bytes, round, may_be_bare);
         effects.push(Effect::Probe { relay, sequence: self.sequence, bytes });
     }
 

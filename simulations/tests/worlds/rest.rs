@@ -7,7 +7,10 @@ use std::{
 };
 
 use postroad_actors::status::Status;
-use postroad_cluster::{id::Role, limits::FLOW_WAIT_DEFAULT_SECONDS};
+use postroad_cluster::{
+    id::Role,
+    limits::{CIRCUIT_IDLE_TIMEOUT, FLOW_WAIT_DEFAULT_SECONDS},
+};
 use postroad_simulations::{
     network::{Datagram, PathCondition},
     world::HostPlan,
@@ -90,17 +93,16 @@ fn a_node_without_links_or_with_an_idle_one_sends_little() {
     run(|| async {
         let mut fleet = Fleet::new(400, PathCondition::default(), 2).await;
         let alone = join(&mut fleet, "alone").await;
-        // The pair's first circuit is surplus, and closes after a minute. Nothing acknowledges its last packet.
-        let [closing] = sent_at_rest(&fleet, [fleet.web]).await;
-        assert!(closing.probes <= 12, "{closing:?}");
+        // A circuit that the pair does not need closes meanwhile.
+        sleep(CIRCUIT_IDLE_TIMEOUT).await;
         let hosts = [alone, fleet.web, fleet.db, fleet.relays[1], AMS];
         let [alone, web, db, relay, control] = sent_at_rest(&fleet, hosts).await;
         let rows = [
-            is_quiet("no link", alone, 1_000, 15, 2),
-            is_quiet("one idle link, consumer", web, 1_200, 16, 2),
-            is_quiet("one idle link, target", db, 1_200, 16, 2),
-            is_quiet("a relay of 6 nodes", relay, 3_000, 40, 4),
-            is_quiet("their control node", control, 3_000, 40, 6),
+            is_quiet("no link", alone, 750, 9, 2),
+            is_quiet("one idle link, consumer", web, 750, 9, 2),
+            is_quiet("one idle link, target", db, 750, 9, 2),
+            is_quiet("a relay of 6 nodes", relay, 1_300, 17, 4),
+            is_quiet("their control node", control, 2_000, 25, 5),
         ];
         assert_eq!(rows, [true; 5]);
     });
@@ -128,11 +130,48 @@ fn a_node_with_20_idle_peers_and_100_idle_connections_sends_little() {
             flows.push(flow);
         }
         let [db] = sent_at_rest(&fleet, [fleet.db]).await;
-        assert!(is_quiet("20 idle peers, 100 idle connections", db, 2_000, 20, 7));
+        assert!(is_quiet("20 idle peers, 100 idle connections", db, 1_200, 14, 7));
         assert!(fleet.status(fleet.db).circuits.len() >= 40, "each peer has a circuit at two relays");
         for flow in &mut flows {
             within("an idle connection still works", ms(50), flow.echo()).await;
         }
+    });
+}
+
+// Nothing acknowledges its last packet, which is no reason to probe.
+#[test]
+fn a_surplus_circuit_closes_quietly() {
+    run(|| async {
+        let mut fleet = Fleet::new(408, PathCondition::default(), 1).await;
+        sleep(COMES_TO_REST).await;
+        assert_eq!(fleet.circuits(fleet.web).len(), 2);
+        fleet.crash(fleet.relays[1]);
+        let ends = sent_at_rest(&fleet, [fleet.web, fleet.db]).await;
+        assert_eq!(fleet.circuits(fleet.web).len(), 1);
+        assert!(ends.iter().all(|sent| sent.probes <= 4), "{ends:?}");
+    });
+}
+
+// The acknowledgement of each answer is delayed, and on a path of 20 ms that is long enough to start probes.
+#[test]
+fn a_small_message_each_second_costs_little() {
+    run(|| async {
+        let mut fleet = Fleet::new(409, PathCondition { delay: ms(5), ..PathCondition::default() }, 2).await;
+        let mut flow = fleet.open().await;
+        let heartbeats = async {
+            loop {
+                flow.echo().await;
+                sleep(seconds(1)).await;
+            }
+        };
+        let ends = tokio::select! {
+            biased;
+            ends = sent_at_rest(&fleet, [fleet.web, fleet.db]) => ends,
+            () = heartbeats => unreachable!("they never end"),
+        };
+        let rates = ends.map(|sent| sent.bytes / COUNTED.as_secs());
+        println!("a small message each second: {rates:?} B/s");
+        assert!(rates.iter().all(|rate| *rate <= 2_500), "{ends:?}");
     });
 }
 

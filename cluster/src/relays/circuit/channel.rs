@@ -196,8 +196,15 @@ impl Channel {
     }
 
     /// Records a probe that is sent now, and returns its size.
-    pub(super) fn send(&mut self, now: MonotonicTime, sequence: u64, packet_bytes: u32, round: Option<u64>) -> u32 {
-        let only_measures = round.is_some() && !self.is_in_doubt();
+    pub(super) fn send(
+        &mut self,
+        now: MonotonicTime,
+        sequence: u64,
+        packet_bytes: u32,
+        round: Option<u64>,
+        may_be_bare: bool,
+    ) -> u32 {
+        let only_measures = may_be_bare && !self.is_in_doubt();
         let bytes = if only_measures { PATH_PROBE_BARE_BYTES } else { self.probe_bytes(packet_bytes) };
         if bytes == packet_bytes {
             self.size_in_doubt = Some(sequence);
@@ -351,10 +358,10 @@ mod tests {
         for (last_ms, data_ms, overdue_ms) in [(1, 0, 100), (200, 0, 600), (1, 300, 900), (2_500, 0, 3_000)] {
             let mut channel = Channel::new(at(0), BTreeSet::new());
             for (sequence, took_ms) in [(1, 1), (2, last_ms)] {
-                channel.send(at(0), sequence, 1_200, None);
+                channel.send(at(0), sequence, 1_200, None, false);
                 channel.probe_answered(at(took_ms), sequence, 1_200);
             }
-            channel.send(at(5_000), 3, 1_200, None);
+            channel.send(at(5_000), 3, 1_200, None, false);
             let is_lost = [0, 1].map(|more| channel.expire(at(5_000 + overdue_ms + more), 1_200, ms(data_ms)));
             assert_eq!(is_lost, [false, true], "after {last_ms} ms, with data at {data_ms} ms");
         }

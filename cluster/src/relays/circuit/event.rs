@@ -124,6 +124,8 @@ pub struct TransportCounters {
     pub sent: u64,
     /// Frames of flows, sent and received so far: only that it grows matters.
     pub traffic: u64,
+    /// Whether packets were sent lately that a relay could lose for their size.
+    pub has_large_packets: bool,
     /// The round trip that QUIC measures; none before the first.
     pub round_trip: Option<Duration>,
 }

@@ -308,7 +308,14 @@ impl World {
         let it = &self.ends[end];
         let (in_flight, acknowledged) = (it.stamp > it.acked || it.miscounts, it.acknowledged);
         let traffic = it.stamp + it.received.len() as u64;
-        let counters = TransportCounters { in_flight, acknowledged, sent: it.stamp, traffic, round_trip: None };
+        let counters = TransportCounters {
+            in_flight,
+            acknowledged,
+            sent: it.stamp,
+            traffic,
+            has_large_packets: it.sends,
+            round_trip: None,
+        };
         self.event(end, Event::Tick(counters));
     }
 

@@ -16,7 +16,7 @@ use postroad_cluster::{
     id::NodeId,
     limits::{
         CIRCUIT_KEEPALIVE, CIRCUIT_KEEPALIVE_ACCEPTING, CIRCUIT_LINGER, CIRCUIT_TICK, PATH_CHECKS_PER_SECOND,
-        PATH_PROBE_ANSWERS_PER_SECOND, RESEND_BUFFER_AGE,
+        PATH_PROBE_ANSWERS_PER_SECOND, PATH_PROBE_TIMEOUT_MAX, RESEND_BUFFER_AGE,
     },
     relays::circuit::{Circuit, Event, MoveReason, TransportCounters},
 };
@@ -222,7 +222,10 @@ impl SocketCircuit {
         inner.round_trip = round_trip.or(inner.round_trip);
         let acknowledged = self.feedback.acknowledged();
         let (sent, traffic) = frames.map_or((0, 0), |frames| (frames.eliciting, frames.streams));
-        inner.handle(now, Event::Tick(TransportCounters { in_flight, acknowledged, sent, traffic, round_trip }));
+        let has_large_packets =
+            inner.large_packet_sent.is_some_and(|at| now.duration_since(at) < PATH_PROBE_TIMEOUT_MAX);
+        let counters = TransportCounters { in_flight, acknowledged, sent, traffic, has_large_packets, round_trip };
+        inner.handle(now, Event::Tick(counters));
         inner.pump(now);
         let age = round_trip.unwrap_or(Duration::ZERO) * 4 + RESEND_BUFFER_AGE;
         inner.resend_buffer.prune(now, age, self.feedback.largest_acknowledged());

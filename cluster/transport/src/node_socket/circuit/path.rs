@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration}
 
 use postroad_cluster::{
     id::{Generation, NodeId},
-    limits::{CIRCUIT_ROUND_TRIP_UNKNOWN, RESEND_DATAGRAMS_PER_MS},
+    limits::{CIRCUIT_ROUND_TRIP_UNKNOWN, PATH_PROBE_SMALL_BYTES, RESEND_DATAGRAMS_PER_MS},
     relays::circuit::{Circuit, Effect, Event, MoveReason, Path, PathChange},
 };
 use postroad_core::time::MonotonicTime;
@@ -64,6 +64,8 @@ pub(super) struct Inner {
     /// Datagrams that wait for more while a driver runs.
     held: Option<Entry>,
     pub(super) counters: CircuitCounters,
+    /// When a packet was last sent that is larger than every path must carry.
+    pub(super) large_packet_sent: Option<MonotonicTime>,
     pub(super) reason: Option<MoveReason>,
     pub(super) choice: String,
     pub(super) round_trip: Option<Duration>,
@@ -103,6 +105,7 @@ impl Inner {
             pumped: MonotonicTime::ZERO,
             checks: RateLimit::default(),
             in_flight: InFlight::default(),
+            large_packet_sent: None,
             scratch: Vec::new(),
             effects: Vec::new(),
         }
@@ -246,6 +249,9 @@ impl Inner {
         number: u64,
         hold: bool,
     ) -> io::Result<()> {
+        if transmit.segment_size.unwrap_or(transmit.contents.len()) > PATH_PROBE_SMALL_BYTES as usize {
+            self.large_packet_sent = Some(now);
+        }
         let segments_max = self.common.socket.send_segments_max();
         let mut rest = transmit.clone();
         if let Some(held) = &mut self.held {
