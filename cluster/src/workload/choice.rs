@@ -49,13 +49,18 @@ pub struct ReplicaLoad {
 }
 
 impl ReplicaLoad {
-    /// Notes a connection that it has refused, or closed without an answer.
+    /// Notes a connection that it has not accepted in time, or has closed without an answer.
     pub fn refused(&mut self, now: MonotonicTime) {
+        // Connections that were under way together count as one refusal.
+        if self.is_avoided(now) {
+            return;
+        }
         self.avoided_until = now.saturating_add((AVOIDED_FOR * (1 << self.refusals.min(6))).min(AVOIDED_MAX));
         self.refusals = self.refusals.saturating_add(1);
     }
 
-    /// Notes a request that it has accepted and failed. Others are tried before it for a moment.
+    /// Notes a request that it has failed, or a connection that its node has declined at once. Others are tried before it
+    /// for a moment only: trying again costs little, and a replica on trial must get work soon after its start.
     pub fn failed(&mut self, now: MonotonicTime) {
         self.avoided_until = self.avoided_until.max(now.saturating_add(AVOIDED_FOR));
     }
@@ -211,6 +216,7 @@ mod tests {
         assert_eq!(avoided_for(&load, 900), 1);
         load.served();
         assert_eq!(refuse(&mut load, 1_000), 1);
+        assert_eq!([(); 8].map(|()| refuse(&mut load, 1_000)), [1; 8], "these were under way together");
     }
 
     // AV-42: a client that gives up does not clear the suspicion, and an answer does.

@@ -177,6 +177,26 @@ fn av20_a_replica_that_is_replaced_loses_no_request() {
     }
 }
 
+// AV-42: otherwise a revision that fails only on real requests would be proven without having seen any.
+#[test]
+fn av42_a_replica_on_trial_gets_work_soon_however_long_its_node_declined() {
+    run(|| async {
+        let world = world(931, &[WEB, DB], &good("v1"), |spec| spec.policy = TWO).await;
+        proven(&world).await;
+        world.replicas.set_ends_after(seconds(28));
+        update(&world, &good("v2")).await;
+        let (began, mut started) = (Instant::now(), None);
+        while !request(&world, AMS).await.contains("v2") {
+            assert!(began.elapsed() < seconds(60), "the new revision has not started");
+            if world.replicas.all(&api()).iter().any(|replica| replica.command[1] == "v2") {
+                let waited = started.get_or_insert_with(Instant::now).elapsed();
+                assert!(waited < seconds(5), "the new replica has had no request for {waited:?}");
+            }
+            sleep(ms(100)).await;
+        }
+    });
+}
+
 #[test]
 fn a_crashed_replica_waits_for_its_restart_delay() {
     for (seed, on, policy) in [(928, &[WEB, DB][..], Policy::STRICT), (929, &[WEB], Policy::AVAILABLE)] {

@@ -157,11 +157,14 @@ async fn reach_any(
         let reached = tokio::select! {
             biased;
             reached = connect(routing, flow, own, node) => reached,
-            () = sleep(&*routing.node.clock, NODE_TIMEOUT) => None,
+            () = sleep(&*routing.node.clock, NODE_TIMEOUT) => {
+                routing.loads.refused(own.id, node, routing.node.now());
+                continue;
+            }
         };
         match reached {
             Some(reached) => return Some((node, reached)),
-            None => routing.loads.refused(own.id, node, routing.node.now()),
+            None => routing.loads.failed(own.id, node, routing.node.now()),
         }
     }
     None
