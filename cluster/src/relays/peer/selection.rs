@@ -67,9 +67,6 @@ impl Peer {
         if known.stranded && known.connection.is_some() {
             selection.widened.insert(circuit);
         }
-        if known.added().any(|relay| !selection.worked.contains(&relay)) {
-            selection.worked = known.added().collect();
-        }
         let more = if selection.widened.contains(&circuit) { CHANNELS_ADDED_WHEN_STRANDED } else { 0 };
         let count = selection.channels + more;
         let mut wanted = first_unrefused(order, &known.channels, count).to_vec();
@@ -82,6 +79,9 @@ impl Peer {
             if known.channels.remove(&relay).is_some_and(|channel| channel.added) {
                 effects.extend([Effect::ChannelRemove { relay, circuit }, Effect::ChannelClose { relay, circuit }]);
             }
+        }
+        if known.added().any(|relay| !selection.worked.contains(&relay)) {
+            selection.worked = known.added().collect();
         }
         let mut missing = Vec::new();
         for relay in wanted {
