@@ -43,7 +43,7 @@ impl Template {
     #[must_use]
     pub fn within(&self, spec: &WorkloadSpec) -> WorkloadSpec {
         let Self { program, port, health, check, restart, stop_timeout_seconds } = self.clone();
-        WorkloadSpec { program, port, health, check, restart, stop_timeout_seconds, ..spec.clone() }
+        WorkloadSpec { program, port, health, stop_timeout_seconds, check, restart, ..spec.clone() }
     }
 
     /// The plain HTTP health check, if there is one.

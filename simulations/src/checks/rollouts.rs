@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use postroad_cluster::{
     id::NodeId,
-    workload::{lease::Epoch, record::WorkloadRecord},
+    workload::{lease::Epoch, record::WorkloadRecord, rollout::Rollout},
 };
 use tokio::time::Instant;
 
@@ -120,7 +120,7 @@ fn check_proofs(record: &WorkloadRecord) -> Result<(), String> {
     if let Some(bad) = proven.find(|it| SimProgram::of(&it.template.program.command).defect.is_some()) {
         return Err(format!("revision {} has a defect and is proven", bad.number));
     }
-    if history.rollout().is_some_and(|rollout| rollout.is_rollback()) && !history.is_proven(history.current) {
+    if history.rollout().is_some_and(Rollout::is_rollback) && !history.is_proven(history.current) {
         return Err(format!("a rollback aims at revision {}, which is not proven", history.current));
     }
     Ok(())
