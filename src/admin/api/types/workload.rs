@@ -87,7 +87,7 @@ impl WorkloadSpec {
         let Template { program, port, health, check, restart, stop_timeout_seconds } = template;
         let ProgramSpec { command, environment, limits, settings: process, secrets } = program;
         let program = Program { command, environment, limits };
-        Self { program, port, health, check, restart, stop_timeout_seconds, process, secrets, ..self }
+        Self { program, port, health, stop_timeout_seconds, process, secrets, check, restart, ..self }
     }
 
     /// How long a replica must stay healthy to prove a revision.
