@@ -89,6 +89,7 @@ macro_rules! commands {
         /// Every command, in the order of the help. What it says of itself there stands above its `Command`.
         #[derive(Debug, Subcommand)]
         #[allow(missing_docs, reason = "a text here would replace the command's own in the help")]
+        #[allow(clippy::large_enum_variant, reason = "a process has one")]
         pub enum Noun {
             $($noun($file::Command),)*
         }

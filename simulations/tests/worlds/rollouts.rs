@@ -186,7 +186,7 @@ async fn update(world: &mut World, next: &SimProgram, kills: bool) -> Outcome {
 }
 
 /// Runs a bad update of three replicas, with and without the loss of leaders, and has `judge` look at the rest.
-fn is_rolled_back(seed: u64, next: SimProgram, judge: fn(&Outcome)) {
+fn is_rolled_back(seed: u64, next: &SimProgram, judge: fn(&Outcome)) {
     for kills in [false, true] {
         let next = next.clone();
         run(move || async move {
@@ -211,7 +211,7 @@ fn is_rolled_back(seed: u64, next: SimProgram, judge: fn(&Outcome)) {
 // AV-24, AV-25
 #[test]
 fn av24_a_version_that_crashes_at_once_loses_no_request() {
-    is_rolled_back(100, second().with(Defect::Crash, Duration::ZERO), |outcome| {
+    is_rolled_back(100, &second().with(Defect::Crash, Duration::ZERO), |outcome| {
         assert!(outcome.lost.is_empty() && outcome.rollout.output.contains("v2 crashes"), "{outcome:?}");
     });
 }
@@ -219,7 +219,7 @@ fn av24_a_version_that_crashes_at_once_loses_no_request() {
 // AV-24, AV-25, AV-31
 #[test]
 fn av24_a_version_that_turns_unhealthy_loses_only_its_own_answers() {
-    is_rolled_back(101, second().with(Defect::Unhealthy, seconds(40)), |outcome| {
+    is_rolled_back(101, &second().with(Defect::Unhealthy, seconds(40)), |outcome| {
         let is_own = |answer: &Option<String>| answer.as_ref().is_some_and(|answer| answer.contains("v2 "));
         assert!(outcome.lost.len() <= 30 && outcome.lost.iter().all(is_own), "{outcome:?}");
         assert!(outcome.reached.len() == 1 && outcome.proving > seconds(40), "{outcome:?}");
@@ -229,7 +229,7 @@ fn av24_a_version_that_turns_unhealthy_loses_only_its_own_answers() {
 // AV-24, AV-25, AV-31
 #[test]
 fn av24_a_version_that_hangs_is_rolled_back() {
-    is_rolled_back(102, second().with(Defect::Hang, seconds(10)), |outcome| {
+    is_rolled_back(102, &second().with(Defect::Hang, seconds(10)), |outcome| {
         assert!(outcome.lost.len() <= 30 && outcome.reached.len() == 1, "{outcome:?}");
     });
 }
