@@ -73,6 +73,9 @@ enum Verb {
         /// How many nodes the fleet has that is compared with one of 50.
         #[arg(default_value_t = 500, value_parser = clap::value_parser!(u16).range(50..=500))]
         nodes: u16,
+        /// Runs that fleet alone, and with so many relays.
+        #[arg(long, value_parser = clap::value_parser!(u16).range(5..=40))]
+        relays: Option<u16>,
     },
     /// Looks for two replicas of a workload in random worlds of the lease protocol. Example: `simulations lease 10000`
     Lease {
@@ -140,7 +143,7 @@ fn main() -> ExitCode {
         Verb::Sweep { count, first, options } => many(first, count, options),
         Verb::Meta { seed } => compare(seed),
         Verb::Mesh(options) => Ok(judge_mesh(&options)),
-        Verb::Scale { nodes } => compare_sizes(usize::from(nodes)),
+        Verb::Scale { nodes, relays } => compare_sizes(usize::from(nodes), relays.map(usize::from)),
         Verb::Lease { count, first, defects: true, .. } => Ok(find_defects(first, count)),
         Verb::Lease { count, first, defect, .. } => Ok(search_leases(first, count, defect)),
     };
@@ -276,11 +279,14 @@ fn judge_mesh(options: &Mesh) -> bool {
     outcomes.iter().all(|outcome| outcome.missed_bounds().is_empty())
 }
 
-fn compare_sizes(nodes: usize) -> Result<bool, String> {
-    let mut sizes = vec![50, nodes];
-    sizes.dedup();
-    let columns =
-        sizes.into_iter().map(|nodes| scale::measure(scale::Size::of(nodes))).collect::<Result<Vec<_>, _>>()?;
+fn compare_sizes(nodes: usize, relays: Option<usize>) -> Result<bool, String> {
+    let size = scale::Size::of(nodes);
+    let sizes = match relays {
+        Some(relays) => vec![scale::Size { relays, ..size }],
+        None if nodes == 50 => vec![size],
+        None => vec![scale::Size::of(50), size],
+    };
+    let columns = sizes.into_iter().map(scale::measure).collect::<Result<Vec<_>, _>>()?;
     print!("{}", scale::table::text(&columns));
     let missed = scale::table::missed_goals(&columns);
     for goal in &missed {

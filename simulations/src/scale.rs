@@ -104,7 +104,10 @@ fn work_since(fleet: &Fleet, before: [u64; 3]) -> [u64; 3] {
 async fn rest(fleet: &Fleet, meter: &Meter, column: &mut Column) -> Result<(), String> {
     let (size, work, seconds) = (fleet.size, snapshot_work(fleet), POLICY_LEASE_RENEW_INTERVAL.as_secs());
     meter.take();
-    sleep(POLICY_LEASE_RENEW_INTERVAL).await;
+    for _ in 0..6 {
+        sleep(POLICY_LEASE_RENEW_INTERVAL / 6).await;
+        tracing::debug!(lengths = ?meter.take_lengths(), "datagrams at rest");
+    }
     let (traffic, [drafted, built, signatures]) = (meter.take(), work_since(fleet, work));
     let of = |index: usize| traffic.get(&fleet.world.hosts[index].host).copied().unwrap_or_default();
     let nodes = || size.plain_nodes().map(of);
@@ -114,7 +117,6 @@ async fn rest(fleet: &Fleet, meter: &Meter, column: &mut Column) -> Result<(), S
     column.add("  and receives, B/s", mean(nodes().map(|it| it.received.bytes).sum()) / seconds, Goal::Flat);
     let busiest = size.plain_nodes().max_by_key(|node| of(*node).sent.bytes).ok_or("all nodes are relays")?;
     column.add("the busiest node sends, B/s", of(busiest).sent.bytes / seconds, Goal::AtMost(2_000));
-    tracing::debug!(busiest, status = ?status(fleet.node(busiest).components(), None, &[], &ProblemAges::default()));
     let relay = (CONTROLS..size.relays).map(|relay| of(relay).sent.bytes).max().unwrap_or_default();
     column.add("the busiest relay sends, B/s", relay / seconds, Goal::Linear);
     let leader = fleet.world.leader().ok_or("nobody leads")?;

@@ -8,7 +8,10 @@ use std::{
 
 use postroad_runtime::locks::lock;
 
-use crate::network::{Host, VirtualNetwork};
+use crate::{
+    network::{Host, VirtualNetwork},
+    world::PORT,
+};
 
 /// The headers of IPv4 and UDP, which a provider bills too.
 const HEADERS_BYTES: u64 = 28;
@@ -25,14 +28,22 @@ pub(super) struct Traffic {
     pub(super) received: Count,
 }
 
-pub(super) struct Meter(Arc<Mutex<BTreeMap<Host, Traffic>>>);
+#[derive(Default)]
+struct Counted {
+    hosts: BTreeMap<Host, Traffic>,
+    /// How many datagrams of each length went to relays and control nodes.
+    lengths: BTreeMap<usize, u64>,
+}
+
+pub(super) struct Meter(Arc<Mutex<Counted>>);
 
 impl Meter {
     /// Begins to count. What a host sends to itself is left out.
     pub(super) fn on(network: &VirtualNetwork) -> Self {
-        let hosts = Arc::<Mutex<BTreeMap<Host, Traffic>>>::default();
-        let counted = Arc::clone(&hosts);
+        let all = Arc::<Mutex<Counted>>::default();
+        let counted = Arc::clone(&all);
         network.observe(Box::new(move |_, from: SocketAddr, to: SocketAddr, bytes: usize, _| {
+            let is_to_relay = to.port() == PORT;
             let Some((from, to)) = Host::of(from.ip()).zip(Host::of(to.ip())).filter(|(from, to)| from != to) else {
                 return;
             };
@@ -40,15 +51,23 @@ impl Meter {
                 count.packets += 1;
                 count.bytes += bytes as u64 + HEADERS_BYTES;
             };
-            let mut hosts = lock(&counted);
+            let Counted { hosts, lengths } = &mut *lock(&counted);
+            if is_to_relay {
+                *lengths.entry(bytes).or_default() += 1;
+            }
             add(&mut hosts.entry(from).or_default().sent);
             add(&mut hosts.entry(to).or_default().received);
         }));
-        Self(hosts)
+        Self(all)
     }
 
     /// What was counted since the last call.
     pub(super) fn take(&self) -> BTreeMap<Host, Traffic> {
-        std::mem::take(&mut *lock(&self.0))
+        std::mem::take(&mut *lock(&self.0)).hosts
+    }
+
+    /// The datagrams to relays and control nodes by their length, since the last call. They tell what a fleet is doing.
+    pub(super) fn take_lengths(&self) -> BTreeMap<usize, u64> {
+        std::mem::take(&mut lock(&self.0).lengths)
     }
 }
