@@ -33,6 +33,7 @@ use crate::{
     context::STOPPING_REASON,
     relays::{
         RelaysContext,
+        context::RelaySession,
         flow::{closing, target},
         session,
     },
@@ -263,6 +264,12 @@ pub(crate) async fn dispatch_events(
                 }
                 continue;
             }
+            CircuitEvent::ReturnedToUdp { address } => {
+                if let Some((relay, _)) = session_at(&context, address) {
+                    session::doubt(&context, relay);
+                }
+                continue;
+            }
             CircuitEvent::ChannelSilent { relay, .. } => {
                 session::doubt(&context, relay);
                 continue;
@@ -275,11 +282,15 @@ pub(crate) async fn dispatch_events(
     }
 }
 
+/// The session with the relay at an address in its own family's form.
+fn session_at(context: &RelaysContext, at: SocketAddr) -> Option<(NodeId, RelaySession)> {
+    let is_at = |address: SocketAddr| (address.ip().to_canonical(), address.port()) == (at.ip(), at.port());
+    context.sessions().into_iter().find(|(_, session)| is_at(session.address))
+}
+
 /// Answers a relay's address challenge over the session with it. The socket bounds their number.
 fn prove_address(context: &RelaysContext, from: SocketAddr, challenge: Challenge) {
-    let mut sessions = context.sessions().into_values();
-    let is_at = |address: SocketAddr| (address.ip().to_canonical(), address.port()) == (from.ip(), from.port());
-    let Some(session) = sessions.find(|session| is_at(session.address)) else { return };
+    let Some((_, session)) = session_at(context, from) else { return };
     tokio::spawn(async move {
         // Unanswered, the relay asks again.
         let request = NodeRequest::AddressProof { challenge };

@@ -17,7 +17,7 @@ pub const CIRCUIT_LINGER: Duration = Duration::from_millis(100);
 pub const CIRCUIT_TICK: Duration = Duration::from_millis(5);
 
 /// Packets that a circuit's end may receive before it acknowledges them at once; QUIC's default is one. Waiting lets the
-/// acknowledgement travel with the application's answer. More would stall a path whose losses keep the window small.
+/// acknowledgement travel with the application's answer. The smallest congestion window has to grow with this number.
 pub const CIRCUIT_UNACKNOWLEDGED_PACKETS_MAX: u32 = 3;
 
 /// The shortest silence that makes a relay suspect. QUIC delays acknowledgements by up to 25 ms, so a lower limit

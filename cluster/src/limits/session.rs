@@ -83,8 +83,8 @@ pub const SESSIONS_MAX: usize = 64;
 /// How long a dial may take with resolving the name.
 pub const DIAL_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// How long packets over UDP may stay unanswered until TCP is tried: connections send something every second, and a handshake
-/// repeats its first packet sooner.
+/// How long packets over UDP may stay unanswered until TCP is tried: QUIC repeats a packet that needs an answer
+/// sooner.
 pub const UDP_SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// How long a host that has answered over TCP may take to answer over UDP: more than any round trip.
@@ -102,8 +102,8 @@ pub const UDP_FLAPS_WITHIN: Duration = Duration::from_mins(10);
 /// How long a connection for packets over TCP may be silent until another one is tried: less than a session bears.
 pub const TCP_SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// How long packets of channels stay on TCP once UDP works again. A session's pings show the relay the new address within a
-/// second.
+/// How long packets of channels stay on TCP once UDP works again. The session's ping shows the relay the new address within
+/// a second.
 pub const TCP_LINGER: Duration = Duration::from_secs(3);
 
 /// How long it may take to connect for packets over TCP.

@@ -97,6 +97,8 @@ pub enum Effect {
     Probe,
     /// Send what began a connection again, now that it gets through: its next repetition is seconds away.
     Repeat,
+    /// Have the session show the relay this node's UDP address now. Its next ping may come after TCP is closed.
+    Announce,
 }
 
 impl TcpFallback {
@@ -164,7 +166,7 @@ impl TcpFallback {
             Event::ReceivedUdp if self.is_suspected => None,
             Event::ProbeAnswered if matches!(self.phase, Phase::Tcp { .. }) => {
                 self.return_to_udp(now);
-                None
+                Some(Effect::Announce)
             }
             Event::ReceivedUdp | Event::ProbeAnswered => self.heard_over_udp(now),
             Event::ReceivedTcp => self.heard_over_tcp(now),
@@ -377,7 +379,7 @@ mod tests {
             assert_eq!((fallback.blocked_since(), fallback.probe_interval), (None, UDP_PROBE_INTERVAL_MIN));
             let woken = [
                 (start + 4_000, Event::ReceivedTcp, Some(Effect::Probe)),
-                (start + 4_020, Event::ProbeAnswered, None),
+                (start + 4_020, Event::ProbeAnswered, Some(Effect::Announce)),
                 (start + 7_020, Event::Tick, Some(Effect::Disconnect)),
             ];
             play(&mut fallback, &woken);
@@ -394,7 +396,7 @@ mod tests {
                 (2_010, Event::ReceivedTcp, None),
                 (2_020, Event::ReceivedUdp, None),
                 (17_000, Event::Sent, Some(Effect::Probe)),
-                (17_010, Event::ProbeAnswered, None),
+                (17_010, Event::ProbeAnswered, Some(Effect::Announce)),
             ],
         );
         assert!(fallback.uses_tcp(true) && !fallback.uses_tcp(false), "the relay does not know the new address yet");
@@ -423,7 +425,7 @@ mod tests {
                     (now + seconds * 1_000 - 1, Event::Sent, None),
                     (now + seconds * 1_000 - 1, Event::ReceivedTcp, None),
                     (now + seconds * 1_000, Event::Sent, Some(Effect::Probe)),
-                    (now + seconds * 1_000, Event::ProbeAnswered, None),
+                    (now + seconds * 1_000, Event::ProbeAnswered, Some(Effect::Announce)),
                     (now + seconds * 1_000, Event::Sent, None),
                 ],
             );

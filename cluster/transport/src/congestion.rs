@@ -22,7 +22,9 @@ use std::{
     time::Instant,
 };
 
-use postroad_cluster::limits::{CIRCUIT_FIRST_WINDOW_BYTES, CIRCUIT_WINDOW_OVERSHOOT_MAX};
+use postroad_cluster::limits::{
+    CIRCUIT_FIRST_WINDOW_BYTES, CIRCUIT_UNACKNOWLEDGED_PACKETS_MAX, CIRCUIT_WINDOW_OVERSHOOT_MAX,
+};
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, Cubic, CubicConfig};
 use quinn_proto::RttEstimator;
 
@@ -268,7 +270,9 @@ impl Controller for CircuitController {
     fn window(&self) -> u64 {
         self.feedback.asked.store(true, Ordering::Release);
         self.feedback.received_when_asked.store(self.feedback.received.load(Ordering::Acquire), Ordering::Release);
-        let window = self.cubic.window();
+        // The peer would acknowledge a smaller window only by its timer. quinn keeps room for one more packet.
+        let least = u64::from(CIRCUIT_UNACKNOWLEDGED_PACKETS_MAX + 2) * u64::from(self.mtu);
+        let window = self.cubic.window().max(least);
         // quinn checks for room for the packet and for what it has begun.
         if self.goes_beyond() { window.max(self.in_flight + 2 * u64::from(self.mtu) + 1) } else { window }
     }
@@ -332,6 +336,16 @@ mod tests {
         controller.on_sent(now, 1_200, 3);
         controller.on_congestion_event(now, now, false, 500);
         assert!(feedback.in_flight());
+    }
+
+    #[test]
+    fn losses_leave_room_for_the_packets_that_the_peer_acknowledges_at_once() {
+        let (_, mut controller, start) = controller();
+        for ms in (10..400).step_by(10) {
+            let now = start + Duration::from_millis(ms);
+            controller.on_congestion_event(now, now, false, 1_200);
+        }
+        assert_eq!(controller.window(), 5 * 1_436);
     }
 
     #[test]

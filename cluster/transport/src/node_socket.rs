@@ -120,10 +120,10 @@ impl NodeSocket {
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
     ) -> (Arc<Self>, mpsc::Receiver<CircuitEvent>) {
-        let (disconnected, addresses) = mpsc::channel(SESSIONS_MAX);
-        let fallback = Arc::new(OutboundSocket::new(udp, network, Arc::clone(&clock), entropy, disconnected));
+        let (changed, changes) = mpsc::channel(SESSIONS_MAX);
+        let fallback = Arc::new(OutboundSocket::new(udp, network, Arc::clone(&clock), entropy, changed));
         let (this, events) = Self::on(Arc::clone(&fallback) as _, Some(fallback), clock);
-        let watch = refused::watch_tcp(addresses, Arc::downgrade(&this));
+        let watch = refused::watch_tcp(changes, Arc::downgrade(&this));
         this.tasks.lock().unwrap_or_else(PoisonError::into_inner).spawn(watch);
         (this, events)
     }

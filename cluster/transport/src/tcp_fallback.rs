@@ -10,4 +10,7 @@ mod outbound;
 pub mod stream;
 
 pub use self::listening::TcpStatus;
-pub(crate) use self::{listening::ListeningSocket, outbound::OutboundSocket};
+pub(crate) use self::{
+    listening::ListeningSocket,
+    outbound::{OutboundSocket, PathChange},
+};

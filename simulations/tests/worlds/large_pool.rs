@@ -22,7 +22,10 @@ use postroad_simulations::{
 };
 use tokio::time::sleep;
 
-use crate::support::{AMS, FAR_PORT, Fleet, NEAR_PORT, ms, run, seconds, until, within};
+use crate::{
+    support::{AMS, FAR_PORT, Fleet, NEAR_PORT, ms, run, seconds, until, within},
+    tcp_fallback::{block_udp, over_tcp},
+};
 
 /// The default spread and two spares.
 const CHANNELS: usize = 4;
@@ -241,6 +244,27 @@ fn all_relays_learn_a_new_address_without_waiting_for_their_pings() {
         let knows = |relay: &usize| {
             let session = fleet.service(*relay).sessions[&fleet.id(fleet.web)];
             fleet.node(*relay).context().connections.get(session).is_some_and(|it| it.remote_address() == outside)
+        };
+        until("every relay knows it", seconds(2), || fleet.relays.iter().all(knows)).await;
+    });
+}
+
+// Otherwise a relay would send the packets of channels to a TCP connection that the node has closed.
+#[test]
+fn relays_learn_of_a_return_to_udp_without_waiting_for_their_pings() {
+    run(|| async {
+        let fleet = pool(419, 15).await;
+        let (web, relays) = (fleet.web, fleet.relays.len());
+        block_udp(&fleet.world, web, true);
+        until("everything travels over TCP", seconds(40), || over_tcp(&fleet, web) == relays).await;
+        sleep(seconds(5)).await;
+        block_udp(&fleet.world, web, false);
+        until("everything travels over UDP", seconds(60), || over_tcp(&fleet, web) == 0).await;
+        let address = fleet.world.hosts[web].host.ip();
+        let knows = |relay: &usize| {
+            let session = fleet.service(*relay).sessions[&fleet.id(web)];
+            let connection = fleet.node(*relay).context().connections.get(session);
+            connection.is_some_and(|it| it.remote_address().ip() == address)
         };
         until("every relay knows it", seconds(2), || fleet.relays.iter().all(knows)).await;
     });

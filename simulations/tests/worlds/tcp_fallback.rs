@@ -9,7 +9,7 @@ use postroad_simulations::{
 use crate::support::{AMS, Fleet, ms, run, seconds, until};
 
 /// Has a firewall drop the UDP of a host, or no longer.
-fn block_udp(world: &World, index: usize, udp_blocked: bool) {
+pub(crate) fn block_udp(world: &World, index: usize, udp_blocked: bool) {
     let host = world.hosts[index].host;
     for other in world.hosts.iter().map(|other| other.host).filter(|other| *other != host) {
         for (from, to) in [(host, other), (other, host)] {
@@ -20,7 +20,7 @@ fn block_udp(world: &World, index: usize, udp_blocked: bool) {
 }
 
 /// The relays with which a node talks over TCP.
-fn over_tcp(fleet: &Fleet, index: usize) -> usize {
+pub(crate) fn over_tcp(fleet: &Fleet, index: usize) -> usize {
     fleet.status(index).sessions.iter().filter(|session| session.up && session.over_tcp_seconds.is_some()).count()
 }
 

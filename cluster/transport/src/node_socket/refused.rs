@@ -11,8 +11,8 @@ use postroad_cluster::{
 };
 use tokio::sync::mpsc;
 
-use super::{NodeSocket, Table};
-use crate::{network::UdpSocket, packet::Header};
+use super::{NodeSocket, Table, status::CircuitEvent};
+use crate::{network::UdpSocket, packet::Header, tcp_fallback::PathChange};
 
 /// Has circuits leave the relays that refuse packets.
 pub(super) async fn watch(udp: Arc<dyn UdpSocket>, socket: Weak<NodeSocket>) {
@@ -26,12 +26,17 @@ pub(super) async fn watch(udp: Arc<dyn UdpSocket>, socket: Weak<NodeSocket>) {
     tracing::warn!(%error, "cannot read ICMP errors, so only silence shows a dead relay");
 }
 
-/// The same where packets travel over TCP, by the addresses whose connection has ended.
-pub(super) async fn watch_tcp(mut disconnected: mpsc::Receiver<SocketAddr>, socket: Weak<NodeSocket>) {
-    while let Some((address, socket)) = disconnected.recv().await.zip(socket.upgrade()) {
-        let relay = socket.read().by_token.values().find(|channel| channel.source == address).map(|it| it.relay);
-        if let Some(relay) = relay {
-            socket.tell_circuits(&Event::RelayDown { relay });
+/// The same where packets travel over TCP, by the addresses whose connection has ended. It also reports returns to UDP.
+pub(super) async fn watch_tcp(mut changes: mpsc::Receiver<(SocketAddr, PathChange)>, socket: Weak<NodeSocket>) {
+    while let Some(((address, change), socket)) = changes.recv().await.zip(socket.upgrade()) {
+        match change {
+            PathChange::Disconnected => {
+                let relay = socket.read().by_token.values().find(|it| it.source == address).map(|it| it.relay);
+                if let Some(relay) = relay {
+                    socket.tell_circuits(&Event::RelayDown { relay });
+                }
+            }
+            PathChange::ReturnedToUdp => socket.common.tell(CircuitEvent::ReturnedToUdp { address }),
         }
     }
 }

@@ -159,6 +159,8 @@ pub enum CircuitEvent {
         from: SocketAddr,
         challenge: Challenge,
     },
+    /// Packets to this address travel over UDP again, so a relay there has to learn this node's new address.
+    ReturnedToUdp { address: SocketAddr },
     /// The circuit's own relay came back, and the resend buffer was sent again.
     Resumed {
         circuit: CircuitKey,

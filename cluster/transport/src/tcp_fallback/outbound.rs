@@ -37,6 +37,14 @@ use crate::{
 /// The longest beginning of a connection that is kept to be sent again.
 const BEGINNING_BYTES_MAX: usize = 4 << 10;
 
+/// What circuits and sessions must know of the way to an address.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum PathChange {
+    /// Its connection for packets has ended.
+    Disconnected,
+    ReturnedToUdp,
+}
+
 /// A UDP socket that reaches an address over TCP while UDP does not.
 pub(crate) struct OutboundSocket {
     shared: Arc<Shared>,
@@ -50,7 +58,7 @@ struct Shared {
     entropy: Arc<dyn Entropy>,
     runtime: Handle,
     received: DatagramQueue,
-    disconnected: mpsc::Sender<SocketAddr>,
+    changes: mpsc::Sender<(SocketAddr, PathChange)>,
     /// Which of the two is read first, in turn, so that neither starves the other.
     tcp_first: AtomicBool,
     peers: Mutex<BTreeMap<SocketAddr, Peer>>,
@@ -99,13 +107,13 @@ impl Drop for OutboundSocket {
 }
 
 impl OutboundSocket {
-    /// Over `udp`, within a tokio runtime. `disconnected` gets the addresses whose connection for packets has ended.
+    /// Over `udp`, within a tokio runtime.
     pub(crate) fn new(
         udp: Arc<dyn UdpSocket>,
         network: Arc<dyn Network>,
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
-        disconnected: mpsc::Sender<SocketAddr>,
+        changes: mpsc::Sender<(SocketAddr, PathChange)>,
     ) -> Self {
         let shared = Shared {
             udp,
@@ -114,7 +122,7 @@ impl OutboundSocket {
             entropy,
             runtime: Handle::current(),
             received: DatagramQueue::default(),
-            disconnected,
+            changes,
             tcp_first: AtomicBool::default(),
             peers: Mutex::default(),
             ticks_needed: Notify::new(),
@@ -167,9 +175,11 @@ impl Shared {
             }
             Effect::Reconnect => {
                 // Without room, the silence tells them.
-                let _ = self.disconnected.try_send(address);
+                let _ = self.changes.try_send((address, PathChange::Disconnected));
                 self.carry_out(address, peer, Effect::Connect);
             }
+            // Without room, the session's next ping does it.
+            Effect::Announce => _ = self.changes.try_send((address, PathChange::ReturnedToUdp)),
             Effect::Disconnect => (peer.task, peer.outbox) = (None, None),
             Effect::Repeat => {
                 let (contents, stride) = (&peer.beginning.0[..], peer.beginning.1);
