@@ -22,7 +22,7 @@ use super::{
     connection::{hear, say},
     launch::Launch,
     message::{Answer, FirstReport},
-    process::{KEEPER, OWN_PROGRAM, reap, signal_descendants},
+    process::{KEEPER, OWN_PROGRAM, forbid_core_dumps, reap, signal_descendants},
     signals::BlockedSignals,
 };
 
@@ -119,6 +119,7 @@ fn last_line(tail: &[u8], secret_lines: &[String]) -> Option<String> {
 
 /// The check's process. It answers when nothing of the command is left.
 pub(super) fn run(parent: &UnixStream) -> io::Result<u8> {
+    forbid_core_dumps()?;
     let mut check: Check = hear(&mut BufReader::new(parent))?;
     let outcome = check.outcome();
     while !reap(|_, _| {}) {

@@ -18,7 +18,7 @@ use super::{
     connection::{hear, say},
     launch::Launch,
     message::{Action, Answer, FirstReport, ReplicaSpec, Request, StartError},
-    process::reap,
+    process::{forbid_core_dumps, reap},
     signals::{BlockedSignals, system_signal},
 };
 
@@ -44,6 +44,7 @@ pub(super) fn run(replica: &ReplicaSpec, keeper: &UnixStream, requests: BufReade
 
 impl<'a> Init<'a> {
     fn start(replica: &ReplicaSpec, keeper: &'a UnixStream) -> Result<Self, StartError> {
+        forbid_core_dumps()?;
         let stop_signal = system_signal(replica.setup.settings.stop_signal.unwrap_or_default());
         let signals = BlockedSignals::new(&[Signal::CHILD, stop_signal])?;
         let mut launch = Launch::prepare(replica)?;

@@ -41,7 +41,7 @@ use super::{
         Request, StartError, line, output_file,
     },
     output_log,
-    process::{ProcessIdentity, boot, signal_descendants},
+    process::{ProcessIdentity, boot, forbid_core_dumps, signal_descendants},
     signals::system_signal,
 };
 
@@ -79,6 +79,9 @@ async fn serve() -> io::Result<()> {
     let mut order = String::new();
     io::BufReader::new(&node).read_line(&mut order)?;
     let spec = ReplicaSpec::from_line(&order).ok_or(io::ErrorKind::InvalidData)?;
+    if !spec.setup.secrets.is_empty() {
+        forbid_core_dumps()?;
+    }
     node.set_nonblocking(true)?;
     let mut node = split(UnixStream::from_std(node)?);
     let (output, log) = io::pipe()?;

@@ -23,7 +23,7 @@ use postroad_actors::ports::replica::SecretPlace;
 use postroad_cluster::workload::{secret::DIRECTORY_VARIABLE, settings::HOME};
 use rustix::{
     fs::{Mode, OFlags, open},
-    process::{DumpableBehavior, Pid, Signal, set_dumpable_behavior},
+    process::{Pid, Signal},
     thread::disable_transparent_huge_pages,
 };
 use serde::{Deserialize, Serialize};
@@ -33,7 +33,7 @@ use super::{
     connection::{hear, say},
     environment_file,
     message::{EPOCH_VARIABLE, ReplicaSpec, StartError},
-    process::{KEEPER, OWN_PROGRAM},
+    process::{KEEPER, OWN_PROGRAM, forbid_core_dumps},
     script, secret_files, signals,
 };
 
@@ -132,8 +132,7 @@ impl Launch {
 
     /// Tells the parent the variables of the environment file, and becomes the program.
     fn execute(self, parent: &UnixStream) -> Result<Infallible, StartError> {
-        // A core dump would put the secrets on a disk. The program does not inherit this.
-        set_dumpable_behavior(DumpableBehavior::NotDumpable).map_err(io::Error::from)?;
+        forbid_core_dumps()?;
         // This program turns huge pages off at each start, and the replica would inherit that.
         disable_transparent_huge_pages(false).map_err(io::Error::from)?;
         if let Some(identity) = &self.identity {
@@ -143,6 +142,7 @@ impl Launch {
                 let error = format!("could not change to the user {user} and the group {group}: {error}");
                 StartError::not_set_up(error, "The node needs the capabilities CAP_CHOWN, CAP_SETUID and CAP_SETGID")
             })?;
+            forbid_core_dumps()?;
         }
         // Paths are opened only from here on, so that a workload reaches nothing that its user could not.
         env::set_current_dir(&self.directory).map_err(|error| {

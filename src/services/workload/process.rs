@@ -6,7 +6,8 @@ use std::{fs, io};
 use rustix::{
     io::Errno,
     process::{
-        Pid, PidfdFlags, Signal, WaitOptions, WaitStatus, getpid, kill_process, pidfd_open, pidfd_send_signal, wait,
+        DumpableBehavior, Pid, PidfdFlags, Signal, WaitOptions, WaitStatus, getpid, kill_process, pidfd_open,
+        pidfd_send_signal, set_dumpable_behavior, wait,
     },
 };
 use serde::{Deserialize, Serialize};
@@ -108,6 +109,12 @@ pub(super) fn reap(mut on_exit: impl FnMut(Pid, u8)) -> bool {
 fn exit_status(status: WaitStatus) -> u8 {
     let signal = || status.terminating_signal().map(|signal| 128 + signal);
     status.exit_status().or_else(signal).and_then(|status| status.try_into().ok()).unwrap_or(u8::MAX)
+}
+
+/// For a process that holds secrets, which a core dump would put on a disk. The kernel undoes this when the process
+/// changes its user or executes a program.
+pub(super) fn forbid_core_dumps() -> io::Result<()> {
+    Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
 }
 
 /// Which boot of the host this is.
