@@ -32,8 +32,9 @@ use self::{
 };
 use crate::world::{CONTROLS, PORT};
 
-/// Longer than a circuit measures its relays after a change.
-const COMES_TO_REST: Duration = Duration::from_secs(40);
+/// After a start, circuits go on probing for a while. This covers the first renewal of the leases, the first seven pings of
+/// the rarest sessions, and the probes that either may set off.
+const COMES_TO_REST: Duration = Duration::from_secs(100);
 
 /// How long the relay is dead: until every node has noticed.
 const DEAD_FOR: Duration = Duration::from_secs(15);
