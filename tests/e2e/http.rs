@@ -51,6 +51,10 @@ class Replica(http.server.BaseHTTPRequestHandler):
             time.sleep(1)
         if self.path == '/slow':
             time.sleep(1)
+        if self.path == '/late':
+            time.sleep(1.5)
+            if WHO == '1':
+                return self.send_error(504)
         fails = WHO == '2'
         if fails and self.path.startswith('/hangs-up'):
             self.close_connection = True
@@ -234,6 +238,7 @@ fn av42_a_hung_replica_on_the_own_host_does_not_get_all_requests() {
             .is_some_and(|all| all.iter().filter(|it| it["obstacle"].is_null()).count() == 2)
     });
     eventually("the own replica answers", || curl(&[], "/").1["who"] == "1");
+    assert_eq!(curl(&[], "/late").0, 200, "the own replica fails while the other still works on the request");
     fs::write(hosts.path("hangs-1"), "").unwrap();
 
     let mut number = 0;

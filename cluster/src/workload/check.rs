@@ -86,7 +86,7 @@ impl CheckSpec {
             return invalid(format!("{name} has a health check and no port"), hint);
         }
         if let Some(words) = &self.command {
-            let hint = "Write it like this: --health-command \"/usr/bin/redis-cli ping\"";
+            let hint = "Write it like this: --health-command \"/usr/bin/redis-cli -e ping\"";
             if !words.first().is_some_and(|program| program.starts_with('/')) {
                 return invalid(format!("the health command of {name} does not begin with an absolute path"), hint);
             }

@@ -3,6 +3,7 @@
 
 use std::{
     collections::BTreeSet,
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -187,7 +188,6 @@ impl Proxy {
         head.version = Version::HTTP_11;
         head.uri = head.uri.path_and_query().map_or_else(Default::default, |rest| rest.clone().into());
         let may_overlap = is_repeatable && RequestAttempts::may_overlap(head.method.as_str());
-        let upload = Arc::clone(&payload.state);
         loop {
             let replica = match routing.connect_to_next_replica(route.own, Tried::Last(&tried)).await {
                 Ok(replica) => replica,
@@ -199,12 +199,12 @@ impl Proxy {
             let node = replica.node;
             tried.insert(node);
             attempts.tries += 1;
-            let request = Request::from_parts(head.clone(), payload.take());
-            let (node, answered) = tokio::select! {
-                biased;
-                answered = self.send(route, replica, request, &upload) => (node, answered),
-                Some((other, response)) = self.overtake(route, node, &head, &mut payload, &mut attempts, &mut tried),
-                    if may_overlap => (other, Ok(response)),
+            // A request that may have crashed a replica goes to only one more.
+            let (node, answered) = if may_overlap && attempts.unanswered == 0 {
+                self.race(route, replica, &head, &mut payload, &mut attempts, &mut tried).await
+            } else {
+                let request = Request::from_parts(head.clone(), payload.take());
+                (node, self.send(route, replica, request, &payload.state).await)
             };
             let (failure, reason) = match answered {
                 Ok(response) => {
@@ -249,17 +249,51 @@ impl Proxy {
         Ok(response)
     }
 
-    /// Sends a request to one more replica if the replica on `first` falls silent, and returns a good answer to that. The
-    /// first replica keeps the request, since it may only be slow.
-    async fn overtake(
+    /// Sends a request to a replica, and to a second one if the first falls silent. The first keeps the request, since it
+    /// may only be slow. Returns the earliest good answer, or else the later failure.
+    async fn race(
         &self,
         route: &HttpRoute,
-        first: NodeId,
+        replica: ReplicaStream,
         head: &Parts,
         payload: &mut Payload,
         attempts: &mut RequestAttempts,
         tried: &mut BTreeSet<NodeId>,
-    ) -> Option<(NodeId, Response<Incoming>)> {
+    ) -> (NodeId, Result<Response<Incoming>, Unanswered>) {
+        let (first_node, upload) = (replica.node, Arc::clone(&payload.state));
+        let mut first = pin!(self.send(route, replica, Request::from_parts(head.clone(), payload.take()), &upload));
+        let other = tokio::select! {
+            biased;
+            answered = &mut first => return (first_node, answered),
+            Some(other) = self.second_replica(route, first_node, *attempts, tried) => other,
+        };
+        let second_node = other.node;
+        tried.insert(second_node);
+        attempts.tries += 1;
+        let mut second = pin!(self.send(route, other, Request::from_parts(head.clone(), payload.take()), &upload));
+        let (node, answered, is_first) = tokio::select! {
+            biased;
+            answered = &mut first => (first_node, answered, true),
+            answered = &mut second => (second_node, answered, false),
+        };
+        let failure = answered.as_ref().map_or(Some(RequestFailure::Unanswered), failure_of);
+        if failure.is_none() {
+            return (node, answered);
+        }
+        drop(answered);
+        attempts.unanswered += u32::from(failure == Some(RequestFailure::Unanswered));
+        self.node.components().workload.routing.note_answer(route.own, node, failure);
+        if is_first { (second_node, second.await) } else { (first_node, first.await) }
+    }
+
+    /// Connects to another replica once the replica on `first` has fallen silent, unless it is too late for that.
+    async fn second_replica(
+        &self,
+        route: &HttpRoute,
+        first: NodeId,
+        attempts: RequestAttempts,
+        tried: &BTreeSet<NodeId>,
+    ) -> Option<ReplicaStream> {
         let (routing, now) = (&self.node.components().workload.routing, || self.node.context().now());
         loop {
             sleep(SILENT_AFTER).await;
@@ -272,22 +306,7 @@ impl Proxy {
         }
         let left = REQUEST_TRIES_FOR.saturating_sub(now().duration_since(attempts.began));
         let connecting = routing.connect_to_next_replica(route.own, Tried::Excluded(tried));
-        let replica = timeout(left, connecting).await.ok()?.ok()?;
-        let node = replica.node;
-        tried.insert(node);
-        attempts.tries += 1;
-        let request = Request::from_parts(head.clone(), payload.take());
-        let upload = Arc::clone(&payload.state);
-        let failure = match self.send(route, replica, request, &upload).await {
-            Ok(response) if failure_of(&response).is_none() => return Some((node, response)),
-            Ok(_) => RequestFailure::Unavailable,
-            Err(_) => {
-                attempts.unanswered += 1;
-                RequestFailure::Unanswered
-            }
-        };
-        routing.note_answer(route.own, node, Some(failure));
-        None
+        timeout(left, connecting).await.ok()?.ok()
     }
 }
 

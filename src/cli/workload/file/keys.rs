@@ -141,7 +141,7 @@ const KEYS: &[Key] = &[
     key(
         "health_command",
         Kind::Text,
-        "/usr/bin/redis-cli ping",
+        "/usr/bin/redis-cli -e ping",
         "A health check by a command, which must exit with status 0. Write it like run, and set only one kind of \
          check.",
         "a program's own client knows best whether the program works",
