@@ -123,8 +123,13 @@ fn read_value(name: &Name, file: Option<&Path>) -> Result<SecretValue, Failure> 
 }
 
 fn set(context: &Context, name: &Name, file: Option<&Path>, following: &Following) -> Result<Output, Failure> {
-    let body = json!(SecretSet { value_base64: read_value(name, file)?.to_base64() });
-    let mut output = context.ask(Method::POST, &format!("/api/secrets/{name}"), Some(&body))?;
+    let value = read_value(name, file)?;
+    let body = json!(SecretSet { value_base64: value.to_base64() });
+    let warning = utf16_warning(value.expose());
+    let mut output = match (context.ask(Method::POST, &format!("/api/secrets/{name}"), Some(&body)), warning) {
+        (Err(failure), Some(warning)) if failure.code == "SECRET_INVALID" => return Err(failure.hint(warning)),
+        (answer, warning) => answer?.warn(warning),
+    };
     let SecretChange { changed, rollouts, stopped, .. } = read(&output)?;
     let mut lines = vec![format!("secret {name} {}", if changed { "is set" } else { "has this value already" })];
     lines.extend(stopped.iter().map(|workload| format!("{workload} is stopped, and gets the value when it starts")));
@@ -142,9 +147,27 @@ fn set(context: &Context, name: &Name, file: Option<&Path>, following: &Followin
         output.warnings.extend(followed.warnings);
         output.exit = output.exit.or(followed.exit);
     }
+    output.data["outcome"] = json!(outcome(&results, !stopped.is_empty()));
     output.data["workloads"] = Value::Array(results);
     output.human = lines.join("\n");
     Ok(output)
+}
+
+/// A value is never converted, because a replica gets its file byte for byte.
+fn utf16_warning(value: &[u8]) -> Option<String> {
+    matches!(value, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]).then(|| {
+        "the value is UTF-16 text, which cannot be a variable and which few programs read; convert it with \
+         iconv -f UTF-16 -t UTF-8 and set it again"
+            .to_owned()
+    })
+}
+
+/// The outcome of all rollouts together. Like the exit status, it is that of the first one that did not succeed.
+fn outcome(results: &[Value], has_stopped: bool) -> &str {
+    let mut outcomes = results.iter().filter_map(|result| result["outcome"].as_str());
+    let failed = outcomes.clone().find(|outcome| !["done", "detached", "deferred"].contains(outcome));
+    let otherwise = if results.is_empty() && has_stopped { "deferred" } else { "done" };
+    failed.or_else(|| outcomes.find(|outcome| *outcome == "detached")).unwrap_or(otherwise)
 }
 
 fn list(context: &Context) -> Result<Output, Failure> {
@@ -169,4 +192,26 @@ fn list(context: &Context) -> Result<Output, Failure> {
         table.render(context.style)
     };
     Ok(output)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_value_with_the_mark_of_utf16_gets_a_warning() {
+        assert!(utf16_warning(b"\xff\xfea\0").unwrap().contains("iconv -f UTF-16 -t UTF-8"));
+        assert!(utf16_warning(b"\xfe\xff\0a").is_some());
+        assert_eq!(utf16_warning(b"\xef\xbb\xbfa"), None);
+    }
+
+    #[test]
+    fn the_first_rollout_that_did_not_succeed_gives_the_outcome() {
+        let results = ["done", "detached", "failed", "timed-out"].map(|outcome| json!({ "outcome": outcome }));
+        assert_eq!(
+            [4, 2, 1, 0].map(|count| outcome(&results[..count], true)),
+            ["failed", "detached", "done", "deferred"]
+        );
+        assert_eq!(outcome(&[], false), "done");
+    }
 }

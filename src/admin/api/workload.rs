@@ -102,13 +102,21 @@ impl ApiState {
         let rollouts = history.rollouts.iter().map(|rollout| RolloutRecord {
             rollout: RolloutStatus::of(rollout, &|node| named(&state, node)),
             output: has_output.then(|| rollout.output.clone()),
+            output_lines: if has_output { rollout.output.lines().map(str::to_owned).collect() } else { Vec::new() },
         });
+        let revisions: Vec<WorkloadRevision> = revisions.collect();
+        // A rollback is refused if a secret's value is no longer kept.
+        let can_run = |number: &u32| {
+            let mut uses = revisions.iter().filter(|it| it.number == *number).flat_map(|it| &it.spec.secrets);
+            uses.all(|used| state.workloads.secrets.of(used).is_some())
+        };
+        let rollback_target = history.rollback_target().filter(can_run);
         let page = WorkloadHistory {
             name: name.clone(),
             now: self.context().wall(),
             current: history.current,
-            rollback_target: history.rollback_target(),
-            revisions: revisions.collect(),
+            rollback_target,
+            revisions,
             rollouts: rollouts.collect(),
             status,
         };

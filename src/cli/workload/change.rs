@@ -38,10 +38,20 @@ pub(super) fn add(context: &Context, name: &Name, flags: &Flags, detach: bool) -
 
 fn add_as(context: &Context, name: &Name, spec: WorkloadSpec, detach: bool) -> Result<Output, Failure> {
     let wanted = WorkloadAdd { name: name.to_string(), spec };
-    let answer = context.ask(Method::POST, "/api/workloads", Some(&json!(wanted)))?;
+    let answer = context.ask(Method::POST, "/api/workloads", Some(&json!(wanted))).map_err(with_conversion)?;
     let output = if detach { at_once(answer, Outcome::Detached)? } else { waited(wait(context, name, None, runs)?) };
     let undo = format!("To undo: postroad workload stop {name} && postroad workload remove {name} --yes");
     Ok(Output { human: format!("{}\n{undo}", output.human), ..output })
+}
+
+/// The cluster cannot tell UTF-16 text from a binary value, so the refusal of a binary value also names that cause.
+fn with_conversion(failure: Failure) -> Failure {
+    if failure.code != "SECRET_INVALID" || !failure.message.contains(" is binary") {
+        return failure;
+    }
+    let hint = failure.hint.as_ref().map(|hint| format!("{hint}; ")).unwrap_or_default();
+    failure
+        .hint(format!("{hint}if the value is UTF-16 text, convert it with iconv -f UTF-16 -t UTF-8 and set it again"))
 }
 
 /// The result of a command that does not wait.
@@ -77,7 +87,7 @@ fn set_to(
 ) -> Result<Output, Failure> {
     let name = &before.name;
     let wanted = WorkloadSet { spec, changed: before.changed };
-    let answer = context.ask(Method::POST, &at(name), Some(&json!(wanted)))?;
+    let answer = context.ask(Method::POST, &at(name), Some(&json!(wanted))).map_err(with_conversion)?;
     let followed = match read::<Workload>(&answer)?.entry {
         Some(entry) => Follower::new(context, following).follow(answer.clone(), subject(entry))?,
         None => None,
@@ -189,7 +199,11 @@ pub(super) fn rollback(
     let workload: Workload = read(&answer)?;
     let subject = Subject::rollback(workload.entry.unwrap_or(workload.as_of));
     let followed = Follower::new(context, following).follow(answer.clone(), subject)?;
-    followed.map_or_else(|| at_once(answer, Outcome::Done), Ok)
+    let mut output = followed.map_or_else(|| at_once(answer, Outcome::Done), Ok)?;
+    if output.exit.is_none() && workload.rollouts.last().is_some_and(|last| last.has_failed && last.is_dismissed) {
+        output.human.push_str("\nThe failure is accepted, and its alert has ended");
+    }
+    Ok(output)
 }
 
 /// Follows the latest rollout. A workload that has had none is awaited until it runs.

@@ -220,6 +220,20 @@ fn confirmed(
     }
 }
 
+/// The line of a replica whose reported health may mislead: a node's report lags behind a stop or a failure.
+fn in_transition(replica: &ReplicaStatus, rollout: Option<&RolloutStatus>) -> Option<String> {
+    let Some(revision) = replica.revision else {
+        return replica.obstacle.is_some().then(|| "the outgoing revision is stopping".to_owned());
+    };
+    let seems_healthy = replica.obstacle.is_none() && replica.failed_check.is_none();
+    let rollout = rollout.filter(|rollout| seems_healthy && rollout.revision == revision)?;
+    match rollout.state {
+        RolloutState::Proving => Some(format!("revision {revision} is on trial")),
+        RolloutState::RollingBack => Some(format!("revision {revision} is to be replaced")),
+        _ => None,
+    }
+}
+
 impl Watch {
     fn new(answer: Output) -> Result<Self, Failure> {
         let workload = read(&answer)?;
@@ -241,7 +255,13 @@ impl Watch {
             let seconds = self.workload.spec.prove_after().as_secs();
             let is_on_trial = rollout.state == RolloutState::Proving && rollout.error.is_none();
             let time = if is_on_trial { format!(" for {seconds} s") } else { String::new() };
-            let headline = format!("workload {}: {}{time}", self.workload.name, rollout.summary());
+            let is_single = self.workload.spec.policy.replicas <= 1;
+            let course = if is_single && rollout.state == RolloutState::Replacing {
+                format!("revision {} is proven", rollout.revision)
+            } else {
+                rollout.summary()
+            };
+            let headline = format!("workload {}: {course}{time}", self.workload.name);
             if headline != self.headline {
                 progress.line(printable(&headline));
                 self.headline = headline;
@@ -256,6 +276,8 @@ impl Watch {
             return;
         };
         let mut now = status.placements();
+        let rollout = status.rollout.as_ref();
+        now.extend(status.replicas.iter().filter_map(|it| Some((it.node.clone(), in_transition(it, rollout)?))));
         for node in self.placements.keys() {
             now.entry(node.clone()).or_insert_with(|| "no replica is reported".to_owned());
         }

@@ -19,7 +19,7 @@ pub(super) fn show(history: &WorkloadHistory, style: Style) -> String {
         None => text::words(&revision.spec.program.command),
     };
     let mut lines = vec![grid::rollout::revisions(history, "runs", change).list(style)];
-    for RolloutRecord { rollout, output } in history.rollouts.iter().rev() {
+    for RolloutRecord { rollout, output, .. } in history.rollouts.iter().rev() {
         let began = relative_time(rollout.began, history.now);
         lines.push(printable(&format!("{began}: {}", rollout.summary())).into_owned());
         match output {

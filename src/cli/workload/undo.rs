@@ -15,8 +15,10 @@ pub(super) fn advice(before: &Workload, after: &Workload) -> Option<String> {
     let revision = before.status.as_ref().and_then(|status| status.revision);
     let rollout = after.rollouts.last().filter(|rollout| rollout.rollback_began.is_none());
     let is_restored = before.spec != after.spec && after.spec.clone().with(before.spec.template()) == before.spec;
+    // A change that supersedes a rollout is not undone by returning to that rollout's unproven revision.
+    let is_own = rollout.is_some_and(|rollout| before.rollouts.iter().all(|earlier| earlier.id != rollout.id));
     match rollout.and_then(|rollout| rollout.fallback) {
-        Some(fallback) if is_restored && revision == Some(fallback) => {
+        Some(fallback) if is_restored && (is_own || revision == Some(fallback)) => {
             Some(format!("postroad workload rollback {} {fallback}", after.name))
         }
         _ => command(&after.name, &before.spec, &after.spec),
@@ -81,6 +83,25 @@ mod tests {
         let flags = line.split(' ').map(str::to_owned);
         apply(flags, &"api".parse().unwrap(), &mut spec).unwrap_or_else(|| panic!("{line}"));
         spec
+    }
+
+    #[test]
+    fn a_change_during_a_rollout_is_undone_by_a_rollback_to_the_proven_revision() {
+        let workload = |run: &str, revision: u32| -> Workload {
+            let rollout = serde_json::json!({
+                "id": revision, "state": "proving", "revision": revision, "fallback": 1, "is_manual_rollback": false,
+                "began": 0, "since": 0, "has_failed": false, "is_dismissed": false,
+            });
+            let spec = spec(&format!("--on any --run {run}"));
+            let workload = serde_json::json!({
+                "name": "api", "spec": spec, "made": 0, "changed": 1, "rollouts": [rollout], "as_of": 9,
+            });
+            serde_json::from_value(workload).unwrap()
+        };
+        let before = workload("/srv/b", 2);
+        assert_eq!(advice(&before, &workload("/srv/c", 3)).unwrap(), "postroad workload rollback api 1");
+        let undo = advice(&before, &workload("/srv/b --stop-timeout 9", 2)).unwrap();
+        assert_eq!(undo, "postroad workload set api --stop-timeout=");
     }
 
     #[test]

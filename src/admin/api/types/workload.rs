@@ -164,6 +164,9 @@ pub struct RolloutRecord {
     pub rollout: RolloutStatus,
     /// Output may be secret, so only control nodes and operators' nodes get it.
     pub output: Option<String>,
+    /// The same output line by line, because a client replaces the line ends in every string of an answer.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub output_lines: Vec<String>,
 }
 
 /// What `workload rollback` asks for.

@@ -28,7 +28,7 @@ pub fn placements(history: &WorkloadHistory) -> Grid {
 }
 
 pub fn rollouts(history: &WorkloadHistory) -> Grid {
-    let course = |RolloutRecord { rollout, output }: &RolloutRecord| {
+    let course = |RolloutRecord { rollout, output, .. }: &RolloutRecord| {
         let note = match output.as_deref() {
             _ if rollout.error.is_none() && rollout.rollback_error.is_none() => None,
             None => Some("Only control nodes and operators' nodes show the output of replicas."),
