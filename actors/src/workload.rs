@@ -27,7 +27,10 @@ mod voter;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
-    sync::Arc,
+    sync::{
+        Arc, Mutex, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use postroad_cluster::{
@@ -52,7 +55,10 @@ use postroad_cluster::{
 };
 use postroad_core::{codec, supervision::Restart};
 use postroad_raft::Consensus;
-use postroad_runtime::supervisor::{AddError, ChildSpec, SupervisorHandle};
+use postroad_runtime::{
+    locks::lock,
+    supervisor::{AddError, ChildSpec, SupervisorHandle},
+};
 use tokio::sync::Notify;
 
 use self::{
@@ -85,6 +91,12 @@ pub struct Workloads {
     failures: Failures,
     /// Notified when the control nodes should hear of a replica before the next report is due.
     report_soon: Arc<Notify>,
+    /// The latest view, while an actor that it asks for is missing. No further snapshot may come for a minute, so each
+    /// report tries again. It is locked while actors are started, so that an older view never follows a newer one.
+    incomplete: Mutex<Option<WorkloadView>>,
+    /// Whether an actor could not be started since `incomplete` was locked.
+    has_skipped: AtomicBool,
+    this: Weak<Self>,
 }
 
 impl fmt::Debug for Workloads {
@@ -105,7 +117,18 @@ impl Workloads {
     ) -> Arc<Self> {
         let replicas = Arc::new(Replicas::new(runner, found, &node));
         let routing = Routing::new(Arc::clone(&node), relays.clone(), relays.clone(), Arc::clone(&replicas));
-        Arc::new(Self { node, consensus, relays, routing, replicas, failures: Failures::default(), report_soon })
+        Arc::new_cyclic(|this| Self {
+            node,
+            consensus,
+            relays,
+            routing,
+            replicas,
+            failures: Failures::default(),
+            report_soon,
+            incomplete: Mutex::default(),
+            has_skipped: AtomicBool::default(),
+            this: Weak::clone(this),
+        })
     }
 
     /// The workloads that this node may run, each with what its replica uses, if it runs one.
@@ -161,20 +184,13 @@ impl Workloads {
 
     /// Starts, informs and stops actors until they fit what the node sees.
     fn reconcile(self: &Arc<Self>, view: &WorkloadView, version: u64) {
-        let me = VoterId::of(self.node.me);
+        let (me, mut incomplete) = (VoterId::of(self.node.me), lock(&self.incomplete));
         // Before any stop, which the same change may cause.
         for (workload, replica) in view.replicas() {
             self.replicas.set_stop_timeout(workload, replica.stop_timeout());
         }
         self.reconcile_checkers(view);
-        for (workload, item) in &view.workloads {
-            if item.replica.is_some() && self.replicas.is_host() {
-                self.claim(workload, &item.lease);
-            }
-            if item.lease.voters.contains(&me) {
-                self.vote(workload, &item.lease);
-            }
-        }
+        self.follow_leases(view);
         for workload in addresses::workloads(&self.node.registry, CLAIMANTS) {
             if view.placements.get(&workload).is_some_and(|view| view.is_wanted) {
                 // It goes on as one of several.
@@ -190,9 +206,7 @@ impl Workloads {
                 voter::forget(&self.node, &workload);
             }
         }
-        for (workload, view) in view.placements.iter().filter(|_| self.replicas.is_host()) {
-            self.place(workload, view);
-        }
+        self.follow_placements(view);
         for workload in addresses::workloads(&self.node.registry, PLACEMENTS) {
             if !view.placements.contains_key(&workload) {
                 self.vacate(&workload);
@@ -205,6 +219,35 @@ impl Workloads {
             {
                 self.replicas.order(&workload, Order::Stop);
             }
+        }
+        *incomplete = self.has_skipped.swap(false, Ordering::Relaxed).then(|| view.clone());
+    }
+
+    /// Starts the actors that could not be started when the latest snapshot came. It stops no replica.
+    fn complete(self: &Arc<Self>) {
+        let mut incomplete = lock(&self.incomplete);
+        let Some(view) = incomplete.take() else { return };
+        self.reconcile_checkers(&view);
+        self.follow_leases(&view);
+        self.follow_placements(&view);
+        *incomplete = self.has_skipped.swap(false, Ordering::Relaxed).then_some(view);
+    }
+
+    fn follow_leases(self: &Arc<Self>, view: &WorkloadView) {
+        let me = VoterId::of(self.node.me);
+        for (workload, item) in &view.workloads {
+            if item.replica.is_some() && self.replicas.is_host() {
+                self.claim(workload, &item.lease);
+            }
+            if item.lease.voters.contains(&me) {
+                self.vote(workload, &item.lease);
+            }
+        }
+    }
+
+    fn follow_placements(self: &Arc<Self>, view: &WorkloadView) {
+        for (workload, view) in view.placements.iter().filter(|_| self.replicas.is_host()) {
+            self.place(workload, view);
         }
     }
 
@@ -273,12 +316,13 @@ impl Workloads {
     ) {
         // Each of these actors begins from the disk. The first report after the store has recovered starts it.
         if self.node.store.failure().is_some() {
-            return;
+            return self.has_skipped.store(true, Ordering::Relaxed);
         }
         let Some(supervisor) = SupervisorHandle::find(&self.node.registry, supervisor) else { return };
         match add(&supervisor, workload.as_str()) {
+            Ok(()) => {}
             // One that is stopping keeps its id for a moment; the next snapshot or report starts it again.
-            Ok(()) | Err(AddError::Taken { .. }) => {}
+            Err(AddError::Taken { .. }) => self.has_skipped.store(true, Ordering::Relaxed),
             Err(error) => tracing::error!(%workload, %error, "actor of the workload not started"),
         }
     }
@@ -387,6 +431,9 @@ impl Component for Workloads {
     }
 
     fn report(&self, report: &mut FleetReport) {
+        if let Some(this) = self.this.upgrade() {
+            this.complete();
+        }
         report.workloads.is_host = self.replicas.is_host();
         report.workloads.replicas = self.reports();
         report.workloads.votes = self.votes().collect();

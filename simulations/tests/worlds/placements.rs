@@ -7,6 +7,7 @@ use postroad_cluster::{
     workload::{WorkloadAction, change::ReplicaOrder, lease::Wanted, policy::Policy, record::WorkloadSpec},
 };
 use postroad_simulations::{
+    disk::Failure,
     network::Host,
     world::{World, host},
 };
@@ -68,6 +69,20 @@ fn av35_a_lost_replica_gets_another_node() {
         tokio::time::sleep(seconds(60)).await;
         assert_eq!(places(&world).len(), 2);
         assert_eq!(record(&world).placements.len(), 2, "{:?}", record(&world).placements);
+    });
+}
+
+// No snapshot comes when the disk has room again, so the node has to remember what it could not start.
+#[test]
+fn a_replica_that_met_a_full_disk_starts_soon_after_there_is_room() {
+    run(|| async {
+        let world = running(79, &[WEB, DB, PAR], TWO).await;
+        world.hosts[PAR].disk.fail(Some(Failure::FullToTheLastBlock));
+        set(&world, |spec| spec.policy.replicas = 3).await;
+        tokio::time::sleep(seconds(4)).await;
+        assert_eq!((record(&world).placements.len(), places(&world).len()), (3, 2));
+        world.hosts[PAR].disk.fail(None);
+        until("the third replica runs", seconds(12), || places(&world).len() == 3).await;
     });
 }
 

@@ -97,6 +97,11 @@ impl Cluster {
         self.processes.iter().map(Process::pid).collect()
     }
 
+    /// The node's name and log, for the message of a failure.
+    pub(crate) fn log(&self, node: Node) -> String {
+        format!("the log of {}:\n{}", node.name(), self.processes[node.0].said())
+    }
+
     pub(crate) fn kill(&mut self, node: Node) {
         self.processes[node.0].kill();
     }

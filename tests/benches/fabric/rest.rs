@@ -105,7 +105,8 @@ impl Rest<'_> {
             }
             for place in first_new..node_count {
                 let began = Instant::now();
-                open.extend(self.connect(cluster.link(nodes[place], nodes[place - 1], self.target)?, 1)?);
+                let connected = self.connect(cluster.link(nodes[place], nodes[place - 1], self.target)?, 1);
+                open.extend(connected.map_err(|reason| format!("{reason}; {}", cluster.log(nodes[place])))?);
                 added_ms.push(began.elapsed().as_secs_f64() * 1e3);
             }
             let link_add_ms = median(&added_ms[added_ms.len().saturating_sub(TIMED_LINKS)..]);
