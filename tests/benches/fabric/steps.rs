@@ -47,7 +47,7 @@ impl Size {
         kills: 100,
         moves: 100,
         rest: Duration::from_mins(1),
-        fleets: &[(10, 3), (50, 3), (100, 6), (200, 12), (500, 30)],
+        fleets: &[(10, 3), (50, 3), (100, 6), (200, 12)],
     };
     pub(crate) const QUICK: Self = Self {
         bytes: 300_000_000,
