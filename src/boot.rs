@@ -11,7 +11,10 @@ use postroad_actors::{
     start::{self, NodeHandle, StartError},
 };
 use postroad_admin::{
-    api::{self, StopSignal},
+    api::{
+        self,
+        stop::{Departure, StopSignal, Stopping},
+    },
     console::{
         actions::ActionFiles,
         server::{ConsoleServer, serve},
@@ -389,12 +392,14 @@ impl Why {
     }
 }
 
-async fn wait(node: &NodeHandle, signals: &mut Signals, stopping: tokio::sync::oneshot::Receiver<()>) -> Why {
+async fn wait(node: &NodeHandle, signals: &mut Signals, stopping: Stopping) -> Why {
     tokio::select! {
         biased;
         name = signals.next() => Why::Signal(name),
-        Ok(()) = stopping => Why::Left,
-        () = node.control().removed() => Why::Removed,
+        departure = stopping.departure(node.control().removed()) => match departure {
+            Departure::Left => Why::Left,
+            Departure::Removed => Why::Removed,
+        },
         () = postroad_host::system::parent_watch::parent_exited() => Why::Signal("the end of the process that started it"),
         exit = node.ended() => Why::Ended(format!("{exit:?}")),
     }

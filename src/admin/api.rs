@@ -10,6 +10,7 @@
 //! - `console`: the pages of the console as JSON, of the fleet and of other nodes
 //! - `actions`: actions of operators
 //! - `lookup`: what a name or an id stands for
+//! - [`stop`]: how the API stops a node that has left
 //! - [`types`]: the JSON of lists and single items
 //!
 //! The others are handlers, one file for each part of the API.
@@ -38,12 +39,13 @@ mod secrets;
 pub mod server;
 mod settings;
 mod status;
+pub mod stop;
 mod tokens;
 pub mod types;
 mod workload;
 
 use std::{
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -64,7 +66,6 @@ use postroad_host::{
     output::{errors::Failure, result::Output},
 };
 use postroad_raft::Consensus;
-use tokio::sync::oneshot;
 
 use console::FleetCache;
 use lookup::node_of;
@@ -76,25 +77,6 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(45);
 /// The result of an API call.
 pub(crate) type ApiResult = Result<Output, Failure>;
 
-/// Lets the API stop the node, once it has left its cluster.
-#[derive(Debug)]
-pub struct StopSignal(Mutex<Option<oneshot::Sender<()>>>);
-
-impl StopSignal {
-    /// The channel to stop the node, and the end on which the node waits.
-    pub fn new() -> (Self, oneshot::Receiver<()>) {
-        let (sender, receiver) = oneshot::channel();
-        (Self(Mutex::new(Some(sender))), receiver)
-    }
-
-    fn left(&self) {
-        if let Some(sender) = self.0.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            // A node that stops already need not be notified.
-            let _ = sender.send(());
-        }
-    }
-}
-
 /// What handlers work with.
 pub(crate) struct ApiState {
     /// Held by a link test: two at a time would measure each other.
@@ -103,7 +85,7 @@ pub(crate) struct ApiState {
     waiting: tokio::sync::Semaphore,
     node: Arc<NodeHandle>,
     seen: ProblemAges,
-    stop: StopSignal,
+    stop: stop::StopSignal,
     /// Whether control nodes may restart this node's actors, for operators who act from their consoles.
     acts: bool,
     cache: FleetCache,

@@ -20,7 +20,7 @@ pub(super) const ROUTES: &[Route] = &[post("leave", &ApiState::leave).open_to(Op
 impl ApiState {
     async fn leave(&self, call: &ApiRequest) -> ApiResult {
         self.check_no_replicas()?;
-        let context = self.context();
+        let (context, request) = (self.context(), self.stop.request());
         let left = if self.control().group().is_some() {
             self.remove_control(call, context.me).await
         } else {
@@ -32,7 +32,7 @@ impl ApiState {
             Err(failure) if says_removed(&failure) => {}
             Err(failure) => return Err(failure),
         }
-        self.stop.left();
+        request.succeed();
         Ok(data(json!({ "cluster": context.cluster, "node": context.name, "id": context.me })))
     }
 

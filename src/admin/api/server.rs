@@ -35,10 +35,11 @@ use postroad_runtime::inspect::ROWS_SECONDS;
 use tokio::{sync::oneshot, task::JoinHandle, time::timeout};
 
 use super::{
-    ApiResult, ApiState, REQUEST_TIMEOUT, StopSignal, compat, conditional,
+    ApiResult, ApiState, REQUEST_TIMEOUT, compat, conditional,
     console::{FleetCache, Rows},
     request::ApiRequest,
     route,
+    stop::StopSignal,
 };
 use crate::model::{
     alerts::{REMEMBERED_CHECKS, RecentProblems},
