@@ -33,6 +33,9 @@ needed=(
     'pyflakes3 pyflakes3'
     'eslint eslint'
     'promtool prometheus'
+    'dockerd docker.io'
+    'iptables iptables'
+    '/usr/share/doc/busybox-static busybox-static'
 )
 
 install_packages() {
@@ -89,6 +92,19 @@ provide_mysql() {
         exit 1
     fi
     micromamba create --yes --quiet --prefix "$POSTROAD_MYSQL" --channel conda-forge mysql-server mysql-client
+}
+
+# Debian 12 has only the first version of Compose.
+provide_compose() {
+    local own=$HOME/.cache/postroad-compose
+    export POSTROAD_COMPOSE=${POSTROAD_COMPOSE:-$own/bin/docker-compose}
+    if [ -x "$POSTROAD_COMPOSE" ]; then
+        return
+    elif [ "$POSTROAD_COMPOSE" != "$own/bin/docker-compose" ] || ! command -v micromamba >/dev/null; then
+        echo "no Compose at $POSTROAD_COMPOSE; set POSTROAD_COMPOSE to one, or unset it and install micromamba" >&2
+        exit 1
+    fi
+    micromamba create --yes --quiet --prefix "$own" --channel conda-forge docker-compose=5
 }
 
 # Only the first time: it stays in the user's home. It runs for a second and builds for minutes, so a built one is preferred.

@@ -11,6 +11,8 @@ mod support {
     #[allow(dead_code, reason = "the release tests and the benchmark need the rest")]
     pub(crate) mod deploys;
     pub(crate) mod echo;
+    #[allow(dead_code, reason = "the release tests need the rest")]
+    pub(crate) mod engines;
     pub(crate) mod fleet;
     pub(crate) mod hosts;
     pub(crate) mod mariadb;

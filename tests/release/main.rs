@@ -6,6 +6,7 @@
 mod support {
     pub(crate) mod balancer;
     pub(crate) mod deploys;
+    pub(crate) mod engines;
     pub(crate) mod hosts;
     pub(crate) mod mariadb;
     pub(crate) mod mysql_node;
@@ -24,6 +25,7 @@ mod support {
 mod balancer_galera;
 mod balancer_mysql;
 mod balancer_patroni;
+mod bed;
 mod behind;
 mod clients;
 mod commands;

@@ -30,6 +30,8 @@ pub(crate) struct Hosts {
     networks: Option<Namespaces>,
     /// The program that is installed on each host.
     pub(crate) programs: Vec<PathBuf>,
+    /// For each host a program that runs its arguments there, if a host is more than its network.
+    pub(crate) launchers: Vec<PathBuf>,
     pub(crate) ports: Vec<u16>,
     pub(crate) nodes: Vec<Option<Child>>,
 }
@@ -83,7 +85,8 @@ impl Hosts {
         fs::write(directory.path().join("passphrase"), "four random words\n").unwrap();
         fs::write(directory.path().join("postroad.toml"), "").unwrap();
         let programs = vec![THIS_PROGRAM.into(); count];
-        Self { directory, networks: None, programs, ports, nodes: (0..count).map(|_| None).collect() }
+        let nodes = (0..count).map(|_| None).collect();
+        Self { directory, networks: None, programs, launchers: Vec::new(), ports, nodes }
     }
 
     /// Hosts with a network each; nothing where this process may not make any.
@@ -118,8 +121,15 @@ impl Hosts {
     /// The program on one host, with nothing of this machine's environment.
     pub(crate) fn command(&self, host: usize, arguments: &[&str]) -> Command {
         let program = self.programs[host].to_str().unwrap();
-        let mut command =
-            if self.networks.is_some() { self.networks().command(host, program) } else { Command::new(program) };
+        let mut command = match self.launchers.get(host) {
+            Some(launcher) => {
+                let mut command = Command::new(launcher);
+                command.arg(program);
+                command
+            }
+            None if self.networks.is_some() => self.networks().command(host, program),
+            None => Command::new(program),
+        };
         let own = self.path(&format!("postroad-{host}.toml"));
         let config = if own.exists() { own } else { self.path("postroad.toml") };
         command.env_clear().env("HOME", self.directory.path()).env("POSTROAD_CONFIG", config);

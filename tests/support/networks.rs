@@ -58,7 +58,8 @@ impl Networks {
         Some(made)
     }
 
-    fn name(self, host: impl std::fmt::Display) -> String {
+    /// The name of a host's namespace, or with `bridge` that of the switch.
+    pub(crate) fn name(self, host: impl std::fmt::Display) -> String {
         format!("postroad-{}-{}-{host}", std::process::id(), self.number)
     }
 

@@ -1,0 +1,61 @@
+//! The test bed for containers does what the other tests rely on.
+
+use std::{fs, panic, path::PathBuf};
+
+use rustix::process::{Pid, test_kill_process};
+
+use crate::support::{
+    engines::{Bed, image::Image},
+    turn,
+};
+
+/// With `POSTROAD_KEEP_BED` this is the cluster for a trial by hand.
+#[test]
+fn a_fleet_has_an_engine_on_each_host() {
+    let _turn = turn::shared();
+    let Some(bed) = Bed::fleet() else { return };
+    bed.load(&Image::busybox("busybox:1"));
+    bed.load(&Image::web("web:1", "one\n"));
+    bed.load(&Image::web("web:2", "two\n"));
+    let engine = bed.engine(1);
+    engine.run("docker run --detach --pull never --name web --restart always --publish 8080:80 web:1");
+    assert_eq!((bed.engine(0).running(), engine.running()), (vec![], vec!["web".to_owned()]));
+    let page = || bed.engine(2).try_run("busybox wget -q -O - http://10.97.0.2:8080/");
+    bed.eventually("another host gets the page", || page().is_ok_and(|page| page == "one"));
+    assert_eq!(engine.run("ip route show default"), "");
+    assert!(bed.engine(0).run("postroad node list").contains("par-1"));
+}
+
+#[test]
+fn a_host_boots_anew_and_leaves_nothing_after_a_panic() {
+    let _turn = turn::shared();
+    let Some(mut bed) = Bed::new(1) else { return };
+    let pid = |bed: &Bed| bed.engine(0).inspect("web")["State"]["Pid"].as_i64().unwrap() as i32;
+    let boot = |bed: &Bed| bed.engine(0).run("cat /proc/sys/kernel/random/boot_id");
+    bed.load(&Image::web("web:1", "one"));
+    bed.engine(0).run("docker run --detach --pull never --name web --restart always web:1; touch /run/earlier");
+    let (first_pid, first_boot) = (pid(&bed), boot(&bed));
+    assert!(bed.engine(0).inside("/run/earlier").exists());
+
+    bed.power_off(0);
+    bed.power_on(0);
+    bed.eventually("the engine has restarted the container", || ![0, first_pid].contains(&pid(&bed)));
+    assert!(!bed.engine(0).inside("/run/earlier").exists());
+    assert_ne!(boot(&bed), first_boot);
+
+    let (last_pid, directory) = (pid(&bed), bed.hosts.path(""));
+    let name = bed.hosts.networks().name(0);
+    let unified = bed.hosts.networks().command(0, "findmnt").args(["-nft", "cgroup2", "-o", "TARGET"]).output();
+    let cgroup = PathBuf::from(String::from_utf8(unified.unwrap().stdout).unwrap().trim()).join(&name);
+    assert!(cgroup.exists());
+    bed.engine(0).hang();
+    let unwound: Result<(), _> = panic::catch_unwind(panic::AssertUnwindSafe(move || {
+        let _bed = bed;
+        panic::resume_unwind(Box::new(()))
+    }));
+    assert!(unwound.is_err());
+    assert_eq!((cgroup.exists(), directory.exists()), (false, false));
+    assert!(!PathBuf::from("/run/netns").join(name).exists());
+    let is_zombie = fs::read_to_string(format!("/proc/{last_pid}/cmdline")).is_ok_and(|line| line.is_empty());
+    assert!(is_zombie || test_kill_process(Pid::from_raw(last_pid).unwrap()).is_err());
+}

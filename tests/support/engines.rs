@@ -1,0 +1,212 @@
+//! A test bed for containers: hosts on one switch, each with a container engine and a node beside it.
+//!
+//! A host has its own network, `/run` and cgroups, and no route out. So beds share nothing, and no test can pull from
+//! an outside registry. With `POSTROAD_KEEP_BED=MINUTES`, a bed stays up after its test, for a trial by hand.
+
+#[path = "engines/engine.rs"]
+pub(crate) mod engine;
+#[path = "engines/image.rs"]
+pub(crate) mod image;
+
+use std::{
+    env,
+    fmt::Write as _,
+    fs,
+    io::Write as _,
+    thread::{self, sleep},
+    time::{Duration, Instant},
+};
+
+use serde_json::Value;
+
+use self::{
+    engine::{Engine, Product, Setup},
+    image::Image,
+};
+use super::{
+    hosts::{Hosts, PATIENCE},
+    programs,
+    workloads::NAMES,
+};
+
+/// The hosts. All that runs on them ends when this is dropped, and also when the test is killed.
+pub(crate) struct Bed {
+    /// Before `hosts`, which has the networks and the directory that the engines use until they are dropped.
+    engines: Vec<Engine>,
+    pub(crate) hosts: Hosts,
+}
+
+impl Bed {
+    /// Hosts with a running Docker engine each, and no node yet. Nothing where this machine does not allow it.
+    pub(crate) fn new(count: usize) -> Option<Self> {
+        Self::with(&vec![Setup::default(); count])
+    }
+
+    /// The same, with a setup for each host.
+    pub(crate) fn with(setups: &[Setup]) -> Option<Self> {
+        programs::find(&["busybox", "containerd", "docker", "dockerd", "findmnt", "iptables", "runc", "unshare"])?;
+        if setups.iter().any(|setup| setup.product == Product::Podman) {
+            programs::find(&["podman"])?;
+        }
+        let mut hosts = Hosts::apart(setups.len())?;
+        let engines: Vec<Engine> =
+            setups.iter().enumerate().map(|(host, setup)| Engine::new(&hosts, host, setup.clone())).collect();
+        hosts.launchers = engines.iter().map(|engine| engine.path("enter")).collect();
+        let bed = Self { engines, hosts };
+        bed.each(Engine::boot);
+        for host in 0..setups.len() {
+            bed.configure(host, "");
+            bed.engine(host).install_postroad(&bed.hosts);
+        }
+        Some(bed)
+    }
+
+    /// Three hosts with Docker, on which a cluster runs; see [`Self::start_fleet`].
+    pub(crate) fn fleet() -> Option<Self> {
+        let mut bed = Self::new(NAMES.len())?;
+        bed.start_fleet();
+        Some(bed)
+    }
+
+    /// Starts a node on each host, and waits until all are alive. Host 0 is the control node, all are relays, and
+    /// [`node_name`] has their names.
+    pub(crate) fn start_fleet(&mut self) {
+        self.hosts.init_cluster();
+        for host in 1..self.engines.len() {
+            let join = Hosts::join(&self.hosts.token("relay"), &node_name(host));
+            self.hosts.say(host, &format!("{join} --advertise {}", self.hosts.address(host))).done();
+            self.hosts.start(host);
+        }
+        let alive = |list: &Value| list["nodes"].as_array().unwrap().iter().filter(|it| it["alive"] == true).count();
+        self.hosts.until(0, "node list", |list| alive(list) == self.engines.len());
+    }
+
+    /// Has the host's node run workloads on the host's engine, from its next start on. `more` continues the table
+    /// `[workload]`, and may begin other tables.
+    pub(crate) fn configure(&self, host: usize, more: &str) {
+        let engine = self.engine(host);
+        let mut text = "[workload]\nrun = \"on\"\n".to_owned();
+        if engine.product() != Product::None {
+            writeln!(text, "engine = \"{}\"", engine.socket().display()).unwrap();
+        }
+        if engine.path("bin/docker-compose").exists() {
+            writeln!(text, "compose = \"{}\"", engine.path("bin/docker-compose").display()).unwrap();
+        }
+        self.hosts.configure(host, &(text + more));
+    }
+
+    pub(crate) fn engine(&self, host: usize) -> &Engine {
+        &self.engines[host]
+    }
+
+    /// The host of the node with this name.
+    #[track_caller]
+    pub(crate) fn host_of(&self, node: &str) -> usize {
+        (0..self.engines.len()).find(|host| node_name(*host) == node).unwrap_or_else(|| panic!("no host is {node:?}"))
+    }
+
+    /// Does something for all hosts at once.
+    pub(crate) fn each(&self, work: impl Fn(&Engine) + Sync) {
+        thread::scope(|scope| {
+            for engine in &self.engines {
+                scope.spawn(|| work(engine));
+            }
+        });
+    }
+
+    /// Puts an image into every engine.
+    pub(crate) fn load(&self, image: &Image) {
+        self.each(|engine| {
+            if engine.product() != Product::None {
+                engine.load(image);
+            }
+        });
+    }
+
+    /// Pulls the host's cable, or plugs it in again.
+    pub(crate) fn plug(&self, host: usize, is_plugged: bool) {
+        self.hosts.networks().plug(host, is_plugged);
+    }
+
+    /// The host loses power: it falls silent, and its node, keepers, engine and containers end. Its disk stays.
+    pub(crate) fn power_off(&mut self, host: usize) {
+        self.plug(host, false);
+        self.engine(host).power_off();
+        if let Some(mut node) = self.hosts.nodes[host].take() {
+            node.wait().unwrap();
+        }
+    }
+
+    /// Boots the host, with an empty `/run`, and starts its engine. `hosts.start(host)` starts its node.
+    pub(crate) fn power_on(&self, host: usize) {
+        self.engine(host).boot();
+        self.plug(host, true);
+    }
+
+    /// A loss of power, after which the engine and then the node start again.
+    pub(crate) fn reboot(&mut self, host: usize) {
+        self.power_off(host);
+        self.power_on(host);
+        self.hosts.start(host);
+    }
+
+    /// Waits for a condition. A failure shows the ends of the logs of all nodes and engines.
+    #[track_caller]
+    pub(crate) fn eventually(&self, what: &str, mut holds: impl FnMut() -> bool) {
+        let deadline = Instant::now() + 2 * PATIENCE;
+        while !holds() {
+            assert!(Instant::now() < deadline, "waited in vain until {what}\n{}", self.logs());
+            sleep(Duration::from_millis(50));
+        }
+    }
+
+    /// The ends of the logs of all nodes and engines.
+    pub(crate) fn logs(&self) -> String {
+        let of_host = |host| {
+            let (node, engine) = (last_lines(&self.hosts.log(host), 30), last_lines(&self.engine(host).log(), 8));
+            format!("== node of host {host}\n{node}\n== engine of host {host}\n{engine}\n")
+        };
+        (0..self.engines.len()).map(of_host).collect()
+    }
+
+    /// Tells a person how to enter the hosts, and waits until they are done or the time is over.
+    fn keep(&self, time: Duration) {
+        let marker = self.hosts.path("keep");
+        fs::write(&marker, "").unwrap();
+        let mut text =
+            "\nThe test bed stays up. A shell on a host has postroad, docker and docker-compose:\n".to_owned();
+        for (host, engine) in self.engines.iter().enumerate() {
+            let (enter, name, address) = (engine.path("enter"), node_name(host), self.hosts.address(host));
+            let log = self.hosts.path(&format!("log-{host}"));
+            writeln!(text, "  {} bash    # {name}, {address}, log in {}", enter.display(), log.display()).unwrap();
+        }
+        writeln!(text, "It ends in {} minutes, or after: rm {}", time.as_secs() / 60, marker.display()).unwrap();
+        // The harness hides what a test prints with `eprintln!`.
+        std::io::stderr().write_all(text.as_bytes()).unwrap();
+        let began = Instant::now();
+        while marker.exists() && began.elapsed() < time {
+            sleep(Duration::from_millis(500));
+        }
+    }
+}
+
+impl Drop for Bed {
+    fn drop(&mut self) {
+        if let Ok(minutes) = env::var("POSTROAD_KEEP_BED") {
+            match minutes.parse::<u32>() {
+                Ok(minutes) => self.keep(Duration::from_secs(60) * minutes),
+                Err(_) => super::skip::note(format!("POSTROAD_KEEP_BED={minutes} is no number of minutes")),
+            }
+        }
+    }
+}
+
+/// The name of a host's node: `ams-1`, `fra-1`, `par-1`, then `host-3` and so on.
+pub(crate) fn node_name(host: usize) -> String {
+    NAMES.get(host).map_or_else(|| format!("host-{host}"), |name| (*name).to_owned())
+}
+
+fn last_lines(text: &str, count: usize) -> String {
+    let lines: Vec<&str> = text.lines().collect();
+    lines[lines.len().saturating_sub(count)..].join("\n")
+}

@@ -1,0 +1,383 @@
+//! One host of a bed and its container engine. `host.sh` beside this file makes the host and removes it.
+
+use std::{
+    env,
+    ffi::OsStr,
+    fs::{self, Permissions},
+    io::{self, BufRead as _, BufReader, Read as _, Write as _},
+    os::unix::{
+        fs::{PermissionsExt as _, symlink},
+        net::UnixStream,
+        process::CommandExt as _,
+    },
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+    sync::{Mutex, MutexGuard, PoisonError},
+    thread::sleep,
+    time::{Duration, Instant},
+};
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+
+use super::{
+    super::{
+        hosts::{Hosts, PATIENCE},
+        networks::Networks,
+        skip::skip,
+    },
+    image::Image,
+};
+
+const CONTAINERD: &str = r#"version = 2
+disabled_plugins = ["io.containerd.grpc.v1.cri", "io.containerd.internal.v1.opt"]
+"#;
+const CONTAINERD_SOCKET: &str = "/run/containerd/containerd.sock";
+
+/// Podman's default limits are higher than those that a test machine may give.
+const PODMAN: &str = r#"[containers]
+default_ulimits = ["nofile=1024:1024", "nproc=1024:1024"]
+[engine]
+cgroup_manager = "cgroupfs"
+events_logger = "file"
+runtime = "runc"
+"#;
+
+/// What is installed on a host.
+#[derive(Clone, Default)]
+pub(crate) struct Setup {
+    pub(crate) product: Product,
+    pub(crate) cgroups: Cgroups,
+    /// Further arguments of the engine, such as `--live-restore`.
+    pub(crate) arguments: Vec<String>,
+    /// A directory whose programs replace this machine's, such as those of a newer engine.
+    pub(crate) programs: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Product {
+    #[default]
+    Docker,
+    Podman,
+    /// A host without an engine.
+    None,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(crate) enum Cgroups {
+    /// Version 2 alone. On a machine that has both versions it has no controllers, so limits have no effect.
+    #[default]
+    Unified,
+    /// The versions that this machine has, with working limits.
+    Machine,
+}
+
+#[derive(Default)]
+struct Processes {
+    /// `host.sh`, and the pid of a process of the host.
+    host: Option<(Child, String)>,
+    containerd: Option<Child>,
+    engine: Option<Child>,
+}
+
+pub(crate) struct Engine {
+    directory: PathBuf,
+    networks: Networks,
+    host: usize,
+    setup: Setup,
+    processes: Mutex<Processes>,
+}
+
+/// The Compose tool, or nothing with a printed reason. A host has it as `docker-compose` and `docker compose`.
+pub(crate) fn compose_tool() -> Option<PathBuf> {
+    let tool = find_compose();
+    if tool.is_none() {
+        skip("POSTROAD_COMPOSE names no Compose tool");
+    }
+    tool
+}
+
+fn find_compose() -> Option<PathBuf> {
+    env::var_os("POSTROAD_COMPOSE").map(PathBuf::from).filter(|path| path.is_file())
+}
+
+fn quote(word: &OsStr) -> String {
+    shlex::try_quote(word.to_str().unwrap()).unwrap().into_owned()
+}
+
+impl Engine {
+    /// Writes the host's disk.
+    pub(super) fn new(hosts: &Hosts, host: usize, setup: Setup) -> Self {
+        let (directory, networks) = (hosts.path(&format!("engine-{host}")), hosts.networks());
+        let engine = Self { directory, networks, host, setup, processes: Mutex::default() };
+        fs::create_dir_all(engine.path("bin")).unwrap();
+        fs::create_dir_all(engine.path("client/cli-plugins")).unwrap();
+        fs::write(engine.path("containerd.toml"), CONTAINERD).unwrap();
+        fs::write(engine.path("containers.conf"), PODMAN).unwrap();
+        for program in engine.setup.programs.iter().flat_map(|directory| fs::read_dir(directory).unwrap()) {
+            let program = program.unwrap();
+            symlink(program.path(), engine.path("bin").join(program.file_name())).unwrap();
+        }
+        if let Some(tool) = find_compose() {
+            symlink(&tool, engine.path("bin/docker-compose")).unwrap();
+            symlink(&tool, engine.path("client/cli-plugins/docker-compose")).unwrap();
+        }
+        engine
+    }
+
+    /// Gives shells on the host a `postroad` that uses the host's node.
+    pub(super) fn install_postroad(&self, hosts: &Hosts) {
+        let command = hosts.command(self.host, &[]);
+        let variables = command.get_envs().map(|(key, value)| format!("{}={}", key.display(), quote(value.unwrap())));
+        let words: Vec<String> = variables.chain(command.get_args().map(quote)).collect();
+        self.install("postroad", &format!("#!/bin/sh\nexec env {} \"$@\"\n", words.join(" ")));
+    }
+
+    /// Puts a script first in the host's `PATH`, such as a credential helper.
+    pub(crate) fn install(&self, name: &str, script: &str) {
+        let path = self.path("bin").join(name);
+        // It may be a link to a program of this machine.
+        let _ = fs::remove_file(&path);
+        fs::write(&path, script).unwrap();
+        fs::set_permissions(path, Permissions::from_mode(0o755)).unwrap();
+    }
+
+    fn processes(&self) -> MutexGuard<'_, Processes> {
+        self.processes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn product(&self) -> Product {
+        self.setup.product
+    }
+
+    /// A file on the host's disk, which has the same path for the test. `client` is the host's `DOCKER_CONFIG`.
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.directory.join(name)
+    }
+
+    pub(crate) fn socket(&self) -> PathBuf {
+        self.path("docker.sock")
+    }
+
+    /// How the test reaches a path that only the host has, such as one below `/run` or `/sys/fs/cgroup`.
+    pub(crate) fn inside(&self, path: &str) -> PathBuf {
+        let pid = self.processes().host.as_ref().expect("the host has power").1.clone();
+        Path::new("/proc").join(pid).join("root").join(path.trim_start_matches('/'))
+    }
+
+    pub(crate) fn log(&self) -> String {
+        String::from_utf8_lossy(&fs::read(self.path("log")).unwrap_or_default()).into_owned()
+    }
+
+    /// A program on the host, with `DOCKER_HOST` set. It keeps its pid, and ends with the host at the latest.
+    pub(crate) fn command(&self, program: impl AsRef<OsStr>) -> Command {
+        let mut command = Command::new(self.path("enter"));
+        command.env_clear().env("HOME", &self.directory).current_dir(&self.directory).arg(program).stdin(Stdio::null());
+        command
+    }
+
+    /// Runs lines of a shell on the host, in the directory of [`Self::path`]. It returns their output, or all that they
+    /// printed if a line failed.
+    pub(crate) fn try_run(&self, script: &str) -> Result<String, String> {
+        let limit = (2 * PATIENCE).as_secs().to_string();
+        let output = self.command("timeout").args([&limit, "bash", "-ec", script]).output().unwrap();
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
+        let (said, errors) = (text(&output.stdout), text(&output.stderr));
+        if output.status.success() { Ok(said) } else { Err(format!("{}\n{said}\n{errors}", output.status)) }
+    }
+
+    /// The same for lines that have to succeed.
+    #[track_caller]
+    pub(crate) fn run(&self, script: &str) -> String {
+        match self.try_run(script) {
+            Ok(said) => said,
+            Err(error) => panic!("on host {}: {script}\n{error}", self.host),
+        }
+    }
+
+    /// Sends a request to the engine, and does not wait: a hung engine carries it out later.
+    pub(crate) fn send(&self, method: &str, path: &str, body: &[u8]) -> io::Result<Request> {
+        let mut stream = UnixStream::connect(self.socket())?;
+        stream.set_read_timeout(Some(2 * PATIENCE))?;
+        stream.set_write_timeout(Some(2 * PATIENCE))?;
+        // An answer to HTTP/1.0 has no chunks, and ends with its connection.
+        let headers = format!("Host: engine\r\nContent-Type: application/json\r\nContent-Length: {}", body.len());
+        stream.write_all(&[format!("{method} {path} HTTP/1.0\r\n{headers}\r\n\r\n").as_bytes(), body].concat())?;
+        Ok(Request(stream))
+    }
+
+    /// The status and the answer of a request. It is much cheaper than the `docker` command. A null body is left out.
+    #[track_caller]
+    pub(crate) fn api(&self, method: &str, path: &str, body: &Value) -> (u16, Value) {
+        let body = if body.is_null() { String::new() } else { body.to_string() };
+        match self.send(method, path, body.as_bytes()).and_then(Request::answer) {
+            Ok(answer) => answer,
+            Err(error) => panic!("{method} {path} on host {}: {error}\n{}", self.host, self.log()),
+        }
+    }
+
+    /// What `docker inspect` says of a container, or null if there is none.
+    #[track_caller]
+    pub(crate) fn inspect(&self, container: &str) -> Value {
+        let (status, answer) = self.api("GET", &format!("/containers/{container}/json"), &Value::Null);
+        assert!(matches!(status, 200 | 404), "{container}: {status} {answer}");
+        if status == 200 { answer } else { Value::Null }
+    }
+
+    /// All containers, the stopped ones too, as the engine lists them.
+    #[track_caller]
+    pub(crate) fn containers(&self) -> Vec<Value> {
+        let (status, answer) = self.api("GET", "/containers/json?all=1", &Value::Null);
+        assert_eq!(status, 200, "{answer}");
+        answer.as_array().unwrap().clone()
+    }
+
+    /// The sorted names of the containers that run.
+    #[track_caller]
+    pub(crate) fn running(&self) -> Vec<String> {
+        let name = |container: &Value| container["Names"][0].as_str().unwrap().trim_start_matches('/').to_owned();
+        let mut names: Vec<String> = self.containers().iter().filter(|it| it["State"] == "running").map(name).collect();
+        names.sort();
+        names
+    }
+
+    #[track_caller]
+    pub(crate) fn load(&self, image: &Image) {
+        let (status, answer) = self.send("POST", "/images/load?quiet=1", &image.archive()).unwrap().answer().unwrap();
+        assert!(status == 200 && answer.to_string().contains("Loaded image"), "{}: {status} {answer}", image.name());
+    }
+
+    /// The engine and its containerd stand still. Connections are still accepted, and containers run on.
+    pub(crate) fn hang(&self) {
+        self.signal(Signal::STOP);
+    }
+
+    pub(crate) fn resume(&self) {
+        self.signal(Signal::CONT);
+    }
+
+    fn signal(&self, signal: Signal) {
+        let processes = self.processes();
+        for child in processes.engine.iter().chain(&processes.containerd) {
+            kill_process(Pid::from_child(child), signal).unwrap();
+        }
+    }
+
+    /// The engine crashes. Its containers run on.
+    pub(crate) fn kill(&self) {
+        self.end(Signal::KILL);
+    }
+
+    /// The engine ends in order. Without `--live-restore` it stops its containers first.
+    pub(crate) fn stop(&self) {
+        self.end(Signal::TERM);
+    }
+
+    fn end(&self, signal: Signal) {
+        self.resume();
+        let mut engine = self.processes().engine.take().expect("the engine runs");
+        kill_process(Pid::from_child(&engine), signal).unwrap();
+        engine.wait().unwrap();
+    }
+
+    /// Stops the engine in order, and starts it again.
+    pub(crate) fn restart(&self) {
+        self.stop();
+        self.start();
+    }
+
+    /// Starts the engine after it has ended, and waits until it answers.
+    pub(crate) fn start(&self) {
+        let address = format!("unix://{}", self.socket().display());
+        let mut command = match self.setup.product {
+            Product::None => return,
+            Product::Docker => {
+                let _ = fs::remove_file(self.inside("/run/docker.pid"));
+                let mut command = self.command("dockerd");
+                command.arg("--data-root").arg(self.path("data")).args(["--containerd", CONTAINERD_SOCKET]);
+                command.args(["--pidfile", "/run/docker.pid", "--exec-opt", "native.cgroupdriver=cgroupfs"]);
+                command.args(["--host", &address]);
+                command
+            }
+            Product::Podman => {
+                let mut command = self.command("podman");
+                command.env("CONTAINERS_CONF", self.path("containers.conf")).arg("--root").arg(self.path("data"));
+                command.args(["system", "service", "--time", "0", &address]);
+                command
+            }
+        };
+        assert!(self.processes().engine.is_none(), "the engine runs already");
+        let _ = fs::remove_file(self.socket());
+        self.processes().engine = Some(self.spawn(command.args(&self.setup.arguments)));
+        self.wait_for("the engine", || self.send("GET", "/_ping", &[]).and_then(Request::answer).is_ok());
+    }
+
+    fn spawn(&self, command: &mut Command) -> Child {
+        let log = fs::OpenOptions::new().create(true).append(true).open(self.path("log")).unwrap();
+        command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap()
+    }
+
+    fn wait_for(&self, what: &str, is_ready: impl Fn() -> bool) {
+        let began = Instant::now();
+        while !is_ready() {
+            assert!(began.elapsed() < 2 * PATIENCE, "{what} of host {} does not start:\n{}", self.host, self.log());
+            sleep(Duration::from_millis(20));
+        }
+    }
+
+    pub(super) fn boot(&self) {
+        assert!(self.processes().host.is_none(), "the host has power already");
+        let mut command = Command::new("bash");
+        command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/support/engines/host.sh")).arg(&self.directory);
+        command.arg(self.networks.name(self.host)).arg(self.networks.name("bridge")).arg(match self.setup.cgroups {
+            Cgroups::Unified => "unified",
+            Cgroups::Machine => "machine",
+        });
+        // In a process group of its own, it outlives a test that is interrupted, and cleans up.
+        let mut script = command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut pid = String::new();
+        BufReader::new(script.stdout.take().unwrap()).read_line(&mut pid).unwrap();
+        self.processes().host = Some((script, pid.trim().to_owned()));
+        assert!(!pid.is_empty(), "host.sh could not make host {}", self.host);
+        if self.setup.product == Product::Docker {
+            let mut command = self.command("containerd");
+            command.arg("--config").arg(self.path("containerd.toml")).arg("--root").arg(self.path("containerd"));
+            self.processes().containerd = Some(self.spawn(command.args(["--address", CONTAINERD_SOCKET])));
+            self.wait_for("containerd", || self.inside(CONTAINERD_SOCKET).exists());
+        }
+        self.start();
+    }
+
+    pub(super) fn power_off(&self) {
+        let Processes { host, containerd, engine } = std::mem::take(&mut *self.processes());
+        if let Some((mut script, _)) = host {
+            let _ = script.stdin.take().unwrap().write_all(b"off\n");
+            let _ = script.wait();
+        }
+        for mut child in containerd.into_iter().chain(engine) {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+    }
+}
+
+impl Drop for Engine {
+    fn drop(&mut self) {
+        self.power_off();
+    }
+}
+
+/// A request that an engine has been sent. Dropping it closes its connection.
+pub(crate) struct Request(UnixStream);
+
+impl Request {
+    /// The status and the body: as JSON if it is that, and else as a string.
+    pub(crate) fn answer(mut self) -> io::Result<(u16, Value)> {
+        let mut bytes = Vec::new();
+        self.0.read_to_end(&mut bytes)?;
+        let text = String::from_utf8_lossy(&bytes);
+        let parts = text.split_once("\r\n\r\n").and_then(|(head, body)| Some((head.get(9..12)?.parse().ok()?, body)));
+        let (status, body) = parts.ok_or_else(|| io::Error::other(format!("no HTTP answer: {text:?}")))?;
+        Ok((status, serde_json::from_str(body).unwrap_or_else(|_| body.into())))
+    }
+}

@@ -1,0 +1,145 @@
+//! Images made from this machine's static busybox, without an engine. The same calls give the same digests.
+
+use std::{fs, process::Command, sync::LazyLock};
+
+use data_encoding::HEXLOWER;
+use serde_json::{Value, json};
+use tar::{Builder, EntryType, Header};
+
+use super::super::programs;
+
+/// The first layer of every image.
+static BUSYBOX: LazyLock<Vec<u8>> = LazyLock::new(|| {
+    let program = programs::find(&["busybox"]).expect("a bed has found it").remove(0);
+    let mut layer = Builder::new(Vec::new());
+    for (directory, mode) in [("bin", 0o755), ("etc", 0o755), ("tmp", 0o1777)] {
+        layer.append_data(&mut header(EntryType::Directory, mode, 0), directory, &[][..]).unwrap();
+    }
+    append(&mut layer, "bin/busybox", &fs::read(&program).unwrap());
+    append(&mut layer, "etc/passwd", b"root:x:0:0::/:/bin/sh\nnobody:x:65534:65534::/:/bin/sh\n");
+    append(&mut layer, "etc/group", b"root:x:0:\nnogroup:x:65534:\n");
+    let applets = String::from_utf8(Command::new(program).arg("--list").output().unwrap().stdout).unwrap();
+    for applet in applets.lines().filter(|applet| *applet != "busybox") {
+        layer.append_link(&mut header(EntryType::Symlink, 0o777, 0), format!("bin/{applet}"), "busybox").unwrap();
+    }
+    layer.into_inner().unwrap()
+});
+
+/// A web server on port 80. `/` is the file `/www/index.html`, and `/epoch` is the replica's epoch. It ends at SIGTERM.
+const WEB: &str = "trap 'exit 0' TERM; echo \"$POSTROAD_EPOCH\" >/www/epoch; httpd -f -p 80 -h /www & wait $!";
+
+#[derive(Clone)]
+pub(crate) struct Image {
+    name: String,
+    /// Archives, the lowest first.
+    layers: Vec<Vec<u8>>,
+    config: Value,
+    architecture: String,
+}
+
+impl Image {
+    /// A shell and its tools, in one layer of 2 MB. The name has a tag, as in `web:1`.
+    pub(crate) fn busybox(name: &str) -> Self {
+        let architecture = match std::env::consts::ARCH {
+            "x86_64" => "amd64",
+            "aarch64" => "arm64",
+            other => other,
+        };
+        let config = json!({ "Env": ["PATH=/bin"], "Cmd": ["sh"] });
+        Self { name: name.to_owned(), layers: vec![BUSYBOX.clone()], config, architecture: architecture.to_owned() }
+    }
+
+    /// A web server on port 80 that answers `/` with `page`, and `/epoch` with its epoch and a line break.
+    pub(crate) fn web(name: &str, page: &str) -> Self {
+        Self::busybox(name).layer(&[("/www/index.html", page)]).script(WEB).set("ExposedPorts", json!({ "80/tcp": {} }))
+    }
+
+    /// The same image under another name, as the base of a next version.
+    pub(crate) fn renamed(&self, name: &str) -> Self {
+        Self { name: name.to_owned(), ..self.clone() }
+    }
+
+    /// Adds a layer with these files, which everybody may read and execute.
+    pub(crate) fn layer(mut self, files: &[(&str, impl AsRef<[u8]>)]) -> Self {
+        let mut layer = Builder::new(Vec::new());
+        for (path, content) in files {
+            append(&mut layer, path.trim_start_matches('/'), content.as_ref());
+        }
+        self.layers.push(layer.into_inner().unwrap());
+        self
+    }
+
+    /// Adds a layer with so many bytes that do not compress, and that differ from seed to seed.
+    pub(crate) fn noise(self, seed: u64, bytes: usize) -> Self {
+        let mut state = seed;
+        let next = |_| {
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            (state >> 56) as u8
+        };
+        let content: Vec<u8> = (0..bytes).map(next).collect();
+        self.layer(&[(format!("noise-{seed}").as_str(), content)])
+    }
+
+    /// Makes these lines of a shell the image's command.
+    pub(crate) fn script(self, script: &str) -> Self {
+        self.set("Cmd", json!(["sh", "-c", script]))
+    }
+
+    /// Sets a field of the image's configuration, such as `Env`, `Healthcheck`, `StopSignal` or `Volumes`.
+    pub(crate) fn set(mut self, field: &str, value: Value) -> Self {
+        self.config[field] = value;
+        self
+    }
+
+    /// Has the image claim another architecture, such as `riscv64`.
+    pub(crate) fn architecture(self, architecture: &str) -> Self {
+        Self { architecture: architecture.to_owned(), ..self }
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// What `docker save` would write.
+    pub(crate) fn archive(&self) -> Vec<u8> {
+        let mut archive = Builder::new(Vec::new());
+        let digests: Vec<String> = self.layers.iter().map(|layer| sha256(layer)).collect();
+        let files: Vec<String> = digests.iter().map(|digest| format!("{digest}.tar")).collect();
+        for (file, layer) in files.iter().zip(&self.layers) {
+            append(&mut archive, file, layer);
+        }
+        let ids: Vec<String> = digests.iter().map(|digest| format!("sha256:{digest}")).collect();
+        let config = json!({
+            "architecture": self.architecture,
+            "os": "linux",
+            "created": "2024-01-01T00:00:00Z",
+            "config": self.config,
+            "rootfs": { "type": "layers", "diff_ids": ids },
+            "history": vec![json!({ "created": "2024-01-01T00:00:00Z" }); ids.len()],
+        })
+        .to_string();
+        let config_file = format!("{}.json", sha256(config.as_bytes()));
+        append(&mut archive, &config_file, config.as_bytes());
+        let manifest = json!([{ "Config": config_file, "RepoTags": [self.name], "Layers": files }]);
+        append(&mut archive, "manifest.json", manifest.to_string().as_bytes());
+        archive.into_inner().unwrap()
+    }
+}
+
+fn header(kind: EntryType, mode: u32, size: usize) -> Header {
+    let mut header = Header::new_gnu();
+    header.set_entry_type(kind);
+    header.set_mode(mode);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_size(size as u64);
+    header
+}
+
+fn append(archive: &mut Builder<Vec<u8>>, path: &str, content: &[u8]) {
+    archive.append_data(&mut header(EntryType::Regular, 0o755, content.len()), path, content).unwrap();
+}
+
+fn sha256(bytes: &[u8]) -> String {
+    HEXLOWER.encode(ring::digest::digest(&ring::digest::SHA256, bytes).as_ref())
+}
