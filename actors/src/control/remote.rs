@@ -25,22 +25,23 @@ pub type RemoteResponse = (u16, Vec<u8>);
 pub(crate) enum RemoteCall {
     /// Reads a page.
     Page(String),
-    /// Does what a path of the API does.
-    Act(String),
+    /// Does what a path of the API does. A body needs format level 2.
+    Act { path: String, body: Vec<u8> },
 }
 
 impl RemoteCall {
     fn request(&self, node: NodeId) -> ControlRequest {
         match self.clone() {
             Self::Page(path) => ControlRequest::PageGet { node, path },
-            Self::Act(path) => ControlRequest::RemoteAction { node, path },
+            Self::Act { path, body } if body.is_empty() => ControlRequest::RemoteAction { node, path },
+            Self::Act { path, body } => ControlRequest::RemoteRequest { node, path, body },
         }
     }
 
     const fn wait(&self) -> Duration {
         match self {
             Self::Page(_) => PAGE_TIMEOUT,
-            Self::Act(_) => REMOTE_ACTION_TIMEOUT,
+            Self::Act { .. } => REMOTE_ACTION_TIMEOUT,
         }
     }
 }
@@ -70,9 +71,9 @@ async fn ask(connection: &Connection, node: NodeId, call: &RemoteCall) -> Result
 
 /// Calls this node's own API.
 async fn own(context: &ControlContext, call: RemoteCall) -> Result<RemoteResponse, Refusal> {
-    let (method, path) = match call {
-        RemoteCall::Page(path) => ("GET", path),
-        RemoteCall::Act(path) => ("POST", path),
+    let (method, path, body) = match call {
+        RemoteCall::Page(path) => ("GET", path, Vec::new()),
+        RemoteCall::Act { path, body } => ("POST", path, body),
     };
     let Some(api) = context.api() else {
         return Err(refused(code::NO_API, "this node serves no API", "It may have just started; try again"));
@@ -84,7 +85,7 @@ async fn own(context: &ControlContext, call: RemoteCall) -> Result<RemoteRespons
             "Run the command on that node",
         ));
     }
-    Ok(api.answer(method.to_owned(), path, Vec::new()).await)
+    Ok(api.answer(method.to_owned(), path, body).await)
 }
 
 /// Answers the call of a control node, over the connection that this node has dialled.
@@ -92,7 +93,12 @@ pub(crate) async fn answer(context: &ControlContext, peer: &PeerIdentity, reques
     let ours = |node: NodeId| node == context.node.me && peer.roles.contains(&Role::Control);
     let answer = match request {
         ControlRequest::PageGet { node, path } if ours(node) => own(context, RemoteCall::Page(path)).await,
-        ControlRequest::RemoteAction { node, path } if ours(node) => own(context, RemoteCall::Act(path)).await,
+        ControlRequest::RemoteAction { node, path } if ours(node) => {
+            own(context, RemoteCall::Act { path, body: Vec::new() }).await
+        }
+        ControlRequest::RemoteRequest { node, path, body } if ours(node) => {
+            own(context, RemoteCall::Act { path, body }).await
+        }
         _ => Err(refused(
             code::NOT_CONTROL,
             "this node answers only control nodes, and only for itself",

@@ -87,12 +87,19 @@ impl ControlService {
         remote::call_from_control(&self.context, &self.inbound, node, call, false).await
     }
 
-    /// Has any node do what a path of its API does.
+    /// Has any node do what a path of its API does. A body needs format level 2. The node may get the request once from
+    /// each control node.
     ///
     /// # Errors
     /// Why it did not, for people. Without an answer the outcome is unknown.
-    pub async fn act(&self, node: NodeId, path: String) -> Result<RemoteResponse, Refusal> {
-        remote::call_from_control(&self.context, &self.inbound, node, RemoteCall::Act(path), false).await
+    pub async fn act(&self, node: NodeId, path: String, body: Vec<u8>) -> Result<RemoteResponse, Refusal> {
+        remote::call_from_control(&self.context, &self.inbound, node, RemoteCall::Act { path, body }, false).await
+    }
+
+    /// The same for another control node.
+    async fn act_for_control(&self, node: NodeId, path: String, body: Vec<u8>) -> ControlResponse {
+        let call = RemoteCall::Act { path, body };
+        remote::respond(remote::call_from_control(&self.context, &self.inbound, node, call, true).await)
     }
 
     /// Sends a command to the leader as this node.
@@ -194,10 +201,8 @@ impl ControlService {
                 let call = RemoteCall::Page(path);
                 remote::respond(remote::call_from_control(&self.context, &self.inbound, node, call, control).await)
             }
-            ControlRequest::RemoteAction { node, path } if control => {
-                let call = RemoteCall::Act(path);
-                remote::respond(remote::call_from_control(&self.context, &self.inbound, node, call, true).await)
-            }
+            ControlRequest::RemoteAction { node, path } if control => self.act_for_control(node, path, Vec::new()).await,
+            ControlRequest::RemoteRequest { node, path, body } if control => self.act_for_control(node, path, body).await,
             _ => refused(
                 code::ROLE_MISSING,
                 "only control nodes may ask this",

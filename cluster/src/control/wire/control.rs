@@ -99,6 +99,8 @@ pub enum ControlRequest {
     SecretKeys { ids: BTreeSet<SecretKeyId> },
     /// Stores the key of a value that the sender is about to propose; between control nodes, at level 2 and above.
     SecretKeyStore { id: SecretKeyId, key: SecretKeyBytes },
+    /// A `RemoteAction` with a JSON body; for control nodes only, at level 2 and above.
+    RemoteRequest { node: NodeId, path: String, body: Vec<u8> },
 }
 
 /// A control node's answer.
