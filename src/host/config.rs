@@ -168,6 +168,12 @@ pub struct Workload {
     pub run: bool,
     /// The only users that they may have, each perhaps with a colon and a further group.
     pub users: Option<Vec<String>>,
+    /// The socket of the container engine. Without it, no socket is touched.
+    pub engine: Option<PathBuf>,
+    /// The Compose program.
+    pub compose: Option<PathBuf>,
+    /// The directory with the credentials for registries.
+    pub docker_config: Option<PathBuf>,
 }
 
 /// Where a value comes from.
@@ -436,6 +442,9 @@ fn config(settings: &[Setting]) -> Config {
             run: text(settings, "workload", "run") == Some("on"),
             users: text(settings, "workload", "users")
                 .map(|list| list.split([',', ' ']).filter(|user| !user.is_empty()).map(str::to_owned).collect()),
+            engine: text(settings, "workload", "engine").map(PathBuf::from),
+            compose: text(settings, "workload", "compose").map(PathBuf::from),
+            docker_config: text(settings, "workload", "docker_config").map(PathBuf::from),
         },
         http: http::read(settings),
         media: media::read(settings),

@@ -56,6 +56,9 @@ pub(super) fn check(loaded: &Loaded) -> Result<Vec<String>, Failure> {
         return Err(Failure { message, ..failures.swap_remove(0) }.hint(hint));
     }
     warnings.extend(expired_certificates(config));
+    if config.workload.engine.is_some() && !config.workload.run {
+        warnings.push("workload.engine has no effect while workload.run is off".to_owned());
+    }
     if is_set(loaded, "link.flow_wait_seconds") {
         let hint = "postroad setting set flow_wait_seconds 60";
         warnings.push(format!("link.flow_wait_seconds has no effect; change the cluster's setting instead: {hint}"));

@@ -6,6 +6,7 @@ mod http;
 mod kind;
 pub(super) mod mailbox;
 mod media;
+mod workload;
 
 use postroad_cluster::{
     id::Name,
@@ -282,27 +283,11 @@ pub const KEYS: &[Key] = &[
                   names only this node.",
         reason: "resolvers prefer the zone's own NS records to its parent's, and would forget the other nodes",
     },
-    Key {
-        section: "workload",
-        name: "run",
-        kind: Kind::Choice(&["off", "on"]),
-        default: Some("off"),
-        example: "on",
-        summary: "Whether this host runs the cluster's workloads. A workload that names no user runs as the \
-                  node's user.",
-        reason: "with this on, anyone who administers the cluster can run any program on this host",
-    },
-    Key {
-        section: "workload",
-        name: "users",
-        kind: Kind::Text,
-        default: None,
-        example: "www-data, redis",
-        summary: "The only users that workloads may have on this host, as names or numbers separated by commas. \
-                  USER:GROUP also allows a group that the user is not in. If unset, a node that runs as root allows \
-                  every user. Any other node can give workloads only its own user.",
-        reason: "a node needs root to change users, and the cluster's administrators need not be root on this host",
-    },
+    workload::RUN,
+    workload::USERS,
+    workload::ENGINE,
+    workload::COMPOSE,
+    workload::DOCKER_CONFIG,
     http::LISTEN,
     http::LISTEN_TLS,
     http::CERTIFICATE,

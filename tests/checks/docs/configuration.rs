@@ -40,6 +40,7 @@ fn values(kind: Kind) -> String {
         Kind::Path => "path",
         Kind::Name => "name",
         Kind::SocketAddress => "`ADDRESS:PORT`",
+        Kind::UnixSocket => "path of a socket",
         Kind::Loopback => "loopback `ADDRESS:PORT`",
         Kind::HostPort | Kind::OwnPeer => "`HOST:PORT`",
         Kind::IpAddress => "IP address",

@@ -17,6 +17,9 @@ use crate::input::{expand_home, trim_pasted};
 /// The longest name of a DNS zone: the names of its routes and servers still fit before it.
 const ZONE_BYTES_MAX: usize = 180;
 
+/// The longest path by which Linux connects to a socket.
+const SOCKET_BYTES_MAX: usize = 107;
+
 /// A value of a key, after its checks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
@@ -43,6 +46,8 @@ impl fmt::Display for Value {
 pub enum Kind {
     /// A path of the file system.
     Path,
+    /// The absolute path of a socket, perhaps after `unix://`.
+    UnixSocket,
     /// A name: 1 to 63 of `a-z`, `0-9` and `-`.
     Name,
     /// An address and a port to bind.
@@ -94,6 +99,7 @@ impl Kind {
                 let path = expand_home(Path::new(text)).map_err(|error| format!("but {error}"))?;
                 path.into_os_string().into_string().map_err(|_| "but the home directory's name is not UTF-8")?
             }
+            Self::UnixSocket => trimmed.strip_prefix("unix://").unwrap_or(trimmed).to_owned(),
             Self::Text | Self::Secret => text.to_owned(),
             Self::Flag => switch(trimmed).map_or_else(|| trimmed.to_owned(), |is_on| is_on.to_string()),
             Self::Choice(words) => {
@@ -140,6 +146,7 @@ impl Kind {
                 return text.parse().map(Value::Flag).map_err(|_| self.expected());
             }
             Self::Path | Self::Text | Self::Secret => !text.is_empty() && !text.contains('\0'),
+            Self::UnixSocket => text.starts_with('/') && text.len() <= SOCKET_BYTES_MAX && !text.contains('\0'),
             Self::Url(schemes) => is_url(text, schemes),
             Self::MailAddresses => text.split(',').map(str::trim).all(is_mail_address),
             Self::Mailbox => split_mailbox(text).is_some(),
@@ -164,6 +171,10 @@ impl Kind {
     pub fn expected(self) -> String {
         match self {
             Self::Path => "must be a path".to_owned(),
+            Self::UnixSocket => format!(
+                "must be the absolute path of a socket on this host, of at most {SOCKET_BYTES_MAX} bytes, such as \
+                 /run/docker.sock"
+            ),
             Self::Name => "must be a name: 1 to 63 of a-z, 0-9 and -, not beginning or ending with -".to_owned(),
             Self::SocketAddress => "must be ADDRESS:PORT, such as 0.0.0.0:9443 or [::]:9443".to_owned(),
             Self::HostPort | Self::OwnPeer => "must be HOST:PORT, such as relay-1.example.com:9443".to_owned(),
