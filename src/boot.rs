@@ -9,6 +9,7 @@ use postroad_actors::{
     ports::{NodeSettings, Ports, replica::ReplicaRunner},
     setup::SetupError,
     start::{self, NodeHandle, StartError},
+    workload::{containers::ContainerRunner, kinds::KindRunner},
 };
 use postroad_admin::{
     api::{
@@ -25,7 +26,7 @@ use postroad_cluster::{
     id::Name,
     refusal::{Kind, Refusal},
 };
-use postroad_core::level::Level;
+use postroad_core::{level::Level, time::Clock};
 use postroad_host::{
     config::{Config, Loaded},
     output::{errors::Failure, shell::quoted_path},
@@ -46,7 +47,12 @@ use postroad_services::{
     health::{dns, probe::SystemServerProbes},
     ingress::HttpServer,
     media::port::MediaPort,
-    workload::{activation, replicas, runner::SystemReplicaRunner},
+    workload::{
+        activation,
+        docker::{engine::SystemEngine, fence::SystemFence},
+        replicas,
+        runner::SystemReplicaRunner,
+    },
 };
 use postroad_store::{Databases, KeyWrite, StoreError, Table, WriteMode};
 use postroad_transport::join::JoinError;
@@ -90,17 +96,17 @@ pub fn open(config: &Config, carriage: &Handle) -> Result<OpenedNode, Failure> {
     refuse_left(&databases, config)?;
     // Flows have more timers than actors do.
     let there = carriage.enter();
-    let clock = BootClock::start().map_err(no_clock)?;
+    let clock: Arc<dyn Clock> = Arc::new(BootClock::start().map_err(no_clock)?);
     drop(there);
     let ports = Ports {
-        clock: Arc::new(clock),
+        clock: Arc::clone(&clock),
         entropy: Arc::new(SystemEntropy),
         disk: directory,
         writing: WriteMode::Thread,
         network: Arc::new(SystemNetwork::default()),
         server_probes: Arc::new(SystemServerProbes::new(config.listen.outbound.ip())),
         alert_sender: Arc::new(SystemAlertSender::new(&config.alert)?),
-        replica_runner: replica_runner(config)?,
+        replica_runner: replica_runner(config, clock)?,
         io_runtime: carriage.clone(),
         boot_id: boot_id()?,
     };
@@ -117,12 +123,16 @@ pub fn open(config: &Config, carriage: &Handle) -> Result<OpenedNode, Failure> {
 }
 
 /// What runs replicas of workloads, if this host is to run any, or has ever run some.
-fn replica_runner(config: &Config) -> Result<Option<Arc<dyn ReplicaRunner>>, Failure> {
+fn replica_runner(config: &Config, clock: Arc<dyn Clock>) -> Result<Option<Arc<dyn ReplicaRunner>>, Failure> {
     let (data, is_host) = (&config.node.data, config.workload.run);
     if !is_host && !replicas::directory(data).exists() {
         return Ok(None);
     }
-    Ok(Some(Arc::new(SystemReplicaRunner::open(data, is_host)?.allowing(config.workload.users.clone()))))
+    let processes = Arc::new(SystemReplicaRunner::open(data, is_host)?.allowing(config.workload.users.clone()));
+    let Some(socket) = config.workload.engine.clone().filter(|_| is_host) else { return Ok(Some(processes)) };
+    let (engine, fence) = (SystemEngine::open(data, socket, &config.workload)?, SystemFence::open(data)?);
+    let containers = Arc::new(ContainerRunner::new(Arc::new(engine), Arc::new(fence), clock));
+    Ok(Some(Arc::new(KindRunner { processes, containers })))
 }
 
 /// The number of this boot of the host: times of two boots cannot be compared.

@@ -13,6 +13,7 @@
 //! - `check`: how the command of a health check runs, and leaves nothing behind
 //! - `kill_timer`: how the kernel stops the replica of a keeper that stands still
 //! - `script`: why the system did not execute a script
+//! - [`docker`]: replicas that consist of containers
 //! - `connection`, `cgroup`, `process`, `signals`, `output_log`: parts of these
 
 mod account;
@@ -21,6 +22,7 @@ mod cgroup;
 mod check;
 mod connection;
 mod containment;
+pub mod docker;
 mod environment_file;
 mod first_process;
 mod init;

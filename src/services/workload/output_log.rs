@@ -5,12 +5,12 @@ use std::{
     io::{self, PipeReader, Read, Seek, SeekFrom, Write},
     mem,
     os::unix::fs::OpenOptionsExt,
-    path::Path,
+    path::{Path, PathBuf},
     sync::mpsc::{Receiver, channel},
     thread,
 };
 
-use postroad_actors::ports::replica::OutputPart;
+use postroad_actors::ports::replica::{OutputFuture, OutputPart};
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     io::Errno,
@@ -28,7 +28,7 @@ fn open(path: &Path) -> io::Result<File> {
 const MARK_AGAIN: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
 
 /// Appends to the file, after the full one has become the one before it; how many bytes it took.
-fn append(text: &[u8], path: &Path, current: &mut Option<File>) -> io::Result<usize> {
+pub(super) fn append(text: &[u8], path: &Path, current: &mut Option<File>) -> io::Result<usize> {
     let mut file = current.take().map_or_else(|| open(path), Ok)?;
     if file.metadata()?.len() + text.len() as u64 > FILE_BYTES_MAX {
         fs::rename(path, path.with_extension("log.1"))?;
@@ -38,7 +38,7 @@ fn append(text: &[u8], path: &Path, current: &mut Option<File>) -> io::Result<us
 }
 
 /// Output on its way to a disk. What that does not take is lost, since the replica goes on, and a line marks the gap.
-struct Log<A> {
+pub(super) struct Log<A> {
     append: A,
     is_line_open: bool,
     /// Bytes that no mark counts yet.
@@ -48,7 +48,7 @@ struct Log<A> {
 }
 
 impl<A: FnMut(&[u8]) -> io::Result<usize>> Log<A> {
-    const fn new(append: A) -> Self {
+    pub(super) const fn new(append: A) -> Self {
         Self { append, is_line_open: false, lost: 0, mark: Vec::new() }
     }
 
@@ -78,7 +78,7 @@ impl<A: FnMut(&[u8]) -> io::Result<usize>> Log<A> {
         self.mark.is_empty() && self.lost == 0
     }
 
-    fn write(&mut self, text: &[u8]) {
+    pub(super) fn write(&mut self, text: &[u8]) {
         let rest = if self.mark_gap() { self.put(text) } else { text };
         self.lost += rest.len();
     }
@@ -139,6 +139,17 @@ pub fn read(path: &Path, after: Option<u64>) -> io::Result<OutputPart> {
     };
     let lines = String::from_utf8_lossy(&bytes[first.min(end)..end]).lines().map(str::to_owned).collect();
     Ok(OutputPart { position: start + end as u64, lines })
+}
+
+/// The same on a thread that may block; nothing if there is no such file.
+pub(super) fn read_soon(path: PathBuf, after: Option<u64>) -> OutputFuture {
+    Box::pin(async move {
+        match tokio::task::spawn_blocking(move || read(&path, after)).await.map_err(|error| error.to_string())? {
+            Ok(part) => Ok(Some(part)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error.to_string()),
+        }
+    })
 }
 
 #[cfg(test)]

@@ -1,0 +1,127 @@
+//! The port to the keepers of containers. A keeper talks only to the kernel, so it stops a replica by its deadline and
+//! proves it gone while the engine hangs, and whether or not this node still runs.
+
+use std::{fmt, future::Future, pin::Pin, sync::Arc};
+
+use postroad_cluster::{
+    id::Name,
+    workload::{
+        lease::keeper::{Deadline, Order},
+        record::Limits,
+        settings::ProcessSignal,
+    },
+};
+
+use super::{
+    engine::{CgroupDriver, Gate, ReplicaId},
+    replica::{EndFuture, HostUsage, OutcomeFuture, ReplicaEnd, ReplicaSecret},
+};
+
+/// Gives each replica that consists of containers a keeper.
+pub trait Fence: Send + Sync + fmt::Debug + 'static {
+    /// Why this host cannot fence containers, with a next step; nothing if it can.
+    fn obstacle(&self) -> Option<String>;
+
+    /// Starts a keeper, which has recorded the replica and opened its gate when this completes. If that fails, nothing
+    /// is left, and the error is the replica's end.
+    fn open(&self, start: FenceStart) -> OpenFuture;
+
+    /// The replicas that an earlier run of the node has left. One whose keeper is dead is killed, and its end tells
+    /// when that is proved. This also renews all seals. It is called once, before any keeper is started.
+    fn find(&self) -> FindFencesFuture;
+
+    /// Keeps the engine from starting the original that a keeper has held for this workload, also after a reboot. It
+    /// fails while the engine has not removed the original's cgroups, and succeeds if no original was held.
+    fn seal(&self, workload: &Name) -> OutcomeFuture;
+
+    /// Removes the seal, if there is one, and forgets the original.
+    fn unseal(&self, workload: &Name) -> OutcomeFuture;
+
+    /// The workloads whose originals were held and not forgotten since.
+    fn originals(&self) -> Vec<Name>;
+}
+
+pub type OpenFuture = Pin<Box<dyn Future<Output = Result<Arc<dyn FenceHandle>, ReplicaEnd>> + Send>>;
+
+pub type FindFencesFuture = Pin<Box<dyn Future<Output = Result<Vec<FoundFence>, String>> + Send>>;
+
+/// A replica that is to get a keeper.
+#[derive(Clone, Debug)]
+pub struct FenceStart {
+    pub replica: ReplicaId,
+    pub deadline: Deadline,
+    /// Whether the kernel is to kill the containers when their keeper dies.
+    pub is_tied: bool,
+    pub subject: FenceSubject,
+}
+
+/// What a keeper holds.
+#[derive(Clone, Debug)]
+pub enum FenceSubject {
+    /// Containers that will be created behind a gate, in one cgroup.
+    Gated {
+        cgroup_driver: CgroupDriver,
+        /// The limits of all containers together.
+        limits: Limits,
+        /// Those that are files go into the gate.
+        secrets: Vec<ReplicaSecret>,
+    },
+    /// Containers that run already, each in its own cgroup. The keeper holds all of them, or fails and harms none.
+    Original(Vec<FirstProcess>),
+}
+
+/// The first process of a running container.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct FirstProcess {
+    /// The container's full id. The keeper refuses a process whose cgroup does not name it.
+    pub container: String,
+    pub pid: u32,
+    /// A name with or without `SIG`, or a number. The default is SIGTERM.
+    pub stop_signal: Option<String>,
+    /// Whether the replica goes on when this process exits. The exit of any other ends the replica.
+    pub is_one_off: bool,
+}
+
+/// A replica whose keeper was started by an earlier run of the node.
+#[derive(Clone, Debug)]
+pub struct FoundFence {
+    pub replica: ReplicaId,
+    /// The ids of its containers if it is an original, and otherwise empty.
+    pub original: Vec<String>,
+    /// Whether [`FenceHandle::started`] was called. If not, the node stopped in the middle of the start.
+    pub is_started: bool,
+    pub handle: Arc<dyn FenceHandle>,
+}
+
+/// A keeper. It closes the gate before it sends any stop signal.
+pub trait FenceHandle: Send + Sync + fmt::Debug {
+    /// Nothing for an original.
+    fn gate(&self) -> Option<Gate>;
+
+    /// Has the keeper watch, signal and tie a container that has started behind the gate. Holding it again changes
+    /// nothing. It fails if the process has exited, or is outside the replica's cgroup.
+    fn hold(&self, process: FirstProcess) -> OutcomeFuture;
+
+    /// Records that all containers have been started and held. An original is started from the beginning.
+    fn started(&self) -> OutcomeFuture;
+
+    /// Tells the keeper something, without waiting. Whatever it hears, it stops the replica by its deadline. A keeper
+    /// that holds no process yet has nobody to ask, and kills at once.
+    fn order(&self, order: Order);
+
+    /// Sends a signal to the first process of this container.
+    fn signal(&self, container: String, signal: ProcessSignal) -> OutcomeFuture;
+
+    /// Has the keeper of an original untie it and exit, while the containers run on. The replica then ends without a
+    /// failure. This fails once a stop has begun.
+    fn detach(&self) -> OutcomeFuture;
+
+    /// What this host cannot promise of the replica, as a sentence; nothing where it is as strict as can be.
+    fn gap(&self) -> Option<String>;
+
+    /// What the replica's cgroups have used.
+    fn usage(&self) -> HostUsage;
+
+    /// Completes when the gate is closed and the cgroups are empty.
+    fn ended(&self) -> EndFuture;
+}

@@ -1,0 +1,122 @@
+//! The driver of replicas that consist of containers. It asks the engine to create and start them, and believes only
+//! the fence that they have stopped. It touches the world through those two ports, so the simulation runs it too.
+//!
+//! - `replica`: one replica as the node sees it
+//! - `host`: what the replicas of a host share, and the removal of what they have left
+//! - `life`: a replica from its gate to its end; `launch`: how its containers come to run
+//! - `original`: what happens to an adopted container or project apart from being a replica
+
+mod host;
+mod launch;
+mod life;
+mod original;
+mod replica;
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex},
+};
+
+use postroad_cluster::{
+    id::Name,
+    workload::container::{
+        PinnedImage,
+        original::{OriginalReport, OriginalView},
+    },
+};
+use postroad_core::time::Clock;
+use postroad_runtime::locks::lock;
+use tokio::task::JoinSet;
+
+use self::{host::Host, replica::Replica};
+use crate::ports::{
+    driver::{ContainerDriver, Preparation},
+    engine::{Engine, EngineFuture, ReplicaId},
+    fence::{Fence, FoundFence},
+    replica::{FindFuture, FoundReplica, OutputFuture, ReplicaHandle, ReplicaRunner, ReplicaStart},
+};
+
+/// Runs containers on this host. When it is dropped, its replicas go on under their keepers.
+#[derive(Debug)]
+pub struct ContainerRunner {
+    host: Arc<Host>,
+    /// One for each replica.
+    tasks: Arc<Mutex<JoinSet<()>>>,
+}
+
+impl ContainerRunner {
+    #[must_use]
+    pub fn new(engine: Arc<dyn Engine>, fence: Arc<dyn Fence>, clock: Arc<dyn Clock>) -> Self {
+        Self { host: Arc::new(Host::new(engine, fence, clock)), tasks: Arc::default() }
+    }
+}
+
+fn spawn(tasks: &Mutex<JoinSet<()>>, task: impl Future<Output = ()> + Send + 'static) {
+    let mut tasks = lock(tasks);
+    while tasks.try_join_next().is_some() {}
+    tasks.spawn(task);
+}
+
+impl ReplicaRunner for ContainerRunner {
+    fn is_host(&self) -> bool {
+        true
+    }
+
+    fn start(&self, start: ReplicaStart) -> Arc<dyn ReplicaHandle> {
+        let id = ReplicaId { workload: start.workload.clone(), epoch: start.epoch };
+        let others = self.host.replicas_of(&id.workload);
+        let replica = Replica::starting(id, &self.host.engine, &start, &others);
+        self.host.add(&replica);
+        spawn(&self.tasks, life::begin(Arc::clone(&self.host), Arc::clone(&replica), start, others.is_empty()));
+        replica
+    }
+
+    fn find(&self) -> FindFuture {
+        let (host, tasks) = (Arc::clone(&self.host), Arc::clone(&self.tasks));
+        Box::pin(async move {
+            let resume = |found: FoundFence| {
+                let replica = Replica::found(&host.engine, &found);
+                host.add(&replica);
+                let ReplicaId { workload, epoch } = found.replica.clone();
+                spawn(&tasks, life::resume(Arc::clone(&host), Arc::clone(&replica), found));
+                FoundReplica { workload, epoch, handle: replica }
+            };
+            Ok(host.fence.find().await?.into_iter().map(resume).collect())
+        })
+    }
+
+    fn output(&self, workload: &Name, after: Option<u64>) -> OutputFuture {
+        self.host.engine.output(workload, after)
+    }
+}
+
+impl ContainerDriver for ContainerRunner {
+    fn engine(&self) -> Arc<dyn Engine> {
+        Arc::clone(&self.host.engine)
+    }
+
+    fn obstacle(&self) -> Option<String> {
+        self.host.fence.obstacle()
+    }
+
+    fn prepare(&self, preparation: Preparation) -> EngineFuture<()> {
+        let Preparation { workload, program, setup, peers } = preparation;
+        self.host.engine.prepare(Arc::new(launch::plan(workload, program, &setup)), peers)
+    }
+
+    fn tend(&self, workload: &Name, original: OriginalView) -> EngineFuture<OriginalReport> {
+        let (host, workload) = (Arc::clone(&self.host), workload.clone());
+        Box::pin(async move { original::tend(&host, &workload, &original).await })
+    }
+
+    fn clean_up(&self, images: BTreeSet<PinnedImage>, originals: BTreeSet<Name>) -> EngineFuture<()> {
+        let host = Arc::clone(&self.host);
+        Box::pin(async move {
+            // One part's failure must not hold up the others. Containers go before the images that they use.
+            let forgotten = original::forget_others(&host, &originals).await;
+            let swept = host.sweep(None).await;
+            let kept = host.engine.keep_images(images.into_iter().collect()).await;
+            forgotten.and(swept).and(kept)
+        })
+    }
+}

@@ -1,0 +1,230 @@
+//! An adopted container or project, apart from being a replica: before its takeover, after its stop, and when it is
+//! given back. Nothing here removes or recreates a container.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use postroad_cluster::{
+    id::Name,
+    workload::container::original::{Original, OriginalOrder, OriginalReport, OriginalState, OriginalView},
+};
+use postroad_runtime::locks::lock;
+
+use super::host::{Host, KnownOriginal};
+use crate::ports::{
+    driver::ContainerHandle as _,
+    engine::{Container, ContainerState, EngineError, EngineErrorKind, Selection},
+    replica::ReplicaHandle as _,
+};
+
+/// The restart policy with which the engine leaves a stopped container alone.
+const NO_RESTART: &str = "no";
+
+/// How long a seal is tried before that is a problem. The engine removes a container's cgroup soon after its exit.
+const SEAL_WITHIN: Duration = Duration::from_secs(3);
+
+/// How long a keeper may take to exit once it has let go.
+const DETACH_WITHIN: Duration = Duration::from_secs(10);
+
+/// How long it is reported that somebody has started the original. Nothing that they could do would end that report.
+const CONFLICT_SHOWN_FOR: Duration = Duration::from_mins(15);
+
+pub(super) fn may_run(container: &Container) -> bool {
+    matches!(container.state, ContainerState::Running { .. } | ContainerState::Other(_))
+}
+
+pub(super) async fn inspect(host: &Host, original: &Original) -> Result<Vec<Container>, EngineError> {
+    host.engine.inspect(Selection::Ids(original.containers.iter().map(|it| it.id.clone()).collect())).await
+}
+
+/// Turns off the restart policies that are on, and returns whether there were any.
+async fn turn_off_restarts(host: &Host, containers: &[Container]) -> Result<bool, EngineError> {
+    let armed: Vec<&Container> = containers.iter().filter(|it| it.restart_policy != NO_RESTART).collect();
+    for container in &armed {
+        host.engine.set_restart_policy(container.id.clone(), NO_RESTART.to_owned()).await?;
+    }
+    Ok(!armed.is_empty())
+}
+
+/// Makes sure that the engine will not start the original again. Each container that is returned runs or has stopped.
+pub(super) async fn disarm(host: &Host, workload: &Name, original: &Original) -> Result<Vec<Container>, EngineError> {
+    let mut containers = inspect(host, original).await?;
+    if containers.iter().any(may_run) {
+        // Whatever is remembered is about an earlier workload of the same name.
+        let unprotected = Some(original.clone());
+        host.known(workload, |known| *known = KnownOriginal { unprotected, ..KnownOriginal::default() });
+    }
+    if turn_off_restarts(host, &containers).await? {
+        // A restart that was waiting already still happens.
+        containers = inspect(host, original).await?;
+    }
+    for Container { name, state, restart_policy, .. } in &containers {
+        if let ContainerState::Other(state) = state {
+            return Err(EngineError::unavailable(format!(
+                "the container {name} is {state}, and must run or stop first"
+            )));
+        }
+        if restart_policy != NO_RESTART {
+            return Err(EngineError::unavailable(format!("the container {name} has kept its restart policy")));
+        }
+    }
+    Ok(containers)
+}
+
+fn state_at_rest(original: &Original, containers: &[Container]) -> OriginalState {
+    if containers.len() == original.containers.len() { OriginalState::Stopped } else { OriginalState::Lost }
+}
+
+pub(super) async fn tend(host: &Host, workload: &Name, view: &OriginalView) -> Result<OriginalReport, EngineError> {
+    let OriginalView { added, original, order } = view;
+    let is_held = host.replicas_of(workload).iter().any(|it| it.is_original() && it.state().keeper.is_some());
+    let (state, problem) = match *order {
+        OriginalOrder::GiveBack { starts } => (give_back(host, workload, view, starts).await?, None),
+        OriginalOrder::TakeOver if is_held => (OriginalState::Running, None),
+        OriginalOrder::TakeOver => {
+            let containers = disarm(host, workload, original).await?;
+            let is_waiting = containers.iter().any(may_run);
+            (if is_waiting { OriginalState::Waiting } else { state_at_rest(original, &containers) }, None)
+        }
+        OriginalOrder::Keep => keep(host, workload, original).await?,
+    };
+    Ok(OriginalReport { added: *added, state, problem })
+}
+
+async fn keep(
+    host: &Host,
+    workload: &Name,
+    original: &Original,
+) -> Result<(OriginalState, Option<String>), EngineError> {
+    let is_replica = || host.replicas_of(workload).iter().any(|replica| replica.is_original());
+    // Before the look: if the replica ends during it, the next call sees that.
+    let was_replica = is_replica();
+    let containers = inspect(host, original).await?;
+    turn_off_restarts(host, &containers).await?;
+    let conflict = stop_newcomers(host, workload, original).await?;
+    if was_replica || is_replica() {
+        return Ok((OriginalState::Running, conflict));
+    }
+    for container in containers.iter().filter(|it| may_run(it)) {
+        host.engine.stop(container.id.clone()).await?;
+        if !host.known(workload, |known| known.is_winding_down) {
+            tracing::warn!(%workload, container = container.name, "stopped the original, which was started again");
+            host.known(workload, |known| known.stopped_again = Some(host.clock.now()));
+        }
+    }
+    host.known(workload, |known| (known.is_winding_down, known.unprotected) = (false, None));
+    let unsealed = if containers.is_empty() { None } else { seal(host, workload).await.err() };
+    let stopped_again = host.known(workload, |known| known.stopped_again);
+    let restarted = stopped_again.filter(|at| host.clock.now().duration_since(*at) < CONFLICT_SHOWN_FOR).map(|_| {
+        format!(
+            "the original {} was started outside Postroad, and has been stopped again. To get it back: postroad \
+             workload disable {workload}",
+            original.name
+        )
+    });
+    Ok((state_at_rest(original, &containers), conflict.or(restarted).or(unsealed)))
+}
+
+async fn seal(host: &Host, workload: &Name) -> Result<(), String> {
+    match host.within(SEAL_WITHIN, host.insist(|| host.fence.seal(workload))).await {
+        Some(()) => Ok(()),
+        None => host.fence.seal(workload).await.map_err(|why| format!("the original could be started again: {why}")),
+    }
+}
+
+/// Stops the containers that have come in the original's place, and reports them for as long as they exist.
+async fn stop_newcomers(host: &Host, workload: &Name, original: &Original) -> Result<Option<String>, EngineError> {
+    let is_project = original.containers.iter().any(|it| !it.service.is_empty());
+    let name = original.name.clone();
+    let running =
+        host.engine.inspect(if is_project { Selection::Project(name) } else { Selection::Named(name) }).await?;
+    // A service that was not running at the adoption, such as a migration, takes the place of nothing.
+    let is_newcomer = |container: &&Container| {
+        original.containers.iter().all(|it| it.id != container.id)
+            && (!is_project || original.containers.iter().any(|it| it.service == container.service))
+    };
+    for container in running.iter().filter(is_newcomer) {
+        tracing::warn!(%workload, container = container.name, "stopping a container that has replaced the original");
+        host.known(workload, |known| known.newcomers.insert(container.id.clone()));
+        host.engine.stop(container.id.clone()).await?;
+    }
+    let known = host.known(workload, |known| known.newcomers.iter().cloned().collect());
+    let left = host.engine.inspect(Selection::Ids(known)).await?;
+    host.known(workload, |known| known.newcomers = left.iter().map(|it| it.id.clone()).collect());
+    let names: Vec<&str> = left.iter().map(|it| it.name.as_str()).collect();
+    Ok((!names.is_empty()).then(|| {
+        let names = names.join(" ");
+        format!(
+            "a container was started outside Postroad in the original's place, and has been stopped. Remove it on its \
+             host: docker rm {names}"
+        )
+    }))
+}
+
+async fn give_back(
+    host: &Host,
+    workload: &Name,
+    view: &OriginalView,
+    starts: bool,
+) -> Result<OriginalState, EngineError> {
+    if host.known(workload, |known| known.given_back == Some(view.added)) {
+        return Ok(OriginalState::GivenBack);
+    }
+    // First, so that the original keeps its keeper while the engine could not restore its policies.
+    inspect(host, &view.original).await?;
+    for replica in host.replicas_of(workload) {
+        let keeper = replica.state().keeper.clone();
+        let Some(keeper) = keeper.filter(|_| replica.is_original()) else {
+            return Err(EngineError::unavailable("a replica of the workload has not stopped yet"));
+        };
+        replica.change(|state| state.is_detached = true);
+        if let Err(why) = keeper.detach().await {
+            replica.change(|state| state.is_detached = false);
+            let has_ended = replica.state().end.is_some();
+            host.known(workload, |known| known.is_winding_down |= has_ended);
+            return Err(EngineError::unavailable(format!("the original's keeper has not let go of it: {why}")));
+        }
+        let ended = host.within(DETACH_WITHIN, replica.ended()).await;
+        ended.ok_or_else(|| EngineError::unavailable("the original's keeper has not exited yet"))?;
+    }
+    // A clone may still have the original's published ports.
+    host.sweep(Some(workload)).await?;
+    let containers = inspect(host, &view.original).await?;
+    if host.known(workload, |known| known.is_winding_down) {
+        // What the engine still calls running is dead, and must count as stopped before it can be started.
+        for container in containers.iter().filter(|it| may_run(it)) {
+            host.engine.stop(container.id.clone()).await?;
+        }
+        host.known(workload, |known| known.is_winding_down = false);
+    }
+    host.fence.unseal(workload).await.map_err(EngineError::unavailable)?;
+    restore_policies(host, &view.original).await?;
+    for container in inspect(host, &view.original).await?.iter().filter(|it| starts && !may_run(it)) {
+        host.engine.start_original(container.id.clone()).await?;
+    }
+    host.known(workload, |known| (known.given_back, known.unprotected) = (Some(view.added), None));
+    Ok(OriginalState::GivenBack)
+}
+
+async fn restore_policies(host: &Host, original: &Original) -> Result<(), EngineError> {
+    for container in original.containers.iter().filter(|it| it.restart_policy != NO_RESTART) {
+        match host.engine.set_restart_policy(container.id.clone(), container.restart_policy.clone()).await {
+            Err(error) if error.kind != EngineErrorKind::Missing => return Err(error),
+            Ok(()) | Err(_) => {}
+        }
+    }
+    Ok(())
+}
+
+/// Lets go of the originals whose workloads were removed. One that was never taken over gets its policies back.
+pub(super) async fn forget_others(host: &Host, kept: &BTreeSet<Name>) -> Result<(), EngineError> {
+    let mut all: BTreeSet<Name> = lock(&host.originals).keys().cloned().collect();
+    all.extend(host.fence.originals());
+    for workload in all.difference(kept) {
+        host.fence.unseal(workload).await.map_err(EngineError::unavailable)?;
+        if let Some(original) = host.known(workload, |known| known.unprotected.clone()) {
+            restore_policies(host, &original).await?;
+        }
+        lock(&host.originals).remove(workload);
+    }
+    Ok(())
+}

@@ -1,0 +1,24 @@
+//! Containers on this host's Docker or Podman. The node talks to the engine, and each replica's keeper talks only to the
+//! kernel.
+//!
+//! - [`engine`]: the port through which the node's actors reach the engine
+//! - [`client`]: calls to the engine's API; [`names`]: how a node marks what it creates
+//! - `inspect`, `events`, `exec`, `output`: the states of containers, their changes, commands in them, what they write
+//! - [`definition`], [`compose`]: what containers are made from; `obstacles`: what keeps them from being a workload
+//! - [`images`]: pinned images, and how they get to this host
+//! - [`network`]: sockets inside containers
+//! - [`fence`]: the keepers of containers
+
+pub mod client;
+pub mod compose;
+pub mod definition;
+pub mod engine;
+mod events;
+mod exec;
+pub mod fence;
+pub mod images;
+mod inspect;
+pub mod names;
+pub mod network;
+mod obstacles;
+mod output;

@@ -1,0 +1,363 @@
+//! Calls to the engine's API on its Unix socket, each with a deadline and with errors that people can act on.
+//!
+//! Requests and answers are raw JSON, because bollard's types lose the fields and fail on the states that they do not
+//! know. bollard reads the multiplexed streams of logs and commands.
+
+mod stream;
+#[cfg(test)]
+mod tests;
+mod version;
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::{Method, Response, StatusCode, body::Incoming, client::conn::http1, header};
+use hyper_util::rt::TokioIo;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use postroad_actors::ports::engine::{CgroupDriver, EngineError, EngineErrorKind, EngineInfo};
+use postroad_runtime::locks::lock;
+use serde_json::Value;
+use tokio::{net::UnixStream, time::timeout};
+
+pub use self::stream::Stream;
+use self::version::ApiVersion;
+
+/// How long a call may take unless its request says otherwise. A start takes a second, and ten on a busy host.
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// How long the engine may take to describe itself. It bounds how soon a hung engine is reported.
+const INFO_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The longest answer that is read whole. A list of a thousand containers takes 2 MiB.
+const ANSWER_BYTES_MAX: usize = 16 << 20;
+
+/// What the engine's own error messages are cut to.
+const MESSAGE_CHARS_MAX: usize = 600;
+
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
+
+#[derive(Clone, Debug)]
+pub struct Client {
+    socket: Arc<Path>,
+    /// What was negotiated, until the engine goes away or refuses it.
+    version: Arc<Mutex<Option<ApiVersion>>>,
+}
+
+/// It has no `Debug`, because its body and headers may hold passwords.
+pub struct Request {
+    method: Method,
+    /// Without the API's version.
+    path: String,
+    headers: Vec<(&'static str, String)>,
+    body: Bytes,
+    timeout: Duration,
+}
+
+#[derive(Debug)]
+pub struct Answer {
+    pub status: StatusCode,
+    /// Null if it is empty, and a string if it is no JSON.
+    pub body: Value,
+}
+
+impl Request {
+    fn new(method: Method, path: String) -> Self {
+        Self { method, path, headers: Vec::new(), body: Bytes::new(), timeout: CALL_TIMEOUT }
+    }
+
+    pub fn get(path: impl Into<String>) -> Self {
+        Self::new(Method::GET, path.into())
+    }
+
+    pub fn post(path: impl Into<String>) -> Self {
+        Self::new(Method::POST, path.into())
+    }
+
+    pub fn delete(path: impl Into<String>) -> Self {
+        Self::new(Method::DELETE, path.into())
+    }
+
+    /// Null stands for no body, which is all that some calls accept.
+    #[must_use]
+    pub fn json(self, body: &Value) -> Self {
+        if body.is_null() {
+            return self;
+        }
+        Self { body: body.to_string().into(), ..self.header("content-type", "application/json".to_owned()) }
+    }
+
+    #[must_use]
+    pub fn header(mut self, name: &'static str, value: String) -> Self {
+        self.headers.push((name, value));
+        self
+    }
+
+    #[must_use]
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+}
+
+impl Answer {
+    /// The body of a success. "Not modified" is one, since the engine says so of a container that has started already.
+    ///
+    /// # Errors
+    /// The engine's message.
+    pub fn success(self) -> Result<Value, EngineError> {
+        if self.status.as_u16() < 400 { Ok(self.body) } else { Err(refusal(self.status, self.message())) }
+    }
+
+    pub fn message(&self) -> &str {
+        self.body["message"].as_str().or_else(|| self.body.as_str()).unwrap_or_default()
+    }
+}
+
+/// The error of an answer with this status.
+fn refusal(status: StatusCode, message: &str) -> EngineError {
+    /// How dockerd reports that containerd is away, or that it is shutting down itself.
+    const AWAY: [&str; 5] =
+        ["transport is closing", "connection error", "context deadline exceeded", "context canceled", "shutting down"];
+    let is_away = status.is_server_error() && AWAY.iter().any(|words| message.contains(words));
+    let kind = match status {
+        StatusCode::NOT_FOUND => EngineErrorKind::Missing,
+        StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => {
+            EngineErrorKind::Unanswered
+        }
+        _ if is_away => EngineErrorKind::Unanswered,
+        _ => EngineErrorKind::Refused,
+    };
+    let message: String = message.trim().chars().take(MESSAGE_CHARS_MAX).collect();
+    let said = if message.is_empty() { status.to_string() } else { message };
+    EngineError::new(kind, format!("the container engine answered: {said}"))
+}
+
+/// A value of a query, or a part of a path.
+pub fn escaped(text: &str) -> String {
+    utf8_percent_encode(text, ESCAPED).to_string()
+}
+
+/// The query parameter that filters a list. A key may be repeated.
+pub fn filters(wanted: &[(&str, &str)]) -> String {
+    let mut keys = std::collections::BTreeMap::<&str, Vec<&str>>::new();
+    for (key, value) in wanted {
+        keys.entry(key).or_default().push(value);
+    }
+    format!("filters={}", escaped(&serde_json::json!(keys).to_string()))
+}
+
+impl Client {
+    /// Nothing is connected before the first call.
+    pub fn new(socket: PathBuf) -> Self {
+        Self { socket: socket.into(), version: Arc::default() }
+    }
+
+    pub fn socket(&self) -> &Path {
+        &self.socket
+    }
+
+    /// # Errors
+    /// As [`Self::call`].
+    pub async fn get(&self, path: &str) -> Result<Value, EngineError> {
+        self.call(Request::get(path)).await
+    }
+
+    /// # Errors
+    /// As [`Self::call`].
+    pub async fn post(&self, path: &str, body: &Value) -> Result<Value, EngineError> {
+        self.call(Request::post(path).json(body)).await
+    }
+
+    /// # Errors
+    /// As [`Self::call`].
+    pub async fn delete(&self, path: &str) -> Result<(), EngineError> {
+        self.call(Request::delete(path)).await.map(drop)
+    }
+
+    /// # Errors
+    /// When the engine is away, does not answer in time, or refuses.
+    pub async fn call(&self, request: Request) -> Result<Value, EngineError> {
+        self.send(request).await?.success()
+    }
+
+    /// The whole answer, whatever its status.
+    ///
+    /// # Errors
+    /// When the engine is away or does not answer in time.
+    pub async fn send(&self, request: Request) -> Result<Answer, EngineError> {
+        let answer = async {
+            match self.exchange(&request).await? {
+                Ok(response) => self.read(response).await,
+                Err(refusal) => Ok(refusal),
+            }
+        };
+        self.within(request.timeout, answer).await
+    }
+
+    /// A successful answer whose body the caller reads under its own deadlines.
+    ///
+    /// # Errors
+    /// As [`Self::call`].
+    pub async fn open(&self, request: Request) -> Result<Response<Incoming>, EngineError> {
+        let answer = self.within(request.timeout, self.exchange(&request)).await?;
+        answer.map_err(|answer| refusal(answer.status, answer.message()))
+    }
+
+    /// A successful answer, of which each part may take as long as the request's timeout.
+    ///
+    /// # Errors
+    /// As [`Self::call`].
+    pub async fn stream(&self, request: Request) -> Result<Stream, EngineError> {
+        let pause_max = request.timeout;
+        Ok(Stream::new(self.clone(), self.open(request).await?.into_body(), pause_max))
+    }
+
+    /// Describes the engine, and negotiates the version of its API again.
+    ///
+    /// # Errors
+    /// As [`Self::call`], and when the engine is too old.
+    pub async fn info(&self) -> Result<EngineInfo, EngineError> {
+        let (_, about) = self.within(INFO_TIMEOUT, self.negotiate()).await?;
+        let info = self.call(Request::get("/info").timeout(INFO_TIMEOUT)).await?;
+        let text = |key: &str| about[key].as_str().unwrap_or_default();
+        let is_podman = about["Components"][0]["Name"].as_str().is_some_and(|name| name.starts_with("Podman"));
+        let is_systemd = info["CgroupDriver"] == "systemd";
+        Ok(EngineInfo {
+            version: format!("{} {}", if is_podman { "Podman" } else { "Docker" }, text("Version")),
+            platform: format!("{}/{}", text("Os"), text("Arch")),
+            cgroup_driver: if is_systemd { CgroupDriver::Systemd } else { CgroupDriver::Cgroupfs },
+            is_podman,
+        })
+    }
+
+    /// A client of bollard for one call. The caller bounds that call by [`Self::within`].
+    pub(super) async fn bollard(&self) -> Result<bollard::Docker, EngineError> {
+        let version = self.within(INFO_TIMEOUT, self.version()).await?;
+        let version = bollard::ClientVersion { major_version: version.major, minor_version: version.minor };
+        bollard::Docker::connect_with_unix(&self.socket.to_string_lossy(), CALL_TIMEOUT.as_secs(), &version)
+            .map_err(|error| self.explain(error))
+    }
+
+    pub(super) fn explain(&self, error: bollard::errors::Error) -> EngineError {
+        match error {
+            bollard::errors::Error::DockerResponseServerError { status_code, message } => {
+                refusal(StatusCode::from_u16(status_code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), &message)
+            }
+            bollard::errors::Error::SocketNotFoundError(_) => self.unreachable(&io::ErrorKind::NotFound.into()),
+            bollard::errors::Error::RequestTimeoutError => self.silent(CALL_TIMEOUT),
+            other => self.broken(&other),
+        }
+    }
+
+    pub(super) async fn within<T>(
+        &self,
+        limit: Duration,
+        call: impl Future<Output = Result<T, EngineError>>,
+    ) -> Result<T, EngineError> {
+        timeout(limit, call).await.unwrap_or_else(|_| Err(self.silent(limit)))
+    }
+
+    /// The response to a request that has succeeded, or else the whole answer.
+    async fn exchange(&self, request: &Request) -> Result<Result<Response<Incoming>, Answer>, EngineError> {
+        let mut version = self.version().await?;
+        // At most twice, since the second round has what the engine has just named.
+        let mut may_negotiate = true;
+        loop {
+            let response = self.request(request, &format!("/v{version}{}", request.path)).await?;
+            if response.status().as_u16() < 400 {
+                return Ok(Ok(response));
+            }
+            let answer = self.read(response).await?;
+            if !(may_negotiate && answer.status == StatusCode::BAD_REQUEST && answer.message().contains("API version"))
+            {
+                return Ok(Err(answer));
+            }
+            (version, may_negotiate) = (self.negotiate().await?.0, false);
+        }
+    }
+
+    async fn version(&self) -> Result<ApiVersion, EngineError> {
+        let known = *lock(&self.version);
+        match known {
+            Some(version) => Ok(version),
+            None => Ok(self.negotiate().await?.0),
+        }
+    }
+
+    /// Also returns what the engine says about its version.
+    async fn negotiate(&self) -> Result<(ApiVersion, Value), EngineError> {
+        let response = self.request(&Request::get(String::new()), "/version").await?;
+        let about = self.read(response).await?.success().ok().filter(|about| about["ApiVersion"].is_string());
+        let about = about.ok_or_else(|| {
+            let socket = self.socket.display();
+            EngineError::unavailable(format!("{socket} does not answer like Docker or Podman. Check workload.engine"))
+        })?;
+        let version = ApiVersion::choose(&about).map_err(EngineError::unavailable)?;
+        *lock(&self.version) = Some(version);
+        Ok((version, about))
+    }
+
+    /// Each request has its own connection, so none is sent over one that the engine has just closed.
+    async fn request(&self, request: &Request, path: &str) -> Result<Response<Incoming>, EngineError> {
+        let mut builder = hyper::Request::builder().method(&request.method).uri(path).header(header::HOST, "engine");
+        for (name, value) in &request.headers {
+            builder = builder.header(*name, value);
+        }
+        let built = builder.body(Full::new(request.body.clone()));
+        let built = built.map_err(|error| EngineError::refused(format!("{path} is not a valid request: {error}")))?;
+        let socket = UnixStream::connect(&self.socket).await.map_err(|error| self.unreachable(&error))?;
+        let (mut sender, connection) =
+            http1::handshake(TokioIo::new(socket)).await.map_err(|error| self.broken(&error))?;
+        // It ends when the response has been read or dropped.
+        tokio::spawn(connection);
+        sender.send_request(built).await.map_err(|error| self.broken(&error))
+    }
+
+    async fn read(&self, response: Response<Incoming>) -> Result<Answer, EngineError> {
+        let status = response.status();
+        let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
+        let bytes = body.map_err(|error| self.broken(&error))?.to_bytes();
+        let text = || Value::String(String::from_utf8_lossy(&bytes).into_owned());
+        let body =
+            if bytes.is_empty() { Value::Null } else { serde_json::from_slice(&bytes).unwrap_or_else(|_| text()) };
+        Ok(Answer { status, body })
+    }
+
+    fn unreachable(&self, error: &io::Error) -> EngineError {
+        *lock(&self.version) = None;
+        let socket = self.socket.display();
+        EngineError::unavailable(match error.kind() {
+            io::ErrorKind::NotFound => {
+                format!(
+                    "the container engine's socket {socket} does not exist. Start the engine, or correct workload.engine"
+                )
+            }
+            io::ErrorKind::PermissionDenied => {
+                format!("this node may not use the container engine's socket {socket}. Run the node as root")
+            }
+            io::ErrorKind::ConnectionRefused => format!("no container engine listens on {socket}. Start the engine"),
+            io::ErrorKind::WouldBlock => {
+                format!("the container engine on {socket} accepts no more connections. Check whether it hangs")
+            }
+            _ => format!("could not connect to the container engine on {socket}: {error}"),
+        })
+    }
+
+    fn silent(&self, limit: Duration) -> EngineError {
+        let (socket, seconds) = (self.socket.display(), limit.as_secs_f64());
+        let message =
+            format!("the container engine on {socket} has not answered within {seconds} s. Check whether it hangs");
+        EngineError::new(EngineErrorKind::Unanswered, message)
+    }
+
+    fn broken(&self, error: &dyn std::fmt::Display) -> EngineError {
+        *lock(&self.version) = None;
+        let message = format!("the connection to the container engine on {} broke: {error}", self.socket.display());
+        EngineError::new(EngineErrorKind::Unanswered, message)
+    }
+}

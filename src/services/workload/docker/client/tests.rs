@@ -1,0 +1,107 @@
+//! The client against scripted engines, on sockets of the test's own.
+
+use serde_json::json;
+use tempfile::TempDir;
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
+    net::UnixListener,
+};
+
+use super::*;
+
+/// An engine that answers each request line, such as `GET /version`, with a status and a body.
+fn scripted(answer: impl Fn(&str) -> (u16, String) + Send + 'static) -> (TempDir, Client) {
+    let directory = tempfile::tempdir().unwrap();
+    let socket = directory.path().join("engine.sock");
+    let listener = UnixListener::bind(&socket).unwrap();
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let (mut stream, mut head) = (BufReader::new(stream), String::new());
+            while !head.ends_with("\r\n\r\n") && stream.read_line(&mut head).await.unwrap() > 0 {}
+            let (status, body) = answer(head.split(" HTTP/").next().unwrap());
+            let response = format!("HTTP/1.1 {status} X\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+            stream.write_all(response.as_bytes()).await.unwrap();
+        }
+    });
+    (directory, Client::new(socket))
+}
+
+fn about(oldest: &str, newest: &str) -> (u16, String) {
+    (200, json!({ "Version": "0.1", "MinAPIVersion": oldest, "ApiVersion": newest }).to_string())
+}
+
+#[tokio::test]
+async fn an_engine_that_was_upgraded_and_refuses_the_version_is_asked_again() {
+    let is_upgraded = Arc::new(Mutex::new(false));
+    let seen = Arc::clone(&is_upgraded);
+    let (_directory, client) = scripted(move |request| match (request, *lock(&seen)) {
+        ("GET /version", false) => about("1.12", "1.41"),
+        ("GET /version", true) => about("1.44", "1.52"),
+        ("GET /v1.41/info", true) => (
+            400,
+            json!({ "message": "client version 1.41 is too old. Minimum supported API version is 1.44" }).to_string(),
+        ),
+        _ => (200, json!(request).to_string()),
+    });
+    assert_eq!(client.get("/info").await.unwrap(), "GET /v1.41/info");
+    *lock(&is_upgraded) = true;
+    assert_eq!(client.get("/info").await.unwrap(), "GET /v1.51/info");
+}
+
+#[test]
+fn the_version_is_the_newest_known_one_that_the_engine_takes() {
+    let chosen = |oldest, newest| {
+        ApiVersion::choose(&serde_json::from_str(&about(oldest, newest).1).unwrap()).map(|version| version.to_string())
+    };
+    assert_eq!(chosen("1.24", "1.45").unwrap(), "1.45");
+    assert_eq!(chosen("1.60", "1.70").unwrap(), "1.60");
+    assert!(chosen("1.12", "1.40").unwrap_err().contains("too old"));
+}
+
+#[tokio::test]
+async fn an_engine_that_is_missing_dead_or_hung_is_explained_and_only_delays() {
+    let directory = tempfile::tempdir().unwrap();
+    let socket = directory.path().join("engine.sock");
+    let client = Client::new(socket.clone());
+    let expect = async |kind: EngineErrorKind, words: &str| {
+        let error = client.call(Request::get("/info").timeout(Duration::from_millis(50))).await.unwrap_err();
+        assert!(error.kind == kind && error.is_transient() && error.message.contains(words), "{error:?}");
+        assert!(error.message.contains(&*socket.to_string_lossy()), "{error}");
+    };
+    expect(EngineErrorKind::Unavailable, "does not exist").await;
+    let listener = UnixListener::bind(&socket).unwrap();
+    expect(EngineErrorKind::Unanswered, "has not answered within 0.05 s").await;
+    drop(listener);
+    let dead = client.unreachable(&io::ErrorKind::ConnectionRefused.into());
+    assert!(dead.is_transient() && dead.message.contains("Start the engine"), "{dead}");
+    let denied = client.unreachable(&io::ErrorKind::PermissionDenied.into());
+    assert!(denied.is_transient() && denied.message.contains("as root"), "{denied}");
+}
+
+#[tokio::test]
+async fn another_program_on_the_socket_is_named_as_such() {
+    let (_directory, client) = scripted(|_| (404, "no such page".to_owned()));
+    let error = client.get("/containers/json").await.unwrap_err();
+    assert!(error.is_transient() && error.message.contains("does not answer like Docker"), "{error:?}");
+}
+
+#[tokio::test]
+async fn refusals_are_told_from_an_engine_whose_runtime_is_away() {
+    let (_directory, client) = scripted(|request| match request.trim_start_matches("GET /v1.41") {
+        "GET /version" => about("1.12", "1.41"),
+        "/gone" => (404, json!({ "message": "No such container: a" }).to_string()),
+        "/away" => (500, json!({ "message": "transport is closing: unavailable" }).to_string()),
+        "/lines" => (200, "{\"a\":1}\r\n\n{\"a\":2}".to_owned()),
+        _ => (500, "plain words\n".to_owned()),
+    });
+    assert_eq!(client.get("/gone").await.unwrap_err().kind, EngineErrorKind::Missing);
+    assert_eq!(client.get("/away").await.unwrap_err().kind, EngineErrorKind::Unanswered);
+    assert_eq!(
+        client.get("/no").await.unwrap_err(),
+        EngineError::refused("the container engine answered: plain words")
+    );
+    let mut lines = client.stream(Request::get("/lines")).await.unwrap();
+    for expected in [Some(json!({ "a": 1 })), Some(json!({ "a": 2 })), None] {
+        assert_eq!(lines.line().await.unwrap(), expected);
+    }
+}

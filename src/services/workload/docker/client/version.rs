@@ -1,0 +1,40 @@
+//! Which version of the engine's API is spoken.
+
+use std::fmt;
+
+use serde_json::Value;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ApiVersion {
+    pub(super) major: usize,
+    pub(super) minor: usize,
+}
+
+/// That of Docker 20.10, and of Podman 4.
+const OLDEST: ApiVersion = ApiVersion { major: 1, minor: 41 };
+
+/// That of Docker 28. A newer engine is asked to answer as that release did, for as long as it can.
+const NEWEST: ApiVersion = ApiVersion { major: 1, minor: 51 };
+
+impl ApiVersion {
+    /// From the engine's answer to `/version`.
+    pub(super) fn choose(about: &Value) -> Result<Self, String> {
+        let parse = |key: &str| {
+            let (major, minor) = about[key].as_str()?.split_once('.')?;
+            Some(Self { major: major.parse().ok()?, minor: minor.parse().ok()? })
+        };
+        match parse("ApiVersion").filter(|newest| *newest >= OLDEST) {
+            Some(newest) => Ok(newest.min(NEWEST).max(parse("MinAPIVersion").unwrap_or(OLDEST))),
+            None => Err(format!(
+                "the container engine has version {}, which is too old. Install Docker 20.10, Podman 4 or a later one",
+                about["Version"].as_str().unwrap_or("unknown")
+            )),
+        }
+    }
+}
+
+impl fmt::Display for ApiVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.major, self.minor)
+    }
+}

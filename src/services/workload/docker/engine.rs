@@ -1,0 +1,370 @@
+//! The node's port to the Docker or Podman of this host.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    fs::{self, DirBuilder, File},
+    io::{self, Write as _},
+    os::unix::fs::DirBuilderExt as _,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use data_encoding::HEXLOWER;
+use hyper::StatusCode;
+use postroad_actors::ports::{
+    engine::{
+        Container, ContainerPlan, ContainerState, Engine, EngineError, EngineErrorKind, EngineFuture, EngineInfo,
+        ExecOutput, Gate, ReplicaId, ReplicaNetwork, Selection, WakeFuture,
+    },
+    links::{ImagePeers, PeerStream},
+    original::{Description, OriginalQuery},
+    replica::OutputFuture,
+};
+use postroad_cluster::{
+    id::Name,
+    workload::{
+        container::{ContainerKind, PinnedImage},
+        lease::Epoch,
+    },
+};
+use postroad_core::time::Entropy as _;
+use postroad_host::{config::Workload, output::errors::Failure, system::entropy::SystemEntropy};
+use postroad_runtime::locks::lock;
+use serde_json::{Value, json};
+
+use super::{
+    client::{Client, Request, escaped},
+    compose::{self, Tool},
+    definition::{
+        create::{Setup, create},
+        original::describe,
+    },
+    events::Events,
+    exec,
+    images::{Credentials, Images},
+    inspect::{self, CONTAINERS, NETWORKS},
+    names::{Names, TRIAL},
+    network::ContainerNetwork,
+    output::Outputs,
+};
+use crate::workload::output_log;
+
+/// Where a node keeps what it knows about its engine, in the data directory.
+const DIRECTORY: &str = "engine";
+
+/// How many seconds a container gets to stop that runs where it must not.
+const STOP_SECONDS: u32 = 2;
+
+/// The most trials that are remembered. A host prepares two or three revisions of each of its workloads.
+const TRIALS_MAX: usize = 1_024;
+
+/// Docker or Podman, on the socket that the host's configuration names.
+#[derive(Clone)]
+pub struct SystemEngine(Arc<Shared>);
+
+struct Shared {
+    client: Client,
+    names: Names,
+    tool: Tool,
+    images: Images,
+    events: Events,
+    outputs: Outputs,
+    /// The last answer. Asking takes the engine longer than creating a container.
+    info: Mutex<Option<EngineInfo>>,
+    /// The digests of the plans whose trial has passed.
+    passed: Mutex<BTreeSet<[u8; 32]>>,
+    /// Held while containers of a trial exist, since all trials of a workload have one name.
+    trial: tokio::sync::Mutex<()>,
+}
+
+impl fmt::Debug for SystemEngine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "SystemEngine({})", self.0.client.socket().display())
+    }
+}
+
+/// The node's mark on what it creates. It is random, so that a node that joins again does not take the containers of its
+/// earlier life for its own.
+fn owner(directory: &Path) -> io::Result<String> {
+    let path = directory.join("owner");
+    match fs::read_to_string(&path) {
+        Ok(known) if HEXLOWER.decode(known.as_bytes()).is_ok_and(|bytes| !bytes.is_empty()) => return Ok(known),
+        Ok(_) => return Err(io::Error::other(format!("{} is damaged", path.display()))),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        Err(_) => {}
+    }
+    let mut bytes = [0; 8];
+    SystemEntropy.fill(&mut bytes);
+    let (owner, new) = (HEXLOWER.encode(&bytes), path.with_extension("new"));
+    let mut file = File::create(&new)?;
+    file.write_all(owner.as_bytes())?;
+    file.sync_all()?;
+    fs::rename(new, path)?;
+    File::open(directory)?.sync_all()?;
+    Ok(owner)
+}
+
+impl SystemEngine {
+    /// The engine of the node with this data directory. It need not run yet, and nothing is sent to it here.
+    ///
+    /// # Errors
+    /// When the node's files about its engine cannot be made or read.
+    pub fn open(data: &Path, socket: PathBuf, config: &Workload) -> Result<Self, Failure> {
+        let directory = data.join(DIRECTORY);
+        let positions = directory.join("output");
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(&positions);
+        let owner = made.and_then(|()| owner(&directory)).map_err(|error| {
+            let message = format!("could not use the directory {}: {error}", directory.display());
+            Failure::failed("COPIES", message).hint("Check its owner and the disk")
+        })?;
+        let (client, usual) = (Client::new(socket), Credentials::of_this_user());
+        let credentials = Credentials { directory: config.docker_config.clone().unwrap_or(usual.directory), ..usual };
+        Ok(Self(Arc::new(Shared {
+            names: Names::new(owner),
+            tool: Tool::new(config.compose.clone()),
+            images: Images::open(client.clone(), directory.join("images"), credentials),
+            events: Events::new(client.clone()),
+            outputs: Outputs::new(client.clone(), data, positions),
+            client,
+            info: Mutex::default(),
+            passed: Mutex::default(),
+            trial: tokio::sync::Mutex::default(),
+        })))
+    }
+
+    fn with<T, F>(&self, call: impl FnOnce(Arc<Shared>) -> F) -> EngineFuture<T>
+    where
+        F: Future<Output = Result<T, EngineError>> + Send + 'static,
+    {
+        Box::pin(call(Arc::clone(&self.0)))
+    }
+}
+
+impl Shared {
+    async fn ask_info(&self) -> Result<EngineInfo, EngineError> {
+        let info = self.client.info().await?;
+        *lock(&self.info) = Some(info.clone());
+        Ok(info)
+    }
+
+    /// The engine's names for a plan's images, and what the engine is.
+    async fn ingredients(
+        &self,
+        plan: &ContainerPlan,
+        peers: Option<&dyn ImagePeers>,
+    ) -> Result<(BTreeMap<String, String>, EngineInfo), EngineError> {
+        let spec = plan.program.containers.as_ref().ok_or_else(|| EngineError::refused("the workload is a process"))?;
+        let images = self.images.ensure(&spec.images, peers).await?;
+        let known = lock(&self.info).clone();
+        Ok(match known {
+            Some(info) => (images, info),
+            None => (images, self.ask_info().await?),
+        })
+    }
+
+    fn setup<'a>(
+        &self,
+        plan: &'a ContainerPlan,
+        epoch: Epoch,
+        gate: Option<&'a Gate>,
+        (images, info): &'a (BTreeMap<String, String>, EngineInfo),
+    ) -> Setup<'a> {
+        let replica = ReplicaId { workload: plan.workload.clone(), epoch };
+        Setup {
+            name: self.names.replica(&replica),
+            labels: self.names.labels(&replica),
+            epoch,
+            gate,
+            plan,
+            images,
+            info,
+        }
+    }
+
+    async fn prepare(&self, plan: &ContainerPlan, peers: Option<&dyn ImagePeers>) -> Result<(), EngineError> {
+        let ingredients = self.ingredients(plan, peers).await?;
+        let described = json!([plan.workload, plan.program, ingredients.1.version]).to_string();
+        let definition = plan.definition.as_ref().map_or(&[][..], |definition| &definition.0);
+        let digest = postroad_trust::sha256(&[described.as_bytes(), definition]);
+        if lock(&self.passed).contains(&digest) {
+            return Ok(());
+        }
+        let _alone = self.trial.lock().await;
+        let trial = ReplicaId { workload: plan.workload.clone(), epoch: TRIAL };
+        self.remove(&trial).await?;
+        let created = create(&self.client, &self.tool, &self.setup(plan, TRIAL, None, &ingredients)).await;
+        // What a silent engine has left goes with the next trial or clean-up.
+        if !created.as_ref().is_err_and(EngineError::is_transient) {
+            self.remove(&trial).await?;
+        }
+        created?;
+        let mut passed = lock(&self.passed);
+        if passed.len() >= TRIALS_MAX {
+            passed.clear();
+        }
+        passed.insert(digest);
+        Ok(())
+    }
+
+    async fn start(&self, plan: &ContainerPlan, epoch: Epoch, gate: &Gate) -> Result<(), EngineError> {
+        if plan.program.containers.as_ref().is_some_and(|spec| spec.kind == ContainerKind::Compose) {
+            let ingredients = self.ingredients(plan, None).await?;
+            return compose::start(&self.client, &self.names, &self.setup(plan, epoch, Some(gate), &ingredients)).await;
+        }
+        let replica = Selection::Replica(ReplicaId { workload: plan.workload.clone(), epoch });
+        for container in inspect::containers(&self.client, &self.names, replica).await? {
+            if container.state == ContainerState::Created {
+                self.act(&container.id, "start", &Value::Null).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn act(&self, container: &str, action: &str, body: &Value) -> Result<(), EngineError> {
+        self.client.post(&format!("/containers/{}/{action}", escaped(container)), body).await.map(drop)
+    }
+
+    async fn remove(&self, replica: &ReplicaId) -> Result<(), EngineError> {
+        for id in inspect::of_replica(&self.client, &self.names, CONTAINERS, replica).await? {
+            // An image's VOLUME has made an anonymous volume before the container could be refused for it.
+            self.delete(format!("/containers/{}?force=1&v=1", escaped(&id))).await?;
+            self.outputs.forget(&id);
+        }
+        for id in inspect::of_replica(&self.client, &self.names, NETWORKS, replica).await? {
+            self.delete(format!("/networks/{}", escaped(&id))).await?;
+        }
+        Ok(())
+    }
+
+    async fn delete(&self, path: String) -> Result<(), EngineError> {
+        let answer = self.client.send(Request::delete(path)).await?;
+        if answer.status == StatusCode::NOT_FOUND {
+            return Ok(());
+        }
+        // Another call of this node may be removing it.
+        let kind = answer.message().contains("in progress").then_some(EngineErrorKind::Unanswered);
+        answer.success().map(drop).map_err(|error| EngineError { kind: kind.unwrap_or(error.kind), ..error })
+    }
+}
+
+impl Engine for SystemEngine {
+    fn info(&self) -> EngineFuture<EngineInfo> {
+        self.with(|it| async move { it.ask_info().await })
+    }
+
+    fn describe(&self, query: OriginalQuery) -> EngineFuture<Option<Description>> {
+        self.with(|it| async move { describe(&it.client, &it.tool, query).await })
+    }
+
+    fn find_image(&self, reference: String) -> EngineFuture<Option<String>> {
+        self.with(|it| async move { it.images.find(&reference).await })
+    }
+
+    fn pin(&self, reference: String, id: Option<String>) -> EngineFuture<PinnedImage> {
+        self.with(|it| async move { it.images.pin(&reference, id.as_deref()).await })
+    }
+
+    fn serve_images(&self, stream: Box<dyn PeerStream>, allowed: Vec<PinnedImage>) -> WakeFuture {
+        let images = self.0.images.clone();
+        Box::pin(async move { images.serve(stream, &allowed).await })
+    }
+
+    fn keep_images(&self, images: Vec<PinnedImage>) -> EngineFuture<()> {
+        let needed: BTreeSet<PinnedImage> = images.into_iter().collect();
+        self.with(|it| async move { it.images.clean_up(&needed).await })
+    }
+
+    fn prepare(&self, plan: Arc<ContainerPlan>, peers: Option<Arc<dyn ImagePeers>>) -> EngineFuture<()> {
+        self.with(|it| async move { it.prepare(&plan, peers.as_deref()).await })
+    }
+
+    fn create(&self, plan: Arc<ContainerPlan>, epoch: Epoch, gate: Gate) -> EngineFuture<()> {
+        self.with(|it| async move {
+            let ingredients = it.ingredients(&plan, None).await?;
+            create(&it.client, &it.tool, &it.setup(&plan, epoch, Some(&gate), &ingredients)).await
+        })
+    }
+
+    fn start(&self, plan: Arc<ContainerPlan>, epoch: Epoch, gate: Gate) -> EngineFuture<()> {
+        self.with(|it| async move { it.start(&plan, epoch, &gate).await })
+    }
+
+    fn inspect(&self, selection: Selection) -> EngineFuture<Vec<Container>> {
+        self.with(|it| async move { inspect::containers(&it.client, &it.names, selection).await })
+    }
+
+    fn changed(&self) -> WakeFuture {
+        self.0.events.changed()
+    }
+
+    fn replicas(&self) -> EngineFuture<Vec<ReplicaId>> {
+        self.with(|it| async move {
+            let mut owned = inspect::owned(&it.client, &it.names, CONTAINERS).await?;
+            owned.extend(inspect::owned(&it.client, &it.names, NETWORKS).await?);
+            let replicas: BTreeSet<ReplicaId> = owned.into_iter().map(|(replica, _)| replica).collect();
+            Ok(replicas.into_iter().collect())
+        })
+    }
+
+    fn remove(&self, replica: ReplicaId) -> EngineFuture<()> {
+        self.with(|it| async move {
+            if replica.epoch != TRIAL {
+                return it.remove(&replica).await;
+            }
+            // A trial that is under way removes its own containers.
+            let Ok(_alone) = it.trial.try_lock() else { return Ok(()) };
+            it.remove(&replica).await
+        })
+    }
+
+    fn set_restart_policy(&self, container: String, policy: String) -> EngineFuture<()> {
+        let (name, retries) = policy.split_once(':').unwrap_or((&policy, "0"));
+        let retries: u32 = retries.parse().unwrap_or_default();
+        let body = json!({ "RestartPolicy": { "Name": name, "MaximumRetryCount": retries } });
+        self.with(|it| async move {
+            match it.act(&container, "update", &body).await {
+                // Podman 4 has no such call, and says so as it would of a missing container.
+                Err(error) if error.kind == EngineErrorKind::Missing => {
+                    it.client.get(&format!("/containers/{}/json", escaped(&container))).await?;
+                    Err(EngineError::refused(
+                        "this engine cannot change a container's restart policy. Create the container again with \
+                         --restart no",
+                    ))
+                }
+                updated => updated,
+            }
+        })
+    }
+
+    fn start_original(&self, container: String) -> EngineFuture<()> {
+        self.with(|it| async move { it.act(&container, "start", &Value::Null).await })
+    }
+
+    fn stop(&self, container: String) -> EngineFuture<()> {
+        let action = format!("stop?t={STOP_SECONDS}");
+        self.with(|it| async move { it.act(&container, &action, &Value::Null).await })
+    }
+
+    fn exec(&self, container: String, command: Vec<String>, timeout: Duration) -> EngineFuture<ExecOutput> {
+        self.with(|it| async move {
+            // In a task of its own, so that the command is killed at its timeout also if the caller has left.
+            let running = tokio::spawn(async move { exec::run(&it.client, &container, command, timeout).await });
+            running.await.unwrap_or_else(|lost| Err(EngineError::unavailable(format!("the command was lost: {lost}"))))
+        })
+    }
+
+    fn record_output(&self, workload: Name, container: Container) -> WakeFuture {
+        let outputs = self.0.outputs.clone();
+        Box::pin(async move { outputs.record(&workload, &container).await })
+    }
+
+    fn output(&self, workload: &Name, after: Option<u64>) -> OutputFuture {
+        output_log::read_soon(self.0.outputs.file(workload), after)
+    }
+
+    fn network(&self, replica: &ReplicaId) -> Arc<dyn ReplicaNetwork> {
+        Arc::new(ContainerNetwork::new(replica.workload.clone()))
+    }
+}

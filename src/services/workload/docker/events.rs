@@ -1,0 +1,73 @@
+//! The engine's events. They only wake those who wait: the truth is what an inspection says afterwards.
+
+use std::{
+    convert::Infallible,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use postroad_actors::ports::engine::{EngineError, EngineErrorKind, WakeFuture};
+use tokio::{sync::watch, time::sleep};
+
+use super::client::{Client, Request, filters};
+
+/// How soon the node subscribes again after the stream has broken. An engine's restart takes a few seconds.
+const SUBSCRIBE_AGAIN: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Debug)]
+pub(super) struct Events {
+    client: Client,
+    /// Set by the first who waits, so that an engine without replicas gets no subscription.
+    wakes: Arc<OnceLock<watch::Receiver<()>>>,
+}
+
+impl Events {
+    pub(super) fn new(client: Client) -> Self {
+        Self { client, wakes: Arc::default() }
+    }
+
+    pub(super) fn changed(&self) -> WakeFuture {
+        let subscribe = || {
+            let (wake, wakes) = watch::channel(());
+            let client = self.client.clone();
+            tokio::spawn(async move {
+                tokio::select! {
+                    biased;
+                    () = wake.closed() => {}
+                    never = follow(&client, &wake) => match never {},
+                }
+            });
+            wakes
+        };
+        let mut wakes = self.wakes.get_or_init(subscribe).clone();
+        wakes.mark_unchanged();
+        Box::pin(async move {
+            if wakes.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        })
+    }
+}
+
+async fn follow(client: &Client, wake: &watch::Sender<()>) -> Infallible {
+    loop {
+        let Err(error) = listen(client, wake).await;
+        tracing::debug!(%error, "no events come from the container engine");
+        sleep(SUBSCRIBE_AGAIN).await;
+    }
+}
+
+async fn listen(client: &Client, wake: &watch::Sender<()>) -> Result<Infallible, EngineError> {
+    // Without the filter, each health check of any container would make three events.
+    let wanted = filters(&[("type", "container"), ("event", "start"), ("event", "die"), ("event", "health_status")]);
+    let mut events = client.stream(Request::get(format!("/events?{wanted}"))).await?.patient();
+    // For whatever has happened without a subscription.
+    wake.send_replace(());
+    loop {
+        let next = events.chunk().await;
+        wake.send_replace(());
+        if next?.is_none() {
+            return Err(EngineError::new(EngineErrorKind::Unanswered, "the engine has ended the stream"));
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! Finds containers, and reads their states from what any version of the engine says.
+
+use std::time::Duration;
+
+use postroad_actors::ports::engine::{
+    Container, ContainerHealth, ContainerState, EngineError, EngineErrorKind, ReplicaId, Selection,
+};
+use serde_json::Value;
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+
+use super::{
+    client::{Client, escaped, filters},
+    names::{COMPOSE_PROJECT, COMPOSE_RUN, COMPOSE_SERVICE, Names, ONE_OFF, OWNER},
+};
+
+/// The interval and the timeout of a health check that names none.
+const HEALTH_DEFAULT: Duration = Duration::from_secs(30);
+
+/// How late a health check may be on a busy host, beyond one that was missed altogether.
+const HEALTH_LATE_MAX: Duration = Duration::from_secs(10);
+
+pub(super) async fn containers(
+    client: &Client,
+    names: &Names,
+    selection: Selection,
+) -> Result<Vec<Container>, EngineError> {
+    let ids = match selection {
+        Selection::Ids(ids) => ids,
+        Selection::Replica(replica) => of_replica(client, names, CONTAINERS, &replica).await?,
+        Selection::Named(name) => {
+            let is_named = |names: &Value| items(names).iter().any(|other| text(other).trim_start_matches('/') == name);
+            running(client, |listed| is_named(&listed["Names"])).await?
+        }
+        Selection::Project(project) => {
+            let is_part = |labels: &Value| labels[COMPOSE_PROJECT] == project.as_str() && labels[COMPOSE_RUN] != "True";
+            running(client, |listed| is_part(&listed["Labels"])).await?
+        }
+    };
+    let mut found = Vec::with_capacity(ids.len());
+    for id in ids {
+        match client.get(&format!("/containers/{}/json", escaped(&id))).await {
+            // The engine also takes a name for an id, and anybody can choose a name.
+            Ok(inspected) if inspected["Id"] == id.as_str() => found.push(read(&inspected, OffsetDateTime::now_utc())),
+            Err(error) if error.kind != EngineErrorKind::Missing => return Err(error),
+            Ok(_) | Err(_) => {}
+        }
+    }
+    found.sort_by(|one, other| one.name.cmp(&other.name));
+    Ok(found)
+}
+
+/// The beginnings of the two lists that hold what a node creates for replicas.
+pub(super) const CONTAINERS: &str = "/containers/json?all=1&";
+pub(super) const NETWORKS: &str = "/networks?";
+
+/// The ids in a list that this node has created, each with its replica.
+pub(super) async fn owned(client: &Client, names: &Names, list: &str) -> Result<Vec<(ReplicaId, String)>, EngineError> {
+    let filter = filters(&[("label", &format!("{OWNER}={}", names.owner()))]);
+    let listed = client.get(&format!("{list}{filter}")).await?;
+    let own = |item: &Value| Some((names.replica_of(&item["Labels"])?, item["Id"].as_str()?.to_owned()));
+    Ok(items(&listed).iter().filter_map(own).collect())
+}
+
+pub(super) async fn of_replica(
+    client: &Client,
+    names: &Names,
+    list: &str,
+    replica: &ReplicaId,
+) -> Result<Vec<String>, EngineError> {
+    let all = owned(client, names, list).await?;
+    Ok(all.into_iter().filter(|(of, _)| of == replica).map(|(_, id)| id).collect())
+}
+
+/// The ids of those running containers that no node has created.
+async fn running(client: &Client, is_wanted: impl Fn(&Value) -> bool) -> Result<Vec<String>, EngineError> {
+    let listed = client.get("/containers/json").await?;
+    let foreign = items(&listed).iter().filter(|item| item["Labels"][OWNER].is_null() && is_wanted(item));
+    Ok(foreign.map(|item| text(&item["Id"]).to_owned()).collect())
+}
+
+pub(super) fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
+}
+
+pub(super) fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// As `docker update --restart` names it.
+pub(super) fn restart_policy(inspected: &Value) -> String {
+    let policy = &inspected["HostConfig"]["RestartPolicy"];
+    match (text(&policy["Name"]), policy["MaximumRetryCount"].as_u64()) {
+        ("", _) => "no".to_owned(),
+        ("on-failure", Some(retries @ 1..)) => format!("on-failure:{retries}"),
+        (name, _) => name.to_owned(),
+    }
+}
+
+fn read(inspected: &Value, now: OffsetDateTime) -> Container {
+    let config = &inspected["Config"];
+    Container {
+        id: text(&inspected["Id"]).to_owned(),
+        name: text(&inspected["Name"]).trim_start_matches('/').to_owned(),
+        service: text(&config["Labels"][COMPOSE_SERVICE]).to_owned(),
+        state: state(&inspected["State"]),
+        is_one_off: config["Labels"][ONE_OFF] == "true",
+        restart_policy: restart_policy(inspected),
+        stop_signal: Some(text(&config["StopSignal"]).to_owned()).filter(|signal| !signal.is_empty()),
+        health: health(inspected, now),
+        hosts_path: text(&inspected["HostsPath"]).to_owned(),
+    }
+}
+
+fn state(state: &Value) -> ContainerState {
+    let pid = state["Pid"].as_u64().and_then(|pid| u32::try_from(pid).ok());
+    match (text(&state["Status"]), pid) {
+        ("created", _) => ContainerState::Created,
+        ("running", Some(pid @ 1..)) => ContainerState::Running { pid },
+        ("exited", _) => ContainerState::Exited {
+            status: state["ExitCode"].as_i64().and_then(|code| i32::try_from(code).ok()).unwrap_or(-1),
+            is_out_of_memory: state["OOMKilled"] == true,
+        },
+        (other, _) => ContainerState::Other(other.to_owned()),
+    }
+}
+
+fn health(inspected: &Value, now: OffsetDateTime) -> Option<ContainerHealth> {
+    let (state, check) = (&inspected["State"], &inspected["Config"]["Healthcheck"]);
+    let is_healthy = match text(&state["Health"]["Status"]) {
+        "" | "none" => return None,
+        "starting" => None,
+        status => Some(status == "healthy"),
+    };
+    let last = items(&state["Health"]["Log"]).last().unwrap_or(&Value::Null);
+    let time = |value: &Value| OffsetDateTime::parse(text(value), &Rfc3339).ok();
+    let since = time(&last["End"]).max(time(&state["StartedAt"])).unwrap_or(now);
+    let span = |key: &str| check[key].as_u64().filter(|nanos| *nanos > 0).map_or(HEALTH_DEFAULT, Duration::from_nanos);
+    Some(ContainerHealth {
+        is_healthy,
+        output: text(&last["Output"]).trim().to_owned(),
+        age: (now - since).try_into().unwrap_or_default(),
+        age_max: (span("Interval") + span("Timeout")) * 2 + HEALTH_LATE_MAX,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn at(time: &str) -> OffsetDateTime {
+        OffsetDateTime::parse(time, &Rfc3339).unwrap()
+    }
+
+    #[test]
+    fn a_state_that_docker_does_not_have_is_neither_an_error_nor_an_exit() {
+        let of = |status: &str, pid: u32| state(&json!({ "Status": status, "Pid": pid, "ExitCode": 3 }));
+        assert_eq!(of("stopped", 0), ContainerState::Other("stopped".to_owned()));
+        assert_eq!(of("running", 0), ContainerState::Other("running".to_owned()));
+        assert_eq!(of("running", 7), ContainerState::Running { pid: 7 });
+        assert_eq!(of("exited", 0), ContainerState::Exited { status: 3, is_out_of_memory: false });
+    }
+
+    #[test]
+    fn a_health_verdict_has_the_age_of_its_last_check() {
+        let inspected = json!({
+            "Config": { "Healthcheck": { "Interval": 1_000_000_000_u64, "Timeout": 2_000_000_000_u64 } },
+            "State": {
+                "StartedAt": "2026-03-01T10:00:00.5Z",
+                "Health": { "Status": "healthy", "Log": [{ "End": "2026-03-01T11:00:10+01:00", "Output": "ok\n" }] },
+            },
+        });
+        let expected = ContainerHealth {
+            is_healthy: Some(true),
+            output: "ok".to_owned(),
+            age: Duration::from_secs(50),
+            age_max: Duration::from_secs(16),
+        };
+        assert_eq!(health(&inspected, at("2026-03-01T10:01:00Z")), Some(expected));
+        assert_eq!(health(&inspected, at("2026-03-01T09:00:00Z")).unwrap().age, Duration::ZERO);
+        let podman = json!({ "State": { "Health": { "Status": "", "Log": null } } });
+        assert_eq!(health(&podman, at("2026-03-01T10:01:00Z")), None);
+    }
+
+    #[test]
+    fn a_restart_policy_is_named_as_the_docker_command_names_it() {
+        let of = |policy: Value| {
+            read(&json!({ "HostConfig": { "RestartPolicy": policy } }), OffsetDateTime::UNIX_EPOCH).restart_policy
+        };
+        assert_eq!(of(json!({ "Name": "" })), "no");
+        assert_eq!(of(json!({ "Name": "always", "MaximumRetryCount": 0 })), "always");
+        assert_eq!(of(json!({ "Name": "on-failure", "MaximumRetryCount": 5 })), "on-failure:5");
+    }
+}

@@ -1,0 +1,171 @@
+//! Copies what containers write from the engine to their workload's output file, which outlasts them.
+
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use bollard::query_parameters::LogsOptions;
+use futures_util::StreamExt as _;
+use postroad_actors::ports::engine::{Container, EngineError, EngineErrorKind};
+use postroad_cluster::id::Name;
+use postroad_runtime::locks::lock;
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+use tokio::{task::spawn_blocking, time::sleep};
+
+use super::client::{Client, escaped};
+use crate::workload::{
+    output_log::{Log, append},
+    replicas::output_file,
+};
+
+/// The most lines that are fetched of what a container wrote while nobody listened. An original may have months of them.
+const BACKLOG_LINES_MAX: &str = "10000";
+
+/// The most messages that are written at once. Each has at most 16 KiB.
+const BATCH_MESSAGES_MAX: usize = 64;
+
+/// How soon the stream is opened again while the container may still run.
+const OPEN_AGAIN: Duration = Duration::from_secs(1);
+
+type Sink = Log<Box<dyn FnMut(&[u8]) -> io::Result<usize> + Send>>;
+
+#[derive(Clone)]
+pub(super) struct Outputs {
+    client: Client,
+    data: PathBuf,
+    /// The directory with the time of each container's last line that was copied.
+    positions: PathBuf,
+    /// The containers of a workload write to one file, and only one of them may replace a full one.
+    sinks: Arc<Mutex<BTreeMap<Name, Arc<Mutex<Sink>>>>>,
+}
+
+impl Outputs {
+    pub(super) fn new(client: Client, data: &Path, positions: PathBuf) -> Self {
+        Self { client, data: data.to_owned(), positions, sinks: Arc::default() }
+    }
+
+    pub(super) fn file(&self, workload: &Name) -> PathBuf {
+        output_file(&self.data, workload)
+    }
+
+    /// Completes when the container has stopped and everything is copied.
+    pub(super) async fn record(&self, workload: &Name, container: &Container) {
+        let path = self.file(workload);
+        let new = || {
+            let append = move |text: &[u8]| append(text, &path, &mut None);
+            Arc::new(Mutex::new(Sink::new(Box::new(append))))
+        };
+        let sink = Arc::clone(lock(&self.sinks).entry(workload.clone()).or_insert_with(new));
+        let mut copied = fs::read_to_string(self.position(&container.id)).ok().and_then(|time| parse(time.as_bytes()));
+        loop {
+            match self.copy(container, &sink, &mut copied).await {
+                Ok(false) => return,
+                Err(error) if error.kind == EngineErrorKind::Missing => return,
+                Err(error) if !error.is_transient() => {
+                    let line = format!("postroad: the output of {} cannot be read: {error}\n", container.name);
+                    let _ = spawn_blocking(move || lock(&sink).write(line.as_bytes())).await;
+                    return;
+                }
+                Ok(true) | Err(_) => sleep(OPEN_AGAIN).await,
+            }
+        }
+    }
+
+    /// Forgets a container that was removed.
+    pub(super) fn forget(&self, container: &str) {
+        // It has no file if it wrote nothing.
+        let _ = fs::remove_file(self.position(container));
+    }
+
+    fn position(&self, container: &str) -> PathBuf {
+        self.positions.join(escaped(container))
+    }
+
+    /// Copies until the engine ends the stream, and returns whether the container still runs then.
+    async fn copy(
+        &self,
+        container: &Container,
+        sink: &Arc<Mutex<Sink>>,
+        copied: &mut Option<OffsetDateTime>,
+    ) -> Result<bool, EngineError> {
+        let (after, id) = (*copied, escaped(&container.id));
+        let options = LogsOptions {
+            follow: true,
+            stdout: true,
+            stderr: true,
+            timestamps: true,
+            since: after.and_then(|time| time.unix_timestamp().try_into().ok()).unwrap_or_default(),
+            tail: BACKLOG_LINES_MAX.to_owned(),
+            ..LogsOptions::default()
+        };
+        let docker = self.client.bollard().await?;
+        let mut batches = std::pin::pin!(docker.logs(&id, Some(options)).ready_chunks(BATCH_MESSAGES_MAX));
+        while let Some(batch) = batches.next().await {
+            let (mut text, mut failure) = (Vec::new(), None);
+            for message in batch {
+                match message {
+                    Ok(message) => {
+                        *copied = add_line(&mut text, &container.service, message.as_ref(), after).max(*copied)
+                    }
+                    Err(error) => failure = Some(self.client.explain(error)),
+                }
+            }
+            let (sink, position, time) = (Arc::clone(sink), self.position(&container.id), *copied);
+            let write = move || {
+                lock(&sink).write(&text);
+                if let Some(time) = time.and_then(|time| time.format(&Rfc3339).ok()) {
+                    // Without it, a node that restarts copies some lines twice.
+                    let _ = fs::write(position, time);
+                }
+            };
+            let _ = spawn_blocking(write).await;
+            failure.map_or(Ok(()), Err)?;
+        }
+        Ok(self.client.get(&format!("/containers/{id}/json")).await?["State"]["Running"] == true)
+    }
+}
+
+fn parse(time: &[u8]) -> Option<OffsetDateTime> {
+    OffsetDateTime::parse(str::from_utf8(time).ok()?, &Rfc3339).ok()
+}
+
+/// Adds a message without its time, unless that is no later than `after`, and returns the time.
+fn add_line(
+    text: &mut Vec<u8>,
+    service: &str,
+    message: &[u8],
+    after: Option<OffsetDateTime>,
+) -> Option<OffsetDateTime> {
+    let space = message.iter().position(|byte| *byte == b' ');
+    let timed = space.and_then(|at| Some((parse(&message[..at])?, &message[at + 1..])));
+    let (time, line) = timed.map_or((None, message), |(time, line)| (Some(time), line));
+    if time.is_none() || time > after {
+        if !service.is_empty() {
+            text.extend_from_slice(service.as_bytes());
+            text.extend_from_slice(b" | ");
+        }
+        // A line that is left open would run into the next one of another container.
+        text.extend_from_slice(line.strip_suffix(b"\n").unwrap_or(line));
+        text.push(b'\n');
+    }
+    time
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_lose_their_time_and_are_not_copied_twice() {
+        let (mut text, after) = (Vec::new(), parse(b"2026-03-01T10:00:00.5Z"));
+        assert_eq!(add_line(&mut text, "", b"2026-03-01T10:00:00.500000000Z old\n", after), after);
+        assert!(add_line(&mut text, "", b"2026-03-01T11:00:00.6+01:00 new line\n", after) > after);
+        add_line(&mut text, "db", b"2026-03-01T10:00:01Z open", after);
+        assert_eq!(add_line(&mut text, "db", b"no time\n", after), None);
+        assert_eq!(String::from_utf8(text).unwrap(), "new line\ndb | open\ndb | no time\n");
+    }
+}
