@@ -5,11 +5,13 @@
 //! - `session`: the session with one relay
 //! - `peer`: the circuits to one other node; [`circuits`]: those that are established, and which serves a new flow
 //! - `link`: the listener of one link; [`flow`]: open connections; [`flow_stats`]: their statistics
+//! - `carrier`: what it offers to the capability that routes links
 //! - `service`: the relay service of this node; `notices`: what it tells nodes; `grants` and [`admissions`]: who may open what
 //! - `revocations`: the revoked routes that this node knows and forwards; `revoke`: how they end here
 //! - [`status`] and `problems`: its part of `status`
 
 pub mod admissions;
+mod carrier;
 pub mod circuits;
 mod component;
 pub mod context;

@@ -4,23 +4,38 @@
 //! all that the two capabilities know of each other. They are called when a connection opens, and no actor takes part.
 
 use std::{
+    collections::BTreeMap,
     future::Future,
     pin::Pin,
     sync::{Arc, Weak},
     time::Duration,
 };
 
-use postroad_cluster::id::{LinkId, Name, NodeId};
+use postroad_cluster::{
+    id::{LinkId, Name, NodeId},
+    relays::view::LinkView,
+};
 use postroad_transport::{
     flow::{FlowCounters, FlowEnd},
-    network::TcpStream,
+    network::{Pending, TcpStream},
+    splice::SpliceEnd,
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::futures::OwnedNotified,
 };
 
+use crate::ports::links::PeerStream;
+
 pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// How a flow has ended whose two connections are both on this host.
+pub(crate) const fn local_end(end: SpliceEnd) -> FlowEnd {
+    match end {
+        SpliceEnd::Reset(_, kind) => FlowEnd::TcpReset(kind),
+        _ => FlowEnd::Finished,
+    }
+}
 
 /// A node's routed link with itself.
 #[derive(Clone, Debug)]
@@ -32,6 +47,17 @@ pub(crate) struct OwnLink {
     pub(crate) has_port: bool,
     /// Where the target accepts connections when it runs on this node.
     pub(crate) target_address: Option<String>,
+}
+
+impl OwnLink {
+    pub(crate) fn of(id: LinkId, view: &LinkView) -> Self {
+        Self {
+            id,
+            name: view.name.clone(),
+            has_port: view.listen.is_some(),
+            target_address: view.target_address.clone(),
+        }
+    }
 }
 
 /// How a link without a port of its own gets its connections.
@@ -56,11 +82,23 @@ pub(crate) trait LinkCarrier: Send + Sync {
     /// Lists a flow that this process opens itself. Returns nothing if the link is gone or too many flows are open.
     fn begin_flow(self: Arc<Self>, own: LinkId, counters: &Arc<FlowCounters>) -> Option<Box<dyn RoutedFlow>>;
 
+    /// Carries a connection that a container has made to the link or workload of that name, or resets it.
+    fn accept(self: Arc<Self>, name: &Name, tcp: TcpStream) -> BoxFuture<'static, ()>;
+
+    /// The links over which this node may ask for the images of a workload, by the node at their end.
+    fn image_links(&self, name: &Name) -> BTreeMap<NodeId, LinkId>;
+
+    /// Opens a stream to the node at the end of such a link. The caller bounds the wait.
+    fn open_images(self: Arc<Self>, link: LinkId) -> BoxFuture<'static, Option<Box<dyn PeerStream>>>;
+
     /// Ends the flows that were accepted on `own` and lead to a node that is `meant`.
     fn end_flows(&self, own: LinkId, meant: &dyn Fn(NodeId) -> bool);
 
     /// Whether any relay carries a circuit to the node.
     fn reaches(&self, peer: NodeId) -> bool;
+
+    /// Completes once that may have changed for some node after this call, or a new snapshot has come.
+    fn changed(&self) -> BoxFuture<'_, ()>;
 
     /// How long a new connection may wait for its target.
     fn wait_limit(&self) -> Duration;
@@ -87,8 +125,12 @@ pub(crate) trait LinkStream: AsyncRead + AsyncWrite + Send + Unpin {
 
 /// What relays ask of the capability that routes.
 pub(crate) trait LinkRouter: Send + Sync {
-    /// Whether the target of that name on this node may get a connection now.
-    fn may_serve(&self, name: &Name) -> bool;
+    /// Connects to the target of that name on this node, unless that may get no connection now. `address` is the
+    /// link's. The caller bounds the wait.
+    fn connect_here(&self, name: &Name, address: &str) -> Option<Pending<TcpStream>>;
+
+    /// Answers a host that asks for the images of a workload. The link has proved that the peer is one of its hosts.
+    fn serve_images<'a>(&'a self, name: &'a Name, peer: NodeId, stream: Box<dyn PeerStream>) -> BoxFuture<'a, ()>;
 
     /// Carries an accepted connection to a target. The error says why none was reached.
     fn carry<'a>(

@@ -112,6 +112,9 @@ pub trait ClusterInfo {
     /// `LISTEN_TAKEN`.
     fn check_listener(&self, node: NodeId, address: SocketAddr) -> Result<(), Refusal>;
 
+    /// The port of the target of a link that people have added; nothing if no link has that name.
+    fn link_port(&self, link: &Name) -> Option<u16>;
+
     /// Whether the node is a relay that is being drained.
     fn is_draining(&self, relay: NodeId) -> bool;
 

@@ -98,7 +98,20 @@ impl LinkId {
         Self(1 << 63 | (added.0 & 0xffff_ffff) << 31 | node.0 & 0x7fff_ffff)
     }
 
-    /// Whether it leads to the replica of a workload.
+    /// The link from the hosts of a workload to a node that may give them its images. It takes the highest bit of the
+    /// node's number, which nodes never reach.
+    #[must_use]
+    pub const fn to_images(added: Version, node: NodeId) -> Self {
+        Self(Self::to_replica(added, node).0 | 1 << 30)
+    }
+
+    /// Whether it is such a link.
+    #[must_use]
+    pub const fn carries_images(self) -> bool {
+        self.leads_to_replica() && self.0 & 1 << 30 != 0
+    }
+
+    /// Whether it belongs to a workload: it leads to a replica, or to the workload's images.
     #[must_use]
     pub const fn leads_to_replica(self) -> bool {
         self.0 >> 63 == 1

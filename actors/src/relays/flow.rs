@@ -3,6 +3,7 @@
 //! - [`consumer`]: from an application's connection into a circuit
 //! - [`target`]: from a circuit to the target
 //! - `routed`: streams for another capability, which chooses the target of each connection
+//! - `images`: streams on which two nodes themselves exchange images
 //! - `admission`: tunnels that relays admit ahead of need
 //! - `opening`: which circuit takes a flow, and how it is connected at most once
 //! - `closing`: how both ends of a circuit agree that it is empty
@@ -14,6 +15,7 @@
 mod admission;
 pub(crate) mod closing;
 pub mod consumer;
+pub(super) mod images;
 mod lane_table;
 mod lanes;
 pub mod link_test;
@@ -116,7 +118,7 @@ pub struct Flows {
     ended: AtomicU64,
     /// What ended flows have carried, for each link of this node. It is locked after `open`.
     pub(super) carried: Mutex<BTreeMap<LinkId, LinkTraffic>>,
-    router: OnceLock<Weak<dyn LinkRouter>>,
+    pub(super) router: OnceLock<Weak<dyn LinkRouter>>,
     /// The lanes of large flows.
     pub(crate) lanes: NodeLanes,
     /// How their connections to targets went.
@@ -236,6 +238,15 @@ impl Flows {
         Some(FlowGuard { context: Arc::clone(context), number, revoked })
     }
 
+    /// The same for a flow that this process opens itself; nothing if the link is gone.
+    pub(super) fn list_own(
+        context: &Arc<RelaysContext>,
+        link: LinkId,
+        counters: &Arc<FlowCounters>,
+    ) -> Option<FlowGuard> {
+        Self::list(context, FlowView::of_consumer(link, context.node.snapshot()?.content.links.get(&link)?, counters))
+    }
+
     /// The capability that chooses the targets of routed links; nothing while the node stops.
     pub(crate) fn router(&self) -> Option<Arc<dyn LinkRouter>> {
         self.router.get()?.upgrade()
@@ -251,7 +262,7 @@ impl Flows {
         self.revoke_where(|flow| flow.link == link && !flow.consumer && consumers.contains(&flow.peer))
     }
 
-    fn revoke_where(&self, is_revoked: impl Fn(&FlowView) -> bool) -> usize {
+    pub(super) fn revoke_where(&self, is_revoked: impl Fn(&FlowView) -> bool) -> usize {
         let open = lock(&self.open);
         open.values().filter(|flow| is_revoked(&flow.view)).inspect(|flow| flow.revoked.notify_one()).count()
     }

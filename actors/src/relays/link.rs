@@ -87,7 +87,7 @@ async fn accept(context: Arc<RelaysContext>, link: LinkId, listener: Arc<dyn Tcp
             accepted = listener.accept() => accepted,
         };
         match accepted {
-            Ok(tcp) => consumer::take(&context, link, tcp).await,
+            Ok(tcp) => consumer::take(&context, link, tcp, consumer::Origin::Listener).await,
             Err(error) => {
                 // Without free descriptors, accept fails again at once: the pause avoids a busy loop.
                 tracing::warn!(%link, %error, "cannot accept a connection");
@@ -127,7 +127,8 @@ impl EffectHandler<Link> for LinkHandler {
 
     fn on_start(&mut self, me: &Me) -> Option<Event> {
         let is_own = self.context.link(self.link).is_some_and(|view| view.target == self.context.node.me);
-        if let Some(router) = self.context.flows.router().filter(|_| is_own && self.link.leads_to_replica()) {
+        let is_routed = self.link.leads_to_replica() && !self.link.carries_images();
+        if let Some(router) = self.context.flows.router().filter(|_| is_own && is_routed) {
             me.spawn_on(&self.context.node.io_runtime, router.follow(self.link));
         }
         Some(Event::Started)

@@ -7,16 +7,19 @@
 //! - `connect`: how a connection reaches a replica; [`stream`]: the same for requests that this process passes on itself
 //! - `follow`: how a node learns that a replica has moved or is lost
 //! - `places`: where each only replica runs; `loads`: how many connections each of several has
+//! - `peers`: the links and image sources of containers; `images`: the streams on which this node gives images
 //! - [`requests`]: whether this process accepts HTTP requests, and how they were answered
 
 mod connect;
 mod follow;
+mod images;
 mod loads;
+pub(super) mod peers;
 mod places;
 pub mod requests;
 pub mod stream;
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fmt, net::SocketAddr, sync::Arc, time::Duration};
 
 use postroad_cluster::{
     id::{LinkId, Name, NodeId},
@@ -25,14 +28,15 @@ use postroad_cluster::{
 use postroad_core::time::MonotonicTime;
 use postroad_transport::{
     flow::{FlowCounters, FlowEnd},
-    network::TcpStream,
+    network::{Pending, TcpStream},
 };
 
-use self::{loads::ReplicaLoads, places::ReplicaPlaces, requests::HttpRequests};
+use self::{images::ImageStreams, loads::ReplicaLoads, peers::Peers, places::ReplicaPlaces, requests::HttpRequests};
 use super::replicas::Replicas;
 use crate::{
     addresses,
     context::NodeContext,
+    ports::links::PeerStream,
     relay_call::RelayCaller,
     routed_link::{BoxFuture, LinkCarrier, LinkRouter, OwnLink, RoutedFlow, SharedListener},
 };
@@ -47,6 +51,8 @@ pub struct Routing {
     links: Arc<dyn LinkCarrier>,
     /// The replicas on this node.
     local: Arc<Replicas>,
+    peers: Peers,
+    image_streams: ImageStreams,
     started: MonotonicTime,
     places: ReplicaPlaces,
     loads: Arc<ReplicaLoads>,
@@ -66,9 +72,11 @@ impl Routing {
         voters: Arc<dyn RelayCaller>,
         links: Arc<dyn LinkCarrier>,
         local: Arc<Replicas>,
+        peers: Peers,
     ) -> Arc<Self> {
-        let (places, loads, requests) = Default::default();
-        let routing = Arc::new(Self { started: node.now(), node, voters, links, local, places, loads, requests });
+        let (started, (image_streams, places, loads, requests)) = (node.now(), Default::default());
+        let routing =
+            Arc::new(Self { node, voters, links, local, peers, image_streams, started, places, loads, requests });
         let router: Arc<dyn LinkRouter> = routing.clone();
         routing.links.set_router(Arc::downgrade(&router));
         routing
@@ -90,15 +98,32 @@ impl Routing {
         closed
     }
 
+    /// The workloads whose containers on this node cannot reach one of their links, each with the reason.
+    pub(super) fn unlinked(&self) -> BTreeMap<Name, String> {
+        self.peers.failures()
+    }
+
     /// Whether the ports for HTTP are open, or why they are not; nothing while they may still open.
     fn http_opened(&self) -> Option<Result<(), String>> {
         let is_due = self.node.now().duration_since(self.started) >= HTTP_WAIT;
         Some(self.requests.accepts()).filter(|accepts| accepts.is_ok() || is_due)
     }
 
-    /// Whether this node accepts connections or requests for the workload.
+    /// Whether this node accepts connections or requests for the workload at an address of its host.
     fn is_consumer(&self, own: &OwnLink) -> bool {
         own.has_port || self.node.snapshot().is_some_and(|known| known.content.workloads.routes.contains_key(&own.name))
+    }
+
+    /// Whether the replica on this node may get a connection now. A host that has slept for too long finds out here,
+    /// before an outdated replica gets a connection (AV-52).
+    fn may_serve(&self, name: &Name) -> bool {
+        let (registry, now) = (&self.node.registry, self.node.now());
+        let claimant = addresses::claimant(registry, name).and_then(|claimant| claimant.published());
+        let placement = addresses::placement(registry, name).and_then(|placement| placement.published());
+        let is_placed = claimant.is_some_and(|(claimant, _)| claimant.may_serve(now))
+            || placement.is_some_and(|(placement, _)| placement.serves());
+        // Published states lag, and an unhealthy replica must lose its work at once.
+        is_placed && self.local.serves(name)
     }
 
     /// The replicas of a workload by this node's snapshot; nothing where a lease says who runs the only one.
@@ -108,15 +133,17 @@ impl Routing {
 }
 
 impl LinkRouter for Routing {
-    /// A host that has slept for too long finds out here, before an outdated replica gets a connection (AV-52).
-    fn may_serve(&self, name: &Name) -> bool {
-        let (registry, now) = (&self.node.registry, self.node.now());
-        let claimant = addresses::claimant(registry, name).and_then(|claimant| claimant.published());
-        let placement = addresses::placement(registry, name).and_then(|placement| placement.published());
-        let is_placed = claimant.is_some_and(|(claimant, _)| claimant.may_serve(now))
-            || placement.is_some_and(|(placement, _)| placement.serves());
-        // Published states lag, and an unhealthy replica must lose its work at once.
-        is_placed && self.local.serves(name)
+    fn connect_here(&self, name: &Name, address: &str) -> Option<Pending<TcpStream>> {
+        let port = address.parse::<SocketAddr>().ok()?.port();
+        self.may_serve(name).then(|| self.local.connect(name, port))
+    }
+
+    fn serve_images<'a>(&'a self, name: &'a Name, peer: NodeId, stream: Box<dyn PeerStream>) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            if let Some(_admitted) = self.image_streams.admit(peer) {
+                self.local.serve_images(name, stream).await;
+            }
+        })
     }
 
     fn carry<'a>(

@@ -111,8 +111,8 @@ impl Link {
         if before.generation != self.view.generation {
             effects.push(Effect::EndFlowsBefore { generation: self.view.generation });
         }
-        // The target does not rely on a removed consumer to stop by itself. A workload's links follow its own rules.
-        if self.view.target_address.is_some() && !self.link.leads_to_replica() {
+        // The target does not rely on a removed consumer to stop by itself.
+        if self.view.target_address.is_some() {
             let consumers = &before.consumers - &self.view.consumers;
             if !consumers.is_empty() {
                 effects.push(Effect::EndFlowsFrom { consumers });

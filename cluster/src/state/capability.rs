@@ -6,6 +6,7 @@ use postroad_core::level::Level;
 
 use super::{Change, ClusterState};
 use crate::{
+    address::host_and_port,
     capabilities::{CapabilityAction, capabilities},
     capability::{Applied, Capability, ClusterInfo, Entry},
     failure_domain::FailureDomain,
@@ -80,6 +81,11 @@ impl ClusterInfo for ClusterState {
 
     fn check_listener(&self, node: NodeId, address: SocketAddr) -> Result<(), Refusal> {
         Self::check_listener(self, node, address)
+    }
+
+    fn link_port(&self, link: &Name) -> Option<u16> {
+        let (_, record) = self.link_by_name(link)?;
+        host_and_port("the target address", &record.spec.target_address).ok().map(|(_, port)| port)
     }
 
     fn is_draining(&self, relay: NodeId) -> bool {

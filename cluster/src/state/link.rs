@@ -13,6 +13,7 @@ use crate::{
     printable::some,
     refusal::{Refusal, code},
     relays::revocation::Revocation,
+    workload::links,
 };
 
 /// Links that a refusal names, each with a command.
@@ -31,6 +32,7 @@ impl ClusterState {
                 format!("Choose another name, or see the existing link: postroad link show {name}"),
             ));
         }
+        links::rules::check_name_free(&self.workloads, &name)?;
         if spec.consumers.is_empty() {
             return Err(Refusal::new(
                 code::LINK_INVALID,
@@ -235,9 +237,11 @@ impl ClusterState {
     }
 
     pub(super) fn link_remove(&mut self, now: WallTime, version: Version, link: LinkId) -> Result<Change, Refusal> {
-        let record = self.links.remove(&link).ok_or_else(|| unknown(link))?;
+        let name = self.links.get(&link).ok_or_else(|| unknown(link))?.name.clone();
+        links::rules::check_unused(&self.workloads, &name, "cannot be removed")?;
+        self.links.remove(&link);
         self.revocations.revoke(link, Revocation { below_generation: Generation(u64::MAX), version, at: now });
-        Ok(Change::made(format!("link {} removed and its route revoked", record.name)))
+        Ok(Change::made(format!("link {name} removed and its route revoked")))
     }
 }
 

@@ -34,8 +34,8 @@ pub trait SnapshotSigner {
 #[derive(Clone, Debug, Default)]
 pub struct LinkIndex {
     of_node: BTreeMap<NodeId, Vec<LinkId>>,
-    /// The state has no records of these.
-    to_replicas: BTreeMap<LinkId, LinkRecord>,
+    /// The state has no records of these, or records without the hosts of containers.
+    derived: BTreeMap<LinkId, LinkRecord>,
 }
 
 impl ClusterState {
@@ -61,7 +61,7 @@ impl ClusterState {
                 index.of_node.entry(*end).or_default().push(link);
             }
             if let Cow::Owned(record) = record {
-                index.to_replicas.insert(link, record);
+                index.derived.insert(link, record);
             }
         }
         index
@@ -80,7 +80,7 @@ impl ClusterState {
         let mut peers = BTreeMap::new();
         let mut links = BTreeMap::new();
         for link in index.of_node.get(&recipient).into_iter().flatten() {
-            let record = index.to_replicas.get(link).or_else(|| self.links.get(link))?;
+            let record = index.derived.get(link).or_else(|| self.links.get(link))?;
             for peer in ends_beyond(record, recipient) {
                 if let Some(record) = self.nodes.get(&peer) {
                     peers.entry(peer).or_insert_with(|| record.view());
@@ -153,13 +153,26 @@ impl ClusterState {
         }
     }
 
-    /// The links that people have added, and those to the replicas of workloads.
+    /// The links that people have added, and those of workloads. A consumer with an empty address does not listen.
     fn all_links(&self) -> impl Iterator<Item = (LinkId, Cow<'_, LinkRecord>)> {
-        let added = self.links.iter().map(|(link, record)| (*link, Cow::Borrowed(record)));
-        // What a removed node has left gets no connections.
-        let to_replicas =
-            workload::links::to_replicas(&self.workloads).filter(|replica| self.nodes.contains_key(&replica.target));
-        added.chain(to_replicas.map(|to| (to.link, Cow::Owned(to.into()))))
+        // What a removed node has left gets no connections, and makes none.
+        let exists = |node: &NodeId| self.nodes.contains_key(node);
+        let linked = workload::links::linked_hosts(&self.workloads);
+        let mut derived = workload::links::to_replicas(&self.workloads, &linked);
+        derived.append(&mut workload::links::to_images(&self.workloads));
+        let derived = derived.into_iter().filter(move |link| exists(&link.target)).map(move |mut link| {
+            link.consumers.retain(exists);
+            (link.link, Cow::Owned(link.into()))
+        });
+        let added = self.links.iter().map(move |(link, known)| {
+            let mut record = Cow::Borrowed(known);
+            let hosts = linked.get(&known.name).into_iter().flatten();
+            for host in hosts.filter(|host| exists(host) && **host != known.spec.target) {
+                record.to_mut().spec.consumers.entry(*host).or_default();
+            }
+            (*link, record)
+        });
+        added.chain(derived)
     }
 
     /// The advertised address of every control node that the authority has certified; before that it is a relay.
@@ -202,8 +215,7 @@ impl ClusterState {
             name: record.name.clone(),
             generation: record.generation,
             consumers: spec.consumers.keys().copied().collect(),
-            // Connections to a workload are accepted in one place, whichever link they take.
-            listen: spec.consumers.get(&recipient).filter(|_| !link.leads_to_replica()).cloned(),
+            listen: spec.consumers.get(&recipient).filter(|listen| !listen.is_empty()).cloned(),
             target: spec.target,
             target_address: target.then(|| spec.target_address.clone()),
             spread: spec.spread,
@@ -229,6 +241,8 @@ impl ClusterState {
 impl From<ReplicaLink<'_>> for LinkRecord {
     fn from(link: ReplicaLink<'_>) -> Self {
         let ReplicaLink { workload, generation, consumers, target, address, made, .. } = link;
+        // Connections to a workload are accepted in one place, whichever link they take.
+        let consumers = consumers.into_iter().map(|consumer| (consumer, String::new())).collect();
         let spec = LinkSpec { consumers, target, target_address: address, spread: SPREAD_DEFAULT };
         Self { name: workload.clone(), spec, generation, made }
     }

@@ -1,72 +1,155 @@
 //! The links of workloads. The consumers of a workload have one to each node that may run a replica, and use those of
 //! nodes that do.
+//!
+//! Containers add two things, which are derived here and stored nowhere. Their hosts are consumers of every link and
+//! workload that the containers reach by name (AV-47), and have links to the nodes that may give them images.
 
-use std::collections::BTreeMap;
+use core::net::Ipv4Addr;
+use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_core::time::WallTime;
 
 use super::{
     ingress::{Ingress, RoutesView},
+    limits::IMAGE_SOURCES_MAX,
     record::{WorkloadRecord, WorkloadRecords},
 };
 use crate::id::{Generation, LinkId, Name, NodeId};
 
-/// The link to one node that may run a replica.
+pub(crate) mod rules;
+
+/// The nodes whose containers reach each name.
+pub(crate) type LinkedHosts<'a> = BTreeMap<&'a Name, BTreeSet<NodeId>>;
+
+/// The link to one node that may run a replica, or may give its images.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ReplicaLink<'a> {
     pub(crate) link: LinkId,
     pub(crate) workload: &'a Name,
     pub(crate) generation: Generation,
-    /// The nodes that connect over it, each with the address on which it accepts connections to the workload.
-    pub(crate) consumers: BTreeMap<NodeId, String>,
+    /// The nodes that connect over it.
+    pub(crate) consumers: BTreeSet<NodeId>,
     pub(crate) target: NodeId,
-    /// Where the replica accepts connections on its own host.
+    /// Where the replica accepts connections on its own host. It is empty for images, which the node serves itself.
     pub(crate) address: String,
     pub(crate) made: WallTime,
 }
 
-/// The links of all workloads to the replicas on other nodes.
-pub(crate) fn to_replicas(records: &WorkloadRecords) -> impl Iterator<Item = ReplicaLink<'_>> {
-    let reached = records.workloads.iter().filter(|(_, record)| !record.spec.consumers.is_empty());
-    reached.flat_map(|(workload, record)| {
-        let targets = record.targets();
-        targets.filter_map(move |target| link(workload, record, target)).filter(|link| !link.consumers.is_empty())
-    })
+/// The address of a link inside containers, in 127.77.0.0/16. It depends on the name alone, so it is the same on every
+/// host. Running containers have it in their `/etc/hosts`, so no release may compute it differently.
+#[must_use]
+pub fn address(link: &Name) -> Ipv4Addr {
+    let hash = link.as_str().bytes().fold(0_u32, |hash, byte| (hash * 40_503 + u32::from(byte)) % 64_499);
+    // Some programs refuse an address that ends in 0 or 255.
+    Ipv4Addr::new(127, 77, (hash / 254) as u8, (hash % 254) as u8 + 1)
 }
 
-/// The links of this consumer with itself, each with the port at which it accepts connections for all others too. One that gets
-/// HTTP requests has [`routes`] and no port.
-pub(crate) fn accepting(
-    records: &WorkloadRecords,
-    consumer: NodeId,
-) -> impl Iterator<Item = (ReplicaLink<'_>, Option<&String>)> {
-    own(records, consumer).map(|(link, ingress)| (link, Some(ingress).filter(|text| !Ingress::is_http(text))))
+pub(crate) fn linked_hosts(records: &WorkloadRecords) -> LinkedHosts<'_> {
+    let mut linked = LinkedHosts::new();
+    for record in records.workloads.values() {
+        for link in record.spec.links.keys() {
+            linked.entry(link).or_default().extend(hosts(records, record));
+        }
+    }
+    linked
+}
+
+/// The links and workloads that containers on this node may reach.
+pub(super) fn linked_from(records: &WorkloadRecords, node: NodeId) -> BTreeSet<&Name> {
+    let users = records.workloads.values().filter(|record| !record.spec.links.is_empty());
+    let here = users.filter(|record| hosts(records, record).any(|host| host == node));
+    here.flat_map(|record| record.spec.links.keys()).collect()
+}
+
+/// A drained node leaves the candidates of a lease before its replica has stopped, and the replica needs its links to
+/// finish its requests.
+fn hosts(records: &WorkloadRecords, record: &WorkloadRecord) -> impl Iterator<Item = NodeId> {
+    let was_allowed =
+        move |node: &NodeId| record.has_lease() && (record.spec.on.is_empty() || record.spec.on.contains(node));
+    record.hosts().chain(records.drained.iter().copied().filter(was_allowed))
+}
+
+/// The links of all workloads to the replicas on other nodes.
+pub(crate) fn to_replicas<'a>(records: &'a WorkloadRecords, linked: &LinkedHosts<'_>) -> Vec<ReplicaLink<'a>> {
+    let mut links = Vec::new();
+    for (workload, record) in &records.workloads {
+        let consumers = record.spec.consumers.keys().chain(linked.get(workload).into_iter().flatten());
+        let consumers: BTreeSet<NodeId> = consumers.copied().collect();
+        if !consumers.is_empty() {
+            let all = record.targets().filter_map(|target| link(workload, record, target));
+            links.extend(all.filter_map(|link| link.used_by(&consumers)));
+        }
+    }
+    links
+}
+
+/// The links over which the hosts of containers get images: to the nodes that have pinned the newest ones, and to the
+/// first hosts. Links between all hosts would cost a circuit for each pair.
+pub(crate) fn to_images(records: &WorkloadRecords) -> Vec<ReplicaLink<'_>> {
+    let mut links = Vec::new();
+    for (workload, record) in records.workloads.iter().filter(|(_, record)| record.has_containers()) {
+        let hosts: BTreeSet<NodeId> = record.hosts().collect();
+        let mut sources = first_sources(record.image_sources());
+        sources.append(&mut first_sources(record.hosts()));
+        let to = |target| ReplicaLink {
+            link: LinkId::to_images(record.added, target),
+            workload,
+            generation: Generation(record.added.0),
+            consumers: BTreeSet::new(),
+            target,
+            address: String::new(),
+            made: record.made,
+        };
+        links.extend(sources.into_iter().filter_map(|target| to(target).used_by(&hosts)));
+    }
+    links
+}
+
+fn first_sources(nodes: impl Iterator<Item = NodeId>) -> BTreeSet<NodeId> {
+    let mut seen = BTreeSet::new();
+    nodes.filter(|node| seen.insert(*node)).take(IMAGE_SOURCES_MAX).collect()
+}
+
+/// The links of this consumer with itself, each with the port at which it accepts connections for all others too. It
+/// has no port if it gets HTTP requests by [`routes`], or connections only from containers.
+pub(crate) fn accepting(records: &WorkloadRecords, consumer: NodeId) -> Vec<(ReplicaLink<'_>, Option<&String>)> {
+    let linked = linked_from(records, consumer);
+    let own = records.workloads.iter().filter_map(|(workload, record)| {
+        let ingress = record.spec.consumers.get(&consumer);
+        if ingress.is_none() && !linked.contains(workload) {
+            return None;
+        }
+        Some((link(workload, record, consumer)?, ingress.filter(|text| !Ingress::is_http(text))))
+    });
+    own.collect()
 }
 
 /// The HTTP requests that this consumer passes on, by workload.
 pub(super) fn routes(records: &WorkloadRecords, consumer: NodeId) -> BTreeMap<Name, RoutesView> {
-    let routes = own(records, consumer);
-    routes.filter_map(|(own, ingress)| Some((own.workload.clone(), RoutesView::of(own.link, ingress)?))).collect()
-}
-
-fn own(records: &WorkloadRecords, consumer: NodeId) -> impl Iterator<Item = (ReplicaLink<'_>, &String)> {
-    records.workloads.iter().filter_map(move |(workload, record)| {
+    let routes = records.workloads.iter().filter_map(|(workload, record)| {
         let ingress = record.spec.consumers.get(&consumer)?;
-        Some((link(workload, record, consumer)?, ingress))
-    })
+        Some((workload.clone(), RoutesView::of(link(workload, record, consumer)?.link, ingress)?))
+    });
+    routes.collect()
 }
 
+/// The link to a replica, without consumers yet.
 fn link<'a>(workload: &'a Name, record: &'a WorkloadRecord, target: NodeId) -> Option<ReplicaLink<'a>> {
-    let mut consumers = record.spec.consumers.clone();
-    // Within one host nothing needs a link.
-    consumers.remove(&target);
     Some(ReplicaLink {
         link: LinkId::to_replica(record.added, target),
         workload,
         generation: Generation(record.links_version.0),
-        consumers,
+        consumers: BTreeSet::new(),
         target,
         address: format!("127.0.0.1:{}", record.port_on(target)?),
         made: record.made,
     })
+}
+
+impl ReplicaLink<'_> {
+    /// The link with these consumers, unless only its target is among them: within one host nothing needs a link.
+    fn used_by(self, consumers: &BTreeSet<NodeId>) -> Option<Self> {
+        let consumers: BTreeSet<NodeId> = consumers.iter().copied().filter(|node| *node != self.target).collect();
+        (!consumers.is_empty()).then_some(Self { consumers, ..self })
+    }
 }

@@ -2,6 +2,7 @@
 
 mod answering;
 mod icmp;
+mod namespace;
 mod option;
 mod splice;
 mod tcp;
@@ -15,6 +16,7 @@ use std::{
 
 pub use self::{
     answering::{AnsweringSocket, Caller},
+    namespace::NetworkNamespace,
     tcp::keep_alive,
     udp::bind_udp,
 };

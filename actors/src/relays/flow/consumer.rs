@@ -11,6 +11,7 @@ use postroad_transport::{
     flow::{EarlyData, FlowCounters, FlowEnd, pump_after},
     network::TcpStream,
     proxy_header,
+    splice::{SpliceTimeouts, Splicer},
 };
 
 use super::{
@@ -18,18 +19,30 @@ use super::{
     lanes::FlowLanes,
     opening::{EarlyClient, OpenError, OpenRefusal, OpenRequest, OpenTunnel},
     refusal_log::refused,
-    routed,
+    target,
 };
-use crate::relays::{RelaysContext, flow_stats::FlowSide};
+use crate::{
+    relays::{RelaysContext, flow_stats::FlowSide},
+    routed_link::{OwnLink, local_end},
+};
+
+/// Where a connection was accepted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// At the link's own address on this host.
+    Listener,
+    /// Inside a container, whose loopback address is no trusted proxy's.
+    Container,
+}
 
 /// Opens a flow for an application's connection to a link. While it is not known where that leads, the next connections wait in the
 /// system's queue.
-pub(crate) async fn take(context: &Arc<RelaysContext>, link: LinkId, tcp: TcpStream) {
+pub(crate) async fn take(context: &Arc<RelaysContext>, link: LinkId, tcp: TcpStream, origin: Origin) {
     let Some(view) = context.settled_link(link).await else { return reset(tcp) };
     let counters = Arc::new(FlowCounters::new(context.node.clock.clone()));
     let listed = FlowView::of_consumer(link, &view, &counters);
     let of = Arc::clone(context);
-    if !Flows::spawn(context, listed, move |guard| run(of, guard, link, view, tcp, counters)) {
+    if !Flows::spawn(context, listed, move |guard| run(of, guard, link, view, (tcp, origin), counters)) {
         tracing::warn!(%link, "too many flows are open: the connection was reset");
     }
 }
@@ -55,13 +68,13 @@ async fn run(
     guard: FlowGuard,
     link: LinkId,
     view: LinkView,
-    tcp: TcpStream,
+    accepted: (TcpStream, Origin),
     counters: Arc<FlowCounters>,
 ) {
     let outcome = tokio::select! {
         biased;
         () = guard.revoked() => Err(OpenRefusal::of(ResetCode::Revoked)),
-        outcome = carry(&context, &guard, link, &view, tcp, counters) => outcome,
+        outcome = carry(&context, &guard, link, &view, accepted, counters) => outcome,
     };
     match outcome {
         Ok(end) => tracing::debug!(%link, %end, "flow closed"),
@@ -73,8 +86,8 @@ async fn run(
 
 /// Reads the PROXY header with which connections from trusted sources must begin (DB-30, DB-32). From others nothing is
 /// read: what looks like a header is application data.
-async fn without_header(context: &RelaysContext, mut tcp: TcpStream) -> Result<TcpStream, OpenRefusal> {
-    if !context.node.settings.proxy_protocol_from.contains(tcp.peer.ip()) {
+async fn without_header(context: &RelaysContext, mut tcp: TcpStream, origin: Origin) -> Result<TcpStream, OpenRefusal> {
+    if origin == Origin::Container || !context.node.settings.proxy_protocol_from.contains(tcp.peer.ip()) {
         return Ok(tcp);
     }
     match proxy_header::read(&mut tcp, &*context.node.clock).await {
@@ -89,12 +102,28 @@ async fn without_header(context: &RelaysContext, mut tcp: TcpStream) -> Result<T
     }
 }
 
+/// A container may run on the target's own node, where nothing needs a circuit.
+async fn carry_here(
+    context: &RelaysContext,
+    link: LinkId,
+    view: &LinkView,
+    tcp: TcpStream,
+) -> Result<FlowEnd, OpenRefusal> {
+    let mut held = Held(Some(tcp));
+    let target = target::connect(context, link, view.generation).await;
+    let target = target.map_err(|reason| OpenRefusal { code: code::TARGET_REFUSED, reason })?;
+    let Some(tcp) = held.0.take() else { return Ok(FlowEnd::Finished) };
+    let (network, clock) = (Arc::clone(&context.node.network), context.node.clock.clone());
+    let splicer = Splicer::new(network, clock, SpliceTimeouts::default());
+    Ok(local_end(splicer.splice(tcp, target, Vec::new()).await.end))
+}
+
 async fn carry(
     context: &Arc<RelaysContext>,
     guard: &FlowGuard,
     link: LinkId,
     view: &LinkView,
-    tcp: TcpStream,
+    (tcp, origin): (TcpStream, Origin),
     counters: Arc<FlowCounters>,
 ) -> Result<FlowEnd, OpenRefusal> {
     if context.is_revoked(link, view.generation) {
@@ -107,16 +136,20 @@ async fn carry(
             reset(tcp);
             return Err(OpenRefusal::of(ResetCode::Stopping));
         };
-        let tcp = without_header(context, tcp).await?;
-        let carried = router.carry(guard, routed::own_link(link, view), tcp, counters).await;
+        let tcp = without_header(context, tcp, origin).await?;
+        let carried = router.carry(guard, OwnLink::of(link, view), tcp, counters).await;
         return carried.map_err(|reason| OpenRefusal { code: code::PATH_ABSENT, reason });
+    }
+    if view.target == context.node.me {
+        // Boxed, so that the tasks of all other flows stay small.
+        return Box::pin(carry_here(context, link, view, tcp)).await;
     }
     let Some(grant) = view.grants.last().cloned() else {
         reset(tcp);
         let reason = "this node has no grant for the link yet; the grant comes with the next snapshot".to_owned();
         return Err(OpenRefusal { code: code::GRANT_ABSENT, reason });
     };
-    let mut held = Held(Some(without_header(context, tcp).await?));
+    let mut held = Held(Some(without_header(context, tcp, origin).await?));
     let mut ahead = EarlyData::default();
     let opening = OpenRequest { context, link, view, grant, kind: None };
     let client = held.0.as_mut().map(|tcp| EarlyClient { tcp, ahead: &mut ahead, counters: &counters });

@@ -1,18 +1,13 @@
-//! The relays' side of routed links: streams for a router that chooses the target of each connection.
+//! Streams on routed links, whose router chooses the target of each connection.
 
 use std::{
     io,
     pin::Pin,
-    sync::{Arc, Weak},
+    sync::Arc,
     task::{Context, Poll, ready},
-    time::Duration,
 };
 
-use postroad_cluster::{
-    id::{LinkId, Name, NodeId},
-    relays::{link::Listener, view::LinkView},
-};
-use postroad_runtime::locks::lock;
+use postroad_cluster::id::LinkId;
 use postroad_transport::{
     flow::{FlowCounters, FlowEnd, pump},
     network::TcpStream,
@@ -23,15 +18,14 @@ use tokio::{
 };
 
 use super::{
-    FlowGuard, FlowView, Flows,
+    FlowGuard,
     lanes::FlowLanes,
     opening::{OpenRequest, OpenTunnel},
     stream::Stream,
 };
 use crate::{
-    addresses,
     relays::{RelaysContext, circuits::StreamGuard},
-    routed_link::{BoxFuture, LinkCarrier, LinkRouter, LinkStream, OwnLink, RoutedFlow},
+    routed_link::{BoxFuture, LinkStream, RoutedFlow},
 };
 
 /// What the target's node sends once the target has accepted the connection.
@@ -45,59 +39,9 @@ pub(super) async fn confirm(stream: &mut Stream) -> bool {
     }
 }
 
-pub(super) fn own_link(id: LinkId, view: &LinkView) -> OwnLink {
-    OwnLink {
-        id,
-        name: view.name.clone(),
-        has_port: view.listen.is_some(),
-        target_address: view.target_address.clone(),
-    }
-}
-
-impl LinkCarrier for RelaysContext {
-    fn set_router(&self, router: Weak<dyn LinkRouter>) {
-        assert!(self.flows.router.set(router).is_ok(), "a node has one router");
-    }
-
-    fn own_link(&self, own: LinkId) -> Option<OwnLink> {
-        Some(own_link(own, self.node.snapshot()?.content.links.get(&own)?))
-    }
-
-    fn link_to(&self, name: &Name, target: NodeId) -> Option<LinkId> {
-        let accepted = self.node.snapshot()?;
-        let mut routed = accepted.content.links.iter().filter(|(link, _)| link.leads_to_replica());
-        routed.find(|(_, view)| view.name == *name && view.target == target).map(|(link, _)| *link)
-    }
-
-    fn begin_flow(self: Arc<Self>, own: LinkId, counters: &Arc<FlowCounters>) -> Option<Box<dyn RoutedFlow>> {
-        let listed = FlowView::of_consumer(own, self.node.snapshot()?.content.links.get(&own)?, counters);
-        Some(Box::new(Flows::list(&self, listed)?))
-    }
-
-    fn end_flows(&self, own: LinkId, meant: &dyn Fn(NodeId) -> bool) {
-        let open = lock(&self.flows.open);
-        let elsewhere = open.values().filter(|flow| flow.view.link == own && flow.view.circuit.is_some());
-        elsewhere.filter(|flow| meant(flow.view.peer)).for_each(|flow| flow.revoked.notify_one());
-    }
-
-    fn reaches(&self, peer: NodeId) -> bool {
-        self.is_carried(peer)
-    }
-
-    fn wait_limit(&self) -> Duration {
-        self.flow_wait()
-    }
-
-    fn listen_failures(&self) -> Vec<(Name, String)> {
-        let Some(accepted) = self.node.snapshot() else { return Vec::new() };
-        let own = accepted.content.links.iter().filter(|(link, view)| link.leads_to_replica() && view.listen.is_some());
-        let failed = own.filter_map(|(link, view)| {
-            let (state, _) = addresses::link(&self.node.registry, *link)?.published()?;
-            let Listener::Failed { reason } = &state.listener else { return None };
-            Some((view.name.clone(), reason.clone()))
-        });
-        failed.collect()
-    }
+/// Either end of a stream that the target's node has confirmed.
+pub(super) fn confirmed(context: &Arc<RelaysContext>, stream: Stream, guard: StreamGuard) -> Box<dyn LinkStream> {
+    Box::new(RoutedStream { context: Arc::clone(context), stream, guard, is_shut_down: false })
 }
 
 impl RoutedFlow for FlowGuard {
@@ -111,8 +55,7 @@ impl RoutedFlow for FlowGuard {
             stream.halves()?.1.read_exact(&mut answer).await.ok()?;
             (answer == [ACCEPTED]).then(|| {
                 self.served(tunnel, guard.circuit().key, why);
-                let context = Arc::clone(context);
-                Box::new(RoutedStream { context, stream, guard, is_shut_down: false }) as Box<dyn LinkStream>
+                confirmed(context, stream, guard)
             })
         })
     }

@@ -4,7 +4,7 @@
 use std::{fmt, io, sync::Arc};
 
 use postroad_cluster::{
-    id::{LinkId, NodeId},
+    id::{Generation, LinkId, NodeId},
     limits::{
         NEW_CONSUMER_TIMEOUT, SNAPSHOT_CHECK_INTERVAL, TARGET_CONNECT_TIMEOUT, TUNNEL_TIMEOUT, TUNNELS_WAITING_MAX,
     },
@@ -23,7 +23,7 @@ use postroad_transport::{
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{
-    FlowGuard, FlowView, Flows, closing, lanes, link_test,
+    FlowGuard, FlowView, Flows, closing, images, lanes, link_test,
     refusal_log::refused,
     routed,
     stream::{FirstFrame, Stream},
@@ -201,6 +201,14 @@ async fn run(
     mut stream: Stream,
     counters: Arc<FlowCounters>,
 ) {
+    if frame.link.carries_images() && test.is_none() {
+        // Dropping the stream resets it.
+        return tokio::select! {
+            biased;
+            () = flow_guard.revoked() => {}
+            () = Box::pin(serve_images(&context, frame.link, stream_guard, stream, counters)) => {}
+        };
+    }
     let work = async {
         match test.zip(stream.halves()) {
             Some((kind, (send, receive))) => link_test::answer(&context, kind, send, receive).await,
@@ -222,41 +230,67 @@ async fn carry(
     stream: &mut Stream,
     counters: Arc<FlowCounters>,
 ) {
-    let is_routed = frame.link.leads_to_replica();
-    if is_routed && !may_serve(context, frame.link) {
-        return stream.end(ResetCode::TargetRefused);
-    }
-    let tcp = match connect(context, frame).await {
-        Ok(tcp) => tcp,
+    let tcp = if frame.link.leads_to_replica() {
         // The consumer tries again: a program that has just started may not accept connections yet.
-        Err(_) if is_routed => return stream.end(ResetCode::TargetRefused),
-        Err(error) => {
-            let reason = error.to_string();
-            if !matches!(error, TargetError::LinkGone) {
-                context.target_tried(frame.link, frame.generation, Some(&reason));
-            }
-            return refuse(context, stream, ResetCode::TargetRefused, &frame.link, &reason);
+        let Some(tcp) = connect_replica(context, frame.link).await else { return stream.end(ResetCode::TargetRefused) };
+        if !routed::confirm(stream).await {
+            return;
+        }
+        tcp
+    } else {
+        match connect(context, frame.link, frame.generation).await {
+            Ok(tcp) => tcp,
+            Err(reason) => return refuse(context, stream, ResetCode::TargetRefused, &frame.link, &reason),
         }
     };
-    if !is_routed {
-        context.target_tried(frame.link, frame.generation, None);
-    }
-    if is_routed && !routed::confirm(stream).await {
-        return;
-    }
     let Some((send, recv)) = stream.take() else { return };
     let lanes = lanes::FlowLanes::new(context, circuit, &send);
     let end = pump(tcp, send, recv, counters, Some(&lanes)).await;
     tracing::debug!(link = %frame.link, tunnel = %frame.tunnel, %end, "flow closed");
 }
 
-fn may_serve(context: &RelaysContext, link: LinkId) -> bool {
-    context.flows.router().zip(context.link(link)).is_some_and(|(router, view)| router.may_serve(&view.name))
+/// Connects to this node's replica, if that may serve.
+async fn connect_replica(context: &RelaysContext, link: LinkId) -> Option<TcpStream> {
+    let view = context.link(link)?;
+    let connecting = context.flows.router()?.connect_here(&view.name, view.target_address.as_ref()?)?;
+    tokio::select! {
+        biased;
+        tcp = connecting => tcp.ok(),
+        () = sleep(&*context.node.clock, TARGET_CONNECT_TIMEOUT) => None,
+    }
+}
+
+/// Hands a stream to the router, which answers it with images.
+async fn serve_images(
+    context: &Arc<RelaysContext>,
+    link: LinkId,
+    guard: StreamGuard,
+    mut stream: Stream,
+    counters: Arc<FlowCounters>,
+) {
+    let (Some(router), Some(view)) = (context.flows.router(), context.link(link)) else { return };
+    if routed::confirm(&mut stream).await {
+        let peer = guard.circuit().key.peer;
+        router
+            .serve_images(&view.name, peer, images::accepted(routed::confirmed(context, stream, guard), counters))
+            .await;
+    }
+}
+
+/// Connects to the target of a link that people have added, and notes the outcome for `status`.
+pub(super) async fn connect(
+    context: &RelaysContext,
+    link: LinkId,
+    generation: Generation,
+) -> Result<TcpStream, String> {
+    let target = context.link(link).and_then(|view| view.target_address).ok_or("the link is gone")?;
+    let connected = dial(context, &target).await.map_err(|error| error.to_string());
+    context.target_tried(link, generation, connected.as_ref().err().map(String::as_str));
+    connected
 }
 
 /// Why the target was not reached.
 enum TargetError {
-    LinkGone,
     /// The port's errors say what was tried.
     Network(io::Error),
     NoAddress(String),
@@ -266,7 +300,6 @@ enum TargetError {
 impl fmt::Display for TargetError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::LinkGone => f.write_str("the link is gone"),
             Self::Network(error) => error.fmt(f),
             Self::NoAddress(target) => write!(f, "{target} has no address"),
             Self::Silent(target) => {
@@ -276,18 +309,17 @@ impl fmt::Display for TargetError {
     }
 }
 
-async fn connect(context: &Arc<RelaysContext>, frame: &OpenFrame) -> Result<TcpStream, TargetError> {
-    let target = context.link(frame.link).and_then(|view| view.target_address).ok_or(TargetError::LinkGone)?;
+async fn dial(context: &RelaysContext, target: &str) -> Result<TcpStream, TargetError> {
     let dialling = async {
         let (network, clock) = (&context.node.network, &*context.node.clock);
-        let addresses = network.resolve(&target).await.map_err(TargetError::Network)?;
+        let addresses = network.resolve(target).await.map_err(TargetError::Network)?;
         // Attempts that lose are dropped before any byte is written, so the flow's bytes reach one connection.
         let raced = race(&addresses, |pause| sleep(clock, pause), |address| network.tcp_connect(address)).await;
-        raced.map_err(|first| first.map_or_else(|| TargetError::NoAddress(target.clone()), TargetError::Network))
+        raced.map_err(|first| first.map_or_else(|| TargetError::NoAddress(target.to_owned()), TargetError::Network))
     };
     tokio::select! {
         biased;
         tcp = dialling => tcp,
-        () = sleep(&*context.node.clock, TARGET_CONNECT_TIMEOUT) => Err(TargetError::Silent(target.clone())),
+        () = sleep(&*context.node.clock, TARGET_CONNECT_TIMEOUT) => Err(TargetError::Silent(target.to_owned())),
     }
 }

@@ -12,13 +12,13 @@ use postroad_cluster::{
 use postroad_transport::{
     flow::{FlowCounters, FlowEnd},
     network::TcpStream,
-    splice::{SpliceEnd, SpliceTimeouts, Splicer},
+    splice::{SpliceTimeouts, Splicer},
 };
 
 use super::{Routing, places::Waiting};
 use crate::{
     ports::sleep,
-    routed_link::{LinkRouter as _, LinkStream, OwnLink, RoutedFlow},
+    routed_link::{LinkRouter as _, LinkStream, OwnLink, RoutedFlow, local_end},
 };
 
 /// How long a node may take to connect. Relays notice later than this that it is lost (AV-43).
@@ -68,10 +68,7 @@ pub(super) async fn carry(
         Reached::Here(replica) => {
             let (network, clock) = (Arc::clone(&routing.node.network), routing.node.clock.clone());
             let splicer = Splicer::new(network, clock, SpliceTimeouts::default());
-            Ok(match splicer.splice(tcp, replica, Vec::new()).await.end {
-                SpliceEnd::Reset(_, kind) => FlowEnd::TcpReset(kind),
-                _ => FlowEnd::Finished,
-            })
+            Ok(local_end(splicer.splice(tcp, replica, Vec::new()).await.end))
         }
         Reached::There(stream) => {
             let began = routing.node.now();
@@ -173,8 +170,7 @@ async fn reach_any(
 /// Connects to the replica on a node. Returns nothing if none serves there, or it does not accept the connection.
 async fn connect(routing: &Routing, flow: &dyn RoutedFlow, own: &OwnLink, node: NodeId) -> Option<Reached> {
     if node == routing.node.me {
-        let address = own.target_address.as_ref().filter(|_| routing.may_serve(&own.name))?;
-        return routing.node.network.tcp_connect(address.parse().ok()?).await.ok().map(Reached::Here);
+        return routing.connect_here(&own.name, own.target_address.as_ref()?)?.await.ok().map(Reached::Here);
     }
     flow.open(routing.links.link_to(&own.name, node)?).await.map(Reached::There)
 }

@@ -15,10 +15,7 @@ use postroad_core::codec;
 use tokio::task::JoinSet;
 
 use super::Routing;
-use crate::{
-    ports::sleep,
-    routed_link::{LinkRouter as _, OwnLink},
-};
+use crate::{ports::sleep, routed_link::OwnLink};
 
 /// While connections wait, the voters are asked at every look. While none does and the replica's node is unknown or lost, they
 /// are asked at one of so many.
@@ -27,10 +24,15 @@ const IDLE_LOOKS: u32 = 4;
 /// How long the voters have to answer.
 const VOTERS_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long the first connection after a rest tries the known holder before the voters are asked. Most connections have
+/// reached it by then, and one that was refused finds the answer at its next try.
+const FIRST_LOOK_AFTER: Duration = Duration::from_millis(50);
+
+/// Looks while connections are open or waiting, or the holder is unknown or lost. Otherwise no timer runs.
 pub(super) async fn follow(routing: Arc<Routing>, own: LinkId) {
     let (mut looks, mut absences) = (0_u32, Absences::default());
     loop {
-        if let Some(own) = routing.links.own_link(own).filter(|own| routing.is_consumer(own)) {
+        if let Some(own) = followed(&routing, own) {
             match routing.replicas(&own.name) {
                 Some(replicas) => end_lost(&routing, &own, &replicas, &mut absences),
                 None => follow_holder(&routing, &own, looks.is_multiple_of(IDLE_LOOKS)).await,
@@ -38,7 +40,47 @@ pub(super) async fn follow(routing: Arc<Routing>, own: LinkId) {
         }
         looks = looks.wrapping_add(1);
         sleep(&*routing.node.clock, LOOK_INTERVAL).await;
+        if rest(&routing, own).await {
+            (looks, absences) = (0, Absences::default());
+        }
     }
+}
+
+/// Waits until there may be something to look at. Returns false at once if there is.
+async fn rest(routing: &Routing, own: LinkId) -> bool {
+    let mut has_rested = false;
+    loop {
+        // Before the test, so that nothing passes unnoticed between the two.
+        let (connection, changed) = (routing.places.next_connection(own), routing.links.changed());
+        let seeks = |link: OwnLink| routing.replicas(&link.name).is_none() && is_lost(routing, own);
+        if is_used(routing, own) || followed(routing, own).is_some_and(seeks) {
+            return has_rested;
+        }
+        has_rested = true;
+        tokio::select! {
+            biased;
+            () = connection => break,
+            () = changed => {}
+        }
+    }
+    if !is_lost(routing, own) {
+        sleep(&*routing.node.clock, FIRST_LOOK_AFTER).await;
+    }
+    true
+}
+
+/// The link, if this node is its consumer. Containers make it one for as long as they have connections.
+fn followed(routing: &Routing, own: LinkId) -> Option<OwnLink> {
+    routing.links.own_link(own).filter(|link| routing.is_consumer(link) || is_used(routing, own))
+}
+
+fn is_used(routing: &Routing, own: LinkId) -> bool {
+    routing.places.get(own).waiting > 0 || routing.loads.get(own).values().any(|load| load.open > 0)
+}
+
+/// Whether the node of the only replica is unknown or out of reach.
+fn is_lost(routing: &Routing, own: LinkId) -> bool {
+    routing.places.get(own).node.is_none_or(|node| node != routing.node.me && !routing.links.reaches(node))
 }
 
 fn end_lost(routing: &Routing, own: &OwnLink, replicas: &TargetsView, absences: &mut Absences) {
@@ -56,9 +98,7 @@ fn end_lost(routing: &Routing, own: &OwnLink, replicas: &TargetsView, absences: 
 /// Connections to any other node than the holder end: there is no second replica, and a node that is lost cannot say so.
 async fn follow_holder(routing: &Routing, own: &OwnLink, asks_when_idle: bool) {
     let Some(lease) = lease(routing, &own.name) else { return };
-    let place = routing.places.get(own.id);
-    let is_lost = place.node.is_none_or(|node| node != routing.node.me && !routing.links.reaches(node));
-    if (place.waiting > 0 || is_lost && asks_when_idle)
+    if (routing.places.get(own.id).waiting > 0 || asks_when_idle && is_lost(routing, own.id))
         && let Some(node) = holder(routing, &own.name, &lease).await
         && routing.places.set(own.id, node)
     {

@@ -1,6 +1,10 @@
 //! Where the replicas of workloads run, as far as this node knows.
 
-use std::{collections::BTreeMap, sync::Mutex, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use postroad_cluster::id::{LinkId, NodeId};
 use postroad_core::time::Clock;
@@ -14,6 +18,8 @@ use crate::ports::sleep;
 pub(super) struct ReplicaPlaces {
     places: Mutex<BTreeMap<LinkId, Place>>,
     moved: Notify,
+    /// Notified by the next connection of each link.
+    resting: Mutex<BTreeMap<LinkId, Arc<Notify>>>,
     /// Held by the connection that tries a replica next.
     turn: tokio::sync::Mutex<()>,
 }
@@ -43,7 +49,17 @@ impl ReplicaPlaces {
 
     pub(super) fn wait(&self, own: LinkId) -> Waiting<'_> {
         lock(&self.places).entry(own).or_default().waiting += 1;
+        if let Some(resting) = lock(&self.resting).remove(&own) {
+            resting.notify_one();
+        }
         Waiting { places: self, own }
+    }
+
+    /// Completes at the link's first connection after this call.
+    pub(super) fn next_connection(&self, own: LinkId) -> impl Future<Output = ()> + use<> {
+        let resting = Arc::new(Notify::new());
+        lock(&self.resting).insert(own, Arc::clone(&resting));
+        resting.notified_owned()
     }
 
     /// Notes where the replica runs; true if that has changed.
@@ -54,11 +70,12 @@ impl ReplicaPlaces {
     }
 
     pub(super) fn forget(&self, own: LinkId) {
-        lock(&self.places).remove(&own);
+        lock(&self.places).entry(own).and_modify(|place| place.node = None);
     }
 
     pub(super) fn retain(&self, exists: impl Fn(LinkId) -> bool) {
         lock(&self.places).retain(|own, _| exists(*own));
+        lock(&self.resting).retain(|own, _| exists(*own));
     }
 }
 

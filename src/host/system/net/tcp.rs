@@ -33,7 +33,10 @@ pub(super) struct SystemListener(Arc<tokio::net::TcpListener>);
 
 impl SystemListener {
     pub(super) fn bind(address: SocketAddr) -> io::Result<Self> {
-        let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+        Self::bind_socket(Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?, address)
+    }
+
+    pub(super) fn bind_socket(socket: Socket, address: SocketAddr) -> io::Result<Self> {
         if address.is_ipv6() {
             socket.set_only_v6(!address.ip().is_unspecified())?;
         }
@@ -71,7 +74,16 @@ impl TcpListener for SystemListener {
 
 /// Connects, however long the system takes.
 pub(super) async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
-    let stream = tokio::net::TcpStream::connect(address).await?;
+    connected(tokio::net::TcpStream::connect(address).await?, address)
+}
+
+/// The same with a socket that was made in another network namespace.
+pub(super) async fn connect_socket(socket: Socket, address: SocketAddr) -> io::Result<TcpStream> {
+    socket.set_nonblocking(true)?;
+    connected(TcpSocket::from_std_stream(socket.into()).connect(address).await?, address)
+}
+
+fn connected(stream: tokio::net::TcpStream, address: SocketAddr) -> io::Result<TcpStream> {
     prepare(&SockRef::from(&stream))?;
     reset_on_close(&SockRef::from(&stream))?;
     Ok(halves(stream, address))

@@ -1,0 +1,46 @@
+//! The connections that a node offers to the drivers of replicas: links by name, and streams to other hosts for images.
+
+use std::{collections::BTreeMap, fmt, future::Future, pin::Pin, sync::Arc};
+
+use postroad_cluster::id::{Name, NodeId};
+use postroad_transport::network::{Pending, TcpStream};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    runtime::Handle,
+};
+
+/// The links that the containers of one replica reach by name.
+#[derive(Clone, Debug, Default)]
+pub struct ReplicaLinks {
+    /// The port of each link inside a container. Its address is [`postroad_cluster::workload::links::address`].
+    pub ports: BTreeMap<Name, u16>,
+    /// Absent until the node has started.
+    pub entrance: Option<Arc<dyn LinkEntrance>>,
+}
+
+/// Takes the connections that the containers of one workload make to its links.
+pub trait LinkEntrance: Send + Sync + fmt::Debug + 'static {
+    /// The runtime on which listeners and their connections run.
+    fn runtime(&self) -> Handle;
+
+    /// Hands a connection over to a link, or resets it. The listener accepts the next one when this has completed.
+    fn carry(&self, link: &Name, tcp: TcpStream) -> Pin<Box<dyn Future<Output = ()> + Send>>;
+
+    /// Reports why a container cannot reach one of the links, or that all containers can.
+    fn note_failure(&self, reason: Option<String>);
+}
+
+/// An encrypted stream between two hosts of one workload. The writer must shut it down at the end: dropping it earlier
+/// resets it.
+pub trait PeerStream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> PeerStream for T {}
+
+/// The other hosts that this host may ask for the images of one workload.
+pub trait ImagePeers: Send + Sync + fmt::Debug + 'static {
+    /// Those hosts with their names, reachable ones first. Only a host itself knows whether it has an image.
+    fn sources(&self) -> Vec<(NodeId, Name)>;
+
+    /// Opens a stream to the driver on one of those hosts. It fails within a bounded time, with a sentence.
+    fn open(&self, source: NodeId) -> Pending<Box<dyn PeerStream>>;
+}

@@ -1,0 +1,132 @@
+//! What the drivers of containers get from this node: the way into links, and streams to the hosts that have images.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    future::ready,
+    io,
+    sync::{Arc, Mutex, Weak},
+    time::Duration,
+};
+
+use postroad_cluster::{
+    id::{Name, NodeId},
+    limits::REASON_BYTES_MAX,
+    printable::cleaned,
+};
+use postroad_runtime::locks::lock;
+use postroad_transport::network::{Pending, TcpStream};
+use tokio::runtime::Handle;
+
+use crate::{
+    context::NodeContext,
+    ports::{
+        links::{ImagePeers, LinkEntrance, PeerStream, ReplicaLinks},
+        sleep,
+    },
+    routed_link::{BoxFuture, LinkCarrier},
+};
+
+/// How long a host may take to accept a stream. Another may have the images too, and a preparation is repeated anyway.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What it hands out holds the node only weakly, because a replica outlives its node.
+#[derive(Clone)]
+pub(in crate::workload) struct Peers {
+    node: Weak<NodeContext>,
+    carrier: Weak<dyn LinkCarrier>,
+    runtime: Handle,
+    entrances: Arc<Mutex<Vec<Weak<Entrance>>>>,
+}
+
+/// The connections of one workload.
+struct Entrance {
+    peers: Peers,
+    workload: Name,
+    failure: Mutex<Option<String>>,
+}
+
+impl fmt::Debug for Entrance {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Entrance({})", self.workload)
+    }
+}
+
+impl Peers {
+    pub(in crate::workload) fn new(node: &Arc<NodeContext>, carrier: &Arc<dyn LinkCarrier>) -> Self {
+        let (runtime, entrances) = (node.io_runtime.clone(), Arc::default());
+        Self { node: Arc::downgrade(node), carrier: Arc::downgrade(carrier), runtime, entrances }
+    }
+
+    /// The links of one replica.
+    pub(in crate::workload) fn links(&self, workload: &Name, ports: BTreeMap<Name, u16>) -> ReplicaLinks {
+        let (entrance, mut entrances) = (self.entrance(workload), lock(&self.entrances));
+        entrances.retain(|entrance| entrance.strong_count() > 0);
+        entrances.push(Arc::downgrade(&entrance));
+        ReplicaLinks { ports, entrance: Some(entrance) }
+    }
+
+    pub(in crate::workload) fn images(&self, workload: &Name) -> Arc<dyn ImagePeers> {
+        self.entrance(workload)
+    }
+
+    fn entrance(&self, workload: &Name) -> Arc<Entrance> {
+        Arc::new(Entrance { peers: self.clone(), workload: workload.clone(), failure: Mutex::default() })
+    }
+
+    /// The workloads whose containers cannot reach a link, each with the reason.
+    pub(super) fn failures(&self) -> BTreeMap<Name, String> {
+        let entrances: Vec<Arc<Entrance>> = lock(&self.entrances).iter().filter_map(Weak::upgrade).collect();
+        entrances.iter().filter_map(|it| Some((it.workload.clone(), lock(&it.failure).clone()?))).collect()
+    }
+}
+
+impl LinkEntrance for Entrance {
+    fn runtime(&self) -> Handle {
+        self.peers.runtime.clone()
+    }
+
+    fn carry(&self, link: &Name, mut tcp: TcpStream) -> BoxFuture<'static, ()> {
+        let Some(carrier) = self.peers.carrier.upgrade() else {
+            tcp.write.reset();
+            return Box::pin(ready(()));
+        };
+        carrier.accept(link, tcp)
+    }
+
+    fn note_failure(&self, reason: Option<String>) {
+        let (reason, mut known) = (reason.map(|reason| cleaned(&reason, REASON_BYTES_MAX)), lock(&self.failure));
+        if let Some(reason) = reason.as_ref().filter(|_| reason != *known) {
+            tracing::warn!(workload = %self.workload, reason, "a container cannot reach all of its links");
+        }
+        *known = reason;
+    }
+}
+
+impl ImagePeers for Entrance {
+    fn sources(&self) -> Vec<(NodeId, Name)> {
+        let accepted = self.peers.node.upgrade().and_then(|node| node.snapshot());
+        let (Some(accepted), Some(carrier)) = (accepted, self.peers.carrier.upgrade()) else { return Vec::new() };
+        let mut sources: Vec<NodeId> = carrier.image_links(&self.workload).into_keys().collect();
+        sources.sort_by_cached_key(|source| !carrier.reaches(*source));
+        sources.into_iter().filter_map(|node| Some((node, accepted.content.peers.get(&node)?.name.clone()))).collect()
+    }
+
+    fn open(&self, source: NodeId) -> Pending<Box<dyn PeerStream>> {
+        let (peers, workload) = (self.peers.clone(), self.workload.clone());
+        Box::pin(async move {
+            let (Some(node), Some(carrier)) = (peers.node.upgrade(), peers.carrier.upgrade()) else {
+                return Err(io::Error::other("this node is stopping"));
+            };
+            let Some(link) = carrier.image_links(&workload).remove(&source) else {
+                return Err(io::Error::other("this node has no link to it for images"));
+            };
+            let opened = tokio::select! {
+                biased;
+                opened = carrier.open_images(link) => opened,
+                () = sleep(&*node.clock, OPEN_TIMEOUT) => None,
+            };
+            opened.ok_or_else(|| io::Error::other("it is unreachable, or has refused the connection"))
+        })
+    }
+}

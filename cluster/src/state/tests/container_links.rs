@@ -1,0 +1,176 @@
+//! The links of containers: who becomes a consumer, what is refused, and who may ask for images.
+
+use super::*;
+use crate::{
+    snapshot::NodeSnapshot,
+    workload::{
+        container::{ContainerSpec, ONLY_SERVICE, PinnedImage},
+        limits::LINKS_OF_ONE_MAX,
+        links::address,
+    },
+};
+
+/// A container with port 80, whose image was pinned on node 2.
+fn container(on: &[u64], links: &[(&str, Option<u16>)]) -> Box<WorkloadSpec> {
+    let image = PinnedImage {
+        reference: "web:1".to_owned(),
+        digest: format!("sha256:{}", "a".repeat(64)),
+        platform: "linux/amd64".to_owned(),
+        ..PinnedImage::default()
+    };
+    let images = [(ONLY_SERVICE.to_owned(), image)].into();
+    let mut spec = workload(80, on, &[]);
+    spec.program.containers = Some(ContainerSpec { images, pinned_on: Some(NodeId(2)), ..ContainerSpec::default() });
+    spec.links = links.iter().map(|(link, port)| (name(link), *port)).collect();
+    spec
+}
+
+fn nodes(numbers: &[u64]) -> BTreeSet<NodeId> {
+    numbers.iter().copied().map(NodeId).collect()
+}
+
+fn remove(text: &str) -> Action {
+    Action::Capability(WorkloadAction::Remove { name: name(text), is_vouched: true }.into())
+}
+
+impl Fleet {
+    /// The same with the link `db` from node 1 to node 4, and the process `api` on node 6.
+    fn with_targets() -> Self {
+        let mut fleet = Self::with_workloads();
+        fleet.done(link("db", spec(&[(1, "127.0.0.1:15432")], 4)));
+        fleet.done(workload_add("api", workload(8080, &[6], &[])));
+        fleet
+    }
+
+    fn put(&self, text: &str, spec: Box<WorkloadSpec>) -> Action {
+        let changed = Some(self.state.workloads.workloads[&name(text)].changed);
+        Action::Capability(WorkloadAction::Put { name: name(text), spec, changed }.into())
+    }
+
+    fn seen_by(&self, node: u64) -> NodeSnapshot {
+        self.state.snapshot_for(NodeId(node), &mut unsigned(&mut Vec::new())).unwrap()
+    }
+
+    fn consumers(&self, link: LinkId) -> BTreeSet<NodeId> {
+        self.state.policy(FIRST).routes.get(&link).map(|route| route.consumers.clone()).unwrap_or_default()
+    }
+
+    fn added(&self, workload: &str) -> Version {
+        self.state.workloads.workloads[&name(workload)].added
+    }
+}
+
+// AV-17, AV-46, AV-47
+#[test]
+fn av47_every_host_of_a_workload_consumes_its_links_and_listens_for_none() {
+    let mut fleet = Fleet::with_targets();
+    fleet.done(workload_add("web", container(&[3, 4], &[("db", None), ("api", Some(81))])));
+    let [to_api, own] = [6, 3].map(|node| LinkId::to_replica(fleet.added("api"), NodeId(node)));
+    assert_eq!((fleet.consumers(LinkId(1)), fleet.consumers(to_api)), (nodes(&[1, 3]), nodes(&[3, 4])));
+    let seen = fleet.seen_by(3);
+    for (link, grants) in [(LinkId(1), 1), (to_api, 1), (own, 0)] {
+        assert_eq!((&seen.links[&link].listen, seen.links[&link].grants.len()), (&None, grants), "{link}");
+    }
+    let workloads = &seen.workloads.workloads;
+    let replica = workloads[&name("web")].replica.clone().unwrap();
+    assert_eq!(replica.links, [(name("api"), 81), (name("db"), 5432)].into());
+    assert!(workloads.contains_key(&name("api")), "it knows whom to ask where api runs");
+    assert_eq!(fleet.seen_by(1).links[&LinkId(1)].listen.as_deref(), Some("127.0.0.1:15432"));
+    assert!(!fleet.seen_by(2).links.contains_key(&LinkId(1)), "a node that cannot run it gets nothing");
+
+    fleet.done(Action::LinkRetarget { link: LinkId(1), target_address: "127.0.0.1:6000".to_owned() });
+    fleet.done(fleet.put("web", container(&[3, 4], &[("db", None)])));
+    let after = fleet.seen_by(3).workloads.workloads[&name("web")].replica.clone().unwrap();
+    assert_eq!(after.links, [(name("db"), 5432)].into(), "the port stays when the target's changes");
+    assert_eq!(after.version, replica.version, "nothing restarts");
+    assert_eq!(fleet.consumers(to_api), nodes(&[]));
+
+    fleet.done(Action::Capability(WorkloadAction::Drain { node: NodeId(3), is_drained: true }.into()));
+    let web = fleet.state.workloads.workloads.get_mut(&name("web")).unwrap();
+    web.lease.candidates = vec![NodeId(4)];
+    assert_eq!(fleet.consumers(LinkId(1)), nodes(&[1, 3]), "a replica that is stopping still has its links");
+    fleet.done(remove("web"));
+    assert_eq!(fleet.consumers(LinkId(1)), nodes(&[1]));
+}
+
+#[test]
+fn a_link_of_a_container_means_one_thing_that_has_a_port() {
+    let mut fleet = Fleet::with_targets();
+    fleet.done(workload_add("worker", Box::new(WorkloadSpec { port: None, ..*workload(1, &[6], &[]) })));
+    fleet.done(workload_add("both", workload(8081, &[6], &[])));
+    for (text, port) in [("both", 1), ("aoya", 2), ("localhost", 3), ("127", 4)] {
+        fleet.done(link(text, spec(&[(1, &format!("127.0.0.1:{port}"))], 4)));
+    }
+    let many: Vec<String> = (0..=LINKS_OF_ONE_MAX).map(|number| format!("link-{number}")).collect();
+    let many: Vec<(&str, Option<u16>)> = many.iter().map(|link| (link.as_str(), None)).collect();
+    let process = Box::new(WorkloadSpec { links: [(name("db"), None)].into(), ..*workload(80, &[3], &[]) });
+    let with = |links: &[(&str, Option<u16>)]| container(&[3], links);
+    for (spec, expected, words) in [
+        (with(&[("cache", None)]), code::LINK_UNKNOWN, "no link and no workload cache"),
+        (with(&[("worker", Some(1))]), code::WORKLOAD_INVALID, "worker has no port"),
+        (with(&[("both", None)]), code::WORKLOAD_INVALID, "both a link and a workload"),
+        (with(&[("db", Some(0))]), code::WORKLOAD_INVALID, "the port 0"),
+        (with(&[("db", Some(80))]), code::WORKLOAD_INVALID, "--link db:81"),
+        (with(&[("web", None)]), code::WORKLOAD_INVALID, "--link web:81"),
+        (with(&[("db", None), ("aoya", None)]), code::WORKLOAD_INVALID, "the same address"),
+        (with(&[("localhost", None)]), code::WORKLOAD_INVALID, "for an address"),
+        (with(&[("127", None)]), code::WORKLOAD_INVALID, "for an address"),
+        (with(&many), code::WORKLOAD_INVALID, "33 links"),
+        (process, code::WORKLOAD_INVALID, "its host's network"),
+    ] {
+        let outcome = fleet.apply(FIRST, workload_add("web", spec));
+        let refusal = outcome.refusal().unwrap_or_else(|| panic!("not refused: {words}"));
+        assert!(refusal.code == expected && format!("{refusal:?}").contains(words), "{words}: {refusal:?}");
+    }
+
+    let web = || with(&[("db", None), ("api", None), ("web", Some(81))]);
+    let done = fleet.done(workload_add("web", web()));
+    assert_eq!(fleet.done(workload_add("web", web())), done, "a retry gets the same answer");
+    let without_port = Box::new(WorkloadSpec { port: None, ..*workload(1, &[6], &[]) });
+    for (action, expected) in [
+        (Action::LinkRemove { link: LinkId(1) }, code::LINK_IN_USE),
+        (remove("api"), code::LINK_IN_USE),
+        (fleet.put("api", without_port), code::LINK_IN_USE),
+        (link("api", spec(&[(1, "127.0.0.1:9")], 4)), code::NAME_TAKEN),
+        (workload_add("db", workload(9, &[6], &[])), code::NAME_TAKEN),
+    ] {
+        assert_eq!(fleet.code(action.clone()), expected, "{action:?}");
+    }
+    for action in [remove("web"), remove("api"), Action::LinkRemove { link: LinkId(1) }] {
+        fleet.done(action);
+    }
+}
+
+#[test]
+fn the_links_of_all_containers_are_bounded() {
+    let mut fleet = Fleet::with_workloads();
+    let replicated = |replicas, links: &[(&str, Option<u16>)]| {
+        let mut spec = container(&[], links);
+        spec.policy.replicas = replicas;
+        spec
+    };
+    fleet.done(workload_add("api", replicated(200, &[])));
+    assert_eq!(fleet.code(workload_add("web", replicated(200, &[("api", Some(81))]))), code::TOO_MANY);
+    fleet.done(workload_add("web", replicated(100, &[("api", Some(81))])));
+    assert_eq!(fleet.code(fleet.put("api", replicated(201, &[]))), code::TOO_MANY);
+}
+
+// AV-7
+#[test]
+fn av7_only_the_hosts_of_a_workload_have_links_to_its_images() {
+    let mut fleet = Fleet::with_targets();
+    fleet.done(workload_add("web", container(&[3, 4], &[])));
+    let of = |workload, node| fleet.consumers(LinkId::to_images(fleet.added(workload), NodeId(node)));
+    assert_eq!([1, 2, 3, 4].map(|node| of("web", node)), [nodes(&[]), nodes(&[3, 4]), nodes(&[4]), nodes(&[3])]);
+    assert_eq!(of("api", 6), nodes(&[]), "a process has no images");
+    assert!(fleet.seen_by(6).links.is_empty());
+    assert!(fleet.seen_by(2).links.keys().all(|link| link.carries_images()));
+    assert!(!LinkId::to_replica(fleet.added("web"), NodeId(3)).carries_images());
+}
+
+// Running containers have these addresses in their `/etc/hosts`.
+#[test]
+fn the_address_of_a_link_never_changes() {
+    let addresses = ["db", "cache", "api"].map(|link| address(&name(link)).to_string());
+    assert_eq!(addresses, ["127.77.202.153", "127.77.3.89", "127.77.151.167"]);
+}

@@ -1,0 +1,164 @@
+//! What the links of a workload's containers may name. A name that some workload uses means exactly one link or one
+//! workload, so nobody can redirect its connections by adding the other.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::address;
+use crate::{
+    capability::ClusterInfo,
+    id::Name,
+    printable::some,
+    refusal::{Refusal, code},
+    workload::{
+        limits::{CANDIDATES_MAX, LINKED_PAIRS_MAX, LINKS_OF_ONE_MAX, REPLICAS_REACHED_MAX, STANDBYS},
+        record::{WorkloadRecord, WorkloadRecords, WorkloadSpec},
+    },
+};
+
+/// Checks the links of a workload and those that lead to it, and gives each of its own a port. A link keeps its port
+/// when its target gets another, so that programs need no new settings.
+pub(in crate::workload) fn pin(
+    records: &WorkloadRecords,
+    name: &Name,
+    spec: &mut WorkloadSpec,
+    cluster: &dyn ClusterInfo,
+) -> Result<(), Refusal> {
+    let known = records.workloads.get(name).map(|record| &record.spec);
+    if known.is_none() {
+        check_name_free(records, name)?;
+    } else if spec.port.is_none() {
+        check_unused(records, name, "needs its port")?;
+    }
+    check_own(name, spec)?;
+    let mut pinned = BTreeMap::new();
+    for (link, port) in &spec.links {
+        // A workload that gives its original back is about to be removed.
+        let stays = |record: &&WorkloadRecord| record.adoption.as_ref().is_none_or(|it| !it.state.is_ending());
+        let other = records.workloads.get(link).filter(stays).map(|record| &record.spec);
+        let workload = if link == name { Some(&*spec) } else { other };
+        let of_target = target_port(link, workload, cluster)?;
+        let port = port.or_else(|| *known?.links.get(link)?).unwrap_or(of_target);
+        check_port(name, spec, link, port)?;
+        pinned.insert(link.clone(), Some(port));
+    }
+    spec.links = pinned;
+    check_room(records, name, spec)
+}
+
+/// Refuses a new link or workload of a name by which containers reach something else.
+pub(crate) fn check_name_free(records: &WorkloadRecords, name: &Name) -> Result<(), Refusal> {
+    users(records, name).next().map_or(Ok(()), |user| {
+        Err(Refusal::new(
+            code::NAME_TAKEN,
+            format!("the containers of {user} reach another link or workload by the name {name}"),
+            "Choose another name",
+        ))
+    })
+}
+
+/// Refuses a change that would take a link or a workload from the containers of other workloads. `refused` completes a
+/// sentence about the name.
+pub(crate) fn check_unused(records: &WorkloadRecords, name: &Name, refused: &str) -> Result<(), Refusal> {
+    let others: Vec<&Name> = users(records, name).filter(|user| *user != name).collect();
+    others.first().map_or(Ok(()), |first| {
+        let all = some(others.iter().map(|user| user.as_str()));
+        Err(Refusal::new(
+            code::LINK_IN_USE,
+            format!("{name} {refused} while the containers of {all} connect to it"),
+            format!("Take it from each of them first: postroad workload set {first} --no-link {name}"),
+        ))
+    })
+}
+
+fn users<'a>(records: &'a WorkloadRecords, name: &'a Name) -> impl Iterator<Item = &'a Name> {
+    records.workloads.iter().filter(move |(_, record)| record.spec.links.contains_key(name)).map(|(user, _)| user)
+}
+
+fn invalid<T>(what: String, hint: impl Into<String>) -> Result<T, Refusal> {
+    Err(Refusal::new(code::WORKLOAD_INVALID, what, hint))
+}
+
+fn check_own(name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
+    if !spec.links.is_empty() && spec.program.uses_host_network() {
+        return invalid(
+            format!(
+                "{name} uses its host's network, and only containers with a network of their own have links by name"
+            ),
+            "Leave out --link, and let it connect to the address that the link or workload has in its --from",
+        );
+    }
+    if spec.links.len() > LINKS_OF_ONE_MAX {
+        return invalid(
+            format!("{name} has {} links, and the limit is {LINKS_OF_ONE_MAX}", spec.links.len()),
+            "Leave out the links that it does not need",
+        );
+    }
+    let rename = "Add the link or workload again under another name";
+    let mut addresses = BTreeMap::new();
+    for link in spec.links.keys() {
+        if link.as_str() == "localhost" || link.as_str().bytes().all(|letter| letter.is_ascii_digit()) {
+            return invalid(format!("programs take the name {link} for an address, so no link can have it"), rename);
+        }
+        if let Some(other) = addresses.insert(address(link), link) {
+            return invalid(format!("the names {other} and {link} have the same address inside containers"), rename);
+        }
+    }
+    Ok(())
+}
+
+/// The port of what a name means. `workload` is the workload of that name, if there is one.
+fn target_port(link: &Name, workload: Option<&WorkloadSpec>, cluster: &dyn ClusterInfo) -> Result<u16, Refusal> {
+    match (cluster.link_port(link), workload.map(|spec| spec.port)) {
+        (Some(port), None) | (None, Some(Some(port))) => Ok(port),
+        (None, Some(None)) => invalid(
+            format!("the workload {link} has no port, so no container can connect to it"),
+            format!("Say on which port it accepts connections: postroad workload set {link} --port PORT"),
+        ),
+        (Some(_), Some(_)) => invalid(
+            format!("{link} is the name of both a link and a workload"),
+            "Add one of them again under another name",
+        ),
+        (None, None) => Err(Refusal::new(
+            code::LINK_UNKNOWN,
+            format!("there is no link and no workload {link}"),
+            "See what there is: postroad link list, postroad workload list",
+        )),
+    }
+}
+
+/// A program that listens on all addresses cannot share its port with a link's listener.
+fn check_port(name: &Name, spec: &WorkloadSpec, link: &Name, port: u16) -> Result<(), Refusal> {
+    let other = spec.port.and_then(|own| own.checked_add(1)).unwrap_or(1_024);
+    let found = match port {
+        0 => format!("the link {link} cannot have the port 0"),
+        _ if spec.port == Some(port) => format!("the link {link} would take the port {port}, on which {name} listens"),
+        _ => return Ok(()),
+    };
+    invalid(found, format!("Give the link another port inside the containers: --link {link}:{other}"))
+}
+
+/// Relays keep a route for each pair of a host and a node at the other end of one of its links.
+fn check_room(records: &WorkloadRecords, name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
+    let mut specs: BTreeMap<&Name, &WorkloadSpec> =
+        records.workloads.iter().map(|(name, it)| (name, &it.spec)).collect();
+    specs.insert(name, spec);
+    let placed = |spec: &WorkloadSpec| (!spec.policy.has_lease()).then_some(spec.policy.replicas as usize);
+    let hosts = |spec: &WorkloadSpec| placed(spec).map_or(CANDIDATES_MAX, |replicas| replicas + STANDBYS);
+    let ends = |link: &Name| specs.get(link).map_or(1, |target| placed(target).unwrap_or(CANDIDATES_MAX));
+    let pairs: usize = specs.values().map(|user| hosts(user) * user.links.keys().map(ends).sum::<usize>()).sum();
+    let linked: BTreeSet<&Name> = specs.values().flat_map(|user| user.links.keys()).collect();
+    let reached: usize = linked.into_iter().filter_map(|link| placed(specs.get(link)?)).sum();
+    for (found, limit, what) in [
+        (pairs, LINKED_PAIRS_MAX, "pairs of hosts"),
+        (reached, REPLICAS_REACHED_MAX as usize, "replicas without a lease"),
+    ] {
+        if found > limit {
+            return Err(Refusal::new(
+                code::TOO_MANY,
+                format!("the links of all containers would connect {found} {what}, and the limit is {limit}"),
+                "Ask for fewer replicas or links, or remove what is not needed: postroad workload list",
+            ));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,231 @@
+//! Sockets inside the network namespaces of a replica's containers: connections to their ports, and listeners for their
+//! links. Nothing is published, and no network, route or resolver of a container changes.
+//!
+//! - `process`: the namespace of a container's process, also of one that is only starting
+//! - `listeners`: a listener for each link in each namespace
+//! - `hosts`: the names of links in a container that runs already
+
+mod hosts;
+mod listeners;
+mod process;
+
+use std::{
+    collections::BTreeSet,
+    io,
+    path::{Path, PathBuf},
+    sync::{
+        Arc, Mutex, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread,
+    time::{Duration, Instant},
+};
+
+use postroad_actors::ports::{
+    engine::{Container, ContainerState, Gate, ReplicaNetwork},
+    links::ReplicaLinks,
+};
+use postroad_cluster::id::Name;
+use postroad_host::system::net::NetworkNamespace;
+use postroad_runtime::locks::lock;
+use postroad_transport::network::{Pending, TcpStream};
+
+use self::listeners::Listeners;
+
+/// How often a start is looked at. A runtime takes some tens of milliseconds from a new namespace to the program, and
+/// the kernel announces neither.
+const WATCH_INTERVAL: Duration = Duration::from_millis(2);
+
+/// For how long. A project's services may wait for each other's health. Containers that start later get their listeners
+/// a moment after their programs have begun.
+const WATCH_MAX: Duration = Duration::from_mins(5);
+
+/// The sockets of one replica.
+#[derive(Debug)]
+pub struct ContainerNetwork(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    workload: Name,
+    wanted: Mutex<Wanted>,
+    /// It is held while files are written, so connections never wait for it. It is locked before `wanted`.
+    listeners: Mutex<Listeners>,
+    /// Whether a call of [`Shared::apply`] is about to begin.
+    is_queued: AtomicBool,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Wanted {
+    links: ReplicaLinks,
+    running: Vec<Arc<Running>>,
+    /// The namespaces that were found during a start, before the engine has named their containers.
+    starting: Vec<Arc<NetworkNamespace>>,
+    /// Grows when a start begins or ends, which ends the watch of any earlier one.
+    watch: u64,
+    is_closed: bool,
+}
+
+/// A running container.
+#[derive(Debug)]
+struct Running {
+    id: String,
+    pid: u32,
+    name: String,
+    service: String,
+    hosts_path: PathBuf,
+    namespace: io::Result<Arc<NetworkNamespace>>,
+}
+
+impl ContainerNetwork {
+    #[must_use]
+    pub fn new(workload: Name) -> Self {
+        let (wanted, listeners, is_queued) = Default::default();
+        Self(Arc::new(Shared { workload, wanted, listeners, is_queued }))
+    }
+
+    /// Changes what is wanted, and has the listeners follow on a thread that may block.
+    fn change(&self, change: impl FnOnce(&mut Wanted)) {
+        let mut wanted = lock(&self.0.wanted);
+        if wanted.is_closed {
+            return;
+        }
+        let before = wanted.links.clone();
+        change(&mut wanted);
+        let with_ports = [&wanted.links, &before].into_iter().find(|links| !links.ports.is_empty());
+        let Some(entrance) = with_ports.and_then(|links| links.entrance.clone()) else { return };
+        drop(wanted);
+        if !self.0.is_queued.swap(true, Ordering::AcqRel) {
+            let shared = Arc::clone(&self.0);
+            entrance.runtime().spawn_blocking(move || shared.apply());
+        }
+    }
+}
+
+impl ReplicaNetwork for ContainerNetwork {
+    fn expect(&self, gate: &Gate) {
+        let mut wanted = lock(&self.0.wanted);
+        if wanted.is_closed || wanted.links.ports.is_empty() || gate.cgroup.is_empty() {
+            return;
+        }
+        wanted.watch += 1;
+        let (shared, number, cgroup) = (Arc::downgrade(&self.0), wanted.watch, PathBuf::from(&gate.cgroup));
+        drop(wanted);
+        let watching = move || watch(&shared, number, &cgroup);
+        if let Err(error) = thread::Builder::new().name("container-start".to_owned()).spawn(watching) {
+            tracing::warn!(workload = %self.0.workload, %error, "its links will open only after its start");
+        }
+    }
+
+    fn enter(&self, containers: &[Container]) {
+        let known = lock(&self.0.wanted).running.clone();
+        let running = containers.iter().filter_map(|container| {
+            let pid = container.pid()?;
+            let entered = known.iter().find(|it| it.id == container.id && it.pid == pid && it.namespace.is_ok());
+            Some(entered.map_or_else(|| Arc::new(Running::enter(container, pid)), Arc::clone))
+        });
+        let running = running.collect();
+        let has_started = !containers.is_empty() && containers.iter().all(|it| it.state != ContainerState::Created);
+        self.change(|wanted| {
+            wanted.running = running;
+            if has_started {
+                wanted.starting.clear();
+                wanted.watch += 1;
+            }
+        });
+    }
+
+    fn connect(&self, service: &str, port: u16) -> Pending<TcpStream> {
+        let mut running = lock(&self.0.wanted).running.clone();
+        running.retain(|container| service.is_empty() || container.service == service);
+        Box::pin(async move {
+            let mut failure = io::Error::new(io::ErrorKind::ConnectionRefused, "its container does not run");
+            for container in running {
+                failure = match &container.namespace {
+                    Ok(namespace) => match namespace.connect(port).await {
+                        Ok(tcp) => return Ok(tcp),
+                        Err(error) => error,
+                    },
+                    Err(error) => io::Error::new(error.kind(), error.to_string()),
+                };
+            }
+            Err(failure)
+        })
+    }
+
+    fn set_links(&self, links: ReplicaLinks) {
+        self.change(|wanted| wanted.links = links);
+    }
+
+    fn close(&self) {
+        self.change(|wanted| {
+            let links = ReplicaLinks { entrance: wanted.links.entrance.take(), ..ReplicaLinks::default() };
+            *wanted = Wanted { links, watch: wanted.watch + 1, is_closed: true, ..Wanted::default() };
+        });
+    }
+}
+
+impl Running {
+    fn enter(container: &Container, pid: u32) -> Self {
+        Self {
+            id: container.id.clone(),
+            pid,
+            name: container.name.clone(),
+            service: container.service.clone(),
+            hosts_path: PathBuf::from(&container.hosts_path),
+            namespace: process::namespace(pid, &container.id).map(Arc::new),
+        }
+    }
+
+    /// Makes the names of the links known in the container.
+    fn name_links(&self, links: &ReplicaLinks) -> Result<(), String> {
+        let named = match &self.namespace {
+            // It has exited since the engine was asked.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            Err(error) => Err(error.to_string()),
+            Ok(namespace) if namespace.is_own() => {
+                Err("it uses the host's network, where a link is at the address of its --from".to_owned())
+            }
+            Ok(_) => hosts::add(&self.hosts_path, links.ports.keys()),
+        };
+        named.map_err(|reason| format!("the container {} has no links by name: {reason}", self.name))
+    }
+}
+
+impl Shared {
+    /// Opens and closes listeners until they are as wanted. What fails is tried again by the next call.
+    fn apply(&self) {
+        let mut listeners = lock(&self.listeners);
+        self.is_queued.store(false, Ordering::Release);
+        let Wanted { links, running, starting, .. } = lock(&self.wanted).clone();
+        let entered = running.iter().filter_map(|container| container.namespace.as_ref().ok());
+        // A listener in the host's namespace would open the link to every program of the host.
+        let namespaces = entered.chain(&starting).filter(|namespace| !namespace.is_own());
+        let mut failures = listeners.set(namespaces.map(|namespace| &**namespace), &links);
+        if !links.ports.is_empty() {
+            failures.extend(running.iter().filter_map(|container| container.name_links(&links).err()));
+        }
+        if let Some(entrance) = &links.entrance {
+            entrance.note_failure(failures.into_iter().next());
+        }
+    }
+}
+
+/// Listens in each namespace that appears below a cgroup, so that a program's first connection finds its link.
+fn watch(shared: &Weak<Shared>, number: u64, cgroup: &Path) {
+    let (began, mut entered) = (Instant::now(), BTreeSet::new());
+    while began.elapsed() < WATCH_MAX {
+        let found = process::new_namespaces(cgroup, &mut entered);
+        let Some(shared) = shared.upgrade() else { return };
+        let mut wanted = lock(&shared.wanted);
+        if wanted.watch != number {
+            return;
+        }
+        let has_found = !found.is_empty();
+        wanted.starting.extend(found.into_iter().map(Arc::new));
+        drop(wanted);
+        if has_found {
+            shared.apply();
+        }
+        thread::sleep(WATCH_INTERVAL);
+    }
+}

@@ -1,0 +1,79 @@
+//! Adds the names of links to the `/etc/hosts` of a running container. One that is created gets them from its engine.
+
+use std::{
+    fs::{File, OpenOptions},
+    io::{self, Read as _, Write as _},
+    net::Ipv4Addr,
+    path::Path,
+};
+
+use postroad_cluster::{id::Name, workload::links};
+
+/// A container may write to its own file, which the node must not read without a bound.
+const BYTES_MAX: u64 = 1 << 20;
+
+/// Appends the names that the file lacks. It is mounted into the container, so it cannot be replaced as a whole.
+pub(super) fn add<'a>(path: &Path, names: impl Iterator<Item = &'a Name>) -> Result<(), String> {
+    if path.as_os_str().is_empty() {
+        return Err("the engine does not manage its /etc/hosts".to_owned());
+    }
+    let failed = |verb: &str, error: io::Error| format!("cannot {verb} {}: {error}", path.display());
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(BYTES_MAX).read_to_end(&mut bytes));
+    if read.map_err(|error| failed("read", error))? as u64 == BYTES_MAX {
+        return Err("its /etc/hosts is 1 MiB or larger".to_owned());
+    }
+    let text = String::from_utf8_lossy(&bytes);
+    let (mut lines, mut result) = (Vec::new(), Ok(()));
+    for name in names {
+        let address = links::address(name);
+        match address_of(&text, name.as_str()) {
+            None => lines.push(format!("{address}\t{name}\n")),
+            Some(other) if other != address => result = Err(format!("its /etc/hosts gives {name} the address {other}")),
+            Some(_) => {}
+        }
+    }
+    if !lines.is_empty() {
+        let break_before = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
+        let added = [break_before, &lines.concat()].concat();
+        let written = OpenOptions::new().append(true).open(path).and_then(|mut file| file.write_all(added.as_bytes()));
+        written.map_err(|error| failed("write", error))?;
+    }
+    result
+}
+
+/// The first IPv4 address of a name, which is the one that a resolver takes.
+fn address_of(hosts: &str, name: &str) -> Option<Ipv4Addr> {
+    hosts.lines().find_map(|line| {
+        let mut words = line.split('#').next()?.split_whitespace();
+        let address = words.next()?.parse().ok()?;
+        words.any(|word| word.eq_ignore_ascii_case(name)).then_some(address)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn a_name_is_appended_once_and_a_name_with_another_address_is_reported() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("hosts");
+        let names: [Name; 2] = ["cache", "db"].map(|name| name.parse().unwrap());
+        let [cache, db] = names.each_ref().map(links::address);
+        let before = "127.0.0.1 localhost # db\r\n10.0.0.9 db-1";
+        fs::write(&path, before).unwrap();
+        for _ in 0..2 {
+            assert_eq!(add(&path, names.iter()), Ok(()));
+            assert_eq!(fs::read_to_string(&path).unwrap(), format!("{before}\n{cache}\tcache\n{db}\tdb\n"));
+        }
+        fs::write(&path, "10.0.0.7 redis CACHE\n").unwrap();
+        assert_eq!(add(&path, names.iter()).unwrap_err(), "its /etc/hosts gives cache the address 10.0.0.7");
+        assert!(fs::read_to_string(&path).unwrap().ends_with("\tdb\n"), "the other link still gets its name");
+        fs::write(&path, vec![b'#'; BYTES_MAX as usize]).unwrap();
+        assert!(add(&path, names.iter()).unwrap_err().contains("1 MiB"));
+        assert!(add(&directory.path().join("gone"), names.iter()).unwrap_err().starts_with("cannot read"));
+    }
+}

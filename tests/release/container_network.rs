@@ -1,0 +1,137 @@
+//! Containers reach links by name and are reached without a published port, on real engines.
+
+use rustix::process::Signal;
+use serde_json::Value;
+
+use crate::support::{
+    engines::{Bed, image::Image},
+    turn,
+    workloads::node_of,
+};
+
+/// Its very first action is a request to the link `db`. It has a second port, 7000.
+const WEB: &str = "trap 'exit 0' TERM; wget -q -T 20 -O /www/first http://db:5432/ || echo failed >/www/first; \
+                   httpd -p 7000 -h /www; httpd -f -p 80 -h /www & wait $!";
+
+/// It listens only on the address of its host name, as some frameworks do.
+const API: &str = "trap 'exit 0' TERM; httpd -f -p $(hostname -i):80 -h /www & wait $!";
+
+/// A program cannot be held back until its links are open, so an overloaded machine may lose that race now and then.
+const STARTS_MAX: usize = 6;
+
+const DB: &str = "http://db:5432/";
+
+const WGET: &str = "busybox wget -q -T 20 -O -";
+
+/// Asks from inside a container's network and with its `/etc/hosts`, without the engine.
+fn from_inside(bed: &Bed, host: usize, pid: &Value, url: &str) -> Result<String, String> {
+    bed.engine(host).try_run(&format!("nsenter --target {pid} --net --mount /bin/{WGET} {url}"))
+}
+
+#[track_caller]
+fn reaches(bed: &Bed, host: usize, pid: &Value, url: &str, page: &str) {
+    bed.eventually(&format!("{url} answers {page}"), || from_inside(bed, host, pid, url).is_ok_and(|it| it == page));
+}
+
+/// The first process of the one running container whose name has `web` in it.
+fn web_on(bed: &Bed, host: usize) -> Option<Value> {
+    let name = bed.engine(host).running().into_iter().find(|name| name.contains("web"))?;
+    Some(bed.engine(host).inspect(&name)["State"]["Pid"].clone()).filter(|pid| pid.as_u64().is_some_and(|pid| pid > 0))
+}
+
+/// A page of `web`, through the address of its `--from`.
+fn page_of_web(bed: &Bed, path: &str) -> String {
+    let mut page = Err(String::new());
+    bed.eventually("web answers", || {
+        page = bed.engine(2).try_run(&format!("{WGET} http://127.0.0.1:9000/{path}"));
+        page.is_ok()
+    });
+    page.unwrap()
+}
+
+// AV-17, AV-46, AV-47
+#[test]
+fn av17_containers_reach_links_by_name_on_every_host_and_keep_their_network() {
+    let _turn = turn::shared();
+    let Some(mut bed) = Bed::fleet() else { return };
+    bed.engine(0).run("mkdir db; echo rows >db/index.html; busybox httpd -p 127.0.0.1:5432 -h db </dev/null &>db/log");
+    bed.hosts.say(0, "link add db --from par-1=127.0.0.1:15432 --to ams-1=127.0.0.1:5432").done();
+    // Only one host has the images, so the others get them over a link.
+    bed.engine(1).load(&Image::web("web:1", "web").script(WEB));
+    bed.engine(1).load(&Image::web("api:1", "api").script(API));
+    bed.hosts.say(0, "workload add api --image api:1 --on par-1 --on fra-1 --port 80").done();
+
+    let original = adopt_and_link(&bed);
+    links_follow_their_target_and_need_no_engine(&bed, &original);
+    a_link_that_cannot_open_is_reported(&bed, &original);
+    a_clone_has_its_links_from_its_start(&bed);
+
+    bed.hosts.signal(0, Signal::KILL);
+    bed.hosts.start(0);
+    // Its lease may have ended meanwhile, so any replica on any host will do.
+    bed.eventually("a container has its link after the node's restart", || {
+        let has_link = |host| web_on(&bed, host).is_some_and(|pid| from_inside(&bed, host, &pid, DB).is_ok());
+        has_link(0) || has_link(1)
+    });
+}
+
+/// Returns the original's first process.
+fn adopt_and_link(bed: &Bed) -> Value {
+    let engine = bed.engine(1);
+    engine.run("docker network create shop; docker run -d --pull never --name web --network shop -p 8080:80 web:1");
+    let network = || {
+        let container = engine.inspect("web");
+        let inside = engine.run("docker exec web sh -c 'ip route; ip -4 -o address; cat /etc/resolv.conf'");
+        (container["State"]["Pid"].clone(), container["NetworkSettings"].clone(), inside)
+    };
+    let before = network();
+    let adopt = "workload adopt web --yes --on fra-1 --on ams-1 --port 80 --from par-1=127.0.0.1:9000 --link db";
+    bed.hosts.say(0, adopt).done();
+    let refused = bed.hosts.say(0, "workload set web --link api").failed(1, "WORKLOAD_INVALID");
+    assert!(refused.contains("--link api:81"), "{refused}");
+    bed.hosts.say(0, "workload set web --link api:81").done();
+    reaches(bed, 1, &before.0, DB, "rows");
+    reaches(bed, 1, &before.0, "http://api:81/", "api");
+    assert_eq!(page_of_web(bed, ""), "web");
+    assert_eq!(network(), before, "its process, ports, routes and resolver are as they were");
+    assert_eq!(bed.engine(2).run(&format!("{WGET} http://10.97.0.2:8080/")), "web");
+    let listeners = engine.run("ss --listening --tcp --numeric");
+    assert!(!listeners.contains("127.77.") && !listeners.contains(":5432"), "the host has no way in:\n{listeners}");
+    before.0
+}
+
+fn links_follow_their_target_and_need_no_engine(bed: &Bed, original: &Value) {
+    bed.hosts.say(0, "workload move api fra-1").done();
+    bed.hosts.until(0, "workload show api", |api| node_of(api) == "fra-1");
+    reaches(bed, 1, original, "http://api:81/", "api");
+    bed.engine(1).hang();
+    reaches(bed, 1, original, DB, "rows");
+    assert_eq!(page_of_web(bed, ""), "web");
+    bed.engine(1).resume();
+}
+
+fn a_link_that_cannot_open_is_reported(bed: &Bed, original: &Value) {
+    let unlinked = |web: &Value| web["status"]["unlinked"].to_string();
+    bed.hosts.say(0, "workload set web --link db:7000").done();
+    bed.hosts.until(0, "workload show web", |web| unlinked(web).contains("the link db needs port 7000"));
+    bed.hosts.say(0, "link remove db").failed(1, "LINK_IN_USE");
+    bed.hosts.say(0, "workload set web --link db:5432 --no-link api").done();
+    bed.hosts.until(0, "workload show web", |web| !unlinked(web).contains("the link db"));
+    reaches(bed, 1, original, DB, "rows");
+    bed.eventually("the removed link is closed", || from_inside(bed, 1, original, "http://api:81/").is_err());
+}
+
+/// The clone runs on the node of the link's target, where no circuit carries its connections.
+fn a_clone_has_its_links_from_its_start(bed: &Bed) {
+    bed.hosts.say(0, "workload move web ams-1").done();
+    bed.hosts.until(0, "workload show web", |web| node_of(web) == "ams-1");
+    let has_link = |pid| from_inside(bed, 0, &pid, DB).is_ok_and(|page| page == "rows");
+    bed.eventually("the clone has its link", || web_on(bed, 0).is_some_and(has_link));
+    for start in 1..=STARTS_MAX {
+        if page_of_web(bed, "first") == "rows" {
+            return println!("the first request of start {start} found its link");
+        }
+        bed.hosts.say(0, "workload restart web").done();
+    }
+    panic!("in {STARTS_MAX} starts, the program never found its link at once\n{}", bed.logs());
+}
