@@ -1,0 +1,57 @@
+//! What a host says about a container or a Compose project that is to become a workload.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::engine::{Definition, Obstacle};
+
+/// What to look for on an engine. Only a whole name or a container's id matches.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum OriginalQuery {
+    /// The project of this name, or else the container.
+    Any(String),
+    Container(String),
+    Project(String),
+}
+
+/// A container or a project, as it runs or as its files define it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Description {
+    pub name: String,
+    pub is_project: bool,
+    /// What its replicas are made from. It is there exactly if there is no obstacle.
+    pub definition: Option<Definition>,
+    /// The image of each service. A single container has one, under the empty name.
+    pub images: BTreeMap<String, UsedImage>,
+    /// The containers that run; none for a project that was read from files.
+    pub containers: Vec<RunningOriginal>,
+    /// The services that use the host's network.
+    pub on_host_network: BTreeSet<String>,
+    /// The longest stop timeout that was set for one of its containers.
+    pub stop_timeout_seconds: Option<u32>,
+    /// What keeps it from becoming a workload (AV-4).
+    pub obstacles: Vec<Obstacle>,
+    /// What will be different in its replicas.
+    pub warnings: Vec<Obstacle>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UsedImage {
+    /// The name as the operator wrote it.
+    pub reference: String,
+    /// This engine's id of the image that runs. The name may have moved to another image since.
+    pub id: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunningOriginal {
+    /// The full id.
+    pub id: String,
+    pub name: String,
+    /// Empty outside a project.
+    pub service: String,
+    /// As `docker update --restart` names it.
+    pub restart_policy: String,
+}

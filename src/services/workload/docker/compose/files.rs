@@ -1,0 +1,139 @@
+//! Has the Compose tool read a project's files.
+
+use std::{
+    collections::BTreeMap,
+    ffi::OsString,
+    path::{Path, PathBuf},
+};
+
+use postroad_actors::ports::original::Description;
+use serde_json::{Value, json};
+
+use super::{
+    project,
+    tool::{INSTALL, Tool, ToolError},
+};
+use crate::workload::docker::{
+    definition::contents::{Contents, Object, Project, members},
+    inspect::text,
+    obstacles::{COMPOSE_INVALID, COMPOSE_MISSING, COMPOSE_WARNING, Findings as _, lines::Lines},
+};
+
+/// Where a project is defined.
+pub(super) struct Source<'a> {
+    pub(super) tool: &'a Tool,
+    pub(super) files: Vec<PathBuf>,
+    /// The name and the directory of a project that runs. Its shell is gone, so its files see no variable of ours.
+    pub(super) running: Option<(&'a str, PathBuf)>,
+    pub(super) env_files: Vec<PathBuf>,
+}
+
+impl Tool {
+    /// Describes the project of these files, as `docker compose` would read them in this process's shell. No engine is
+    /// asked. A missing tool and a wrong file are obstacles.
+    pub async fn read_files(&self, files: &[PathBuf]) -> Description {
+        let source = Source { tool: self, files: files.to_vec(), running: None, env_files: Vec::new() };
+        let mut found = Description { is_project: true, ..Description::default() };
+        let lines = Lines::read(files);
+        let Some(model) = source.model(&mut found, &[]).await else { return found };
+        text(&model["name"]).clone_into(&mut found.name);
+        match source.project(&mut found, &model, &lines).await {
+            Some(project) => found.define(&Contents::Project(project)),
+            None => found,
+        }
+    }
+}
+
+impl Source<'_> {
+    /// The project in Compose's canonical form. `options` go before the tool's command.
+    pub(super) async fn model(&self, found: &mut Description, options: &[&str]) -> Option<Value> {
+        let read = self.canonical(self.words(&self.files, options), "").await;
+        let (model, warnings) = read.map_err(|error| self.refuse(found, error)).ok()?;
+        for warning in warnings {
+            let hint = if warning.contains("variable is not set") {
+                "Set the variable in the project's .env file, or write $$ for a dollar sign"
+            } else {
+                "See it in full with: docker compose config"
+            };
+            found.warn(COMPOSE_WARNING, format!("the Compose tool warns: {warning}"), hint);
+        }
+        Some(model)
+    }
+
+    /// The definition of a model, with the values of its secrets and configs.
+    pub(super) async fn project(&self, found: &mut Description, model: &Value, lines: &Lines) -> Option<Project> {
+        let variables = self.variables(model).await.map_err(|error| self.refuse(found, error)).ok()?;
+        Some(project::read(found, model, lines, &variables))
+    }
+
+    /// The hash that Compose would give each service's containers as a label.
+    pub(super) async fn hashes(&self, options: &[&str]) -> Result<BTreeMap<String, String>, ToolError> {
+        let mut words = self.words(&self.files, options);
+        words.extend(["config", "--hash", "*"].map(OsString::from));
+        let said = self.tool.read(&words, "", false).await?;
+        let lines = String::from_utf8_lossy(&said.output);
+        Ok(lines
+            .lines()
+            .filter_map(|line| line.split_once(' '))
+            .map(|(name, hash)| (name.into(), hash.into()))
+            .collect())
+    }
+
+    /// The variables from which secrets and configs take their values. The model has only their names, so the tool is
+    /// given a service that asks for them.
+    async fn variables(&self, model: &Value) -> Result<Value, ToolError> {
+        let sources = members(&model["secrets"]).chain(members(&model["configs"]));
+        let wanted: Object =
+            sources.filter_map(|(_, source)| Some((source["environment"].as_str()?.to_owned(), Value::Null))).collect();
+        if wanted.is_empty() {
+            return Ok(Value::Null);
+        }
+        let asking = json!({ "name": "a", "services": { "a": { "image": "a", "environment": wanted } } });
+        let mut words = self.words(&[PathBuf::from("-")], &[]);
+        if self.running.is_none() {
+            let directory = self.files.first().and_then(|file| file.parent()).unwrap_or(Path::new(""));
+            words.push(option("--project-directory", &Path::new(".").join(directory)));
+        }
+        let (mut answer, _) = self.canonical(words, &asking.to_string()).await?;
+        Ok(answer.pointer_mut("/services/a/environment").map(Value::take).unwrap_or_default())
+    }
+
+    async fn canonical(&self, mut words: Vec<OsString>, input: &str) -> Result<(Value, Vec<String>), ToolError> {
+        words.extend(["config", "--format", "json"].map(OsString::from));
+        let said = self.tool.read(&words, input, self.running.is_none()).await?;
+        // The tool doubles every dollar sign, so that it could read its own output.
+        let literal = String::from_utf8_lossy(&said.output).replace("$$", "$");
+        let model = serde_json::from_str(&literal).ok().filter(Value::is_object);
+        Ok((model.ok_or_else(|| ToolError::Failed("its answer is not JSON".to_owned()))?, said.warnings))
+    }
+
+    fn words(&self, files: &[PathBuf], options: &[&str]) -> Vec<OsString> {
+        let mut words: Vec<OsString> = options.iter().map(OsString::from).collect();
+        if let Some((name, directory)) = &self.running {
+            words.extend([format!("--project-name={name}").into(), option("--project-directory", directory)]);
+        }
+        words.extend(self.env_files.iter().map(|file| option("--env-file", file)));
+        words.extend(files.iter().map(|file| option("--file", file)));
+        words
+    }
+
+    fn refuse(&self, found: &mut Description, error: ToolError) {
+        match error {
+            ToolError::Missing(why) => found.refuse(COMPOSE_MISSING, why, INSTALL),
+            ToolError::Failed(why) | ToolError::TimedOut(why) => {
+                let files: Vec<String> = self.files.iter().map(|file| file.display().to_string()).collect();
+                let message = format!("the Compose tool cannot read {}: {why}", files.join(" with "));
+                let hint =
+                    format!("Correct the project until this works: docker compose -f {} config", files.join(" -f "));
+                found.refuse(COMPOSE_INVALID, message, hint);
+            }
+        }
+    }
+}
+
+/// One word, so that no path is taken for an option.
+fn option(name: &str, path: &Path) -> OsString {
+    let mut word = OsString::from(format!("{name}="));
+    word.push(path);
+    word
+}

@@ -1,0 +1,116 @@
+//! What may be repeated of the Compose tool's messages. They quote the values that the tool could not read, and those
+//! may be passwords.
+
+use postroad_cluster::printable::cleaned;
+
+/// The words after which a quotation is a name.
+const BEFORE_NAMES: [&str; 13] = [
+    "The",
+    "attribute",
+    "config",
+    "container",
+    "file",
+    "key",
+    "network",
+    "properties",
+    "property",
+    "secret",
+    "service",
+    "volume",
+    "",
+];
+
+/// The first words of the lines that report progress.
+const PROGRESS: [&str; 4] = ["Container ", "Image ", "Network ", "Volume "];
+
+const MESSAGE_CHARS_MAX: usize = 400;
+
+/// The tool's error, from its standard error. A value that it could not interpolate follows on a line of its own.
+pub(super) fn error(errors: &str) -> Option<String> {
+    let is_error = |line: &&str| {
+        !line.is_empty() && !line.starts_with("time=") && !PROGRESS.iter().any(|start| line.starts_with(start))
+    };
+    let mut lines = errors.lines().map(str::trim).filter(is_error);
+    let first = lines.next()?;
+    // A line with a colon at its end only introduces a list of errors.
+    let whole =
+        if first.ends_with(':') { format!("{first} {}", lines.next().unwrap_or_default()) } else { first.into() };
+    Some(without_values(whole.trim_end_matches('.')))
+}
+
+/// The warnings in its standard error, such as that a variable is not set. Some come several times and in any order.
+pub(super) fn warnings(errors: &str) -> Vec<String> {
+    let warning = |line: &str| {
+        let (_, quoted) = line.split_once("level=warning msg=")?;
+        let text: String = serde_json::Deserializer::from_str(quoted).into_iter().next()?.ok()?;
+        (!text.contains("`version` is obsolete")).then(|| without_values(text.trim_end_matches('.')))
+    };
+    let mut warnings: Vec<String> = errors.lines().filter_map(warning).collect();
+    warnings.sort();
+    warnings.dedup();
+    warnings
+}
+
+/// A message up to its first quotation that is no name.
+fn without_values(message: &str) -> String {
+    let mut at = 0;
+    while let Some(found) = message[at..].find(['"', '\'', '`']) {
+        let (before, rest) = message.split_at(at + found);
+        let is_apostrophe = rest.starts_with('\'') && before.ends_with(char::is_alphabetic);
+        let word = before.trim_end().rsplit(' ').next().unwrap_or_default();
+        match rest[1..].find(&rest[..1]) {
+            _ if is_apostrophe => at += found + 1,
+            Some(length) if BEFORE_NAMES.contains(&word) || rest[1..].starts_with("services[") => {
+                at += found + length + 2;
+            }
+            _ => return cleaned(&format!("{before}…"), MESSAGE_CHARS_MAX),
+        }
+    }
+    cleaned(message, MESSAGE_CHARS_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const UNSET: &str = r#"time="2026-01-05T17:59:15Z" level=warning msg="The \"NOPE\" variable is not set. Defaulting to a blank string.""#;
+
+    #[test]
+    fn an_error_keeps_its_names_and_loses_its_values() {
+        for (said, expected) in [
+            (
+                "invalid interpolation format for services.a.environment.P.\nYou may need to escape any $\nhush${",
+                "invalid interpolation format for services.a.environment.P",
+            ),
+            (
+                "failed to read /srv/e.env: line 2: unterminated quoted value \"hush",
+                "failed to read /srv/e.env: line 2: unterminated quoted value …",
+            ),
+            (
+                "failed to read e.env: line 1: unexpected character \"$\" in variable name \"A B$=hush\"",
+                "failed to read e.env: line 1: unexpected character …",
+            ),
+            (
+                "yaml: unmarshal errors:\n  line 3: cannot unmarshal !!str `hush` into a map",
+                "yaml: unmarshal errors: line 3: cannot unmarshal !!str …",
+            ),
+            (
+                "service \"a\" depends on undefined service \"b\": it can't start",
+                "service \"a\" depends on undefined service \"b\": it can't start",
+            ),
+            (
+                " Network a Creating\nadditional properties 'imagee' not allowed",
+                "additional properties 'imagee' not allowed",
+            ),
+        ] {
+            assert_eq!(error(&format!("{UNSET}\n{said}\n")).unwrap(), expected);
+        }
+        assert_eq!(error(UNSET), None);
+    }
+
+    #[test]
+    fn each_warning_is_given_once() {
+        let expected = "The \"NOPE\" variable is not set. Defaulting to a blank string";
+        assert_eq!(warnings(&format!("{UNSET}\n Network a Creating\n{UNSET}\n")), [expected]);
+    }
+}

@@ -1,0 +1,177 @@
+//! Turns a project in Compose's canonical form into a definition that needs no file of the host that it came from.
+
+use std::{fs, os::unix::fs::MetadataExt as _, path::Path};
+
+use data_encoding::BASE64;
+use postroad_actors::ports::original::{Description, UsedImage};
+use postroad_cluster::workload::{container::is_engine_name, limits::SERVICES_MAX};
+use postroad_host::input::read_bytes;
+use serde_json::{Value, json};
+
+use crate::workload::docker::{
+    definition::contents::{
+        Bridge, Object, PLAIN_BYTES_MAX, Project, ProjectFile, is_set, list_at, members, object_at,
+    },
+    inspect::{items, text},
+    names::ONE_OFF,
+    obstacles::{
+        COMPOSE_INVALID, COMPOSE_UNSUPPORTED, Findings as _, NETWORK, TOO_LARGE,
+        lines::Lines,
+        service::{self, KEPT, is_among},
+        stored::is_plain,
+    },
+};
+
+/// The condition of `depends_on` that waits for a service to exit.
+pub(super) const COMPLETED: &str = "service_completed_successfully";
+
+/// The mode that Compose gives a secret or a config that comes from no file.
+const MODE_DEFAULT: u32 = 0o444;
+
+/// `variables` has the values that secrets and configs take from the environment.
+pub(super) fn read(found: &mut Description, model: &Value, lines: &Lines, variables: &Value) -> Project {
+    let mut project = Project::default();
+    for (name, service) in members(&model["services"]) {
+        let Some(settings) = service.as_object() else { continue };
+        if !is_engine_name(name) {
+            found.refuse(COMPOSE_UNSUPPORTED, format!("{name:?} cannot be the name of a service"), "Rename it");
+        }
+        service::judge(found, lines, name, settings);
+        // Compose names the image that it builds in this way.
+        let reference =
+            service["image"].as_str().map_or_else(|| format!("{}-{name}", text(&model["name"])), Into::into);
+        found.images.insert(name.clone(), UsedImage { reference, id: None });
+        project.services.insert(name.clone(), kept(settings, is_one_off(model, name)));
+        for (kind, directory) in [("secrets", "/run/secrets"), ("configs", "/")] {
+            for used in items(&service[kind]) {
+                let source = text(&used["source"]);
+                match file(used, &model[kind][source], variables) {
+                    Ok(file) => {
+                        let target = Path::new(directory).join(used["target"].as_str().unwrap_or(source));
+                        project.files.push(ProjectFile {
+                            service: name.clone(),
+                            target: target.display().to_string(),
+                            ..file
+                        });
+                    }
+                    Err(why) => {
+                        let message = format!("{kind}.{source} has no value for the service {name}: {why}");
+                        let hint = format!("Correct {kind}.{source}, or remove it from {}", lines.place(name, kind));
+                        found.refuse(COMPOSE_INVALID, message, hint);
+                    }
+                }
+            }
+        }
+        for (key, _) in members(&service["networks"]) {
+            add_network(found, &mut project, model, key);
+        }
+    }
+    let services = || members(&model["services"]);
+    if services().map(|(_, service)| scale(service).max(1)).fold(0, usize::saturating_add) > SERVICES_MAX {
+        found.refuse(TOO_LARGE, format!("the project has more than {SERVICES_MAX} containers"), "Split the project");
+    }
+    if services().all(|(name, service)| scale(service) == 0 || is_one_off(model, name)) {
+        let hint = "Add a service, or activate a profile in COMPOSE_PROFILES";
+        found.refuse(COMPOSE_INVALID, "the project has no service that keeps running", hint);
+    }
+    project
+}
+
+/// How many containers a service has.
+pub(super) fn scale(service: &Value) -> usize {
+    service["scale"].as_u64().or_else(|| service["deploy"]["replicas"].as_u64()).unwrap_or(1) as usize
+}
+
+/// Whether a service is meant to exit: another one waits for that, or its label says so.
+pub(super) fn is_one_off(model: &Value, name: &str) -> bool {
+    model["services"][name]["labels"][ONE_OFF] == "true"
+        || members(&model["services"]).any(|(_, other)| other["depends_on"][name]["condition"] == COMPLETED)
+}
+
+fn kept(service: &Object, is_one_off: bool) -> Object {
+    let mut kept = service.clone();
+    kept.retain(|key, value| is_among(KEPT, key) && !value.is_null());
+    if let Some(Value::Object(deploy)) = kept.get_mut("deploy") {
+        deploy.retain(|key, _| key == "replicas" || key == "resources");
+    }
+    // Compose would look these up again in the environment of each host.
+    object_at(&mut kept, "environment").retain(|_, value| !value.is_null());
+    object_at(&mut kept, "labels").insert(ONE_OFF.to_owned(), json!(is_one_off.to_string()));
+    if let Some(Value::Object(networks)) = kept.get_mut("networks") {
+        for key in networks.keys().cloned().collect::<Vec<_>>() {
+            let endpoint = object_at(networks, &key);
+            endpoint.remove("mac_address");
+            // The containers of each epoch have new names, and their neighbors know them by this one.
+            if let Some(name) = service.get("container_name") {
+                list_at(endpoint, "aliases").push(name.clone());
+            }
+        }
+    }
+    kept
+}
+
+/// A secret or a config, without its place. A file keeps its owner and mode, as it does when Compose mounts it.
+fn file(used: &Value, source: &Value, variables: &Value) -> Result<ProjectFile, String> {
+    let (content, user, group, mode) = if let Some(path) = source["file"].as_str() {
+        let unreadable = |error| format!("could not read {path}: {error}");
+        let about = fs::metadata(path).map_err(unreadable)?;
+        if !about.is_file() {
+            return Err(format!("{path} is not a regular file"));
+        }
+        let content = read_bytes(Path::new(path), PLAIN_BYTES_MAX as u64).map_err(unreadable)?;
+        (content, about.uid(), about.gid(), about.mode())
+    } else if let Some(name) = source["environment"].as_str() {
+        let value = variables[name].as_str().ok_or_else(|| format!("the variable {name} is not set"))?;
+        (value.into(), 0, 0, MODE_DEFAULT)
+    } else if is_set(&source["external"]) {
+        return Err("it is external, which only Swarm supports".to_owned());
+    } else {
+        (text(&source["content"]).into(), 0, 0, MODE_DEFAULT)
+    };
+    let number = |key: &str, radix: u32, default: u32| match &used[key] {
+        Value::Null => Ok(default),
+        Value::String(digits) => u32::from_str_radix(digits, radix).map_err(|_| format!("its {key} is not a number")),
+        other => other.as_u64().and_then(|it| it.try_into().ok()).ok_or_else(|| format!("its {key} is not a number")),
+    };
+    Ok(ProjectFile {
+        content: BASE64.encode(&content),
+        user: number("uid", 10, user)?,
+        group: number("gid", 10, group)?,
+        mode: number("mode", 8, mode)? & 0o777,
+        ..ProjectFile::default()
+    })
+}
+
+/// Each replica gets its own plain networks. A host can have only one network with a fixed name, subnet or interface,
+/// so its replicas share such a network with the original and with each other.
+fn add_network(found: &mut Description, project: &mut Project, model: &Value, key: &str) {
+    let network = &model["networks"][key];
+    let (name, mut own) = (text(&network["name"]), network.as_object().cloned().unwrap_or_default());
+    own.retain(|key, value| key != "name" && !key.starts_with("x-") && (is_set(value) || key == "enable_ipv4"));
+    if name == format!("{}_{key}", text(&model["name"])) && is_plain(&own) {
+        project.own_networks.insert(key.to_owned(), own);
+        return;
+    }
+    let is_bridge = !is_set(&network["external"]) && ["", "bridge"].contains(&text(&network["driver"]));
+    let range = |range: &Value| {
+        let keys = [
+            ("Subnet", "subnet"),
+            ("Gateway", "gateway"),
+            ("IPRange", "ip_range"),
+            ("AuxiliaryAddresses", "aux_addresses"),
+        ];
+        keys.into_iter().filter_map(|(engines, key)| Some((engines, range.get(key)?.clone()))).collect::<Value>()
+    };
+    let bridge = is_bridge.then(|| Bridge {
+        is_internal: network["internal"] == true,
+        has_ipv6: network["enable_ipv6"] == true,
+        options: network["driver_opts"].as_object().cloned().unwrap_or_default(),
+        ranges: items(&network["ipam"]["config"]).iter().map(range).collect(),
+    });
+    if bridge.is_none() {
+        let message = format!("the network {name} has to exist on each host, and its other containers do not move");
+        found.warn(NETWORK, message, format!("Create it on each host, as with: docker network create {name}"));
+    }
+    project.network_names.insert(key.to_owned(), name.to_owned());
+    project.networks.insert(name.to_owned(), bridge);
+}

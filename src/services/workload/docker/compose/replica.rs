@@ -1,0 +1,108 @@
+//! The Compose project of one epoch, and the files that its containers mount.
+
+use std::{
+    fs::{self, DirBuilder, Permissions},
+    io,
+    os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, chown},
+    path::Path,
+};
+
+use data_encoding::BASE64;
+use postroad_actors::ports::engine::{EngineError, Gate};
+use serde_json::{Value, json};
+
+use crate::workload::docker::{
+    definition::{
+        contents::{Object, Project, list_at, member, object_at},
+        setup::{SECRETS, Setup},
+    },
+    inspect::text,
+    names::GATE_MOUNT,
+};
+
+/// The directory of the gate that holds the project's own secrets and configs. Each service may see only its own, so a
+/// project's containers mount parts of the gate and never all of it. Closing the gate removes those parts too.
+const FILES: &str = "files";
+
+/// What the Compose tool creates a replica from.
+pub(crate) fn model(project: &Project, setup: &Setup<'_>) -> Result<Value, EngineError> {
+    let (program, environment) = (&setup.plan.program, setup.environment()?);
+    let main = program.containers.as_ref().map_or("", |containers| containers.service.as_str());
+    let mut services = Object::new();
+    for (name, stored) in &project.services {
+        let mut service = stored.clone();
+        service.insert("image".to_owned(), json!(setup.image(name)?));
+        service.insert("restart".to_owned(), json!("no"));
+        let variables = environment.iter().map(|(name, value)| (name.clone(), json!(value)));
+        object_at(&mut service, "environment").extend(variables);
+        setup.add_labels(object_at(&mut service, "labels"));
+        if let Some(Value::Object(hosts)) = service.get("extra_hosts") {
+            // Earlier versions of the tool write a map.
+            let lines: Value = hosts.iter().map(|(name, address)| format!("{name}:{}", text(address))).collect();
+            service.insert("extra_hosts".to_owned(), lines);
+        }
+        setup.add_hosts(&mut service, "extra_hosts", text(member(stored, "network_mode")));
+        if !setup.publishes() {
+            service.remove("ports");
+        }
+        if let Some(signal) = program.settings.stop_signal.filter(|_| main.is_empty() || main == name) {
+            service.insert("stop_signal".to_owned(), json!(signal));
+        }
+        if let Some(gate) = setup.gate {
+            service.insert("cgroup_parent".to_owned(), json!(gate.cgroup_parent));
+            let mount = |source: &str, target: &str| {
+                let (source, bind) = (format!("{}/{source}", gate.directory), json!({ "create_host_path": false }));
+                json!({ "type": "bind", "source": source, "target": target, "read_only": true, "bind": bind })
+            };
+            let files = project.files.iter().enumerate().filter(|(_, file)| file.service == *name);
+            let volumes = list_at(&mut service, "volumes");
+            volumes.push(mount(SECRETS, &format!("{GATE_MOUNT}/{SECRETS}")));
+            volumes.extend(files.map(|(number, file)| mount(&format!("{FILES}/{number}"), &file.target)));
+        }
+        services.insert(name.clone(), service.into());
+    }
+    let mut networks = Object::new();
+    for (key, network) in &project.own_networks {
+        let mut network = network.clone();
+        setup.add_labels(object_at(&mut network, "labels"));
+        networks.insert(key.clone(), network.into());
+    }
+    let shared = project.network_names.iter();
+    networks.extend(shared.map(|(key, name)| (key.clone(), json!({ "name": name, "external": true }))));
+    let mut model = json!({ "services": services, "networks": networks });
+    escape(&mut model);
+    Ok(model)
+}
+
+/// Compose takes a dollar sign in a value for the start of a variable, and one in a key for itself.
+fn escape(value: &mut Value) {
+    match value {
+        Value::String(text) => *text = text.replace('$', "$$"),
+        Value::Array(items) => items.iter_mut().for_each(escape),
+        Value::Object(members) => members.values_mut().for_each(escape),
+        _ => {}
+    }
+}
+
+/// Makes what the containers mount. This never makes the gate itself, so a closed gate stays closed.
+pub(crate) fn fill_gate(project: &Project, gate: &Gate) -> io::Result<()> {
+    let gate = Path::new(&gate.directory);
+    for (directory, mode) in [(SECRETS, 0o755), (FILES, 0o700)] {
+        match DirBuilder::new().mode(mode).create(gate.join(directory)) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+            _ => {}
+        }
+    }
+    for (number, file) in project.files.iter().enumerate() {
+        let path = gate.join(FILES).join(number.to_string());
+        if !path.exists() {
+            let draft = path.with_extension("new");
+            let content = BASE64.decode(file.content.as_bytes()).map_err(|_| io::Error::other("a file is damaged"))?;
+            fs::write(&draft, content)?;
+            fs::set_permissions(&draft, Permissions::from_mode(file.mode & 0o777))?;
+            chown(&draft, Some(file.user), Some(file.group))?;
+            fs::rename(draft, path)?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,102 @@
+//! Starts a project's containers in the order of `depends_on`.
+//!
+//! The Compose tool's own `start` cannot be repeated after a lost answer, because it runs a finished migration again.
+
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use postroad_actors::ports::engine::{Container, ContainerState, EngineError, ReplicaId, Selection};
+use postroad_cluster::printable::some;
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use super::project::COMPLETED;
+use crate::workload::docker::{
+    client::{Client, escaped},
+    definition::{
+        contents::{Contents, Project, member, members},
+        setup::Setup,
+    },
+    inspect,
+    names::Names,
+};
+
+/// How long services may wait for each other. It allows for a migration, and ends before a rollout counts as stalled.
+const START_TIMEOUT: Duration = Duration::from_mins(10);
+
+/// The pause between two looks at a service that others wait for. It doubles, since most waits are short.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// Starts those containers of a project that have never been started, each once its dependencies allow it.
+///
+/// # Errors
+/// Those of the engine. It is refused when a dependency has failed or takes too long.
+pub async fn start(client: &Client, names: &Names, setup: &Setup<'_>) -> Result<(), EngineError> {
+    let Contents::Project(project) = setup.contents()? else {
+        return Err(EngineError::refused("the workload is no Compose project"));
+    };
+    let replica = ReplicaId { workload: setup.plan.workload.clone(), epoch: setup.epoch };
+    let (deadline, mut pause) = (Instant::now() + START_TIMEOUT, PAUSE_MIN);
+    loop {
+        let containers = inspect::containers(client, names, Selection::Replica(replica.clone())).await?;
+        let due = due(&project, &containers).map_err(EngineError::refused)?;
+        let waiting: Vec<&Container> = containers.iter().filter(|it| it.state == ContainerState::Created).collect();
+        let paths: Vec<String> = due.iter().map(|it| format!("/containers/{}/start", escaped(&it.id))).collect();
+        try_join_all(paths.iter().map(|path| client.post(path, &Value::Null))).await?;
+        if due.len() == waiting.len() {
+            return Ok(());
+        }
+        if Instant::now() >= deadline {
+            let (services, minutes) = (some(waiting.iter().map(|it| &it.service)), START_TIMEOUT.as_secs() / 60);
+            return Err(EngineError::refused(format!("{services} waited for other services for {minutes} minutes")));
+        }
+        if due.is_empty() {
+            sleep(pause).await;
+            pause = (pause * 2).min(PAUSE_MAX);
+        } else {
+            pause = PAUSE_MIN;
+        }
+    }
+}
+
+/// The containers that may start now, or else why one of them never will.
+pub(super) fn due<'a>(project: &Project, containers: &'a [Container]) -> Result<Vec<&'a Container>, String> {
+    let mut due = Vec::new();
+    for container in containers.iter().filter(|it| it.state == ContainerState::Created) {
+        let needs = project.services.get(&container.service).map_or(&Value::Null, |it| member(it, "depends_on"));
+        let mut is_due = true;
+        for (service, need) in members(needs) {
+            for other in containers.iter().filter(|it| it.service == *service) {
+                match is_met(need["condition"].as_str().unwrap_or_default(), other) {
+                    Ok(is_met) => is_due &= is_met,
+                    Err(_) if need["required"] == false => {}
+                    Err(why) => {
+                        return Err(format!("the service {service} {why}, so {} cannot start", container.service));
+                    }
+                }
+            }
+        }
+        if is_due {
+            due.push(container);
+        }
+    }
+    Ok(due)
+}
+
+fn is_met(condition: &str, other: &Container) -> Result<bool, String> {
+    let waits_for_health = condition == "service_healthy";
+    match (&other.state, &other.health) {
+        (ContainerState::Created | ContainerState::Other(_), _) => Ok(false),
+        (ContainerState::Exited { status: 0, .. }, _) if condition == COMPLETED => Ok(true),
+        (ContainerState::Exited { status, .. }, _) if condition == COMPLETED || waits_for_health => {
+            Err(format!("has exited with status {status}"))
+        }
+        (_, None) if waits_for_health => Err("has no health check".to_owned()),
+        (_, Some(health)) if waits_for_health => match health.is_healthy {
+            Some(false) => Err("is unhealthy".to_owned()),
+            verdict => Ok(verdict.is_some()),
+        },
+        _ => Ok(condition != COMPLETED),
+    }
+}

@@ -1,0 +1,210 @@
+//! Projects, from a recorded answer of Compose 5.5 and the container that it has made of the service `web`.
+
+use std::{fs, os::unix::fs::PermissionsExt as _};
+
+use data_encoding::BASE64;
+use postroad_actors::ports::{
+    engine::{Container, ContainerHealth, ContainerState, Gate},
+    original::Description,
+};
+use postroad_cluster::workload::container::ContainerKind;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::{Tool, drift, project, replica, start::due};
+use crate::workload::docker::{
+    definition::{
+        contents::{Contents, Project},
+        privileges,
+        tests::{Replica, lines, set},
+    },
+    obstacles::{Findings as _, lines::Lines},
+};
+
+const RECORDING: &str = include_str!("../../../../../tests/cases/containers/compose-5.5.json");
+
+const FILE: &str = "services:\n  web:\n    image: shop/web:1\n    volumes:\n      - data:/data\n";
+
+fn recorded() -> Value {
+    serde_json::from_str(&RECORDING.replace("$$", "$")).unwrap()
+}
+
+fn read(changes: &[(&str, Value)]) -> (Description, Project) {
+    let (mut model, directory) = (recorded()["model"].take(), TempDir::new().unwrap());
+    let key = directory.path().join("key.txt");
+    fs::write(&key, "sesame").unwrap();
+    fs::set_permissions(&key, fs::Permissions::from_mode(0o640)).unwrap();
+    set(&mut model, "/secrets/key/file", json!(key));
+    for (path, value) in changes {
+        set(&mut model, path, value.clone());
+    }
+    let (mut found, lines) = (Description::default(), Lines(vec![("compose.yaml".to_owned(), FILE.to_owned())]));
+    let project = project::read(&mut found, &model, &lines, &json!({ "TOKEN": "abc" }));
+    (found.define(&Contents::Project(project.clone())), project)
+}
+
+// AV-3: a secret from a file is no mount, because the definition carries its value.
+#[test]
+fn av3_a_project_carries_its_secrets_and_configs() {
+    let (found, project) = read(&[]);
+    assert_eq!(privileges(found.definition.as_ref().unwrap()), Ok(Vec::new()));
+    let files = project.files.iter().map(|file| {
+        let content = String::from_utf8(BASE64.decode(file.content.as_bytes()).unwrap()).unwrap();
+        format!("{} {} {:o} {content}", file.service, file.target, file.mode)
+    });
+    let expected = ["web /run/secrets/key 640 sesame", "web /etc/tok 444 abc", "web /motd 444 hello $USER"];
+    assert_eq!(files.collect::<Vec<_>>(), expected);
+    let moved = [("/name", json!("other")), ("/networks/default/name", json!("other_default"))];
+    assert_eq!(read(&moved).0.definition, found.definition, "neither the directory nor its name matters");
+    let (updated, _) = read(&[("/services/web/image", Value::Null)]);
+    assert_eq!((updated.images["web"].reference.as_str(), updated.definition), ("shop-web", found.definition));
+}
+
+// AV-3, AV-4: each obstacle has a stable code, and names the line to change.
+#[test]
+fn av4_an_obstacle_of_a_service_names_its_line() {
+    let volume =
+        json!([{ "type": "tmpfs", "target": "/a" }, { "type": "volume", "source": "data", "target": "/data" }]);
+    let gpu = json!({ "resources": { "reservations": { "devices": [{}] } } });
+    for (key, value, code, words) in [
+        ("volumes", volume, "AVAILABILITY_HAS_MOUNTS", "Remove /data from services.web.volumes (compose.yaml:4)"),
+        ("volumes_from", json!(["cache"]), "AVAILABILITY_HAS_MOUNTS", "services.web.volumes_from (compose.yaml:2)"),
+        ("use_api_socket", json!(true), "AVAILABILITY_HAS_MOUNTS", "the engine's socket"),
+        ("devices", json!([{}]), "AVAILABILITY_HAS_DEVICES", "services.web.devices"),
+        ("deploy", gpu, "AVAILABILITY_HAS_DEVICES", "reservations.devices from services.web.deploy"),
+        ("pid", json!("service:cache"), "AVAILABILITY_SHARED_PID_NAMESPACE", "services.web.pid"),
+        ("network_mode", json!("container:vpn"), "AVAILABILITY_NEEDS_CONTAINER", "services.web.network_mode"),
+        ("external_links", json!(["db"]), "AVAILABILITY_NEEDS_CONTAINER", "--link"),
+        ("post_start", json!([{}]), "COMPOSE_UNSUPPORTED", "services.web.post_start"),
+        ("scale", json!(63), "AVAILABILITY_TOO_LARGE", "more than 64 containers"),
+        ("secrets", json!([{ "source": "tok", "uid": "www" }]), "COMPOSE_INVALID", "its uid is not a number"),
+    ] {
+        let (found, _) = read(&[(&format!("/services/web/{key}"), value)]);
+        let said = lines(&found.obstacles);
+        assert!(said.starts_with(code) && said.contains(words), "{key}: {said}");
+        assert_eq!((found.obstacles.len(), found.definition), (1, None), "{key}: {said}");
+    }
+    let (unset, _) = read(&[("/secrets/tok/environment", json!("OTHER"))]);
+    assert!(lines(&unset.obstacles).contains("the variable OTHER is not set"), "{unset:?}");
+    let (large, _) = read(&[("/configs/motd/content", json!("a".repeat(1 << 20)))]);
+    assert!(lines(&large.obstacles).starts_with("AVAILABILITY_TOO_LARGE"), "{large:?}");
+}
+
+#[test]
+fn the_project_of_an_epoch_is_fenced_and_has_no_fixed_names() {
+    let fixed = [("/networks/default/ipam", json!({ "config": [{ "subnet": "10.5.0.0/24" }] }))];
+    let (project, mut replica) = (read(&[]).1, Replica::new(ContainerKind::Compose, &["cache", "migrate", "web"]));
+    let model = replica::model(&project, &replica.setup()).unwrap();
+    let labels = json!({ "postroad.owner": "owner", "postroad.workload": "shop", "postroad.epoch": "7" });
+    let mount = |source: &str, target: &str| {
+        let bind = json!({ "create_host_path": false });
+        json!({ "type": "bind", "source": source, "target": target, "read_only": true, "bind": bind })
+    };
+    let mut expected = json!({
+        "image": "pinned/web", "init": true, "restart": "no", "cgroup_parent": "/fence", "labels": labels,
+        "environment": { "PASSWORD": "hu$$h", "PRICE": "$$5", "TOKEN": "abc", "POSTROAD_EPOCH": "7" },
+        "depends_on": project.services["web"]["depends_on"],
+        "extra_hosts": ["db:127.77.0.9"],
+        "networks": { "back": { "aliases": ["shop-web"] }, "default": { "aliases": ["shop-web"] } },
+        "volumes": [
+            mount("/gate/secrets", "/run/postroad/secrets"),
+            mount("/gate/files/0", "/run/secrets/key"),
+            mount("/gate/files/1", "/etc/tok"),
+            mount("/gate/files/2", "/motd"),
+        ],
+    });
+    expected["labels"]["postroad.one-off"] = json!("false");
+    assert_eq!(model["services"]["web"], expected);
+    assert_eq!(model["services"]["cache"]["volumes"], json!([mount("/gate/secrets", "/run/postroad/secrets")]));
+    assert_eq!(model["services"]["migrate"]["labels"]["postroad.one-off"], "true");
+    assert_eq!(
+        model["networks"],
+        json!({ "back": { "name": "back", "external": true }, "default": { "labels": labels } })
+    );
+
+    (replica.plan.has_original, replica.gate) = (true, None);
+    let project = read(&fixed).1;
+    let trial = replica::model(&project, &replica.setup()).unwrap();
+    assert_eq!(trial["services"]["web"]["ports"][0]["published"], "8082");
+    assert_eq!(trial["services"]["web"]["volumes"], Value::Null);
+    assert_eq!(trial["networks"]["default"]["name"], "shop_default", "a host can have that subnet only once");
+    assert_eq!(project.networks["shop_default"].as_ref().unwrap().ranges, [json!({ "Subnet": "10.5.0.0/24" })]);
+    assert_eq!(project.networks["back"], None);
+}
+
+#[test]
+fn a_closed_gate_is_not_made_again() {
+    let (directory, mut project) = (TempDir::new().unwrap(), read(&[]).1);
+    project.files.truncate(1);
+    let path = directory.path().join("gate");
+    let gate = Gate { directory: path.display().to_string(), ..Gate::default() };
+    assert!(replica::fill_gate(&project, &gate).is_err() && !path.exists());
+    fs::create_dir(&path).unwrap();
+    for _ in 0..2 {
+        replica::fill_gate(&project, &gate).unwrap();
+        assert_eq!(fs::read_to_string(path.join("files/0")).unwrap(), "sesame");
+    }
+}
+
+#[test]
+fn a_difference_is_named_by_its_key() {
+    let keys = |changes: &[(&str, Value)]| {
+        let mut all = recorded();
+        for (key, value) in changes {
+            set(&mut all["model"]["services"]["web"], &format!("/{}", key.replace('.', "/")), value.clone());
+        }
+        drift::keys(&all["model"], "web", &all["container"], &all["image"])
+    };
+    assert_eq!(keys(&[]), [""; 0]);
+    assert_eq!(keys(&[("environment.COLOR", json!("red")), ("environment.UNSET", Value::Null)]), [""; 0]);
+    for (key, value) in [
+        ("environment.TOKEN", json!("other")),
+        ("environment.NEW", json!("")),
+        ("labels.team", json!("shop")),
+        ("image", json!("shop/web:2")),
+        ("command", json!(["sh"])),
+        ("user", json!("nobody")),
+        ("healthcheck", json!({ "test": ["CMD", "false"] })),
+        ("read_only", json!(true)),
+        ("cap_add", json!(["NET_ADMIN"])),
+        ("networks", json!({ "default": null })),
+        ("ports", json!([{ "target": 8080, "published": "80" }])),
+    ] {
+        assert_eq!(keys(&[(key, value)]), [key]);
+    }
+    assert_eq!(keys(&[("environment", json!({ "TOKEN": "abc", "PRICE": "$5" }))]), ["environment.PASSWORD"]);
+}
+
+#[test]
+fn a_service_starts_once_and_after_its_dependencies() {
+    use ContainerState::Created;
+    let (project, running) = (read(&[]).1, || ContainerState::Running { pid: 9 });
+    let exited = |status| ContainerState::Exited { status, is_out_of_memory: false };
+    for (cache, is_healthy, migrate, web, expected) in [
+        (Created, None, Created, Created, "cache migrate"),
+        (running(), None, exited(0), Created, ""),
+        (running(), Some(true), running(), Created, ""),
+        (running(), Some(true), exited(0), Created, "web"),
+        (running(), Some(true), exited(0), running(), ""),
+        (running(), Some(false), exited(0), Created, "the service cache is unhealthy, so web cannot start"),
+        (running(), None, exited(3), Created, "the service migrate has exited with status 3, so web cannot start"),
+    ] {
+        let health = Some(ContainerHealth { is_healthy, ..ContainerHealth::default() });
+        let containers = [("cache", cache), ("migrate", migrate), ("web", web)].map(|(service, state)| Container {
+            service: service.to_owned(),
+            state,
+            health: health.clone(),
+            ..Container::default()
+        });
+        let names = |due: Vec<&Container>| due.iter().map(|it| it.service.as_str()).collect::<Vec<_>>().join(" ");
+        assert_eq!(due(&project, &containers).map_or_else(|why| why, names), expected);
+    }
+}
+
+#[tokio::test]
+async fn a_missing_tool_is_an_obstacle() {
+    let directory = TempDir::new().unwrap();
+    let tool = Tool::new(Some(directory.path().join("docker-compose")));
+    let said = lines(&tool.read_files(&[directory.path().join("compose.yaml")]).await.obstacles);
+    assert!(said.starts_with("COMPOSE_MISSING: could not run") && said.contains("Install"), "{said}");
+}

@@ -1,0 +1,185 @@
+//! Finds the Compose tool, and runs it with bounds on its time and its output.
+
+use std::{
+    env,
+    ffi::OsString,
+    io,
+    path::{Path, PathBuf},
+    process::Stdio,
+    time::Duration,
+};
+
+use postroad_actors::ports::engine::{EngineError, EngineErrorKind};
+use serde_json::Value;
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _},
+    process::Command,
+    time::timeout,
+};
+
+use super::messages;
+use crate::workload::docker::client::Client;
+
+const PROGRAM: &str = "docker-compose";
+
+/// Names the tool where no configuration does.
+const VARIABLE: &str = "POSTROAD_COMPOSE";
+
+/// Where the `docker` command looks for its plugins, after the user's own directory.
+const PLUGIN_DIRECTORIES: [&str; 4] = [
+    "/usr/local/lib/docker/cli-plugins",
+    "/usr/local/libexec/docker/cli-plugins",
+    "/usr/lib/docker/cli-plugins",
+    "/usr/libexec/docker/cli-plugins",
+];
+
+/// How long the tool may read a project. It takes a tenth of a second, and longer with an `include` from a server.
+const READ_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// How long the tool may create a project's containers. Each takes a tenth of a second, and seconds on a busy host.
+const CREATE_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// The most that is read of either output. The tool indents its JSON, which is otherwise as large as a definition.
+const OUTPUT_BYTES_MAX: u64 = 8 << 20;
+
+/// How the tool reports that its connection has broken, or that the engine is still busy with an earlier request.
+const PASSING: [&str; 6] =
+    ["already in use", "already exists", "Cannot connect", "connection reset", "during connect", "failed to connect"];
+
+/// The Compose tool of this host. It is looked for at each use, so it may be installed while the node runs.
+#[derive(Clone, Debug)]
+pub struct Tool {
+    configured: Option<PathBuf>,
+}
+
+/// Why the tool has no answer. The sentences hold no value from a project's files.
+pub(super) enum ToolError {
+    Missing(String),
+    Failed(String),
+    TimedOut(String),
+}
+
+/// What a successful run has written.
+pub(super) struct Said {
+    pub(super) output: Vec<u8>,
+    pub(super) warnings: Vec<String>,
+}
+
+/// The next step when the tool is missing.
+pub(super) const INSTALL: &str = "Install Docker Compose 2 or later. If it is in an unusual place, name it in \
+                                  workload.compose for a node, and in POSTROAD_COMPOSE for a command";
+
+impl Tool {
+    pub const fn new(configured: Option<PathBuf>) -> Self {
+        Self { configured }
+    }
+
+    /// The plugin comes first, because the `docker-compose` of older distributions is version 1.
+    fn find(&self) -> Result<PathBuf, ToolError> {
+        let variable = |name: &str| env::var_os(name).filter(|value| !value.is_empty());
+        if let Some(named) = self.configured.clone().or_else(|| variable(VARIABLE).map(PathBuf::from)) {
+            return Ok(named);
+        }
+        let own = variable("DOCKER_CONFIG").map(PathBuf::from).or_else(|| Some(env::home_dir()?.join(".docker")));
+        let plugins = own.map(|own| own.join("cli-plugins")).into_iter().chain(PLUGIN_DIRECTORIES.map(PathBuf::from));
+        let path = variable("PATH").unwrap_or_default();
+        let directories = plugins.chain(env::split_paths(&path)).filter(|directory| directory.is_absolute());
+        let found = directories.map(|directory| directory.join(PROGRAM)).find(|program| program.is_file());
+        found.ok_or_else(|| ToolError::Missing("the Compose tool is not installed on this host".to_owned()))
+    }
+
+    /// Runs a command that needs no engine. With `has_shell`, the project's files see this process's variables.
+    pub(super) async fn read(&self, words: &[OsString], input: &str, has_shell: bool) -> Result<Said, ToolError> {
+        let mut command = Command::new(self.find()?);
+        if !has_shell {
+            let kept = ["HOME", "PATH"].into_iter().filter_map(|name| Some((name, env::var_os(name)?)));
+            command.env_clear().envs(kept);
+        }
+        command.env_remove("DOCKER_CONTEXT").env("DOCKER_HOST", "unix:///dev/null").args(words);
+        self.finish(command, input, READ_TIMEOUT).await
+    }
+
+    /// Creates those containers and networks of a project that do not exist yet. Nothing but the model shapes them: no
+    /// variable, no file and no setting of the `docker` command. The model goes through a pipe, as it holds passwords.
+    pub(crate) async fn create(&self, client: &Client, name: &str, model: &Value) -> Result<(), EngineError> {
+        let created = async {
+            let mut host = OsString::from("unix://");
+            host.push(client.socket());
+            let mut command = Command::new(self.find()?);
+            command.env_clear().env("DOCKER_HOST", host).env("DOCKER_CONFIG", "/nonexistent");
+            command.args([
+                "--project-name",
+                name,
+                "--project-directory",
+                "/",
+                "--env-file",
+                "/dev/null",
+                "--file",
+                "-",
+            ]);
+            command.args(["create", "--pull", "never", "--no-build", "--no-recreate"]);
+            self.finish(command, &model.to_string(), CREATE_TIMEOUT).await
+        };
+        let unanswered = |message| EngineError::new(EngineErrorKind::Unanswered, message);
+        match created.await {
+            Ok(_) => Ok(()),
+            Err(ToolError::Missing(why)) => Err(EngineError::refused(format!("{why}. {INSTALL}"))),
+            Err(ToolError::TimedOut(why)) => Err(unanswered(why)),
+            Err(ToolError::Failed(why)) => {
+                // An engine that is away explains the failure better, and says nothing about the project.
+                client.info().await?;
+                let message = format!("the Compose tool could not create the containers: {why}");
+                let is_passing = PASSING.iter().any(|words| why.contains(words));
+                Err(if is_passing { unanswered(message) } else { EngineError::refused(message) })
+            }
+        }
+    }
+
+    async fn finish(&self, command: Command, input: &str, limit: Duration) -> Result<Said, ToolError> {
+        let result = run(command, input, limit).await;
+        if let Err(ToolError::Failed(_)) = result {
+            let program = self.find()?;
+            let mut version = Command::new(&program);
+            version.args(["version", "--short"]);
+            if run(version, "", READ_TIMEOUT).await.is_ok_and(|said| said.output.starts_with(b"1.")) {
+                return Err(ToolError::Missing(format!("{} is version 1 of the Compose tool", program.display())));
+            }
+        }
+        result
+    }
+}
+
+async fn run(mut command: Command, input: &str, limit: Duration) -> Result<Said, ToolError> {
+    let program = Path::new(command.as_std().get_program()).display().to_string();
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+    let spawned = command.spawn();
+    let mut child = spawned.map_err(|error| ToolError::Missing(format!("could not run {program}: {error}")))?;
+    let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
+    let write = async {
+        // A tool that exits without reading says why.
+        if let Some(mut stdin) = stdin {
+            let _ = stdin.write_all(input.as_bytes()).await;
+        }
+        Ok::<_, io::Error>(())
+    };
+    let ended = timeout(limit, async { tokio::try_join!(write, collect(stdout), collect(stderr), child.wait()) }).await;
+    let ended =
+        ended.map_err(|_| ToolError::TimedOut(format!("{program} has not finished within {} s", limit.as_secs())))?;
+    let ((), output, errors, status) = ended.map_err(|error| ToolError::Failed(error.to_string()))?;
+    let errors = String::from_utf8_lossy(&errors);
+    if status.success() {
+        return Ok(Said { output, warnings: messages::warnings(&errors) });
+    }
+    Err(ToolError::Failed(messages::error(&errors).unwrap_or_else(|| format!("{program} has ended with {status}"))))
+}
+
+async fn collect(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if let Some(pipe) = pipe {
+        pipe.take(OUTPUT_BYTES_MAX + 1).read_to_end(&mut bytes).await?;
+    }
+    if bytes.len() as u64 > OUTPUT_BYTES_MAX {
+        return Err(io::Error::other(format!("its answer has more than {} MiB", OUTPUT_BYTES_MAX >> 20)));
+    }
+    Ok(bytes)
+}

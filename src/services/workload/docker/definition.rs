@@ -1,0 +1,31 @@
+//! What the containers of a workload are made from, and how the engine is asked to make them.
+//!
+//! - [`original`]: describes a running container or project, for its adoption
+//! - `clone`: what a running container's successors keep of it
+//! - `contents`: a definition, and the bytes in which the cluster stores it
+//! - `setup`: what every container of a replica gets, whatever its definition
+//! - `request`: the engine's request for a single container
+//! - [`create`]: creates a replica's containers, and checks what the engine has made
+
+mod clone;
+pub(super) mod contents;
+pub mod create;
+pub mod original;
+mod request;
+pub(super) mod setup;
+#[cfg(test)]
+pub(super) mod tests;
+
+use postroad_actors::ports::engine::Definition;
+
+use self::contents::Contents;
+use super::obstacles::stored;
+
+/// What the containers of a definition may do on a host beyond what any container may, as sentences. A definition
+/// comes from a host that may be compromised, so this reads the bytes and not what that host has said about them.
+///
+/// # Errors
+/// Why no host would run the definition.
+pub fn privileges(definition: &Definition) -> Result<Vec<String>, String> {
+    stored::judge(&Contents::decode(definition)?)
+}

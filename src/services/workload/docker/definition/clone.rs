@@ -1,0 +1,158 @@
+//! What the successors of a running container keep of it: all that its operator has set.
+//!
+//! The engine reports those settings mixed with the image's defaults and its own. A kept default would outlive an
+//! update of the image, or be wrong on another engine.
+
+use serde_json::{Value, json};
+
+use super::contents::{Bridge, Cloned, Object, is_set, members, variables};
+use crate::workload::docker::{
+    inspect::{items, text},
+    obstacles::stored::CONFIG_KEYS,
+};
+
+/// The keys of `HostConfig` that each replica gets anew, or that only concern the command that made the original.
+const REPLACED: [&str; 7] =
+    ["AutoRemove", "CgroupParent", "ConsoleSize", "ContainerIDFile", "Isolation", "RestartPolicy", "VolumeDriver"];
+
+/// The keys of `HostConfig` whose zero, false or empty list is a setting, and for which null is the default.
+const NULLABLE: [&str; 4] = ["Init", "MaskedPaths", "MemorySwappiness", "ReadonlyPaths"];
+
+const SHARED_MEMORY_DEFAULT: u64 = 64 << 20;
+
+/// The digits of an id that are a container's default host name.
+pub(super) const SHORT_ID: usize = 12;
+
+/// The engine's answers about a running container.
+pub(super) struct Inspected {
+    pub(super) container: Value,
+    /// The `Config` of its image.
+    pub(super) image: Value,
+    /// Those of its networks that are not the engine's own.
+    pub(super) networks: Vec<Value>,
+    /// The engine's `/info`.
+    pub(super) engine: Value,
+}
+
+/// Whether every engine has a network of this name, on which containers have no aliases.
+pub(super) fn is_builtin(network: &str) -> bool {
+    ["bridge", "default", "host", "none", "podman"].contains(&network)
+}
+
+impl Inspected {
+    pub(super) fn name(&self) -> &str {
+        text(&self.container["Name"]).trim_start_matches('/')
+    }
+
+    fn short_id(&self) -> &str {
+        text(&self.container["Id"]).get(..SHORT_ID).unwrap_or_default()
+    }
+
+    pub(super) fn cloned(&self) -> Cloned {
+        let (config, defaults) = (&self.container["Config"], variables(&self.image["Env"]));
+        let mut environment = variables(&config["Env"]);
+        environment.retain(|name, value| {
+            let is_podmans = match (name.as_str(), value.as_deref()) {
+                ("HOSTNAME", Some(value)) => config["Hostname"] == value,
+                (name, value) => (name, value) == ("container", Some("podman")),
+            };
+            !is_podmans && defaults.get(name) != Some(&*value)
+        });
+        let networks = self.networks.iter().map(|network| (text(&network["Name"]).to_owned(), bridge(network)));
+        Cloned {
+            config: self.config(),
+            environment,
+            host: self.host(),
+            endpoints: self.endpoints(),
+            networks: networks.collect(),
+        }
+    }
+
+    fn config(&self) -> Object {
+        let (config, host) = (&self.container["Config"], &self.container["HostConfig"]);
+        let mut kept = Object::new();
+        for key in CONFIG_KEYS {
+            let (value, default) = (&config[key], &self.image[key]);
+            let own = if value.is_object() {
+                let is_own = |(name, value): &(&String, &Value)| {
+                    default[name.as_str()] != **value
+                        && !name.starts_with("com.docker.compose.")
+                        && !name.starts_with("postroad.")
+                };
+                members(value).filter(is_own).map(|(name, value)| (name.clone(), value.clone())).collect()
+            } else if value == default {
+                Value::Null
+            } else {
+                value.clone()
+            };
+            if is_set(&own) {
+                kept.insert(key.to_owned(), own);
+            }
+        }
+        // The engine takes the image's entrypoint for a missing one, and none for this one.
+        if is_set(&self.image["Entrypoint"]) && !is_set(&config["Entrypoint"]) {
+            kept.insert("Entrypoint".to_owned(), json!([""]));
+        }
+        // A container with its own entrypoint does not get the image's command.
+        if kept.contains_key("Entrypoint") && is_set(&config["Cmd"]) {
+            kept.insert("Cmd".to_owned(), config["Cmd"].clone());
+        }
+        let is_hosts = [&host["NetworkMode"], &host["UTSMode"]].iter().any(|mode| **mode == "host");
+        if config["Hostname"] == self.short_id() || is_hosts && config["Hostname"] == self.engine["Name"] {
+            kept.remove("Hostname");
+        }
+        kept
+    }
+
+    fn host(&self) -> Object {
+        let is_default = |key: &str, value: &Value| match key {
+            // The command line can only empty these lists. Their defaults grow from release to release.
+            "MaskedPaths" | "ReadonlyPaths" => is_set(value),
+            "CgroupnsMode" => *value == if self.engine["CgroupVersion"] == "2" { "private" } else { "host" },
+            "LogConfig" => value["Type"] == self.engine["LoggingDriver"] && !is_set(&value["Config"]),
+            "Runtime" => *value == self.engine["DefaultRuntime"] || *value == "oci",
+            "ShmSize" => *value == SHARED_MEMORY_DEFAULT,
+            "IpcMode" | "PidMode" | "UTSMode" => *value == "private" || *value == "shareable",
+            "NetworkMode" => *value != "host" && *value != "none",
+            _ => REPLACED.contains(&key),
+        };
+        let is_kept = |(key, value): &(&String, &Value)| {
+            (is_set(value) || NULLABLE.contains(&key.as_str()) && !value.is_null()) && !is_default(key, value)
+        };
+        members(&self.container["HostConfig"])
+            .filter(is_kept)
+            .map(|(key, value)| (key.clone(), value.clone()))
+            .collect()
+    }
+
+    /// Addresses are not kept, so that no two containers share one.
+    fn endpoints(&self) -> Vec<(String, Vec<String>)> {
+        let mut endpoints = Vec::new();
+        for (network, endpoint) in members(&self.container["NetworkSettings"]["Networks"]) {
+            if !is_builtin(network) {
+                // A clone has another name, and its neighbors know it by the original's.
+                let aliases = items(&endpoint["Aliases"]).iter().map(text).chain([self.name()]);
+                let mut aliases: Vec<String> = aliases.filter(|it| *it != self.short_id()).map(str::to_owned).collect();
+                aliases.sort();
+                aliases.dedup();
+                endpoints.push((network.clone(), aliases));
+            } else if network != "host" && network != "none" {
+                endpoints.push(("bridge".to_owned(), Vec::new()));
+            }
+        }
+        let mode = text(&self.container["HostConfig"]["NetworkMode"]);
+        let first = if is_builtin(mode) { "bridge" } else { mode };
+        endpoints.sort_by_key(|(network, _)| network != first);
+        endpoints
+    }
+}
+
+/// Another host can make a bridge, with a subnet that is free there. Other drivers depend on the host's hardware.
+fn bridge(network: &Value) -> Option<Bridge> {
+    (network["Driver"] == "bridge").then(|| Bridge {
+        is_internal: network["Internal"] == true,
+        has_ipv6: network["EnableIPv6"] == true,
+        options: network["Options"].as_object().cloned().unwrap_or_default(),
+        ranges: Vec::new(),
+    })
+}

@@ -1,0 +1,171 @@
+//! Describes a container or a Compose project that runs on this host. Nothing is changed on the engine.
+
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use postroad_actors::ports::{
+    engine::EngineError,
+    original::{Description, OriginalQuery, RunningOriginal, UsedImage},
+};
+use postroad_cluster::{
+    printable::{cleaned, some},
+    workload::{
+        container::{ONLY_SERVICE, is_engine_name},
+        limits::{SERVICE_BYTES_MAX, SERVICES_MAX},
+    },
+};
+use serde_json::Value;
+
+use super::{
+    clone::{Inspected, SHORT_ID, is_builtin},
+    contents::{Contents, is_set, member, members},
+    create::find,
+};
+use crate::workload::docker::{
+    client::{Client, Request, escaped, filters},
+    compose::{
+        Tool,
+        running::{self, HASH_LABEL, Member},
+    },
+    inspect::{self, items, text},
+    names::{COMPOSE_PROJECT, COMPOSE_RUN},
+    obstacles::{COMPOSE_WARNING, Findings as _, NETWORK, TOO_LARGE, container},
+};
+
+/// How long the engine may compare a container's files with its image. Some storage drivers read every file for it.
+const CHANGES_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Nothing if the engine has no such container or project.
+///
+/// # Errors
+/// Those of the engine.
+pub async fn describe(client: &Client, tool: &Tool, query: OriginalQuery) -> Result<Option<Description>, EngineError> {
+    let (OriginalQuery::Any(name) | OriginalQuery::Container(name) | OriginalQuery::Project(name)) = &query;
+    if !is_engine_name(name) {
+        let name = cleaned(name, SERVICE_BYTES_MAX);
+        return Err(EngineError::refused(format!("{name:?} is not the name of a container or a project")));
+    }
+    let is_podman = client.info().await?.is_podman;
+    let mut listed = Vec::new();
+    if !matches!(query, OriginalQuery::Container(_)) {
+        let filter = filters(&[("label", &format!("{COMPOSE_PROJECT}={name}")), ("label", HASH_LABEL)]);
+        listed = items(&client.get(&format!("/containers/json?all=1&{filter}")).await?).to_vec();
+        listed.retain(|container| container["Labels"][COMPOSE_RUN] != "True");
+    }
+    // What is left of a stopped project does not hide a container.
+    if !matches!(query, OriginalQuery::Project(_))
+        && !listed.iter().any(|container| container["State"] == "running")
+        && let Some(container) = named(client, name).await?
+    {
+        return single(client, container, is_podman).await.map(Some);
+    }
+    if listed.is_empty() {
+        return Ok(None);
+    }
+    project(client, tool, name, &listed, is_podman).await.map(Some)
+}
+
+/// The engine also takes the beginning of an id for a name, and `db` or `cafe` may begin a stranger's.
+async fn named(client: &Client, name: &str) -> Result<Option<Value>, EngineError> {
+    let is_meant = |container: &Value| {
+        text(&container["Name"]).trim_start_matches('/') == name
+            || name.len() >= SHORT_ID && text(&container["Id"]).starts_with(name)
+    };
+    Ok(find(client, &format!("/containers/{}/json", escaped(name))).await?.filter(is_meant))
+}
+
+async fn single(client: &Client, container: Value, is_podman: bool) -> Result<Description, EngineError> {
+    let Member { container, image, changes } = complete(client, container).await?;
+    let mut networks = Vec::new();
+    for (network, _) in members(&container["NetworkSettings"]["Networks"]) {
+        if !is_builtin(network) {
+            networks.extend(find(client, &format!("/networks/{}", escaped(network))).await?);
+        }
+    }
+    let inspected = Inspected { container, image, networks, engine: client.get("/info").await? };
+    Ok(of_container(&inspected, changes.as_ref(), is_podman))
+}
+
+pub(super) fn of_container(inspected: &Inspected, changes: Option<&Value>, is_podman: bool) -> Description {
+    let (name, container, cloned) = (inspected.name(), &inspected.container, inspected.cloned());
+    let mut found = Description { name: name.to_owned(), ..Description::default() };
+    let (reference, id) = (text(&container["Config"]["Image"]), text(&container["Image"]));
+    found
+        .images
+        .insert(ONLY_SERVICE.to_owned(), UsedImage { reference: reference.to_owned(), id: Some(id.to_owned()) });
+    found.containers.push(original(container, ONLY_SERVICE));
+    if member(&cloned.host, "NetworkMode") == "host" {
+        found.on_host_network.insert(ONLY_SERVICE.to_owned());
+    }
+    container::state(&mut found, container, is_podman);
+    container::settings(&mut found, container);
+    container::written(&mut found, container, changes, &[]);
+    let labels = &container["Config"]["Labels"];
+    if is_set(&labels[HASH_LABEL]) {
+        let project = text(&labels[COMPOSE_PROJECT]);
+        let message =
+            format!("{name} is part of the project {project}, whose next docker compose up may start it again");
+        found.warn(
+            COMPOSE_WARNING,
+            message,
+            format!("Remove it from the files, or adopt all with --project {project}"),
+        );
+    }
+    for about in &inspected.networks {
+        let network = text(&about["Name"]);
+        let others = members(&about["Containers"]).map(|(_, other)| text(&other["Name"]));
+        let others = some(others.filter(|other| *other != name));
+        if !others.is_empty() {
+            let message = format!("{name} shares the network {network} with {others}, and those stay on this host");
+            found.warn(NETWORK, message, "If it needs them, give it links of their names, with --link");
+        }
+        if about["Driver"] != "bridge" {
+            let message = format!("the network {network} has the driver {}", text(&about["Driver"]));
+            found.warn(NETWORK, message, "Create a network of that name on each host that may run the workload");
+        }
+    }
+    found.define(&Contents::Container(cloned))
+}
+
+async fn project(
+    client: &Client,
+    tool: &Tool,
+    name: &str,
+    listed: &[Value],
+    is_podman: bool,
+) -> Result<Description, EngineError> {
+    if listed.len() > SERVICES_MAX {
+        let mut found = Description { name: name.to_owned(), is_project: true, ..Description::default() };
+        found.refuse(TOO_LARGE, format!("the project has more than {SERVICES_MAX} containers"), "Split the project");
+        return Ok(found);
+    }
+    let mut all = try_join_all(listed.iter().map(|container| listed_member(client, container))).await?;
+    all.sort_by(|one, other| text(&one.container["Name"]).cmp(text(&other.container["Name"])));
+    let mut found = running::describe(tool, name, &all, is_podman).await;
+    found.containers = all.iter().filter(|it| it.is_alive()).map(|it| original(&it.container, it.service())).collect();
+    Ok(found)
+}
+
+async fn listed_member(client: &Client, listed: &Value) -> Result<Member, EngineError> {
+    complete(client, client.get(&format!("/containers/{}/json", escaped(text(&listed["Id"])))).await?).await
+}
+
+async fn complete(client: &Client, container: Value) -> Result<Member, EngineError> {
+    let image = find(client, &format!("/images/{}/json", escaped(text(&container["Image"])))).await?;
+    let image = image.ok_or_else(|| {
+        let name = text(&container["Name"]).trim_start_matches('/');
+        EngineError::refused(format!("the engine no longer has the image of {name}. Create the container again"))
+    })?;
+    let changes = Request::get(format!("/containers/{}/changes", escaped(text(&container["Id"]))));
+    let changes = client.call(changes.timeout(CHANGES_TIMEOUT)).await.ok();
+    Ok(Member { container, image: image["Config"].clone(), changes })
+}
+
+fn original(container: &Value, service: &str) -> RunningOriginal {
+    RunningOriginal {
+        id: text(&container["Id"]).to_owned(),
+        name: text(&container["Name"]).trim_start_matches('/').to_owned(),
+        service: service.to_owned(),
+        restart_policy: inspect::restart_policy(container),
+    }
+}

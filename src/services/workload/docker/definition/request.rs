@@ -1,0 +1,122 @@
+//! The requests that create a single container, and whether the engine has made what they ask for.
+
+use postroad_actors::ports::engine::EngineError;
+use postroad_cluster::workload::{container::ONLY_SERVICE, record::Limits};
+use serde_json::{Value, json};
+
+use super::{
+    contents::{Bridge, Cloned, Object, is_set, list_at, member, members, object_at},
+    setup::Setup,
+};
+use crate::workload::docker::{
+    inspect::{items, text},
+    names::{COMPOSE_PROJECT, COMPOSE_SERVICE, GATE_MOUNT, ONE_OFF, OWNER},
+};
+
+/// The kernel's period for CPU time, in microseconds.
+const CPU_PERIOD: u64 = 100_000;
+
+/// The body of `POST /containers/create`. API 1.41 takes only the first network there.
+pub(super) fn container(cloned: &Cloned, setup: &Setup<'_>, image_user: &str) -> Result<Value, EngineError> {
+    let (program, mut config, mut host) = (&setup.plan.program, cloned.config.clone(), cloned.host.clone());
+    let settings = &program.settings;
+    let mut environment = cloned.environment.clone();
+    environment.extend(setup.environment()?.into_iter().map(|(name, value)| (name, Some(value))));
+    let line =
+        |(name, value): (String, Option<String>)| value.map_or_else(|| name.clone(), |it| format!("{name}={it}"));
+    let user = match (&settings.user, &settings.group) {
+        (user, None) => user.clone(),
+        (user, Some(group)) => {
+            let inherited = member(&config, "User").as_str().unwrap_or(image_user).split(':').next();
+            let user = user.as_deref().or(inherited).filter(|user| !user.is_empty()).unwrap_or("0");
+            Some(format!("{user}:{group}"))
+        }
+    };
+    let own = [
+        ("Image", json!(setup.image(ONLY_SERVICE)?)),
+        ("Env", environment.into_iter().map(line).collect()),
+        ("Cmd", json!(program.command)),
+        ("User", json!(user)),
+        ("WorkingDir", json!(settings.workdir)),
+        ("StopSignal", json!(settings.stop_signal)),
+    ];
+    config.extend(own.into_iter().filter(|(_, value)| is_set(value)).map(|(key, value)| (key.to_owned(), value)));
+
+    let labels = object_at(&mut config, "Labels");
+    // A container inherits its image's labels, and an image that Compose has built names a project.
+    labels.extend([COMPOSE_PROJECT, COMPOSE_SERVICE, ONE_OFF].map(|key| (key.to_owned(), json!(""))));
+    setup.add_labels(labels);
+    if !setup.publishes() {
+        host.remove("PortBindings");
+        host.remove("PublishAllPorts");
+    }
+    for (port, _) in members(member(&host, "PortBindings")) {
+        object_at(&mut config, "ExposedPorts").insert(port.clone(), json!({}));
+    }
+
+    limit(&mut host, program.limits);
+    setup.add_hosts(&mut host, "ExtraHosts", text(member(&cloned.host, "NetworkMode")));
+    host.insert("RestartPolicy".to_owned(), json!({ "Name": "no" }));
+    if let Some(gate) = setup.gate {
+        host.insert("CgroupParent".to_owned(), json!(gate.cgroup_parent));
+        // The engine would create a source in `Binds` that is missing, and so open a gate that was closed.
+        let mount = json!({ "Type": "bind", "Source": gate.directory, "Target": GATE_MOUNT, "ReadOnly": true });
+        list_at(&mut host, "Mounts").push(mount);
+    }
+    if let Some((network, aliases)) = cloned.endpoints.first() {
+        host.insert("NetworkMode".to_owned(), json!(network));
+        if !aliases.is_empty() {
+            let endpoints = json!({ "EndpointsConfig": { network: { "Aliases": aliases } } });
+            config.insert("NetworkingConfig".to_owned(), endpoints);
+        }
+    }
+    config.insert("HostConfig".to_owned(), host.into());
+    Ok(config.into())
+}
+
+/// A workload's limits replace those of its definition.
+fn limit(host: &mut Object, limits: Limits) {
+    if let Some(bytes) = limits.memory_bytes {
+        // The second counts memory and swap together, so the replica does not swap at its limit.
+        host.extend(["Memory", "MemorySwap"].map(|key| (key.to_owned(), json!(bytes))));
+    }
+    if let Some(percent) = limits.cpu_percent {
+        // The engine refuses a quota beside this, and this on a host that has fewer cores.
+        host.remove("NanoCpus");
+        host.insert("CpuPeriod".to_owned(), json!(CPU_PERIOD));
+        host.insert("CpuQuota".to_owned(), json!(u64::from(percent) * CPU_PERIOD / 100));
+    }
+    if let Some(tasks) = limits.tasks {
+        host.insert("PidsLimit".to_owned(), json!(tasks));
+    }
+}
+
+/// The body of `POST /networks/create`. Other workloads may come to share the network, so it belongs to no replica.
+pub(super) fn network(name: &str, bridge: &Bridge, setup: &Setup<'_>) -> Value {
+    json!({
+        "Name": name,
+        "CheckDuplicate": true,
+        "Driver": "bridge",
+        "Internal": bridge.is_internal,
+        "EnableIPv6": bridge.has_ipv6,
+        "Options": bridge.options,
+        "IPAM": { "Driver": "default", "Config": bridge.ranges },
+        "Labels": { OWNER: setup.labels.get(OWNER) },
+    })
+}
+
+/// The settings of a request that the created container lacks. An engine ignores those that are newer than itself.
+pub(super) fn ignored(request: &Value, created: &Value) -> Vec<String> {
+    let parts = [
+        (&request["HostConfig"], &created["HostConfig"]),
+        (&request["Healthcheck"], &created["Config"]["Healthcheck"]),
+    ];
+    let mounts = items(&request["HostConfig"]["Mounts"]).iter().zip(items(&created["HostConfig"]["Mounts"]));
+    let options = mounts.map(|(asked, made)| (&asked["TmpfsOptions"], &made["TmpfsOptions"]));
+    let mut lacking = Vec::new();
+    for (asked, made) in parts.into_iter().chain(options) {
+        let is_lacking = |(key, value): &(&String, &Value)| is_set(value) && made.get(key.as_str()).is_none();
+        lacking.extend(members(asked).filter(is_lacking).map(|(key, _)| key.clone()));
+    }
+    lacking
+}

@@ -1,0 +1,106 @@
+//! What every container of a replica gets, whatever its definition says.
+
+use std::collections::BTreeMap;
+
+use postroad_actors::ports::{
+    engine::{ContainerPlan, EngineError, EngineInfo, Gate},
+    replica::SecretPlace,
+};
+use postroad_cluster::workload::{container::ContainerKind, lease::Epoch, secret::DIRECTORY_VARIABLE};
+use serde_json::Value;
+
+use super::contents::{Cloned, Contents, Object, list_at};
+use crate::workload::{
+    docker::{inspect::text, names::GATE_MOUNT, obstacles::stored},
+    message::EPOCH_VARIABLE,
+};
+
+/// The directory of the gate that holds the workload's secret files.
+pub(crate) const SECRETS: &str = "secrets";
+
+/// The containers of one epoch.
+#[derive(Clone, Debug)]
+pub struct Setup<'a> {
+    /// The name of the container, or of the project.
+    pub name: String,
+    pub labels: BTreeMap<String, String>,
+    pub epoch: Epoch,
+    /// Nothing for a trial, which is never started.
+    pub gate: Option<&'a Gate>,
+    pub plan: &'a ContainerPlan,
+    /// The name under which the engine has the image of each service.
+    pub images: &'a BTreeMap<String, String>,
+    pub info: &'a EngineInfo,
+}
+
+impl Setup<'_> {
+    /// The definition, unless it asks for something that no replica may have. A plain image has an empty one.
+    pub(crate) fn contents(&self) -> Result<Contents, EngineError> {
+        let contents = match &self.plan.definition {
+            Some(definition) => Contents::decode(definition).map_err(EngineError::refused)?,
+            None => Contents::Container(Cloned::default()),
+        };
+        stored::judge(&contents).map_err(EngineError::refused)?;
+        if matches!(contents, Contents::Project(_)) != self.is(ContainerKind::Compose) {
+            return Err(EngineError::refused("the definition of the containers is of another kind than the workload"));
+        }
+        Ok(contents)
+    }
+
+    fn is(&self, kind: ContainerKind) -> bool {
+        self.plan.program.containers.as_ref().is_some_and(|containers| containers.kind == kind)
+    }
+
+    pub(crate) fn image(&self, service: &str) -> Result<&str, EngineError> {
+        let image = self.images.get(service).map(String::as_str);
+        image.ok_or_else(|| EngineError::refused(format!("the workload has no image for the service {service:?}")))
+    }
+
+    /// Whether the original's ports are published (AV-4). The two slots of a deployment could not share one.
+    pub(crate) fn publishes(&self) -> bool {
+        self.plan.has_original && !self.is(ContainerKind::Deployment)
+    }
+
+    pub(crate) fn has_secret_files(&self) -> bool {
+        self.plan.secrets.iter().any(|secret| matches!(secret.place, SecretPlace::File(_)))
+    }
+
+    /// The variables that override those of the definition and of the image.
+    pub(crate) fn environment(&self) -> Result<BTreeMap<String, String>, EngineError> {
+        let mut environment = self.plan.program.environment.clone();
+        for secret in &self.plan.secrets {
+            let SecretPlace::Variable(name) = &secret.place else { continue };
+            let value = str::from_utf8(&secret.value).ok().filter(|value| !value.contains('\0')).ok_or_else(|| {
+                EngineError::refused(format!("the secret for the variable {name} is not text. Use --secret-file"))
+            })?;
+            environment.insert(name.clone(), value.to_owned());
+        }
+        if self.has_secret_files() {
+            environment.insert(DIRECTORY_VARIABLE.to_owned(), format!("{GATE_MOUNT}/{SECRETS}"));
+        }
+        environment.insert(EPOCH_VARIABLE.to_owned(), self.epoch.0.to_string());
+        Ok(environment)
+    }
+
+    /// Adds the names of the links to a list of extra hosts, in place of any entries for the same names. A container in
+    /// the network of its host or of another container has that one's names.
+    pub(crate) fn add_hosts(&self, settings: &mut Object, key: &str, network_mode: &str) {
+        if self.plan.hosts.is_empty() || network_mode == "host" || network_mode.starts_with("service:") {
+            return;
+        }
+        let hosts = list_at(settings, key);
+        for (name, address) in &self.plan.hosts {
+            hosts.retain(|entry| text(entry).split([':', '=']).next() != Some(name.as_str()));
+            hosts.push(format!("{name}:{address}").into());
+        }
+    }
+
+    pub(crate) fn add_labels(&self, labels: &mut Object) {
+        labels.extend(self.labels.iter().map(|(key, value)| (key.clone(), value.as_str().into())));
+    }
+
+    /// Whether something with these labels was created for this replica.
+    pub(crate) fn owns(&self, labels: &Value) -> bool {
+        self.labels.iter().all(|(key, value)| labels[key] == value.as_str())
+    }
+}

@@ -1,0 +1,290 @@
+//! Definitions, findings and requests, from recorded answers of real engines. Both recordings are of:
+//!
+//! ```text
+//! docker run -d --name web --init --restart always -e COLOR=blue -e PASSWORD=hush -p 8081:8080 --network back \
+//!     --network-alias www --tmpfs /scratch -l team=shop -m 64m shop/web:1
+//! ```
+
+use std::collections::BTreeMap;
+
+use postroad_actors::ports::{
+    engine::{ContainerPlan, Definition, EngineInfo, Gate, Obstacle, ReplicaId},
+    original::Description,
+    replica::{ReplicaSecret, SecretPlace},
+};
+use postroad_cluster::workload::{
+    container::{ContainerKind, ContainerSpec},
+    lease::Epoch,
+    record::{Limits, ProgramSpec},
+    settings::ProcessSignal,
+};
+use serde_json::{Value, json};
+
+use super::{
+    clone::Inspected,
+    contents::{Cloned, Contents},
+    create::check,
+    original::of_container,
+    privileges, request,
+    setup::Setup,
+};
+use crate::workload::docker::names::Names;
+
+const OLD: &str = include_str!("../../../../../tests/cases/containers/docker-20.10.json");
+const NEW: &str = include_str!("../../../../../tests/cases/containers/docker-28.json");
+
+/// What a [`Setup`] borrows.
+pub(crate) struct Replica {
+    pub(crate) plan: ContainerPlan,
+    pub(crate) gate: Option<Gate>,
+    images: BTreeMap<String, String>,
+    info: EngineInfo,
+}
+
+impl Replica {
+    pub(crate) fn new(kind: ContainerKind, services: &[&str]) -> Self {
+        let containers = Some(ContainerSpec { kind, ..ContainerSpec::default() });
+        Self {
+            plan: ContainerPlan {
+                workload: "shop".parse().unwrap(),
+                program: ProgramSpec { containers, ..ProgramSpec::default() },
+                definition: None,
+                secrets: Vec::new(),
+                hosts: vec![("db".parse().unwrap(), [127, 77, 0, 9].into())],
+                has_original: false,
+            },
+            gate: Some(Gate { directory: "/gate".to_owned(), cgroup_parent: "/fence".to_owned(), ..Gate::default() }),
+            images: services.iter().map(|service| ((*service).to_owned(), format!("pinned/{service}"))).collect(),
+            info: EngineInfo::default(),
+        }
+    }
+
+    pub(crate) fn setup(&self) -> Setup<'_> {
+        let (names, epoch) = (Names::new("owner".to_owned()), Epoch(7));
+        let replica = ReplicaId { workload: self.plan.workload.clone(), epoch };
+        let (name, labels, gate) = (names.replica(&replica), names.labels(&replica), self.gate.as_ref());
+        Setup { name, labels, epoch, gate, plan: &self.plan, images: &self.images, info: &self.info }
+    }
+}
+
+/// Sets the value at a path such as `/HostConfig/Init`.
+pub(crate) fn set(value: &mut Value, path: &str, new: Value) {
+    *path.split('/').skip(1).fold(value, |value, key| &mut value[key]) = new;
+}
+
+/// The findings, one a line.
+pub(crate) fn lines(findings: &[Obstacle]) -> String {
+    findings.iter().map(|it| format!("{}: {}. {}", it.code, it.message, it.hint)).collect::<Vec<_>>().join("\n")
+}
+
+fn recorded(recording: &str, changes: &[(&str, Value)]) -> Inspected {
+    let mut all: Value = serde_json::from_str(recording).unwrap();
+    for (path, value) in changes {
+        set(&mut all, path, value.clone());
+    }
+    let networks = all["networks"].as_array().unwrap().clone();
+    Inspected { container: all["container"].take(), image: all["image"].take(), networks, engine: all["engine"].take() }
+}
+
+fn described(path: &str, value: Value) -> Description {
+    of_container(&recorded(NEW, &[(&format!("/container{path}"), value)]), Some(&Value::Null), false)
+}
+
+#[test]
+fn a_clone_has_what_the_operator_set_and_is_the_same_from_every_engine() {
+    let [old, new] = [OLD, NEW].map(|recording| recorded(recording, &[]).cloned());
+    let expected = json!({
+        "config": { "Labels": { "team": "shop" } },
+        "environment": { "COLOR": "blue", "PASSWORD": "hush" },
+        "host": {
+            "Init": true,
+            "Memory": 64 << 20,
+            "MemorySwap": 128 << 20,
+            "PortBindings": { "8080/tcp": [{ "HostIp": "", "HostPort": "8081" }] },
+            "Tmpfs": { "/scratch": "" },
+        },
+        "endpoints": [["back", ["web", "www"]]],
+        "networks": { "back": { "is_internal": false, "has_ipv6": false, "options": {}, "ranges": [] } },
+    });
+    assert_eq!(json!(old), expected);
+    let [old, new] = [old, new].map(Contents::Container);
+    assert_eq!(old.encode(), new.encode());
+    assert_eq!(Contents::decode(&new.encode().unwrap()), Ok(new));
+}
+
+#[test]
+fn settings_that_look_like_defaults_are_kept() {
+    let clone = |changes: &[(&str, Value)]| json!(recorded(NEW, changes).cloned());
+    let own = clone(&[("/container/Config/Entrypoint", json!(["/init"]))]);
+    assert_eq!(own["config"]["Cmd"][0], "httpd", "an entrypoint would hide the image's command");
+    assert_eq!(clone(&[("/image/Entrypoint", json!(["/init"]))])["config"]["Entrypoint"], json!([""]));
+    let check = clone(&[("/container/Config/Healthcheck/Retries", json!(9))]);
+    assert_eq!(check["config"]["Healthcheck"], json!({ "Retries": 9 }));
+    assert_eq!(clone(&[("/container/Config/Hostname", json!("shop"))])["config"]["Hostname"], "shop");
+    for (key, value) in [("MemorySwappiness", json!(0)), ("MaskedPaths", json!([])), ("CgroupnsMode", json!("private"))]
+    {
+        assert_eq!(clone(&[(&format!("/container/HostConfig/{key}"), value.clone())])["host"][key], value);
+    }
+    let two = clone(&[("/container/NetworkSettings/Networks/admin", json!({}))]);
+    assert_eq!(two["endpoints"], json!([["back", ["web", "www"]], ["admin", ["web"]]]));
+}
+
+// AV-3, AV-4: each obstacle has a stable code, and names the flag to change.
+#[test]
+fn av3_what_ties_a_container_to_its_host_is_an_obstacle() {
+    let bind = json!([{ "Type": "bind", "Source": "/srv/a", "Destination": "/a", "RW": false }]);
+    let volume = |name: &str| json!([{ "Type": "volume", "Name": name, "Destination": "/data" }]);
+    for (path, value, code, words) in [
+        ("/Mounts", bind, "HAS_MOUNTS", "without --volume /srv/a:/a"),
+        ("/Mounts", volume("data"), "HAS_MOUNTS", "without --volume data:/data"),
+        ("/Mounts", volume(&"ab".repeat(32)), "HAS_MOUNTS", "with --tmpfs /data"),
+        ("/HostConfig/VolumesFrom", json!(["db"]), "HAS_MOUNTS", "without --volumes-from"),
+        ("/HostConfig/Devices", json!([{ "PathOnHost": "/dev/fuse" }]), "HAS_DEVICES", "without --device /dev/fuse"),
+        ("/HostConfig/DeviceRequests", json!([{ "Count": -1 }]), "HAS_DEVICES", "without --gpus"),
+        ("/HostConfig/AutoRemove", json!(true), "AUTO_REMOVE", "without --rm"),
+        ("/HostConfig/Links", json!(["/db:/web/db"]), "NEEDS_CONTAINER", "--link"),
+        ("/NetworkSettings/Networks/back/Links", json!(["db:db"]), "NEEDS_CONTAINER", "--link"),
+        ("/HostConfig/NetworkMode", json!("container:vpn"), "NEEDS_CONTAINER", "without --network container:vpn"),
+        ("/HostConfig/PidMode", json!("host"), "SHARED_PID_NAMESPACE", "without --pid host"),
+        ("/State/Status", json!("paused"), "NOT_RUNNING", "docker unpause web"),
+        ("/State/Status", json!("stopped"), "NOT_RUNNING", "docker start web"),
+        ("/Config/Labels/com.docker.swarm.task.id", json!("x"), "ALREADY_MANAGED", "Swarm"),
+        ("/Config/Labels/postroad.owner", json!("x"), "ALREADY_MANAGED", "postroad workload list"),
+    ] {
+        let found = described(path, value);
+        let said = lines(&found.obstacles);
+        assert!(said.starts_with(&format!("AVAILABILITY_{code}: ")) && said.contains(words), "{path}: {said}");
+        assert_eq!((found.obstacles.len(), found.definition), (1, None), "{path}: {said}");
+    }
+    let memory = described("/Mounts", json!([{ "Type": "tmpfs", "Destination": "/a" }]));
+    assert!(memory.definition.is_some(), "{memory:?}");
+    let podman = of_container(&recorded(NEW, &[]), None, true);
+    assert!(lines(&podman.obstacles).starts_with("AVAILABILITY_RESTART_POLICY: web has --restart always"));
+}
+
+// AV-4: published ports are a warning.
+#[test]
+fn av4_what_a_clone_will_lack_is_a_warning() {
+    let changed = ["/app", "/app-2", "/app/a", "/run", "/run/a.pid", "/sbin", "/sbin/docker-init", "/scratch"];
+    let changes: Value = changed.iter().map(|path| json!({ "Path": path, "Kind": 1 })).collect();
+    let found = of_container(&recorded(OLD, &[("/container/Config/StopTimeout", json!(90))]), Some(&changes), false);
+    let said = lines(&found.warnings);
+    for expected in [
+        "AVAILABILITY_HOST_PORTS_NOT_REPLICATED: web publishes ports (8080)",
+        "AVAILABILITY_STOP_TIMEOUT: web has 90 s",
+        "AVAILABILITY_FILES_NOT_REPLICATED: web has changed /app/a, /app-2, and its",
+        "AVAILABILITY_NETWORK_NOT_REPLICATED: web shares the network back with shop-web,",
+    ] {
+        assert!(said.contains(expected), "{expected} is not in:\n{said}");
+    }
+    assert_eq!((found.warnings.len(), found.stop_timeout_seconds), (4, Some(90)));
+    assert_eq!(
+        (found.containers[0].restart_policy.as_str(), found.images[""].reference.as_str()),
+        ("always", "shop/web:1")
+    );
+    assert!(found.definition.is_some() && !format!("{found:?}").contains("hush"));
+}
+
+// AV-52: the request of an epoch has the epoch, the fence, and the workload's settings over the definition's.
+#[test]
+fn av52_a_request_has_its_epoch_and_its_fence() {
+    let (cloned, mut replica) = (recorded(NEW, &[]).cloned(), Replica::new(ContainerKind::Container, &[""]));
+    let program = &mut replica.plan.program;
+    program.command = vec!["serve".to_owned()];
+    program.environment.insert("COLOR".to_owned(), "green".to_owned());
+    program.limits = Limits { memory_bytes: Some(1 << 30), cpu_percent: Some(50), tasks: Some(9) };
+    (program.settings.group, program.settings.stop_signal) = (Some("www".to_owned()), Some(ProcessSignal::Quit));
+    let secret = |place| ReplicaSecret { place, value: b"new".to_vec() };
+    replica.plan.secrets =
+        [SecretPlace::Variable("PASSWORD".to_owned()), SecretPlace::File("key".to_owned())].map(secret).into();
+    let expected = json!({
+        "Image": "pinned/",
+        "Cmd": ["serve"],
+        "Env": ["COLOR=green", "CREDENTIALS_DIRECTORY=/run/postroad/secrets", "PASSWORD=new", "POSTROAD_EPOCH=7"],
+        "User": "app:www",
+        "StopSignal": "SIGQUIT",
+        "Labels": {
+            "team": "shop", "postroad.owner": "owner", "postroad.workload": "shop", "postroad.epoch": "7",
+            "postroad.one-off": "", "com.docker.compose.project": "", "com.docker.compose.service": "",
+        },
+        "NetworkingConfig": { "EndpointsConfig": { "back": { "Aliases": ["web", "www"] } } },
+        "HostConfig": {
+            "Init": true, "Tmpfs": { "/scratch": "" }, "NetworkMode": "back", "ExtraHosts": ["db:127.77.0.9"],
+            "Memory": 1 << 30, "MemorySwap": 1 << 30, "CpuPeriod": 100_000, "CpuQuota": 50_000, "PidsLimit": 9,
+            "RestartPolicy": { "Name": "no" }, "CgroupParent": "/fence",
+            "Mounts": [{ "Type": "bind", "Source": "/gate", "Target": "/run/postroad", "ReadOnly": true }],
+        },
+    });
+    assert_eq!(request::container(&cloned, &replica.setup(), "app:app"), Ok(expected));
+}
+
+// AV-4: ports are published only on the original's host.
+#[test]
+fn av4_only_a_clone_in_the_originals_place_publishes_ports() {
+    let cloned = recorded(NEW, &[]).cloned();
+    for (kind, has_original, expected) in [
+        (ContainerKind::Container, true, true),
+        (ContainerKind::Container, false, false),
+        (ContainerKind::Deployment, true, false),
+    ] {
+        let mut replica = Replica::new(kind, &[""]);
+        replica.plan.has_original = has_original;
+        let request = request::container(&cloned, &replica.setup(), "").unwrap();
+        let published = [&request["HostConfig"]["PortBindings"]["8080/tcp"], &request["ExposedPorts"]["8080/tcp"]];
+        assert_eq!(published.map(|port| !port.is_null()), [expected; 2], "{kind:?}");
+    }
+}
+
+#[test]
+fn a_created_container_is_compared_with_its_request() {
+    let (old, replica) = (recorded(OLD, &[]).container, Replica::new(ContainerKind::Container, &[""]));
+    let request = json!({
+        "Healthcheck": { "Interval": 1, "StartInterval": 1 },
+        "HostConfig": { "Init": true, "Annotations": { "a": "b" } },
+    });
+    assert_eq!(request::ignored(&request, &old), ["Annotations", "StartInterval"]);
+    assert!(check(&old, &replica.setup()).unwrap_err().message.contains("that its fence needs"));
+    let mut created = request::container(&Cloned::default(), &replica.setup(), "").unwrap();
+    assert_eq!(check(&created, &replica.setup()), Ok(()));
+    created["Mounts"] = json!([{ "Type": "volume", "Destination": "/data" }]);
+    assert!(
+        check(&created, &replica.setup()).unwrap_err().message.contains("/data, whose data would stay on one host")
+    );
+}
+
+#[test]
+fn a_definition_from_another_host_is_judged_again() {
+    let judged = |contents: Value| privileges(&serde_json::from_value::<Contents>(contents).unwrap().encode().unwrap());
+    let host = |host: Value| json!({ "container": { "host": host } });
+    let service = |service: Value| json!({ "project": { "services": { "web": service } } });
+    for refused in [
+        host(json!({ "Binds": ["/a:/a"] })),
+        host(json!({ "privileged": true })),
+        host(json!({ "cgroupParent": "/" })),
+        host(json!({ "Bind\u{17f}": ["/a:/a"] })),
+        host(json!({ "Mounts": [{ "Type": "tmpfs", "type": "bind" }] })),
+        host(json!({ "Devices": [{}] })),
+        json!({ "container": { "config": { "hostconfig": {} } } }),
+        json!({ "container": { "endpoints": [["host", []]] } }),
+        service(json!({ "volumes": ["/a:/a"] })),
+        service(json!({ "env_file": "/a" })),
+        service(json!({ "provider": { "type": "a" } })),
+        service(json!({ "network_mode": "container:a" })),
+        json!({ "project": { "own_networks": { "default": { "name": "host" } } } }),
+    ] {
+        assert!(judged(refused.clone()).is_err_and(|why| why.contains("no replica may have")), "{refused}");
+    }
+    let expected = [
+        "the container is privileged, which is as good as root on its host",
+        "the container has the capabilities NET_ADMIN",
+        "the container shares a namespace with its host: NetworkMode is host",
+    ];
+    assert_eq!(
+        judged(host(json!({ "Privileged": true, "CapAdd": ["NET_ADMIN"], "NetworkMode": "host" }))).unwrap(),
+        expected
+    );
+    let options = judged(service(json!({ "security_opt": ["seccomp=unconfined"], "ipc": "private" })));
+    assert_eq!(options.unwrap(), ["the service web has the security options seccomp=unconfined"]);
+    assert_eq!(privileges(&Contents::Container(recorded(OLD, &[]).cloned()).encode().unwrap()), Ok(Vec::new()));
+    assert!(privileges(&Definition(b"hush".to_vec())).is_err_and(|why| why.contains("damaged")));
+}

@@ -1,0 +1,162 @@
+//! The rules for a stored definition. The host that has described an original may be compromised, so the command that
+//! stores a definition and every host that runs it judge it again.
+
+use postroad_actors::ports::original::Description;
+use postroad_cluster::printable::{cleaned, some};
+use serde_json::Value;
+
+use super::{
+    SENTENCE_CHARS_MAX,
+    container::{DEVICES, MODES},
+    lines::Lines,
+    service::{self, KEPT, is_among},
+};
+use crate::workload::docker::{
+    definition::contents::{Cloned, Contents, Object, Project, is_set, member, members},
+    inspect::{items, text},
+};
+
+/// The keys of the engine's `Config` that a clone keeps. The request has them at its top, beside `HostConfig`.
+pub(crate) const CONFIG_KEYS: [&str; 14] = [
+    "Cmd",
+    "Domainname",
+    "Entrypoint",
+    "ExposedPorts",
+    "Healthcheck",
+    "Hostname",
+    "Labels",
+    "NetworkDisabled",
+    "OpenStdin",
+    "StopSignal",
+    "StopTimeout",
+    "Tty",
+    "User",
+    "WorkingDir",
+];
+
+/// The keys of `HostConfig` that no clone has.
+const FORBIDDEN: &str = "AutoRemove Binds CgroupParent Links PidMode RestartPolicy VolumesFrom";
+
+/// The keys of `HostConfig` that a replica's request sets or removes.
+const REWRITTEN: &str = "CpuPeriod CpuQuota ExtraHosts Memory MemorySwap Mounts PidsLimit PortBindings PublishAllPorts";
+
+/// The settings that open a container to its host, as the engine and as Compose name them.
+const PRIVILEGES: [(&str, &str); 15] = [
+    ("Privileged", "privileged"),
+    ("CapAdd", "cap_add"),
+    ("Capabilities", ""),
+    ("SecurityOpt", "security_opt"),
+    ("MaskedPaths", ""),
+    ("ReadonlyPaths", ""),
+    ("Runtime", "runtime"),
+    ("Annotations", "annotations"),
+    ("NetworkMode", "network_mode"),
+    ("IpcMode", "ipc"),
+    ("UTSMode", "uts"),
+    ("UsernsMode", "userns_mode"),
+    ("CgroupnsMode", "cgroup"),
+    ("Sysctls", "sysctls"),
+    ("LogConfig", "logging"),
+];
+
+/// The privileges of a definition, or else why no host runs it.
+pub(crate) fn judge(contents: &Contents) -> Result<Vec<String>, String> {
+    let judged = match contents {
+        Contents::Container(cloned) => container(cloned),
+        Contents::Project(contents) => project(contents),
+    };
+    let shown = |sentence: &str| cleaned(sentence, SENTENCE_CHARS_MAX);
+    let privileges = judged.map_err(|key| shown(&format!("the definition has {key}, which no replica may have")))?;
+    Ok(privileges.iter().map(|sentence| shown(sentence)).collect())
+}
+
+fn container(cloned: &Cloned) -> Result<Vec<String>, String> {
+    if let Some(key) = cloned.config.keys().find(|key| !CONFIG_KEYS.contains(&key.as_str())) {
+        return Err(key.clone());
+    }
+    let flagged = DEVICES.into_iter().chain(MODES).chain(PRIVILEGES).map(|(key, _)| key);
+    let watched: Vec<&str> = flagged.chain(FORBIDDEN.split(' ')).chain(REWRITTEN.split(' ')).collect();
+    let is_memory = |mount: &Value| {
+        mount["Type"] == "tmpfs"
+            && members(mount).all(|(key, _)| ["ReadOnly", "Target", "TmpfsOptions", "Type"].contains(&key.as_str()))
+    };
+    for (key, value) in &cloned.host {
+        // The engine reads a key in any case, and folds some other letters to ASCII.
+        let is_disguised = !key.is_ascii() || watched.iter().any(|it| it.eq_ignore_ascii_case(key) && *it != key);
+        if is_disguised
+            || is_among(FORBIDDEN, key)
+            || DEVICES.iter().any(|(device, _)| *device == key)
+            || text(value).starts_with("container:")
+            || key == "Mounts" && !items(value).iter().all(is_memory)
+        {
+            return Err(key.clone());
+        }
+    }
+    let mut networks = cloned.endpoints.iter().map(|(network, _)| network);
+    if let Some(network) = networks.find(|network| *network == "host" || network.contains(':')) {
+        return Err(format!("the network {network}"));
+    }
+    Ok(privileges("the container", &cloned.host, PRIVILEGES.map(|(key, _)| key)))
+}
+
+fn project(project: &Project) -> Result<Vec<String>, String> {
+    let mut all = Vec::new();
+    for (name, service) in &project.services {
+        let mut found = Description::default();
+        service::judge(&mut found, &Lines::default(), name, service);
+        // Compose also reads shorter forms than its canonical one, which the rules would overlook.
+        let is_short = |key: &str, value: &Value| match key {
+            "volumes" => !value.is_array(),
+            "deploy" => !value.is_object(),
+            _ => false,
+        };
+        if let Some((key, _)) = service.iter().find(|(key, value)| !is_among(KEPT, key) || is_short(key, value)) {
+            return Err(format!("services.{name}.{key}"));
+        }
+        if let Some(obstacle) = found.obstacles.first() {
+            return Err(format!("an obstacle ({})", obstacle.message));
+        }
+        all.extend(privileges(&format!("the service {name}"), service, PRIVILEGES.map(|(_, key)| key)));
+    }
+    if let Some((key, _)) = project.own_networks.iter().find(|(_, network)| !is_plain(network)) {
+        return Err(format!("networks.{key}"));
+    }
+    if project.network_names.values().any(|name| name == "host") {
+        all.push("the project uses the host's network".to_owned());
+    }
+    Ok(all)
+}
+
+/// Whether a network in Compose's canonical form is a bridge of which a host can have several.
+pub(crate) fn is_plain(network: &Object) -> bool {
+    network.iter().filter(|(_, value)| is_set(value)).all(|(key, value)| {
+        is_among("attachable enable_ipv4 enable_ipv6 internal labels", key) || key == "driver" && *value == "bridge"
+    })
+}
+
+fn privileges(subject: &str, settings: &Object, keys: [&str; PRIVILEGES.len()]) -> Vec<String> {
+    let sentence = |(key, (name, _)): (&str, (&str, &str))| {
+        let value = member(settings, key);
+        let listed = || items(value).iter().map(|it| cleaned(text(it), 40)).collect::<Vec<_>>().join(", ");
+        let driver = value["Type"].as_str().or_else(|| value["driver"].as_str()).unwrap_or_default();
+        let what = match name {
+            "MaskedPaths" | "ReadonlyPaths" if !value.is_null() => "may use the kernel's files in /proc".to_owned(),
+            _ if !is_set(value) => return None,
+            "Privileged" => "is privileged, which is as good as root on its host".to_owned(),
+            "CapAdd" | "Capabilities" => format!("has the capabilities {}", listed()),
+            "SecurityOpt" => format!("has the security options {}", listed()),
+            "Runtime" => format!("uses the runtime {}", text(value)),
+            "Annotations" => "passes annotations to its runtime".to_owned(),
+            "Sysctls" => format!("sets kernel parameters: {}", some(members(value).map(|(name, _)| name))),
+            "LogConfig" if !["", "json-file", "local", "none"].contains(&driver) => {
+                format!("sends its output to the log driver {driver}")
+            }
+            _ if *value == "host" => format!("shares a namespace with its host: {key} is host"),
+            _ => return None,
+        };
+        Some(format!("{subject} {what}"))
+    };
+    let mut sentences: Vec<String> = keys.into_iter().zip(PRIVILEGES).filter_map(sentence).collect();
+    sentences.dedup();
+    sentences
+}

@@ -1,0 +1,277 @@
+//! What is read of running containers and projects, and what real engines make of it again.
+
+use std::{collections::BTreeMap, fs};
+
+use postroad_actors::ports::{
+    engine::{ContainerPlan, EngineError, Gate, Obstacle, ReplicaId},
+    original::{Description, OriginalQuery},
+};
+use postroad_cluster::workload::{
+    container::{ContainerKind, ContainerSpec},
+    lease::Epoch,
+    record::ProgramSpec,
+};
+use postroad_services::workload::docker::{
+    client::Client,
+    compose::{self, Tool},
+    definition::{
+        create::{Setup, create},
+        original::describe,
+    },
+    names::Names,
+};
+use serde_json::{Value, json};
+
+use crate::support::{
+    engines::{
+        Bed,
+        engine::{self, Engine, Product, compose_tool},
+        image::Image,
+    },
+    turn,
+    workloads::node_of,
+};
+
+const RUN: &str = "docker run --detach --pull never";
+
+const PROJECT: &str = r#"services:
+  web:
+    image: web:1
+    container_name: shop-web
+    restart: always
+    read_only: true
+    tmpfs: /www
+    ports: ["8080:80"]
+    env_file: web.env
+    environment:
+      PRICE: $$5
+      TOKEN: ${TOKEN}
+    secrets: [key]
+    depends_on:
+      cache: { condition: service_healthy }
+      migrate: { condition: service_completed_successfully }
+  cache:
+    image: web:1
+    healthcheck: { test: [CMD, "true"], interval: 200ms }
+    secrets: [token]
+  migrate:
+    image: web:1
+    command: echo migrated
+  debug:
+    image: web:1
+    profiles: [debug]
+secrets:
+  key: { file: ./key.txt }
+  token: { environment: TOKEN }
+"#;
+
+fn block<T>(future: impl Future<Output = T>) -> T {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
+}
+
+fn tool(engine: &Engine) -> Tool {
+    Tool::new(Some(engine.path("bin/docker-compose")))
+}
+
+fn look(engine: &Engine, name: &str) -> Option<Description> {
+    block(describe(&Client::new(engine.socket()), &tool(engine), OriginalQuery::Any(name.to_owned()))).unwrap()
+}
+
+fn lines(findings: &[Obstacle]) -> String {
+    findings.iter().map(|it| format!("{}: {}. {}", it.code, it.message, it.hint)).collect::<Vec<_>>().join("\n")
+}
+
+/// Creates the replica `shop-EPOCH-owner` behind a gate, with this image for every service, and starts it.
+fn launch(engine: &Engine, found: &Description, image: &str, epoch: u64) -> Result<(), EngineError> {
+    assert_eq!(lines(&found.obstacles), "");
+    let (client, names, epoch) = (Client::new(engine.socket()), Names::new("owner".to_owned()), Epoch(epoch));
+    let kind = if found.is_project { ContainerKind::Compose } else { ContainerKind::Container };
+    let plan = ContainerPlan {
+        workload: "shop".parse().unwrap(),
+        program: ProgramSpec { containers: Some(ContainerSpec { kind, ..Default::default() }), ..Default::default() },
+        definition: found.definition.clone(),
+        secrets: Vec::new(),
+        hosts: vec![("db".parse().unwrap(), [127, 77, 0, 9].into())],
+        has_original: false,
+    };
+    let directory = engine.path(&format!("gate-{}", epoch.0));
+    fs::create_dir_all(&directory).unwrap();
+    let gate = Gate { directory: directory.display().to_string(), cgroup_parent: "/fence".into(), ..Gate::default() };
+    let images: BTreeMap<_, _> = found.images.keys().map(|service| (service.clone(), image.to_owned())).collect();
+    let (replica, info) = (ReplicaId { workload: plan.workload.clone(), epoch }, block(client.info())?);
+    let (name, labels) = (names.replica(&replica), names.labels(&replica));
+    let setup = Setup { name, labels, epoch, gate: Some(&gate), plan: &plan, images: &images, info: &info };
+    block(create(&client, &tool(engine), &setup))?;
+    if found.is_project {
+        return block(compose::start(&client, &names, &setup));
+    }
+    block(client.post(&format!("/containers/{}/start", setup.name), &Value::Null)).map(drop)
+}
+
+fn write_project(engine: &Engine) {
+    fs::create_dir(engine.path("shop")).unwrap();
+    for (file, text) in
+        [("compose.yaml", PROJECT), ("web.env", "PASSWORD='hu$h'\n"), (".env", "TOKEN=abc\n"), ("key.txt", "sesame")]
+    {
+        fs::write(engine.path("shop").join(file), text).unwrap();
+    }
+}
+
+// AV-3, AV-4, AV-52
+#[test]
+fn a_clone_keeps_what_was_set_and_takes_the_new_images_defaults() {
+    let _turn = turn::shared();
+    let Some(bed) = Bed::new(2) else { return };
+    let (home, away) = (bed.engine(0), bed.engine(1));
+    home.load(&Image::web("web:1", "one").set("Env", json!(["PATH=/bin", "VERSION=1", "COLOR=red"])));
+    away.load(&Image::web("web:2", "two").set("Env", json!(["PATH=/bin", "VERSION=2", "COLOR=red"])));
+    bed.load(&Image::web("db:1", "db").set("Volumes", json!({ "/data": {} })));
+    home.run(&format!(
+        "docker network create front; docker network create --internal back
+         {RUN} --name web --restart on-failure:3 -e COLOR=blue -p 8080:80 --network front --mac-address 02:00:00:00:00:07 web:1
+         docker network connect --alias www back web
+         {RUN} --name stuck --rm --volume /tmp:/host:ro --device /dev/null:/dev/spare db:1"
+    ));
+    let said = lines(&look(home, "stuck").unwrap().obstacles);
+    for words in ["without --rm", "without --volume /tmp:/host", "with --tmpfs /data", "without --device /dev/null"] {
+        assert!(said.contains(words), "{words} is not in:\n{said}");
+    }
+    let original = home.inspect("web");
+    assert_eq!(look(home, &original["Id"].as_str().unwrap()[..4]), None, "the beginning of an id is no name");
+
+    let found = look(home, "web").unwrap();
+    assert_eq!(found.containers[0].restart_policy, "on-failure:3");
+    for _ in 0..2 {
+        launch(away, &found, "web:2", 1).unwrap();
+        assert_eq!(away.containers().len(), 1, "a repeated create finds its container");
+    }
+    let script = "echo $VERSION $COLOR $POSTROAD_EPOCH $(grep 127.77 /etc/hosts)";
+    assert_eq!(away.run(&format!("docker exec shop-1-owner sh -c '{script}'")), "2 blue 1 127.77.0.9 db");
+    let clone = away.inspect("shop-1-owner");
+    let networks = &clone["NetworkSettings"]["Networks"];
+    assert_ne!(clone["Config"]["Hostname"], original["Config"]["Hostname"]);
+    assert_ne!(networks["front"]["MacAddress"], "02:00:00:00:00:07");
+    assert!(networks["back"]["Aliases"].as_array().unwrap().contains(&json!("www")), "{networks}");
+    assert_eq!(away.run("docker port shop-1-owner; docker network inspect --format {{.Internal}} back"), "true");
+    assert!(lines(&look(away, "shop-1-owner").unwrap().obstacles).contains("AVAILABILITY_ALREADY_MANAGED"));
+
+    away.run("docker create --pull never --name shop-2-owner web:2");
+    assert!(launch(away, &found, "web:2", 2).unwrap_err().message.contains("this node has not created it"));
+    assert!(launch(away, &found, "db:1", 3).unwrap_err().message.contains("declares the volume /data"));
+    assert_eq!(away.running(), ["shop-1-owner"]);
+    assert_eq!(home.inspect("web")["State"], original["State"]);
+}
+
+#[test]
+fn a_container_of_podman_is_cloned_on_either_engine() {
+    let _turn = turn::shared();
+    let podman = engine::Setup { product: Product::Podman, ..engine::Setup::default() };
+    let Some(bed) = Bed::with(&[podman, engine::Setup::default()]) else { return };
+    bed.load(&Image::web("web:1", "one"));
+    let home = bed.engine(0);
+    for (name, policy) in [("web", "no"), ("stuck", "always")] {
+        let host = json!({ "NetworkMode": "none", "RestartPolicy": { "Name": policy } });
+        let body = json!({ "Image": "localhost/web:1", "Env": ["COLOR=blue"], "HostConfig": host });
+        let created = home.api("POST", &format!("/containers/create?name={name}"), &body);
+        let started = home.api("POST", &format!("/containers/{name}/start"), &Value::Null);
+        assert_eq!((created.0, started.0), (201, 204), "{created:?} {started:?}");
+    }
+    assert!(lines(&look(home, "stuck").unwrap().obstacles).starts_with("AVAILABILITY_RESTART_POLICY"));
+    let found = look(home, "web").unwrap();
+    for (host, image) in [(0, "localhost/web:1"), (1, "web:1")] {
+        for _ in 0..2 {
+            assert_eq!(launch(bed.engine(host), &found, image, 1), Ok(()), "{}", home.inspect("web"));
+        }
+        let clone = bed.engine(host).inspect("shop-1-owner");
+        assert!(clone["Config"]["Env"].as_array().unwrap().contains(&json!("COLOR=blue")), "{clone}");
+        assert_ne!(clone["Config"]["Hostname"], home.inspect("web")["Config"]["Hostname"]);
+    }
+}
+
+// AV-3, AV-4, AV-10
+#[test]
+fn a_running_project_is_compared_with_its_files() {
+    let _turn = turn::shared();
+    let (Some(_), Some(bed)) = (compose_tool(), Bed::new(1)) else { return };
+    let engine = bed.engine(0);
+    engine.load(&Image::web("web:1", "one"));
+    write_project(engine);
+    engine.run("cd shop; docker-compose up --detach --pull never");
+    let (file, found) = (engine.path("shop/compose.yaml"), look(engine, "shop").unwrap());
+    assert_eq!(found.containers.iter().map(|it| it.service.as_str()).collect::<Vec<_>>(), ["cache", "web"]);
+    let from_files = block(tool(engine).read_files(std::slice::from_ref(&file)));
+    assert_eq!(from_files.definition, found.definition, "applying the unchanged files begins no rollout");
+
+    for _ in 0..2 {
+        launch(engine, &found, "web:1", 1).unwrap();
+    }
+    assert_eq!(engine.run("docker logs shop-1-owner-migrate-1"), "migrated", "a repeated start runs nothing twice");
+    let script = "echo $PASSWORD $PRICE $TOKEN $POSTROAD_EPOCH $(cat /run/secrets/*) $(find /run -type f)";
+    let said = |service: &str| engine.run(&format!("docker exec shop-1-owner-{service}-1 sh -c '{script}'"));
+    assert_eq!([said("web"), said("cache")], ["hu$h $5 abc 1 sesame /run/secrets/key", "1 abc /run/secrets/token"]);
+    engine.run("docker exec shop-1-owner-cache-1 ping -c 1 shop-web");
+    fs::rename(engine.path("gate-1"), engine.path("closed")).unwrap();
+    assert!(engine.try_run("docker start shop-1-owner-migrate-1").is_err() && !engine.path("gate-1").exists());
+    engine.run("docker create --pull never --name shop-2-owner-web-1 web:1");
+    assert!(launch(engine, &found, "web:1", 2).unwrap_err().message.contains("this node has not created it"));
+
+    let with = |old: &str, new: &str| {
+        fs::write(&file, PROJECT.replace(old, new)).unwrap();
+        look(engine, "shop").unwrap()
+    };
+    let same = with("    restart: always\n", "    restart: always\n    privileged: false\n    expose: [80]\n");
+    assert!(same.definition.is_some() && lines(&same.warnings).contains("another hash"), "{same:?}");
+    let drifted = lines(&with("${TOKEN}", "sesame").obstacles);
+    assert!(
+        drifted.starts_with("COMPOSE_DRIFTED: the service web") && drifted.contains("environment.TOKEN"),
+        "{drifted}"
+    );
+    assert!(
+        drifted.contains("compose.yaml:10") && !drifted.contains("sesame") && !drifted.contains("abc"),
+        "{drifted}"
+    );
+    let broken = lines(&with("${TOKEN}", "sesame${").obstacles);
+    assert!(broken.starts_with("COMPOSE_INVALID") && !broken.contains("sesame"), "{broken}");
+    assert!(lines(&with("  cache:\n", "  cache:\n    scale: 2\n").obstacles).contains("files have: scale"));
+
+    fs::write(&file, PROJECT).unwrap();
+    engine.run("cd shop; docker-compose up --detach --pull never debug; docker rm shop-migrate-1");
+    let more = look(engine, "shop").unwrap();
+    assert_eq!((more.images.len(), more.containers.len(), lines(&more.obstacles).as_str()), (4, 3, ""));
+    engine.run("docker kill shop-cache-1");
+    assert!(lines(&look(engine, "shop").unwrap().obstacles).starts_with("AVAILABILITY_NOT_RUNNING: shop-cache-1"));
+    fs::remove_file(&file).unwrap();
+    assert!(lines(&look(engine, "shop").unwrap().obstacles).contains("which this node cannot find"));
+}
+
+// AV-4, AV-10: the file stays as it is, with its fixed name and its published port.
+#[test]
+fn av10_an_adopted_project_runs_elsewhere_without_its_files() {
+    let _turn = turn::shared();
+    let (Some(_), Some(bed)) = (compose_tool(), Bed::fleet()) else { return };
+    let (home, hosts) = (bed.engine(1), &bed.hosts);
+    home.load(&Image::web("web:1", "one"));
+    write_project(home);
+    home.run(&format!("{RUN} --name stuck --rm web:1; cd shop; docker-compose up --detach --pull never"));
+    let checked = hosts.until(0, "workload check stuck", |_| true);
+    assert_eq!(checked["found"][0]["code"], "AVAILABILITY_AUTO_REMOVE", "{checked}");
+    hosts.say(0, "workload adopt stuck --on any --yes").failed(3, "AVAILABILITY_AUTO_REMOVE");
+
+    let before = home.inspect("shop-web")["State"].clone();
+    let adopted = hosts.say(0, "workload adopt shop --on any --service web --port 80 --yes");
+    assert!(!adopted.text.contains("hu$h"), "{}", adopted.text);
+    assert_eq!(node_of(&adopted.done()), "fra-1");
+    assert_eq!(home.inspect("shop-web")["State"], before);
+
+    fs::remove_dir_all(home.path("shop")).unwrap();
+    for (host, node, port) in [(2, "par-1", ""), (1, "fra-1", "8080")] {
+        bed.eventually("the move is accepted", || hosts.say(0, &format!("workload move shop {node}")).exit == 0);
+        hosts.until(0, "workload show shop", |it| node_of(it) == node && it["status"]["state"] == "running");
+        let (engine, filter) = (bed.engine(host), "--filter label=postroad.workload=shop --filter name=-web-1");
+        let web = engine.run(&format!("docker ps --quiet {filter}"));
+        let said = engine.run(&format!("docker exec {web} sh -c 'echo $PASSWORD $(cat /run/secrets/key)'"));
+        assert_eq!(said, "hu$h sesame");
+        assert_eq!(engine.run(&format!("docker port {web}")).rsplit(':').next(), Some(port));
+    }
+    assert_eq!(home.inspect("shop-web")["State"]["Running"], false);
+}
