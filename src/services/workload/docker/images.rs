@@ -1,0 +1,324 @@
+//! The images of workloads on this host: pinning them, getting them from a registry or another host, giving them to
+//! other hosts, and removing them.
+//!
+//! - `pin`: from a name to a digest, which is that of the `manifest`
+//! - `receive`: from another host, through the `transfer` and the `endpoint` on loopback
+//! - `spool`, `archive`: how an image comes out of the engine
+//! - `tags`, `records`: which images this node holds on to, and which it may remove
+//! - `store`, `credentials`, `reference`: the engine's calls, and what they need
+
+mod archive;
+mod credentials;
+mod endpoint;
+mod manifest;
+mod pin;
+mod receive;
+mod records;
+mod reference;
+mod spool;
+mod store;
+mod tags;
+mod transfer;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::PathBuf,
+    sync::{Arc, Mutex, Weak},
+};
+
+use postroad_actors::ports::{
+    engine::{EngineError, EngineErrorKind, EngineInfo},
+    links::{ImagePeers, PeerStream},
+};
+use postroad_cluster::{printable::cleaned, workload::container::PinnedImage};
+use postroad_runtime::locks::lock;
+use tokio::sync::{Mutex as Turn, OwnedMutexGuard};
+
+pub use self::credentials::Credentials;
+use self::{
+    manifest::Digest,
+    reference::Reference,
+    spool::{Spools, Wanted, WholeImage},
+    store::Store,
+    tags::{Arrival, Tags},
+    transfer::Sender,
+};
+use super::client::Client;
+
+/// The registry in this node's tags. No name below `.invalid` resolves, so nothing can be pulled from it.
+const OWN_REGISTRY: &str = "postroad.invalid";
+
+/// What an error shows of each source's reason, and of how many sources.
+const REASON_CHARS_MAX: usize = 400;
+const REASONS_MAX: usize = 4;
+
+#[derive(Clone, Debug)]
+pub struct Images(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    store: Store,
+    credentials: Credentials,
+    spools: Spools,
+    tags: Tags,
+    /// By the name that is being pulled or prepared.
+    turns: Mutex<BTreeMap<String, Weak<Turn<()>>>>,
+    /// The tags whose upstream has turned out to be for another platform. Finding that out again would cost a pull.
+    unsuited: Mutex<BTreeSet<String>>,
+}
+
+/// The name under which every host has a pinned image, and from which its containers are created.
+pub fn local_name(image: &PinnedImage) -> String {
+    let reference = Reference::parse(&image.reference);
+    // The whole name has to stay within Docker's 255 characters.
+    let base = reference.as_ref().map(Reference::base_name).filter(|base| base.len() <= 200).unwrap_or("image");
+    format!("{OWN_REGISTRY}/{base}:{}", image.digest.trim_start_matches("sha256:"))
+}
+
+impl Images {
+    /// `directory` takes the records and the spools. It is made when it is first needed.
+    pub fn open(client: Client, directory: PathBuf, credentials: Credentials) -> Self {
+        let store = Store { client };
+        Self(Arc::new(Shared {
+            tags: Tags::open(store.clone(), directory.join("tags.json")),
+            spools: Spools::new(store.clone(), directory),
+            store,
+            credentials,
+            turns: Mutex::default(),
+            unsuited: Mutex::default(),
+        }))
+    }
+
+    /// The [`local_name`] of each service's image. With `peers`, it gets the images that the engine lacks, from their
+    /// registries or else from those hosts.
+    ///
+    /// # Errors
+    /// [`EngineErrorKind::Missing`] for an image that is not there, without `peers`. [`EngineErrorKind::Refused`] if an
+    /// image cannot run on this host's platform. Any other failure may pass (AV-29).
+    pub async fn ensure(
+        &self,
+        images: &BTreeMap<String, PinnedImage>,
+        peers: Option<&dyn ImagePeers>,
+    ) -> Result<BTreeMap<String, String>, EngineError> {
+        let mut names = BTreeMap::new();
+        for (service, image) in images {
+            let tag = local_name(image);
+            if self.0.store.find(&tag).await?.is_none() && !self.0.tags.restore(&tag).await? {
+                let missing = format!("this host does not have the image {}", image.reference);
+                let peers = peers.ok_or_else(|| EngineError::new(EngineErrorKind::Missing, missing))?;
+                Box::pin(self.fetch(image, &tag, peers)).await?;
+            }
+            names.insert(service.clone(), tag);
+        }
+        Ok(names)
+    }
+
+    /// Gives another host the image that it asks for on this stream, if that is among the allowed ones.
+    pub async fn serve(&self, stream: Box<dyn PeerStream>, allowed: &[PinnedImage]) {
+        let mut sender = Sender(stream);
+        let sending = async {
+            let digest = sender.wanted().await?;
+            match self.spool(digest, allowed).await {
+                Ok(image) => {
+                    let bytes = sender.send(&image).await?;
+                    tracing::info!(%digest, bytes, "sent an image to another host");
+                }
+                Err(error) => sender.refuse(&error.message).await?,
+            }
+            io::Result::Ok(())
+        };
+        if let Err(error) = sending.await {
+            tracing::info!(%error, "an image did not reach the host that asked for it");
+        }
+    }
+
+    /// Removes this node's tags of all other images, and with them the images that only it has brought here.
+    ///
+    /// # Errors
+    /// When the engine is away.
+    pub async fn clean_up(&self, needed: &BTreeSet<PinnedImage>) -> Result<(), EngineError> {
+        let named: BTreeSet<String> = needed.iter().map(local_name).collect();
+        lock(&self.0.unsuited).retain(|tag| named.contains(tag));
+        self.0.tags.clean_up(&named).await
+    }
+
+    async fn spool(&self, digest: Digest, allowed: &[PinnedImage]) -> Result<WholeImage, EngineError> {
+        let is_wanted = |pinned: &&PinnedImage| Digest::parse(&pinned.digest) == Some(digest);
+        let tags: BTreeSet<String> = allowed.iter().filter(is_wanted).map(local_name).collect();
+        for tag in tags {
+            let Some(image) = self.0.store.find(&tag).await? else { continue };
+            let whole = self.0.spools.image(&image.id, Wanted::Bytes).await?;
+            if whole.manifest.digest() == digest {
+                return Ok(whole);
+            }
+            return Err(EngineError::refused("it has the image for another platform or in another format"));
+        }
+        // The same words for an image that is not allowed, so that a host learns nothing about other workloads.
+        Err(EngineError::refused("it does not have the image"))
+    }
+
+    async fn fetch(&self, image: &PinnedImage, tag: &str, peers: &dyn ImagePeers) -> Result<(), EngineError> {
+        let _turn = self.turn(tag).await;
+        if self.0.store.find(tag).await?.is_some() {
+            return Ok(());
+        }
+        let info = self.0.store.client.info().await?;
+        let is_native = is_same_platform(&image.platform, &info.platform);
+        let mut reasons = Vec::new();
+        if let Some(upstream) = upstream_of(image).filter(|_| !lock(&self.0.unsuited).contains(tag)) {
+            match self.fetch_upstream(&upstream, tag, &info, is_native).await {
+                Ok(true) => return Ok(()),
+                Ok(false) => {
+                    lock(&self.0.unsuited).insert(tag.to_owned());
+                }
+                Err(error) => reasons.push(format!("from {}: {error}", upstream.registry)),
+            }
+        }
+        if !is_native && reasons.is_empty() {
+            return Err(EngineError::refused(format!(
+                "the image {} is for {}, and this host runs {}. Push an image for both platforms to a registry, or \
+                 leave this host out of --on",
+                image.reference, image.platform, info.platform
+            )));
+        }
+        let digest =
+            Digest::parse(&image.digest).ok_or_else(|| EngineError::refused("the image has no valid digest"))?;
+        // Other hosts can give only the platform that was pinned.
+        let sources = if is_native { peers.sources() } else { Vec::new() };
+        for (node, name) in sources {
+            // An engine that has stopped answering is no reason to have one host after the other spool the image.
+            self.0.store.find(tag).await?;
+            let receiving = async {
+                let stream = peers.open(node).await.map_err(|error| EngineError::unavailable(error.to_string()))?;
+                receive::receive(&self.0.store, &self.0.spools, stream, (digest, image.size), info.is_podman).await
+            };
+            match receiving.await {
+                Ok((arrival, bytes)) => {
+                    tracing::info!(image = image.reference, from = %name, bytes, "received an image from another host");
+                    return self.0.tags.keep(&arrival, tag, None).await;
+                }
+                Err(error) => reasons.push(format!("from {name}: {error}")),
+            }
+        }
+        Err(unavailable(image, &reasons))
+    }
+
+    /// Whether the registry has the image for this host's platform.
+    async fn fetch_upstream(
+        &self,
+        upstream: &Reference,
+        tag: &str,
+        info: &EngineInfo,
+        is_native: bool,
+    ) -> Result<bool, EngineError> {
+        /// How Docker's two stores and Podman say that an index lacks their platform.
+        const NO_PLATFORM: [&str; 3] = ["no matching manifest", "no match for platform", "no image found in"];
+        let name = upstream.to_string();
+        let _turn = self.turn(&name).await;
+        let arrival = match self.0.store.find(&name).await? {
+            Some(image) => Arrival::found(image),
+            None => match self.pull(upstream, info.is_podman).await {
+                Err(error) if !is_native && NO_PLATFORM.iter().any(|words| error.message.contains(words)) => {
+                    return Ok(false);
+                }
+                pulled => pulled?,
+            },
+        };
+        if !is_same_platform(&arrival.image.platform, &info.platform) {
+            self.0.tags.discard(&arrival).await;
+            return Ok(false);
+        }
+        self.0.tags.keep(&arrival, tag, None).await.map(|()| true)
+    }
+
+    /// Pulls from a registry, with the operator's login.
+    async fn pull(&self, name: &Reference, is_podman: bool) -> Result<Arrival, EngineError> {
+        // A public image needs no login, so a login that cannot be read matters only if the pull fails.
+        let login = self.0.credentials.header(&name.registry).await;
+        if let Err(why) = &login {
+            tracing::warn!(registry = name.registry, why, "pulling without a login");
+        }
+        let pull = self.0.store.pull(name, login.clone().unwrap_or_default(), is_podman);
+        Arrival::by(&self.0.store, name, pull).await.map_err(|error| {
+            const DENIED: [&str; 5] =
+                ["unauthorized", "denied", "authorization failed", "credentials", "authentication"];
+            let said = error.message.to_lowercase();
+            let advice = match login {
+                Err(why) => format!(". No login was sent, because {why}"),
+                Ok(_) if error.is_transient() || !DENIED.iter().any(|word| said.contains(word)) => String::new(),
+                Ok(_) => format!(
+                    ". If the image is private, run `docker login {}` on this host; the node reads {}",
+                    name.registry,
+                    self.0.credentials.file().display()
+                ),
+            };
+            EngineError::new(error.kind, format!("{}{advice}", cleaned(&error.message, REASON_CHARS_MAX)))
+        })
+    }
+
+    /// Waits until nobody else works with this name. A pulled name is removed again, so two pulls would disturb each
+    /// other.
+    async fn turn(&self, name: &str) -> OwnedMutexGuard<()> {
+        let turn = {
+            let mut turns = lock(&self.0.turns);
+            turns.retain(|_, turn| turn.strong_count() > 0);
+            let turn = turns.get(name).and_then(Weak::upgrade).unwrap_or_default();
+            turns.insert(name.to_owned(), Arc::downgrade(&turn));
+            turn
+        };
+        turn.lock_owned().await
+    }
+}
+
+/// The host that has pinned an image may have lied about its upstream, so only the operator's own registry is asked.
+fn upstream_of(image: &PinnedImage) -> Option<Reference> {
+    let (upstream, named) = (Reference::parse(image.upstream.as_ref()?)?, Reference::parse(&image.reference)?);
+    (upstream.digest.is_some() && upstream.repository() == named.repository()).then_some(upstream)
+}
+
+/// Engines do not report a variant, such as the `v8` of `linux/arm64/v8`.
+fn is_same_platform(one: &str, other: &str) -> bool {
+    one.split('/').take(2).eq(other.split('/').take(2))
+}
+
+fn unavailable(image: &PinnedImage, reasons: &[String]) -> EngineError {
+    let shown: Vec<String> = reasons.iter().take(REASONS_MAX).map(|why| cleaned(why, 2 * REASON_CHARS_MAX)).collect();
+    let why = if shown.is_empty() {
+        "from anywhere: no registry and no other host has it".to_owned()
+    } else {
+        shown.join("; nor ")
+    };
+    EngineError::unavailable(format!("this host cannot get the image {} {why}", image.reference))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pinned(reference: &str, upstream: &str) -> PinnedImage {
+        let digest = Digest::of(b"").to_string();
+        let upstream = Some(upstream.replace("DIGEST", &digest));
+        PinnedImage { reference: reference.to_owned(), digest, upstream, ..PinnedImage::default() }
+    }
+
+    #[test]
+    fn every_pinned_image_has_a_valid_local_name() {
+        let long = "a".repeat(250);
+        for (reference, base) in
+            [("registry.invalid:5000/shop/web:2", "web"), ("0123456789ab", "image"), (&long, "image")]
+        {
+            let name = local_name(&pinned(reference, ""));
+            assert_eq!(name, format!("postroad.invalid/{base}:{}", Digest::of(b"").hex()));
+            assert!(Reference::parse(&name).is_some(), "{name}");
+        }
+    }
+
+    #[test]
+    fn only_the_repository_that_the_operator_has_named_is_asked_and_only_by_digest() {
+        assert!(upstream_of(&pinned("nginx:1", "docker.io/library/nginx@DIGEST")).is_some());
+        for upstream in ["other.invalid/library/nginx@DIGEST", "docker.io/other/nginx@DIGEST", "nginx:1"] {
+            assert_eq!(upstream_of(&pinned("nginx:1", upstream)), None, "{upstream}");
+        }
+    }
+}

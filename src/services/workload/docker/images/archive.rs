@@ -1,0 +1,207 @@
+//! Reads what `docker save` writes, in one pass. Engines name and compress its files differently, so each is known only
+//! by the digest of its uncompressed content.
+
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::{self, Read, Write as _},
+    os::unix::fs::FileExt as _,
+};
+
+use flate2::read::MultiGzDecoder;
+use postroad_trust::Sha256;
+use serde_json::Value;
+
+use super::manifest::{Blob, Digest};
+
+/// What is read, hashed, written or sent at a time.
+pub(super) const CHUNK_BYTES: usize = 256 << 10;
+
+/// What a spool leaves free on its file system, which also holds the node's state.
+const FREE_BYTES_MIN: u64 = 256 << 20;
+
+/// The JSON files of one archive that are held in memory. A configuration takes some tens of KiB.
+const JSON_BYTES_MAX: usize = 16 << 20;
+
+const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
+const ZSTD_MAGIC: &[u8] = b"\x28\xb5\x2f\xfd";
+
+/// How the containerd image store marks what it has pulled from Docker Hub.
+const FROM_DOCKER_HUB: &str = "containerd.io/distribution.source.docker.io";
+
+#[derive(Debug)]
+pub(super) struct Archive {
+    pub(super) config: Blob,
+    /// An error is the digest of a layer that the engine has left out. The containerd image store does that to a layer
+    /// that it had already unpacked for another image when it pulled this one.
+    pub(super) layers: Vec<Result<Blob, Digest>>,
+    pub(super) is_from_docker_hub: bool,
+    /// Each file's place in the spool.
+    files: BTreeMap<Digest, (Blob, u64)>,
+    spool: Option<File>,
+}
+
+impl Archive {
+    /// Without a spool, it only learns digests and sizes.
+    pub(super) fn read(tar: impl Read, spool: Option<File>) -> io::Result<Self> {
+        let mut contents = Contents { spool, ..Contents::default() };
+        for entry in tar::Archive::new(tar).entries()? {
+            let entry = entry?;
+            if entry.header().entry_type().is_file() {
+                let path = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
+                contents.add(path, entry)?;
+            }
+        }
+        contents.finish().ok_or_else(|| io::Error::other("the engine's archive has no image with a configuration"))
+    }
+
+    pub(super) fn blob(&self, digest: Digest) -> Option<Blob> {
+        self.files.get(&digest).map(|(blob, _)| *blob)
+    }
+
+    /// The next bytes of a file, from a position within it.
+    pub(super) fn chunk(&self, digest: Digest, position: u64) -> io::Result<Vec<u8>> {
+        let ((blob, start), spool) = self.files.get(&digest).zip(self.spool.as_ref()).ok_or(io::ErrorKind::NotFound)?;
+        let mut chunk = vec![0; blob.size.saturating_sub(position).min(CHUNK_BYTES as u64) as usize];
+        spool.read_exact_at(&mut chunk, start + position)?;
+        Ok(chunk)
+    }
+}
+
+/// What has been read so far. The file that says what the others are may come last.
+#[derive(Default)]
+struct Contents {
+    files: BTreeMap<Digest, (Blob, u64)>,
+    paths: BTreeMap<String, Blob>,
+    json: BTreeMap<String, Vec<u8>>,
+    json_bytes: usize,
+    spool: Option<File>,
+    spooled: u64,
+}
+
+impl Contents {
+    fn add(&mut self, path: String, mut entry: impl Read) -> io::Result<()> {
+        let mut magic = Vec::new();
+        entry.by_ref().take(ZSTD_MAGIC.len() as u64).read_to_end(&mut magic)?;
+        let stored = magic.as_slice().chain(entry);
+        let mut content: Box<dyn Read + '_> =
+            if magic.starts_with(GZIP_MAGIC) { Box::new(MultiGzDecoder::new(stored)) } else { Box::new(stored) };
+        let mut json = matches!(magic.trim_ascii_start().first(), None | Some(b'{' | b'[')).then(Vec::new);
+        let (start, mut hash, mut buffer) = (self.spooled, Sha256::new(), vec![0; CHUNK_BYTES]);
+        loop {
+            let length = content.read(&mut buffer)?;
+            let chunk = &buffer[..length];
+            if chunk.is_empty() {
+                break;
+            }
+            hash.update(chunk);
+            self.write(chunk)?;
+            json = json.filter(|json| self.json_bytes + json.len() + length <= JSON_BYTES_MAX);
+            if let Some(json) = &mut json {
+                json.extend_from_slice(chunk);
+            }
+        }
+        let blob = Blob { digest: Digest(hash.finish()), size: self.spooled - start, is_zstd: magic == ZSTD_MAGIC };
+        self.files.insert(blob.digest, (blob, start));
+        if let Some(json) = json {
+            self.json_bytes += json.len();
+            self.json.insert(path.clone(), json);
+        }
+        self.paths.insert(path, blob);
+        Ok(())
+    }
+
+    fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
+        self.spooled += chunk.len() as u64;
+        let Some(spool) = &mut self.spool else { return Ok(()) };
+        let disk = rustix::fs::fstatvfs(&*spool)?;
+        // Some file systems report no size at all.
+        if disk.f_blocks > 0 && disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN {
+            let spare = FREE_BYTES_MIN >> 20;
+            let why = format!("the node's data directory needs room for the image and {spare} MiB more");
+            return Err(io::Error::new(io::ErrorKind::StorageFull, why));
+        }
+        spool.write_all(chunk)
+    }
+
+    fn parsed(&self, path: &str) -> Option<Value> {
+        serde_json::from_slice(self.json.get(path)?).ok()
+    }
+
+    fn finish(self) -> Option<Archive> {
+        let images = self.parsed("manifest.json")?;
+        let config_path = images[0]["Config"].as_str()?;
+        let config = self.parsed(config_path)?;
+        let layer = |(index, digest): (usize, &Value)| {
+            let digest = Digest::parse(digest.as_str()?)?;
+            let packed = || self.paths.get(images[0]["Layers"][index].as_str()?).filter(|blob| blob.is_zstd);
+            Some(self.files.get(&digest).map(|(blob, _)| blob).or_else(packed).copied().ok_or(digest))
+        };
+        let digests = config["rootfs"]["diff_ids"].as_array().map_or(&[][..], Vec::as_slice);
+        let layers = digests.iter().enumerate().map(layer).collect::<Option<_>>()?;
+        let index = self.parsed("index.json").unwrap_or_default();
+        Some(Archive {
+            config: *self.paths.get(config_path)?,
+            layers,
+            is_from_docker_hub: index["manifests"][0]["annotations"][FROM_DOCKER_HUB].is_string(),
+            files: self.files,
+            spool: self.spool,
+        })
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use flate2::{Compression, write::GzEncoder};
+    use serde_json::json;
+
+    use super::{super::manifest::tests::blob, *};
+
+    pub(in super::super) fn config(layers: &[&[u8]]) -> Vec<u8> {
+        let digests: Vec<Digest> = layers.iter().map(|layer| Digest::of(layer)).collect();
+        json!({ "rootfs": { "diff_ids": digests } }).to_string().into_bytes()
+    }
+
+    /// An archive with this configuration, in which the layers are stored as given.
+    pub(in super::super) fn saved(config: &[u8], stored: &[&[u8]]) -> Vec<u8> {
+        let names: Vec<String> = (0..stored.len()).map(|index| format!("blobs/{index}")).collect();
+        let list = json!([{ "Config": "config", "Layers": names }]).to_string();
+        let layers = names.iter().map(String::as_str).zip(stored.iter().copied());
+        let mut builder = tar::Builder::new(Vec::new());
+        for (path, content) in layers.chain([("config", config), ("manifest.json", list.as_bytes())]) {
+            let mut header = tar::Header::new_gnu();
+            header.set_size(content.len() as u64);
+            builder.append_data(&mut header, path, content).unwrap();
+        }
+        builder.into_inner().unwrap()
+    }
+
+    #[test]
+    fn a_compressed_layer_has_the_digest_and_bytes_of_the_uncompressed_one() {
+        let layer = vec![7; CHUNK_BYTES + 5];
+        let mut packed = GzEncoder::new(Vec::new(), Compression::fast());
+        packed.write_all(&layer).unwrap();
+        let config = config(&[&layer, &layer]);
+        for stored in [layer.clone(), packed.finish().unwrap()] {
+            let archive = Archive::read(&saved(&config, &[&stored])[..], Some(tempfile::tempfile().unwrap())).unwrap();
+            assert_eq!((archive.config, &archive.layers), (blob(&config), &vec![Ok(blob(&layer)); 2]));
+            assert_eq!(archive.chunk(Digest::of(&layer), CHUNK_BYTES as u64).unwrap(), [7; 5]);
+            assert_eq!(archive.chunk(archive.config.digest, 0).unwrap(), config);
+        }
+    }
+
+    #[test]
+    fn a_zstd_layer_stays_as_it_is_and_a_missing_one_is_named() {
+        let packed = [ZSTD_MAGIC, b"frame"].concat();
+        let archive = Archive::read(&saved(&config(&[b"first", b"second"]), &[&packed])[..], None).unwrap();
+        assert_eq!(archive.layers, [Ok(Blob { is_zstd: true, ..blob(&packed) }), Err(Digest::of(b"second"))]);
+    }
+
+    #[test]
+    fn an_archive_that_is_cut_off_is_an_error() {
+        let whole = saved(&config(&[b"layer"]), &[b"layer"]);
+        for length in [0, 100, 515, 1024, 2048] {
+            assert!(Archive::read(&whole[..length], None).is_err(), "{length}");
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! The credentials for a registry, from where `docker login` has put them. An engine stores none: its client sends them
+//! with each pull.
+
+use std::{
+    env,
+    ffi::OsString,
+    io,
+    path::{Path, PathBuf},
+    process::Stdio,
+    time::Duration,
+};
+
+use data_encoding::{BASE64, BASE64URL};
+use postroad_host::input::{SECRET_BYTES_MAX, expand_home, read_text};
+use serde_json::{Value, json};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    process::Command,
+    task::spawn_blocking,
+    time::timeout,
+};
+
+use super::reference::{DOCKER_HUB, registry_of};
+
+/// The name under which `docker login` stores the credentials for Docker Hub.
+const DOCKER_HUB_SERVER: &str = "https://index.docker.io/v1/";
+
+/// The longest `config.json`. One with a hundred registries takes some tens of KiB.
+const CONFIG_BYTES_MAX: u64 = 1 << 20;
+
+/// How long a helper may take. Those of cloud providers fetch a token, and others may wait for a passphrase forever.
+const HELPER_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// What every helper prints for a registry that it does not know.
+const HELPER_HAS_NONE: &str = "credentials not found";
+
+/// Where credentials are looked for. They are read for each pull, so a new login needs no restart.
+#[derive(Clone, Debug)]
+pub struct Credentials {
+    /// The directory of `config.json`.
+    pub directory: PathBuf,
+    /// The `PATH` in which the programs `docker-credential-NAME` are found.
+    pub search_path: OsString,
+}
+
+impl Credentials {
+    /// The places that the command `docker` would use in this process's environment.
+    pub fn of_this_user() -> Self {
+        let usual = Path::new("~/.docker");
+        let named = env::var_os("DOCKER_CONFIG").filter(|directory| !directory.is_empty()).map(PathBuf::from);
+        Self {
+            directory: named.unwrap_or_else(|| expand_home(usual).unwrap_or_else(|_| usual.to_owned())),
+            search_path: env::var_os("PATH").unwrap_or_else(|| "/usr/local/bin:/usr/bin:/bin".into()),
+        }
+    }
+
+    pub(super) fn file(&self) -> PathBuf {
+        self.directory.join("config.json")
+    }
+
+    /// The value of `X-Registry-Auth`, if the user has logged in to this registry. An error quotes neither the file nor
+    /// a helper, since both hold passwords.
+    pub(super) async fn header(&self, registry: &str) -> Result<Option<String>, String> {
+        let config = self.read().await?;
+        let server = if registry == DOCKER_HUB { DOCKER_HUB_SERVER } else { registry };
+        let helper = entry(&config["credHelpers"], registry).unwrap_or(&config["credsStore"]);
+        let from_helper = match helper.as_str().filter(|name| !name.is_empty()) {
+            Some(name) => self.ask(&format!("docker-credential-{name}"), server).await?,
+            None => None,
+        };
+        let login = match (from_helper, entry(&config["auths"], registry)) {
+            (Some(login), _) => Some(login),
+            (None, Some(stored)) => stored_login(stored)
+                .map_err(|why| format!("the entry for {registry} in {} {why}", self.file().display()))?,
+            (None, None) => None,
+        };
+        Ok(login.map(|mut login| {
+            login["serveraddress"] = server.into();
+            BASE64URL.encode(login.to_string().as_bytes())
+        }))
+    }
+
+    async fn read(&self) -> Result<Value, String> {
+        let file = self.file();
+        let shown = file.display().to_string();
+        match spawn_blocking(move || read_text(&file, CONFIG_BYTES_MAX)).await.unwrap_or_else(|lost| Err(lost.into())) {
+            Ok(text) if text.trim().is_empty() => Ok(Value::Null),
+            Ok(text) => serde_json::from_str(&text)
+                .map_err(|error| format!("{shown} is not valid JSON in line {}", error.line())),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Value::Null),
+            Err(error) => Err(format!("{shown} cannot be read: {error}")),
+        }
+    }
+
+    async fn ask(&self, helper: &str, server: &str) -> Result<Option<Value>, String> {
+        let failed = |why: String| format!("the credential helper {helper} {why}");
+        let run = async {
+            let mut child = Command::new(helper)
+                .arg("get")
+                .env("PATH", &self.search_path)
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped())
+                .stderr(Stdio::null())
+                .kill_on_drop(true)
+                .spawn()?;
+            if let Some(mut input) = child.stdin.take() {
+                // A helper may exit without reading. Its status tells whether that is a failure.
+                let _ = input.write_all(server.as_bytes()).await;
+            }
+            let mut answer = Vec::new();
+            if let Some(output) = child.stdout.take() {
+                output.take(SECRET_BYTES_MAX).read_to_end(&mut answer).await?;
+            }
+            io::Result::Ok((child.wait().await?, answer))
+        };
+        let (status, answer) = match timeout(HELPER_TIMEOUT, run).await {
+            Ok(Ok(ended)) => ended,
+            Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => {
+                return Err(failed("is not in the node's PATH".to_owned()));
+            }
+            Ok(Err(error)) => return Err(failed(format!("cannot be run: {error}"))),
+            Err(_) => return Err(failed(format!("has not answered within {} s", HELPER_TIMEOUT.as_secs()))),
+        };
+        if !status.success() {
+            let has_none = String::from_utf8_lossy(&answer).contains(HELPER_HAS_NONE);
+            return if has_none { Ok(None) } else { Err(failed(format!("has failed ({status})"))) };
+        }
+        let answer: Value = serde_json::from_slice(&answer).unwrap_or_default();
+        match (answer["Username"].as_str(), answer["Secret"].as_str()) {
+            (_, Some("")) => Ok(None),
+            (Some("<token>"), Some(token)) => Ok(Some(json!({ "identitytoken": token }))),
+            (Some(user), Some(password)) => Ok(Some(json!({ "username": user, "password": password }))),
+            _ => Err(failed("has answered without a Username and a Secret".to_owned())),
+        }
+    }
+}
+
+/// The value for a registry in a table whose keys are host names or URLs.
+fn entry<'a>(table: &'a Value, registry: &str) -> Option<&'a Value> {
+    let names_it = |key: &str| {
+        let address = key.split_once("://").map_or(key, |(_, rest)| rest);
+        registry_of(address.split('/').next().unwrap_or(address)) == registry
+    };
+    table.get(registry).or_else(|| table.as_object()?.iter().find(|(key, _)| names_it(key)).map(|(_, value)| value))
+}
+
+/// Nothing for the empty entry that `docker login` leaves when a helper has the password.
+fn stored_login(stored: &Value) -> Result<Option<Value>, &'static str> {
+    let text = |key: &str| stored[key].as_str().filter(|value| !value.is_empty());
+    let mut login = serde_json::Map::new();
+    for key in ["username", "password", "identitytoken", "registrytoken"] {
+        login.extend(text(key).map(|value| (key.to_owned(), value.into())));
+    }
+    if let Some(auth) = text("auth") {
+        let pair = BASE64.decode(auth.trim().as_bytes()).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+        let (user, password) =
+            pair.as_deref().and_then(|pair| pair.split_once(':')).ok_or("is not USER:PASSWORD in Base64")?;
+        login.insert("username".to_owned(), user.into());
+        login.insert("password".to_owned(), password.into());
+    }
+    Ok((!login.is_empty()).then_some(Value::Object(login)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, os::unix::fs::symlink};
+
+    use tempfile::TempDir;
+
+    use super::*;
+
+    fn with_config(config: &str) -> (TempDir, Credentials) {
+        let directory = TempDir::new().unwrap();
+        fs::write(directory.path().join("config.json"), config).unwrap();
+        let credentials = Credentials { directory: directory.path().into(), search_path: directory.path().into() };
+        (directory, credentials)
+    }
+
+    async fn login(credentials: &Credentials, registry: &str) -> Result<Value, String> {
+        let decode = |header: String| serde_json::from_slice(&BASE64URL.decode(header.as_bytes()).unwrap()).unwrap();
+        Ok(credentials.header(registry).await?.map_or(Value::Null, decode))
+    }
+
+    #[tokio::test]
+    async fn each_registry_gets_only_its_own_stored_login() {
+        let auths = json!({ "auths": {
+            "https://index.docker.io/v1/": { "auth": BASE64.encode(b"ann:a:b") },
+            "registry.invalid:5000": { "identitytoken": "token" },
+            "empty.invalid": {},
+        }});
+        let (_directory, credentials) = with_config(&format!("\u{feff}{auths}\r\n"));
+        assert_eq!(
+            login(&credentials, DOCKER_HUB).await.unwrap(),
+            json!({ "username": "ann", "password": "a:b", "serveraddress": DOCKER_HUB_SERVER })
+        );
+        assert_eq!(login(&credentials, "registry.invalid:5000").await.unwrap()["identitytoken"], "token");
+        for other in ["registry.invalid", "empty.invalid", "docker.io.invalid"] {
+            assert_eq!(login(&credentials, other).await, Ok(Value::Null), "{other}");
+        }
+        fs::remove_file(credentials.file()).unwrap();
+        assert_eq!(login(&credentials, DOCKER_HUB).await, Ok(Value::Null));
+    }
+
+    #[tokio::test]
+    async fn errors_name_the_place_and_quote_no_password() {
+        for (config, expected) in [
+            ("{\"auths\":\n hunter2}", "is not valid JSON in line 2"),
+            (r#"{"auths":{"a.invalid":{"auth":"hunter2"}}}"#, "is not USER:PASSWORD in Base64"),
+            (r#"{"credsStore":"absent"}"#, "docker-credential-absent is not in the node's PATH"),
+            (r#"{"credsStore":"absent","credHelpers":{"a.invalid":"false"}}"#, "docker-credential-false has failed"),
+            (r#"{"credsStore":"echo"}"#, "has answered without a Username and a Secret"),
+        ] {
+            let (directory, credentials) = with_config(config);
+            for program in ["false", "echo"] {
+                symlink(format!("/bin/{program}"), directory.path().join(format!("docker-credential-{program}")))
+                    .unwrap();
+            }
+            let error = login(&credentials, "a.invalid").await.unwrap_err();
+            assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! The manifest by whose digest an image is pinned. It names the image's configuration and its uncompressed layers, so
+//! it is the same on every engine and in both of Docker's image stores, which an image's id is not.
+
+use std::fmt;
+
+use data_encoding::HEXLOWER;
+use postroad_trust::sha256;
+use serde::{Deserialize, Serialize};
+
+/// The media types of a manifest, a configuration and an uncompressed layer.
+struct MediaTypes {
+    manifest: &'static str,
+    config: &'static str,
+    layer: &'static str,
+}
+
+/// Podman ignores an image's health check unless the manifest has these.
+const DOCKER: MediaTypes = MediaTypes {
+    manifest: "application/vnd.docker.distribution.manifest.v2+json",
+    config: "application/vnd.docker.container.image.v1+json",
+    layer: "application/vnd.docker.image.rootfs.diff.tar",
+};
+
+/// Only these go together with [`ZSTD_LAYER`].
+const OCI: MediaTypes = MediaTypes {
+    manifest: "application/vnd.oci.image.manifest.v1+json",
+    config: "application/vnd.oci.image.config.v1+json",
+    layer: "application/vnd.oci.image.layer.v1.tar",
+};
+
+const ZSTD_LAYER: &str = "application/vnd.oci.image.layer.v1.tar+zstd";
+
+/// The longest manifest. Engines allow about 125 layers, and each takes 170 bytes.
+pub(super) const MANIFEST_BYTES_MAX: u64 = 128 << 10;
+
+/// A SHA-256, written as `sha256:HEX`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub(super) struct Digest(pub(super) [u8; 32]);
+
+impl Digest {
+    pub(super) fn of(bytes: &[u8]) -> Self {
+        Self(sha256(&[bytes]))
+    }
+
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        HEXLOWER.decode(text.strip_prefix("sha256:")?.as_bytes()).ok()?.try_into().ok().map(Self)
+    }
+
+    pub(super) fn hex(&self) -> String {
+        HEXLOWER.encode(&self.0)
+    }
+}
+
+impl fmt::Display for Digest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "sha256:{}", self.hex())
+    }
+}
+
+impl From<Digest> for String {
+    fn from(digest: Digest) -> Self {
+        digest.to_string()
+    }
+}
+
+impl TryFrom<String> for Digest {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        Digest::parse(&text).ok_or("not a SHA-256 digest")
+    }
+}
+
+/// A configuration or a layer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Blob {
+    pub(super) digest: Digest,
+    pub(super) size: u64,
+    /// This program cannot unpack zstd, so such a layer travels as the engine has stored it.
+    pub(super) is_zstd: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Manifest {
+    pub(super) config: Blob,
+    pub(super) layers: Vec<Blob>,
+}
+
+/// Pinned digests depend on the order of these fields.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Document<'a> {
+    schema_version: u8,
+    media_type: &'a str,
+    config: Descriptor<'a>,
+    layers: Vec<Descriptor<'a>>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Descriptor<'a> {
+    media_type: &'a str,
+    digest: Digest,
+    size: u64,
+}
+
+impl Manifest {
+    /// Accepts only what [`Self::encode`] writes. Other fields, such as a layer's `urls`, would let the host that has
+    /// pinned the image send this host's engine to any address.
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let document: Document<'_> = serde_json::from_slice(bytes).ok()?;
+        let blob = |part: &Descriptor<'_>| Blob {
+            digest: part.digest,
+            size: part.size,
+            is_zstd: part.media_type == ZSTD_LAYER,
+        };
+        let manifest = Self { config: blob(&document.config), layers: document.layers.iter().map(blob).collect() };
+        (manifest.encode() == bytes).then_some(manifest)
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let types = self.media_types();
+        let describe = |blob: &Blob, media_type| Descriptor { media_type, digest: blob.digest, size: blob.size };
+        let layer = |blob: &Blob| describe(blob, if blob.is_zstd { ZSTD_LAYER } else { types.layer });
+        let document = Document {
+            schema_version: 2,
+            media_type: types.manifest,
+            config: describe(&self.config, types.config),
+            layers: self.layers.iter().map(layer).collect(),
+        };
+        serde_json::to_vec(&document).expect("strings and numbers are always valid JSON")
+    }
+
+    pub(super) fn digest(&self) -> Digest {
+        Digest::of(&self.encode())
+    }
+
+    pub(super) fn media_type(&self) -> &'static str {
+        self.media_types().manifest
+    }
+
+    /// The bytes of the configuration and all layers.
+    pub(super) fn size(&self) -> u64 {
+        self.layers.iter().fold(self.config.size, |sum, layer| sum.saturating_add(layer.size))
+    }
+
+    pub(super) fn blob(&self, digest: Digest) -> Option<Blob> {
+        self.layers.iter().chain([&self.config]).find(|blob| blob.digest == digest).copied()
+    }
+
+    fn media_types(&self) -> MediaTypes {
+        if self.layers.iter().any(|layer| layer.is_zstd) { OCI } else { DOCKER }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    pub(in super::super) fn blob(content: &[u8]) -> Blob {
+        Blob { digest: Digest::of(content), size: content.len() as u64, is_zstd: false }
+    }
+
+    /// Clusters store the digest of these bytes, so no release may write others.
+    #[test]
+    fn the_bytes_of_a_manifest_never_change() {
+        let (config, layer) = (blob(b"{}"), blob(b"layer"));
+        let manifest = Manifest { config, layers: vec![layer] };
+        let expected = format!(
+            "{{\"schemaVersion\":2,\"mediaType\":\"application/vnd.docker.distribution.manifest.v2+json\",\
+             \"config\":{{\"mediaType\":\"application/vnd.docker.container.image.v1+json\",\
+             \"digest\":\"{}\",\"size\":2}},\
+             \"layers\":[{{\"mediaType\":\"application/vnd.docker.image.rootfs.diff.tar\",\
+             \"digest\":\"{}\",\"size\":5}}]}}",
+            config.digest, layer.digest
+        );
+        assert_eq!(String::from_utf8(manifest.encode()).unwrap(), expected);
+        assert_eq!(Manifest::decode(expected.as_bytes()), Some(manifest));
+    }
+
+    #[test]
+    fn a_zstd_layer_makes_an_oci_manifest() {
+        let manifest = Manifest { config: blob(b"{}"), layers: vec![blob(b"a"), Blob { is_zstd: true, ..blob(b"b") }] };
+        assert!(!String::from_utf8(manifest.encode()).unwrap().contains("docker"));
+        assert_eq!(Manifest::decode(&manifest.encode()), Some(manifest));
+    }
+
+    #[test]
+    fn a_manifest_that_names_addresses_is_refused() {
+        let text = String::from_utf8(Manifest { config: blob(b"{}"), layers: vec![blob(b"layer")] }.encode()).unwrap();
+        let foreign = text.replace("\"size\":5", "\"size\":5,\"urls\":[\"http://layers.invalid/\"]");
+        assert_eq!(Manifest::decode(foreign.as_bytes()), None);
+    }
+}

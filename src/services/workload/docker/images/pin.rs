@@ -1,0 +1,135 @@
+//! Turns an image's name into a digest that means the same on every host (AV-5).
+
+use postroad_actors::ports::engine::{EngineError, EngineErrorKind};
+use postroad_cluster::{printable::cleaned, workload::container::PinnedImage};
+
+use super::{
+    Images, OWN_REGISTRY, local_name,
+    records::Content,
+    reference::{DOCKER_HUB, Reference, is_id},
+    spool::Wanted,
+    store::LocalImage,
+    tags::Arrival,
+};
+
+/// What an error shows of a malformed name.
+const SHOWN_CHARS_MAX: usize = 100;
+
+impl Images {
+    /// If the engine has an image of this name, a text that is equal on hosts that have the same one. It pulls nothing.
+    ///
+    /// # Errors
+    /// When the name is malformed, or the engine is away.
+    pub async fn find(&self, reference: &str) -> Result<Option<String>, EngineError> {
+        Ok(self.0.store.find(&engine_name(reference)?).await?.map(|image| image.fingerprint))
+    }
+
+    /// Pins the engine's image with this id, or else the one of this name, or else the one that its registry has.
+    ///
+    /// # Errors
+    /// When there is no such image, or the engine is away.
+    pub async fn pin(&self, reference: &str, id: Option<&str>) -> Result<PinnedImage, EngineError> {
+        let (images, reference, id) = (self.clone(), reference.to_owned(), id.map(str::to_owned));
+        // A pin that ended with its caller would leave a pulled image that no record knows.
+        let pinning = tokio::spawn(async move { images.pin_now(&reference, id.as_deref()).await });
+        pinning.await.unwrap_or_else(|lost| Err(EngineError::unavailable(format!("the pin has stopped: {lost}"))))
+    }
+
+    async fn pin_now(&self, reference: &str, id: Option<&str>) -> Result<PinnedImage, EngineError> {
+        let name = engine_name(reference)?;
+        let parsed = Reference::parse(reference);
+        let is_podman = self.0.store.client.info().await?.is_podman;
+        let _turn = self.turn(&name).await;
+        let pullable = parsed.as_ref().filter(|parsed| id.is_none() && parsed.registry != OWN_REGISTRY);
+        let arrival = match (self.0.store.find(id.unwrap_or(&name)).await?, pullable) {
+            (Some(image), _) => Arrival::found(image),
+            (None, Some(parsed)) => self.pull(parsed, is_podman).await.map_err(|error| {
+                let message = format!("this host has no image {name}, and cannot pull it: {error}");
+                EngineError::new(error.kind, message)
+            })?,
+            (None, None) => {
+                let message =
+                    format!("this host has no image {}. `docker images` lists its images", id.unwrap_or(&name));
+                return Err(EngineError::new(EngineErrorKind::Missing, message));
+            }
+        };
+        let content = match self.content(&arrival.image).await {
+            Ok(content) => content,
+            Err(error) => {
+                self.0.tags.discard(&arrival).await;
+                return Err(error);
+            }
+        };
+        let was_pulled = arrival.pulled_as.is_some() || content.is_from_docker_hub;
+        let pinned = PinnedImage {
+            reference: reference.to_owned(),
+            digest: content.digest.to_string(),
+            upstream: parsed.and_then(|parsed| upstream(&parsed, &arrival.image, was_pulled, is_podman)),
+            platform: arrival.image.platform.clone(),
+            size: content.size,
+        };
+        self.0.tags.keep(&arrival, &local_name(&pinned), Some(content)).await?;
+        Ok(pinned)
+    }
+
+    async fn content(&self, image: &LocalImage) -> Result<Content, EngineError> {
+        if let Some(known) = self.0.tags.content(&image.id).await {
+            return Ok(known);
+        }
+        let whole = self.0.spools.image(&image.id, Wanted::Digests).await?;
+        let is_from_docker_hub = whole.archives.first().is_some_and(|archive| archive.is_from_docker_hub);
+        Ok(Content { digest: whole.manifest.digest(), size: whole.manifest.size(), is_from_docker_hub })
+    }
+}
+
+/// What the engine is asked for.
+fn engine_name(reference: &str) -> Result<String, EngineError> {
+    let name = Reference::parse(reference).map(|parsed| parsed.to_string());
+    name.or_else(|| is_id(reference).then(|| reference.to_owned())).ok_or_else(|| {
+        EngineError::refused(format!(
+            "\"{}\" is not the name of an image. Write NAME:TAG, NAME@sha256:DIGEST or an image's id, with NAME in \
+             lower case",
+            cleaned(reference, SHOWN_CHARS_MAX)
+        ))
+    })
+}
+
+/// The name by digest under which the image's registry has it.
+fn upstream(name: &Reference, image: &LocalImage, was_pulled: bool, is_podman: bool) -> Option<String> {
+    let in_repository = |known: &&Reference| known.repository() == name.repository();
+    let digests: Vec<_> = image.digests.iter().filter(in_repository).filter_map(|known| known.digest).collect();
+    let digest = name.digest.filter(|named| digests.contains(named)).or(digests.first().copied())?;
+    // Podman and the containerd store give a digest to an image that was built here too. Asking Docker Hub for such an
+    // image would only tell it the name. In the containerd store that digest is the image's id.
+    let may_be_built_here = !was_pulled && name.digest.is_none() && (is_podman || image.id == digest.to_string());
+    let is_nowhere =
+        name.registry == OWN_REGISTRY || may_be_built_here && [DOCKER_HUB, "localhost"].contains(&&*name.registry);
+    (!is_nowhere).then(|| format!("{}@{digest}", name.repository()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::manifest::Digest, *};
+
+    /// AV-5
+    #[test]
+    fn an_image_has_an_upstream_only_if_its_registry_may_have_it() {
+        let digest = Digest::of(b"manifest");
+        let (classic, containerd) = (Digest::of(b"configuration"), digest);
+        for (name, known, id, was_pulled, is_podman, expected) in [
+            ("nginx:1", "nginx", classic, false, false, Some("docker.io/library/nginx")),
+            ("nginx:1", "nginx", containerd, true, false, Some("docker.io/library/nginx")),
+            ("web:1", "web", containerd, false, false, None),
+            ("web:1", "docker.io/library/web", classic, false, true, None),
+            ("web:1", "localhost/web", classic, false, true, None),
+            ("web:1", "registry.invalid/base", classic, false, false, None),
+            ("registry.invalid/web:1", "registry.invalid/web", containerd, false, false, Some("registry.invalid/web")),
+            ("postroad.invalid/web:1", "postroad.invalid/web", containerd, false, false, None),
+        ] {
+            let digests = vec![Reference::parse(&format!("{known}@{digest}")).unwrap()];
+            let image = LocalImage { id: id.to_string(), digests, ..LocalImage::default() };
+            let found = upstream(&Reference::parse(name).unwrap(), &image, was_pulled, is_podman);
+            assert_eq!(found, expected.map(|repository| format!("{repository}@{digest}")), "{name} as {known}");
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! Takes images out of the engine, which gives them only whole and as one archive. A spool is a file without a name, so
+//! its room is freed with its last user, also when the node is killed.
+
+use std::{
+    cmp::Reverse,
+    collections::BTreeMap,
+    fs::{self, File, OpenOptions},
+    io::{self, Read},
+    os::unix::fs::OpenOptionsExt as _,
+    path::PathBuf,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use bytes::{Buf as _, Bytes};
+use postroad_actors::ports::engine::EngineError;
+use tokio::{
+    sync::{Mutex, mpsc},
+    task::spawn_blocking,
+    time::sleep,
+};
+
+use super::{
+    archive::Archive,
+    manifest::{Blob, Digest, Manifest},
+    store::{LocalImage, Store},
+};
+
+/// How long a new spool stays although nobody reads it. The hosts of a workload ask at about the same time.
+const LINGER: Duration = Duration::from_mins(1);
+
+/// The chunks of an archive that may wait for the thread that reads them.
+const CHUNKS_WAITING_MAX: usize = 8;
+
+/// How many of the engine's images are searched for a layer. Each costs a call, and the engine lists the newest first.
+const SEARCHED_IMAGES_MAX: usize = 200;
+
+/// How many images are read for the layers that another image's archive lacks.
+const LENDERS_MAX: usize = 4;
+
+#[derive(Debug)]
+pub(super) struct Spools {
+    store: Store,
+    directory: PathBuf,
+    /// By the image's id. The lock is held while a spool is written, so only one is written at a time.
+    open: Mutex<BTreeMap<String, Weak<Archive>>>,
+}
+
+/// An image with all of its layers.
+#[derive(Debug)]
+pub(super) struct WholeImage {
+    pub(super) manifest: Manifest,
+    /// Its own comes first.
+    pub(super) archives: Vec<Arc<Archive>>,
+}
+
+/// What is wanted of an image.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Wanted {
+    /// This takes no room on the disk.
+    Digests,
+    Bytes,
+}
+
+impl Spools {
+    pub(super) fn new(store: Store, directory: PathBuf) -> Self {
+        Self { store, directory, open: Mutex::default() }
+    }
+
+    pub(super) async fn image(&self, id: &str, wanted: Wanted) -> Result<WholeImage, EngineError> {
+        let own = self.archive(id, wanted).await?;
+        let lacking: Vec<Digest> = own.layers.iter().filter_map(|layer| layer.err()).collect();
+        let mut archives = vec![own.clone()];
+        let mut lenders = self.holders(&lacking).await?;
+        lenders.retain(|lender| lender.id != id);
+        let find = |archives: &[Arc<Archive>], digest| archives.iter().find_map(|archive| archive.blob(digest));
+        for lender in lenders {
+            let helps = lacking.iter().any(|layer| lender.layers.contains(layer) && find(&archives, *layer).is_none());
+            if helps && archives.len() <= LENDERS_MAX {
+                archives.push(self.archive(&lender.id, wanted).await?);
+            }
+        }
+        let layers: Result<Vec<Blob>, Digest> =
+            own.layers.iter().map(|layer| layer.or_else(|digest| find(&archives, digest).ok_or(digest))).collect();
+        let layers = layers.map_err(|digest| {
+            EngineError::refused(format!(
+                "the container engine cannot export the image's layer {digest}. Remove the image, and \
+                 pull or build it again"
+            ))
+        })?;
+        Ok(WholeImage { manifest: Manifest { config: own.config, layers }, archives })
+    }
+
+    /// The engine's images that have any of these layers. Those that have the most come first.
+    pub(super) async fn holders(&self, layers: &[Digest]) -> Result<Vec<LocalImage>, EngineError> {
+        let mut holders = Vec::new();
+        if layers.is_empty() {
+            return Ok(holders);
+        }
+        let shared = |image: &LocalImage| layers.iter().filter(|layer| image.layers.contains(layer)).count();
+        for id in self.store.ids().await?.iter().take(SEARCHED_IMAGES_MAX) {
+            match self.store.find(id).await {
+                Ok(image) => holders.extend(image.filter(|image| shared(image) > 0)),
+                Err(error) if error.is_transient() => return Err(error),
+                Err(error) => tracing::debug!(id, %error, "an image cannot be inspected, so it lends no layers"),
+            }
+        }
+        holders.sort_by_key(|image| (Reverse(shared(image)), image.layers.len()));
+        Ok(holders)
+    }
+
+    pub(super) async fn archive(&self, id: &str, wanted: Wanted) -> Result<Arc<Archive>, EngineError> {
+        if wanted == Wanted::Digests {
+            return self.read(id, None).await;
+        }
+        let mut open = self.open.lock().await;
+        open.retain(|_, archive| archive.strong_count() > 0);
+        if let Some(archive) = open.get(id).and_then(Weak::upgrade) {
+            return Ok(archive);
+        }
+        let archive = self.read(id, Some(self.directory.clone())).await?;
+        open.insert(id.to_owned(), Arc::downgrade(&archive));
+        let lingering = archive.clone();
+        tokio::spawn(async move {
+            sleep(LINGER).await;
+            // Freeing a large file takes a while.
+            spawn_blocking(move || drop(lingering));
+        });
+        Ok(archive)
+    }
+
+    async fn read(&self, id: &str, directory: Option<PathBuf>) -> Result<Arc<Archive>, EngineError> {
+        let mut saved = self.store.save(id).await?;
+        let (sender, chunks) = mpsc::channel(CHUNKS_WAITING_MAX);
+        let reader = spawn_blocking(move || {
+            Archive::read(Chunks { chunks, rest: Bytes::new() }, directory.map(unnamed_file).transpose()?)
+        });
+        while let Some(chunk) = saved.chunk().await? {
+            if sender.send(chunk).await.is_err() {
+                break;
+            }
+        }
+        drop(sender);
+        let archive = reader.await.unwrap_or_else(|lost| Err(lost.into()));
+        archive
+            .map(Arc::new)
+            .map_err(|error| EngineError::unavailable(format!("the image cannot be exported: {error}")))
+    }
+}
+
+/// The next bytes of a blob in a spool.
+pub(super) async fn chunk(archive: &Arc<Archive>, blob: Digest, position: u64) -> io::Result<Vec<u8>> {
+    let archive = archive.clone();
+    spawn_blocking(move || archive.chunk(blob, position)).await?
+}
+
+fn unnamed_file(directory: PathBuf) -> io::Result<File> {
+    fs::create_dir_all(&directory)?;
+    let mut path = directory;
+    path.push("spool");
+    let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).mode(0o600).open(&path)?;
+    fs::remove_file(path)?;
+    Ok(file)
+}
+
+/// Hands what a task receives to a thread that blocks.
+struct Chunks {
+    chunks: mpsc::Receiver<Bytes>,
+    rest: Bytes,
+}
+
+impl Read for Chunks {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.rest.is_empty() {
+            let Some(chunk) = self.chunks.blocking_recv() else { return Ok(0) };
+            self.rest = chunk;
+        }
+        let length = buffer.len().min(self.rest.len());
+        self.rest.copy_to_slice(&mut buffer[..length]);
+        Ok(length)
+    }
+}

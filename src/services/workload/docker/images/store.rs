@@ -1,0 +1,164 @@
+//! The engine's calls about images.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use postroad_actors::ports::engine::{EngineError, EngineErrorKind};
+use serde_json::{Value, json};
+
+use super::{
+    super::client::{Client, Request, Stream, escaped},
+    manifest::Digest,
+    reference::Reference,
+};
+
+/// How long Docker may report no progress of a pull from a registry. It reports several times a second.
+const PROGRESS_PAUSE_MAX: Duration = Duration::from_mins(2);
+
+/// How long an engine may be silent where it reports no progress: Docker copies a whole image before it sends the first
+/// byte of its archive, and Podman says nothing during a layer.
+const WORK_PAUSE_MAX: Duration = Duration::from_mins(15);
+
+/// How long a pull may take in all. That is enough for 10 GB at 4 Mbit/s.
+const PULL_TIME_MAX: Duration = Duration::from_hours(6);
+
+/// How long the engine may take to delete an image's files.
+const REMOVAL_TIMEOUT: Duration = Duration::from_mins(2);
+
+/// An image that the engine has.
+#[derive(Clone, Debug, Default)]
+pub(super) struct LocalImage {
+    /// It differs between engines, and never leaves this host.
+    pub(super) id: String,
+    pub(super) tags: Vec<String>,
+    /// Its names of the form `NAME@DIGEST`.
+    pub(super) digests: Vec<Reference>,
+    pub(super) platform: String,
+    /// The digests of its uncompressed layers.
+    pub(super) layers: Vec<Digest>,
+    /// A digest of its layers and settings, which is the same on every engine.
+    pub(super) fingerprint: String,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Store {
+    pub(super) client: Client,
+}
+
+impl Store {
+    /// The image with this name or id.
+    pub(super) async fn find(&self, name: &str) -> Result<Option<LocalImage>, EngineError> {
+        let image = match self.client.get(&format!("/images/{}/json", escaped(name))).await {
+            Err(error) if error.kind == EngineErrorKind::Missing => return Ok(None),
+            answer => answer?,
+        };
+        let text = |key: &str| image[key].as_str().unwrap_or_default();
+        Ok(Some(LocalImage {
+            id: text("Id").to_owned(),
+            tags: texts(&image["RepoTags"]).map(str::to_owned).collect(),
+            digests: texts(&image["RepoDigests"]).filter_map(Reference::parse).collect(),
+            platform: format!("{}/{}", text("Os"), text("Architecture")),
+            layers: texts(&image["RootFS"]["Layers"]).filter_map(Digest::parse).collect(),
+            fingerprint: fingerprint(&image),
+        }))
+    }
+
+    /// The ids of the images, without the intermediate ones of builds.
+    pub(super) async fn ids(&self) -> Result<Vec<String>, EngineError> {
+        let images = self.client.get("/images/json").await?;
+        Ok(images
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(|image| image["Id"].as_str())
+            .map(str::to_owned)
+            .collect())
+    }
+
+    /// Gives an image a further name, which has a tag.
+    pub(super) async fn tag(&self, id: &str, name: &str) -> Result<(), EngineError> {
+        let (repository, tag) = name.rsplit_once(':').unwrap_or((name, "latest"));
+        let path = format!("/images/{}/tag?repo={}&tag={}", escaped(id), escaped(repository), escaped(tag));
+        self.client.post(&path, &Value::Null).await.map(drop)
+    }
+
+    /// Removes a name, and with the last name the image. The engine refuses that while a container uses the image.
+    pub(super) async fn remove(&self, name: &str) -> Result<(), EngineError> {
+        let request = Request::delete(format!("/images/{}?noprune=1", escaped(name))).timeout(REMOVAL_TIMEOUT);
+        match self.client.call(request).await {
+            Err(error) if error.kind != EngineErrorKind::Missing => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Removes a tag and keeps its image, also if that has no other name. The API has no such call, so the tag moves
+    /// to a new, empty image, and goes with that one.
+    pub(super) async fn untag(&self, name: &str, id: &str) -> Result<(), EngineError> {
+        let import = Request::post(format!("/images/create?fromSrc=-&repo={}", escaped(name)));
+        self.follow(import.header("content-length", "0".to_owned())).await?;
+        if self.find(name).await?.is_some_and(|image| image.id == id) {
+            return Err(EngineError::refused(format!("the container engine has not moved the tag {name}")));
+        }
+        self.remove(name).await
+    }
+
+    pub(super) async fn pull(
+        &self,
+        image: &Reference,
+        login: Option<String>,
+        is_podman: bool,
+    ) -> Result<(), EngineError> {
+        let pause_max = if is_podman { WORK_PAUSE_MAX } else { PROGRESS_PAUSE_MAX };
+        let request = Request::post(pull_path(image)).timeout(pause_max);
+        self.follow(login.into_iter().fold(request, |request, login| request.header("x-registry-auth", login))).await
+    }
+
+    /// Pulls without TLS. Docker does that by itself on loopback, and Podman only through its own API.
+    pub(super) async fn pull_from_loopback(&self, image: &Reference, is_podman: bool) -> Result<(), EngineError> {
+        let path = if is_podman {
+            format!("/libpod/images/pull?tlsVerify=false&reference={}", escaped(&image.to_string()))
+        } else {
+            pull_path(image)
+        };
+        self.follow(Request::post(path).timeout(WORK_PAUSE_MAX)).await
+    }
+
+    /// The image as a tar archive.
+    pub(super) async fn save(&self, id: &str) -> Result<Stream, EngineError> {
+        self.client.stream(Request::get(format!("/images/{}/get", escaped(id))).timeout(WORK_PAUSE_MAX)).await
+    }
+
+    /// Reads an answer of progress reports to its end. A failure after the first one comes with status 200.
+    async fn follow(&self, request: Request) -> Result<(), EngineError> {
+        let reports = async {
+            let mut reports = self.client.stream(request).await?;
+            while let Some(report) = reports.line().await? {
+                if let Some(error) = report["errorDetail"]["message"].as_str().or_else(|| report["error"].as_str()) {
+                    return Err(EngineError::refused(format!("the container engine answered: {error}")));
+                }
+            }
+            Ok(())
+        };
+        self.client.within(PULL_TIME_MAX, reports).await
+    }
+}
+
+/// Engines differ in the settings that they report, and in how they write an empty one.
+fn fingerprint(image: &Value) -> String {
+    const SETTINGS: [&str; 9] =
+        ["Cmd", "Entrypoint", "Env", "ExposedPorts", "Labels", "StopSignal", "User", "Volumes", "WorkingDir"];
+    let set = SETTINGS.map(|key| match &image["Config"][key] {
+        Value::Object(table) if !table.is_empty() => json!(table.iter().collect::<BTreeMap<_, _>>()),
+        Value::Array(list) if !list.is_empty() => json!(list),
+        Value::String(text) if !text.is_empty() => json!(text),
+        _ => Value::Null,
+    });
+    Digest::of(json!([image["Architecture"], image["RootFS"]["Layers"], set]).to_string().as_bytes()).hex()
+}
+
+fn pull_path(image: &Reference) -> String {
+    format!("/images/create?fromImage={}&tag={}", escaped(&image.name), escaped(&image.version()))
+}
+
+fn texts(list: &Value) -> impl Iterator<Item = &str> {
+    list.as_array().into_iter().flatten().filter_map(Value::as_str)
+}

@@ -1,0 +1,316 @@
+//! How one host asks another for an image, on one stream.
+//!
+//! The receiver sends [`PROTOCOL`] and the pinned digest, and gets the manifest. Then it sends the digest of each blob
+//! that it needs, and shuts the stream down at the end. An answer is [`CONTENT`] or [`REFUSAL`], a length of eight
+//! bytes, and that many bytes. The receiver checks every byte against the digest from the cluster's log.
+
+use std::{io, time::Duration};
+
+use bytes::Bytes;
+use postroad_actors::ports::links::PeerStream;
+use postroad_cluster::printable::printable;
+use postroad_trust::Sha256;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    time::timeout,
+};
+
+use super::{
+    archive::CHUNK_BYTES,
+    manifest::{Blob, Digest, MANIFEST_BYTES_MAX, Manifest},
+    spool::{WholeImage, chunk},
+};
+
+const PROTOCOL: u8 = 1;
+const CONTENT: u8 = 0;
+/// Its bytes are a sentence.
+const REFUSAL: u8 = 1;
+
+const REFUSAL_BYTES_MAX: u64 = 1_000;
+
+/// How long a chunk may take. So a transfer needs at least 35 kbit/s, and it outlasts the failure of a relay.
+const CHUNK_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// How long the sender may take to spool an image, besides [`SPOOLED_BYTES_PER_SECOND`]. It may be spooling another.
+const SPOOL_TIMEOUT: Duration = Duration::from_mins(2);
+
+/// What even a busy host with a slow disk spools.
+const SPOOLED_BYTES_PER_SECOND: u64 = 2 << 20;
+
+/// How long the sender waits for the receiver, whose engine may be unpacking a large layer.
+const RECEIVER_PAUSE_MAX: Duration = Duration::from_mins(15);
+
+/// How long the receiver waits for the sender to confirm the end, which takes one round trip.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How often a blob may be asked for, on average. Engines repeat a request that has failed.
+const REQUESTS_PER_BLOB_MAX: usize = 3;
+
+async fn within<T>(limit: Duration, step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let late = |_| Err(io::Error::new(io::ErrorKind::TimedOut, format!("it stalled for {} s", limit.as_secs())));
+    timeout(limit, step).await.unwrap_or_else(late)
+}
+
+/// The end of the stream on the host that has the image.
+pub(super) struct Sender(pub(super) Box<dyn PeerStream>);
+
+impl Sender {
+    /// The digest of the image that the receiver wants.
+    pub(super) async fn wanted(&mut self) -> io::Result<Digest> {
+        let mut request = [0; 33];
+        within(CHUNK_TIMEOUT, self.0.read_exact(&mut request)).await?;
+        let [protocol, digest @ ..] = request;
+        if protocol != PROTOCOL {
+            return Err(io::Error::other("the request is in an unknown format"));
+        }
+        Ok(Digest(digest))
+    }
+
+    pub(super) async fn refuse(&mut self, why: &str) -> io::Result<()> {
+        let why = &why[..why.floor_char_boundary(REFUSAL_BYTES_MAX as usize)];
+        self.head(REFUSAL, why.len() as u64).await?;
+        self.write(why.as_bytes()).await?;
+        self.close().await
+    }
+
+    /// Answers requests until the receiver has all that it needs. Returns how many bytes of blobs that were.
+    pub(super) async fn send(&mut self, image: &WholeImage) -> io::Result<u64> {
+        let manifest = image.manifest.encode();
+        self.head(CONTENT, manifest.len() as u64).await?;
+        self.write(&manifest).await?;
+        let mut sent = 0;
+        for _ in 0..=(image.manifest.layers.len() + 1) * REQUESTS_PER_BLOB_MAX {
+            let mut digest = Digest([0; 32]);
+            match within(RECEIVER_PAUSE_MAX, self.0.read_exact(&mut digest.0)).await {
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return self.close().await.map(|()| sent),
+                read => read?,
+            };
+            // An archive may also hold the layers of another image, which the receiver has no right to.
+            let archive = image.archives.iter().find(|archive| archive.blob(digest).is_some());
+            let Some((blob, archive)) = image.manifest.blob(digest).zip(archive) else { break };
+            self.head(CONTENT, blob.size).await?;
+            for position in (0..blob.size).step_by(CHUNK_BYTES) {
+                self.write(&chunk(archive, digest, position).await?).await?;
+            }
+            sent += blob.size;
+        }
+        let why = "the receiver has asked for more than the image has";
+        self.refuse(why).await?;
+        Err(io::Error::other(why))
+    }
+
+    async fn head(&mut self, kind: u8, length: u64) -> io::Result<()> {
+        self.write(&[&[kind][..], &length.to_be_bytes()].concat()).await
+    }
+
+    async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        within(RECEIVER_PAUSE_MAX, async {
+            self.0.write_all(bytes).await?;
+            self.0.flush().await
+        })
+        .await
+    }
+
+    async fn close(&mut self) -> io::Result<()> {
+        within(CHUNK_TIMEOUT, self.0.shutdown()).await
+    }
+}
+
+/// The end of the stream on the host that lacks the image. Its errors say what the other host has done.
+pub(super) struct Receiver {
+    stream: Box<dyn PeerStream>,
+    /// The bytes of blobs so far.
+    pub(super) received: u64,
+}
+
+/// A blob that is arriving.
+pub(super) struct Download<'a> {
+    receiver: &'a mut Receiver,
+    digest: Digest,
+    left: u64,
+    hash: Sha256,
+}
+
+impl Receiver {
+    /// Asks for the image with this digest, whose blobs have `size` bytes in all.
+    pub(super) async fn open(stream: Box<dyn PeerStream>, digest: Digest, size: u64) -> io::Result<(Self, Manifest)> {
+        let mut receiver = Self { stream, received: 0 };
+        let patience = SPOOL_TIMEOUT + Duration::from_secs(size / SPOOLED_BYTES_PER_SECOND);
+        let length = receiver.ask(&[&[PROTOCOL][..], &digest.0].concat(), patience).await?;
+        let bytes = receiver.read(length.min(MANIFEST_BYTES_MAX)).await?;
+        let manifest =
+            Manifest::decode(&bytes).filter(|manifest| manifest.digest() == digest && manifest.size() == size);
+        Ok((receiver, manifest.ok_or_else(|| io::Error::other("it has sent a manifest that is not the pinned one"))?))
+    }
+
+    pub(super) async fn download(&mut self, blob: Blob) -> io::Result<Download<'_>> {
+        if self.ask(&blob.digest.0, CHUNK_TIMEOUT).await? != blob.size {
+            return Err(altered(blob.digest));
+        }
+        Ok(Download { receiver: self, digest: blob.digest, left: blob.size, hash: Sha256::new() })
+    }
+
+    /// Tells the sender that nothing more is needed, and waits until it has heard that.
+    pub(super) async fn close(mut self) {
+        let closing = async {
+            self.stream.shutdown().await?;
+            self.stream.read(&mut [0]).await
+        };
+        // The image has arrived either way.
+        let _ = timeout(CLOSE_TIMEOUT, closing).await;
+    }
+
+    /// Returns the length of the content that follows.
+    async fn ask(&mut self, request: &[u8], patience: Duration) -> io::Result<u64> {
+        let head = async {
+            self.stream.write_all(request).await?;
+            self.stream.flush().await?;
+            Ok((self.stream.read_u8().await?, self.stream.read_u64().await?))
+        };
+        let (kind, length) = within(patience, head).await.map_err(broken)?;
+        if kind == CONTENT {
+            return Ok(length);
+        }
+        let why = self.read(length.min(REFUSAL_BYTES_MAX)).await?;
+        Err(io::Error::other(printable(&String::from_utf8_lossy(&why)).into_owned()))
+    }
+
+    async fn read(&mut self, length: u64) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; length as usize];
+        within(CHUNK_TIMEOUT, self.stream.read_exact(&mut bytes)).await.map_err(broken)?;
+        Ok(bytes)
+    }
+}
+
+impl Download<'_> {
+    /// The next bytes. The last ones come only if the whole blob has the right digest.
+    pub(super) async fn chunk(&mut self) -> io::Result<Option<Bytes>> {
+        if self.left == 0 {
+            return Ok(None);
+        }
+        let chunk = self.receiver.read(self.left.min(CHUNK_BYTES as u64)).await?;
+        self.hash.update(&chunk);
+        self.left -= chunk.len() as u64;
+        self.receiver.received += chunk.len() as u64;
+        if self.left == 0 && self.hash.clone().finish() != self.digest.0 {
+            return Err(altered(self.digest));
+        }
+        Ok(Some(chunk.into()))
+    }
+}
+
+fn altered(blob: Digest) -> io::Error {
+    io::Error::other(format!("it has sent bytes that do not have the digest {blob}"))
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it is the argument of `map_err`")]
+fn broken(error: io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("the transfer broke off: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use tokio::{io::duplex, task::JoinHandle};
+
+    use super::{
+        super::{
+            archive::{
+                Archive,
+                tests::{config, saved},
+            },
+            manifest::tests::blob,
+        },
+        *,
+    };
+
+    const LAYER: &[u8] = &[1; CHUNK_BYTES + 1];
+
+    fn manifest() -> Manifest {
+        Manifest { config: blob(&config(&[LAYER])), layers: vec![blob(LAYER)] }
+    }
+
+    async fn open(stream: impl PeerStream + 'static) -> io::Result<Receiver> {
+        Ok(Receiver::open(Box::new(stream), manifest().digest(), manifest().size()).await?.0)
+    }
+
+    /// A real sender, whose archive also holds the layer `private` of another image.
+    async fn honest() -> (Receiver, JoinHandle<io::Result<u64>>) {
+        let tar = saved(&config(&[LAYER]), &[LAYER, b"private"]);
+        let archive = Archive::read(&tar[..], Some(tempfile::tempfile().unwrap())).unwrap();
+        let image = WholeImage { manifest: manifest(), archives: vec![Arc::new(archive)] };
+        let (near, far) = duplex(4096);
+        let sending = tokio::spawn(async move {
+            let mut sender = Sender(Box::new(far));
+            assert_eq!(sender.wanted().await?, manifest().digest());
+            sender.send(&image).await
+        });
+        (open(near).await.unwrap(), sending)
+    }
+
+    /// What has arrived of a blob, and how that has ended.
+    async fn fetch(receiver: &mut Receiver, blob: Blob) -> (Vec<u8>, io::Result<()>) {
+        let mut bytes = Vec::new();
+        let all = async {
+            let mut download = receiver.download(blob).await?;
+            while let Some(chunk) = download.chunk().await? {
+                bytes.extend_from_slice(&chunk);
+            }
+            Ok(())
+        };
+        let end = all.await;
+        (bytes, end)
+    }
+
+    fn answer(kind: u8, bytes: &[u8]) -> Vec<u8> {
+        [&[kind][..], &(bytes.len() as u64).to_be_bytes(), bytes].concat()
+    }
+
+    #[tokio::test]
+    async fn only_what_is_asked_for_is_sent() {
+        let (mut receiver, sending) = honest().await;
+        let (bytes, end) = fetch(&mut receiver, blob(LAYER)).await;
+        assert!(end.is_ok() && bytes == LAYER, "{end:?}");
+        receiver.close().await;
+        assert_eq!(sending.await.unwrap().unwrap(), LAYER.len() as u64);
+    }
+
+    #[tokio::test]
+    async fn a_receiver_gets_no_other_blob_and_no_blob_without_end() {
+        let (mut receiver, _sending) = honest().await;
+        let (bytes, end) = fetch(&mut receiver, blob(b"private")).await;
+        assert!(bytes.is_empty() && end.unwrap_err().to_string().contains("more than the image has"));
+        let (mut receiver, sending) = honest().await;
+        let mut served = 0;
+        while fetch(&mut receiver, manifest().config).await.1.is_ok() {
+            served += 1;
+            assert!(served < 10);
+        }
+        assert!(sending.await.unwrap().is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_sender_that_lies_or_stalls_never_completes_a_blob() {
+        let pinned = answer(CONTENT, &manifest().encode());
+        let other = Manifest { config: blob(b"{}"), ..manifest() };
+        for (answers, expected) in [
+            (answer(CONTENT, &other.encode()), "not the pinned one"),
+            ([&[CONTENT][..], &[0xff; 8], &vec![b' '; MANIFEST_BYTES_MAX as usize]].concat(), "not the pinned one"),
+            (answer(REFUSAL, b"no\x1b[2J image"), "image"),
+            (Vec::new(), "it stalled for 120 s"),
+            ([pinned.clone(), answer(CONTENT, &vec![2; LAYER.len()])].concat(), "do not have the digest"),
+            ([pinned.clone(), answer(CONTENT, &vec![1; LAYER.len() + 1])].concat(), "do not have the digest"),
+            ([&pinned[..], &answer(CONTENT, LAYER)[..100]].concat(), "it stalled for 60 s"),
+        ] {
+            let (near, mut far) = duplex(1 << 20);
+            far.write_all(&answers).await.unwrap();
+            let (bytes, end) = match open(near).await {
+                Ok(mut receiver) => fetch(&mut receiver, blob(LAYER)).await,
+                Err(error) => (Vec::new(), Err(error)),
+            };
+            let error = end.unwrap_err().to_string();
+            assert!(bytes.len() < LAYER.len() && error.contains(expected) && !error.contains('\x1b'), "{error}");
+        }
+    }
+}

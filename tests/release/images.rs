@@ -1,0 +1,219 @@
+//! Images on real engines: pins, transfers between hosts, and clean-up.
+
+mod host;
+mod registry;
+
+use std::{env, fs};
+
+use postroad_actors::ports::engine::EngineErrorKind;
+use postroad_services::workload::docker::images::local_name;
+use serde_json::{Value, json};
+
+use self::host::{Host, Source};
+use crate::support::{
+    engines::{
+        Bed,
+        engine::{Product, Setup},
+        image::Image,
+    },
+    turn,
+};
+
+const LAYER_BYTES: usize = 2 << 20;
+const NEW_LAYER_BYTES: usize = 100_000;
+
+/// What a transfer may cost besides its layers: the manifest, the configuration, and the padding of archives.
+const OVERHEAD_BYTES: usize = 10_000;
+
+/// Two hosts with Docker and one with Podman. `POSTROAD_NEWER_ENGINE`, a directory with the programs of Docker 28 or
+/// later, adds one with the containerd image store.
+fn setups() -> Vec<Setup> {
+    let newer = env::var_os("POSTROAD_NEWER_ENGINE").map(|programs| Setup {
+        programs: Some(programs.into()),
+        arguments: vec!["--feature".to_owned(), "containerd-snapshotter=true".to_owned()],
+        ..Setup::default()
+    });
+    let podman = Setup { product: Product::Podman, ..Setup::default() };
+    [Setup::default(), Setup::default(), podman].into_iter().chain(newer).collect()
+}
+
+/// AV-5, AV-7
+#[test]
+fn images_travel_between_engines_without_a_registry() {
+    let _turn = turn::shared();
+    let setups = setups();
+    let Some(bed) = Bed::with(&setups) else { return };
+    let hosts: Vec<Host<'_>> = (0..setups.len()).map(|number| Host::new(&bed, number)).collect();
+    a_version_costs_its_new_layers(&hosts);
+    every_engine_pins_an_image_alike(&hosts);
+    wrong_requests_and_wrong_bytes_change_nothing(&hosts[0], &hosts[1]);
+    for host in &hosts[1..] {
+        only_our_own_is_cleaned_up(&bed, &hosts[0], host);
+    }
+}
+
+fn a_version_costs_its_new_layers(hosts: &[Host<'_>]) {
+    let check = json!({ "Test": ["CMD", "true"] });
+    let base = Image::web("web:1", "one").noise(1, LAYER_BYTES).set("Healthcheck", check.clone());
+    let next = |version: u64, page: &str| {
+        base.renamed(&format!("web:{version}")).noise(version, NEW_LAYER_BYTES).layer(&[("/www/index.html", page)])
+    };
+    let (first, second) = (hosts[0].build(&base), hosts[0].build(&next(2, "two")));
+    // Each host passes on what it has received.
+    for pair in hosts.windows(2) {
+        let (from, to) = (&pair[0], &pair[1]);
+        assert_eq!(to.ensure(&first, None).unwrap_err().kind, EngineErrorKind::Missing);
+        let (whole, change) = (to.get(&first, from), to.get(&second, from));
+        println!("to host {}: {whole} bytes for the first version, {change} for the second", to.number);
+        assert!((first.size as usize..first.size as usize + OVERHEAD_BYTES).contains(&whole), "{whole} of {first:?}");
+        assert!(
+            (NEW_LAYER_BYTES..NEW_LAYER_BYTES + OVERHEAD_BYTES).contains(&change),
+            "{change} to host {}",
+            to.number
+        );
+        assert_eq!(to.get(&second, from), 0);
+        assert_eq!(to.page(&first) + &to.page(&second), "onetwo");
+        let container = format!("docker create --pull never --network none {}", local_name(&second));
+        let container = to.engine.run(&container);
+        assert_eq!(
+            to.engine.inspect(&container)["Config"]["Healthcheck"]["Test"],
+            check["Test"],
+            "on host {}",
+            to.number
+        );
+        to.engine.api("DELETE", &format!("/containers/{container}"), &Value::Null);
+        assert!(!to.listing().iter().any(|name| name.contains("127.0.0.1")), "{:?}", to.listing());
+    }
+    // The first host has loaded its layers, so its engine does not recognize them in a pull.
+    let last = hosts.last().unwrap();
+    let third = last.build(&next(3, "three"));
+    let change = hosts[0].get(&third, last);
+    assert!(change < NEW_LAYER_BYTES + 2 * OVERHEAD_BYTES, "{change}");
+    assert_eq!(hosts[0].page(&third), "three");
+    for host in hosts {
+        let files = fs::read_dir(host.engine.path("images")).unwrap().map(|file| file.unwrap().file_name());
+        assert_eq!(Vec::from_iter(files), ["tags.json"], "a spool has no name");
+    }
+}
+
+fn every_engine_pins_an_image_alike(hosts: &[Host<'_>]) {
+    let image = Image::web("same:1", "same");
+    let pinned = hosts[0].build(&image);
+    for host in &hosts[1..] {
+        assert_eq!(host.build(&image), pinned, "on host {}", host.number);
+        assert_eq!(host.find("same:1"), hosts[0].find("same:1"), "on host {}", host.number);
+        host.engine.run(&format!("docker rmi {}", local_name(&pinned)));
+        assert_eq!(host.ensure(&pinned, None), Ok(0), "a lost tag is set again on host {}", host.number);
+    }
+    // An adopted container may run an image whose name has moved on.
+    let (host, id) = (&hosts[0], hosts[0].id(&pinned));
+    assert_ne!(host.build(&image.script("true")).digest, pinned.digest);
+    assert_ne!(host.find("same:1"), hosts[1].find("same:1"));
+    assert_eq!(host.pin("same:1", Some(&id)).as_ref(), Ok(&pinned));
+    assert_eq!(host.pin(&id[7..19], None).unwrap().digest, pinned.digest);
+}
+
+fn wrong_requests_and_wrong_bytes_change_nothing(from: &Host<'_>, to: &Host<'_>) {
+    let pinned = from.build(&Image::web("private:1", "private").noise(4, LAYER_BYTES));
+    let foreign = from.build(&Image::web("foreign:1", "foreign").architecture("riscv64"));
+    let before = to.listing();
+    assert!(to.pin("Web:1", None).unwrap_err().message.contains("is not the name of an image"));
+    assert_eq!(to.pin("0123456789ab", None).unwrap_err().kind, EngineErrorKind::Missing);
+
+    let refusal = to.ensure(&foreign, Some(vec![from.offering(&foreign)])).unwrap_err();
+    assert!(
+        refusal.kind == EngineErrorKind::Refused && refusal.message.contains("is for linux/riscv64"),
+        "{refusal:?}"
+    );
+
+    let altering = |position| {
+        let mut source = from.offering(&pinned);
+        source.altered_byte = Some(position);
+        source
+    };
+    let mut sources: Vec<Source> = vec![from.offering(&foreign), altering(100), altering(LAYER_BYTES / 2)];
+    let refusal = to.ensure(&pinned, Some(sources.clone())).unwrap_err();
+    for reason in [
+        "from source-0: it does not have the image",
+        "from source-1: it has sent a manifest that is not the pinned one",
+        "from source-2: it has sent bytes that do not have the digest",
+    ] {
+        assert!(refusal.is_transient() && refusal.message.contains(reason), "{refusal:?}");
+    }
+    assert_eq!(to.listing(), before);
+    sources.push(from.offering(&pinned));
+    to.ensure(&pinned, Some(sources)).unwrap();
+    assert_eq!(to.page(&pinned), "private");
+}
+
+fn only_our_own_is_cleaned_up(bed: &Bed, from: &Host<'_>, host: &Host<'_>) {
+    let image = |name: &str| Image::web(&format!("{name}:1"), &format!("{name} on {}", host.number));
+    let [kept, unused, in_use, tagged] = ["kept", "unused", "in-use", "tagged"].map(|name| {
+        let pinned = from.build(&image(name));
+        host.get(&pinned, from);
+        pinned
+    });
+    // The operator's own image has lost its name to a newer build, so that only the node's tag is left.
+    let built = host.build(&image("built"));
+    host.engine.load(&image("built").script("true"));
+    let container = host.engine.run(&format!(
+        "docker tag {} mine:1; docker create --pull never --network none {}",
+        local_name(&tagged),
+        local_name(&in_use)
+    ));
+    let all = [&kept, &unused, &in_use, &tagged, &built];
+    let ids = all.map(|pinned| host.id(pinned));
+    let images = || ids.each_ref().map(|id| !host.inspect(id).is_null());
+    let tags = || all.map(|pinned| host.ensure(pinned, None).is_ok());
+    let on_host = format!("on host {}", host.number);
+
+    host.clean_up(&[]);
+    assert_eq!(tags(), [true; 5], "a workload may be about to name them; {on_host}");
+    host.clean_up(&all);
+    let before = host.listing();
+    let restarted = Host::new(bed, host.number);
+    restarted.clean_up(&[&kept]);
+    assert_eq!((images(), tags()), ([true, false, true, true, true], [true, false, true, false, false]), "{on_host}");
+    assert!(host.listing().is_subset(&before), "{:?} {on_host}", host.listing());
+    host.engine.api("DELETE", &format!("/containers/{container}"), &Value::Null);
+    restarted.clean_up(&[&kept]);
+    assert_eq!(images(), [true, false, false, true, true], "{on_host}");
+
+    host.engine.run("docker image prune --force");
+    assert_eq!(restarted.ensure(&kept, None), Ok(0), "{on_host}");
+    host.engine.run("docker image prune --all --force");
+    assert_eq!(restarted.ensure(&kept, None).unwrap_err().kind, EngineErrorKind::Missing, "{on_host}");
+    restarted.get(&kept, from);
+    assert_eq!(restarted.page(&kept), format!("kept on {}", host.number));
+}
+
+/// AV-5, AV-7
+#[test]
+fn an_image_built_on_one_host_reaches_the_standbys_and_leaves_with_its_workload() {
+    let _turn = turn::shared();
+    let Some(bed) = Bed::fleet() else { return };
+    let hosts = [0, 1, 2].map(|number| Host::new(&bed, number));
+    let pinned =
+        |host: &Host<'_>| host.listing().iter().filter(|name| name.starts_with("postroad.invalid/web:")).count();
+    let base = Image::web("web:1", "one").noise(1, LAYER_BYTES);
+    bed.engine(1).load(&base);
+    bed.hosts.say(0, "workload add web --image web:1 --host fra-1 --on any --port 80 --prove-after 1").done();
+    bed.eventually("every host has the first version", || hosts.iter().all(|host| pinned(host) == 1));
+
+    bed.engine(2).load(&base.renamed("web:2").noise(2, NEW_LAYER_BYTES));
+    bed.hosts.say(0, "workload set web --image web:2 --host par-1").done();
+    bed.eventually("every host has both versions", || hosts.iter().all(|host| pinned(host) == 2));
+    for host in [0, 1] {
+        let log = bed.hosts.log(host);
+        let line = log.lines().find(|line| line.contains("received an image") && line.contains("web:2")).expect(&log);
+        let digits = line.split_once("bytes").expect(line).1.split(|letter: char| !letter.is_ascii_digit());
+        let bytes: usize =
+            digits.filter(|digits| !digits.is_empty()).map(|digits| digits.parse().unwrap()).next().unwrap();
+        assert!(bytes < NEW_LAYER_BYTES + OVERHEAD_BYTES, "{line}");
+    }
+
+    bed.hosts.say(0, "workload remove web --yes").done();
+    bed.eventually("the tags are gone", || hosts.iter().all(|host| pinned(host) == 0));
+    assert_eq!(Vec::from_iter(hosts[0].listing()), [""; 0]);
+    assert!(!hosts[1].inspect("web:1").is_null() && !hosts[2].inspect("web:2").is_null());
+}

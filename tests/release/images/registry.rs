@@ -1,0 +1,152 @@
+//! A private registry, which runs on a host of the bed.
+
+use std::{fs, process::Child};
+
+use postroad_actors::ports::engine::EngineErrorKind;
+use serde_json::json;
+
+use super::{host::Host, setups};
+use crate::support::{
+    engines::{Bed, engine::Product, image::Image},
+    programs, turn,
+};
+
+/// On host 0.
+const REGISTRY: &str = "10.97.0.1:5000";
+
+/// The password of `ann` is `secret`.
+const USERS: &str = "ann:$2b$04$yUU60613De2DwjB42I6J9eZJcYM4M/7M9oeHs8GYrZt4CV.Gs0YFy\n";
+
+const HELPER: &str = r#"#!/bin/sh
+if [ "$1 $(cat)" = "get 10.97.0.1:5000" ]; then echo '{"Username": "ann", "Secret": "secret"}'; exit; fi
+echo "credentials not found in native keychain"; exit 1
+"#;
+
+struct Registry(Child);
+
+impl Registry {
+    fn start(bed: &Bed) -> Self {
+        let engine = bed.engine(0);
+        let config = json!({
+            "version": "0.1",
+            "storage": { "filesystem": { "rootdirectory": engine.path("registry") } },
+            "http": { "addr": REGISTRY },
+            "auth": { "htpasswd": { "realm": "bed", "path": engine.path("users") } },
+        });
+        fs::write(engine.path("users"), USERS).unwrap();
+        fs::write(engine.path("registry.yml"), config.to_string()).unwrap();
+        let log = fs::File::create(engine.path("registry.log")).unwrap();
+        let mut command = engine.command("docker-registry");
+        command.args(["serve", "registry.yml"]).stdout(log.try_clone().unwrap()).stderr(log);
+        let registry = Self(command.spawn().unwrap());
+        bed.eventually("the registry listens", || engine.try_run("exec 3<>/dev/tcp/10.97.0.1/5000").is_ok());
+        registry
+    }
+}
+
+impl Drop for Registry {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+fn log_in(host: &Host<'_>) {
+    host.engine.run(&format!("echo secret | docker login --username ann --password-stdin {REGISTRY}"));
+}
+
+fn push(builder: &Host<'_>, image: &Image) {
+    builder.engine.load(image);
+    builder.engine.run(&format!("docker push --quiet {0}; docker rmi {0}", image.name()));
+}
+
+/// AV-5, AV-7, AV-29
+#[test]
+fn images_come_from_a_private_registry_by_digest() {
+    let _turn = turn::shared();
+    let mut setups = setups();
+    setups.retain(|setup| setup.product == Product::Docker);
+    for setup in &mut setups {
+        setup.arguments.extend(["--insecure-registry".to_owned(), REGISTRY.to_owned()]);
+    }
+    let Some(bed) = programs::find(&["docker-registry"]).and_then(|_| Bed::with(&setups)) else { return };
+    let hosts: Vec<Host<'_>> = (0..setups.len()).map(|number| Host::new(&bed, number)).collect();
+    let (builder, standbys) = hosts.split_first().unwrap();
+    let (name, registry) = (format!("{REGISTRY}/shop/web:stable"), Registry::start(&bed));
+    log_in(builder);
+    push(builder, &Image::web(&name, "one"));
+
+    // A pin asks the registry each time, because it leaves no tag of the operator's behind.
+    let first = builder.pin(&name, None).unwrap();
+    assert!(
+        first.upstream.as_ref().is_some_and(|at| at.starts_with(&format!("{REGISTRY}/shop/web@sha256:"))),
+        "{first:?}"
+    );
+    assert_eq!(builder.find(&name), Ok(None));
+    push(builder, &Image::web(&name, "two"));
+    let second = builder.pin(&name, None).unwrap();
+    assert!(second.digest != first.digest && second.upstream != first.upstream, "{second:?}");
+    assert_eq!(builder.pin(first.upstream.as_ref().unwrap(), None).unwrap().digest, first.digest);
+    let absent = builder.pin(&format!("{REGISTRY}/shop/web:absent"), None).unwrap_err();
+    assert!(!absent.is_transient() && absent.message.contains("cannot pull it"), "{absent:?}");
+
+    for standby in standbys {
+        let refusal = standby.ensure(&first, Some(vec![])).unwrap_err();
+        assert!(refusal.message.contains(&format!("run `docker login {REGISTRY}`")), "{refusal:?}");
+        fs::write(standby.engine.path("client/config.json"), r#"{"credsStore": "bed"}"#).unwrap();
+        let refusal = standby.ensure(&first, Some(vec![])).unwrap_err();
+        assert!(refusal.message.contains("docker-credential-bed is not in the node's PATH"), "{refusal:?}");
+        assert_eq!(Vec::from_iter(standby.listing()), [""; 0], "a failed pull changes nothing");
+        standby.engine.install("docker-credential-bed", HELPER);
+        // The tag has moved on, and the registry comes before any host.
+        assert_eq!(standby.get(&first, builder), 0);
+        assert_eq!(standby.page(&first), "one");
+        assert_eq!(standby.pin(&name, None).as_ref(), Ok(&second), "on host {}", standby.number);
+        standby.clean_up(&[&first, &second]);
+        standby.clean_up(&[]);
+        assert_eq!(Vec::from_iter(standby.listing()), [""; 0], "on host {}", standby.number);
+    }
+
+    // While the registry is away a host waits for it, or gets the image from another host.
+    drop(registry);
+    for standby in standbys {
+        assert_eq!(standby.ensure(&first, Some(vec![])).unwrap_err().kind, EngineErrorKind::Unavailable);
+        assert!(standby.get(&second, builder) > 0);
+    }
+    let _registry = Registry::start(&bed);
+    for standby in standbys {
+        assert_eq!(standby.ensure(&first, Some(vec![])), Ok(0));
+        assert_eq!(standby.page(&first) + &standby.page(&second), "onetwo");
+    }
+
+    // An image that was pinned for another platform comes from the registry, if that has this platform too.
+    let [native, foreign, other, both, neither] =
+        ["native", "foreign", "other", "both", "neither"].map(|tag| format!("{REGISTRY}/multi:{tag}"));
+    push(builder, &Image::web(&native, "native"));
+    push(builder, &Image::web(&foreign, "foreign").architecture("riscv64"));
+    push(builder, &Image::web(&other, "other").architecture("s390x"));
+    for (index, part) in [(&both, &native), (&neither, &other)] {
+        let create = format!("docker manifest create --insecure {index} {foreign} {part}");
+        builder.engine.run(&format!("{create}; docker manifest push --insecure {index}"));
+    }
+    for (name, is_suited) in [(&both, true), (&neither, false), (&foreign, false)] {
+        builder.engine.run(&format!("docker pull --quiet --platform linux/riscv64 {name}"));
+        let pinned = builder.pin(name, None).unwrap();
+        assert!(pinned.platform == "linux/riscv64" && pinned.upstream.is_some(), "{pinned:?}");
+        builder.engine.run(&format!("docker rmi {name}"));
+        builder.clean_up(&[&pinned]);
+        for standby in standbys {
+            standby.clean_up(&[&first, &second]);
+            let before = standby.listing();
+            let ensured = standby.ensure(&pinned, Some(vec![builder.offering(&pinned)]));
+            if is_suited {
+                assert_eq!((ensured, standby.page(&pinned).as_str()), (Ok(0), "native"));
+            } else {
+                let refusal = ensured.unwrap_err();
+                assert!(!refusal.is_transient() && refusal.message.contains("is for linux/riscv64"), "{refusal:?}");
+                assert_eq!(standby.listing(), before);
+            }
+            standby.clean_up(&[&first, &second, &pinned]);
+        }
+    }
+}
