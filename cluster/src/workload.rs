@@ -6,6 +6,7 @@
 //! | workloads as the cluster has agreed on them | [`record`] |
 //! | how many replicas one has, and how they are replaced | [`policy`] |
 //! | the user, directory and signals of a replica's process | [`settings`] |
+//! | replicas that consist of containers, their images, and adopted originals | [`container`] |
 //! | the values that they get as files or variables | [`secret`] |
 //! | how they change | [`change`], `rules` |
 //! | what their replicas have run, and how one version replaces another | [`revision`], [`rollout`] |
@@ -15,7 +16,7 @@
 //! | how a replica is checked | [`check`], [`readiness`] |
 //! | whether it is healthy, and when a failed one restarts | [`checker`], [`condition`], [`restart`] |
 //! | what nodes and relays tell each other about that | [`wire`] |
-//! | how the programs of other nodes reach it | `links` |
+//! | how the programs of other nodes reach it, and what its containers reach | [`links`] |
 //! | which of several replicas gets a connection | [`choice`] |
 //! | where those connect, or send HTTP requests | [`ingress`] |
 //! | when a failed request is sent again | [`request`] |
@@ -29,6 +30,7 @@ use serde::{Deserialize, Serialize};
 
 use self::{
     change::{ReplicaOrder, Step},
+    container::original::Original,
     record::{WorkloadRecords, WorkloadSpec},
     view::{WorkloadReport, WorkloadView},
 };
@@ -43,13 +45,15 @@ pub mod check;
 pub mod checker;
 pub mod choice;
 pub mod condition;
+pub mod container;
 pub mod ingress;
 pub mod lease;
 pub mod limits;
-pub(crate) mod links;
+pub mod links;
 pub mod placement;
 pub mod planner;
 pub mod policy;
+pub mod preparer;
 pub mod readiness;
 pub mod record;
 pub mod request;
@@ -105,6 +109,19 @@ pub enum WorkloadAction {
     Rollback { name: Name, revision: u32 },
     /// Changes a secret, and with it the workloads that use it.
     Secret(secret::SecretAction),
+    /// As `Put`, for a workload whose containers get a new definition.
+    Define {
+        name: Name,
+        spec: Box<WorkloadSpec>,
+        changed: Option<Version>,
+        definition: secret::Sealed,
+        /// What a new workload adopts as its first replica.
+        original: Option<Box<Original>>,
+    },
+    /// Gives an adopted workload's original back to its owner, and then removes the workload (AV-65).
+    GiveBack { name: Name },
+    /// Writes into the audit that a command is run inside a replica.
+    Exec { name: Name, node: NodeId, command: String },
 }
 
 impl Capability for Workload {
@@ -126,12 +143,20 @@ impl Capability for Workload {
                 rules::set(records, entry, &name, *spec, changed, cluster)
             }
             WorkloadAction::Remove { name, is_vouched } => rules::remove(records, &name, is_vouched),
-            WorkloadAction::Order { name, order } => rules::order(records, entry, &name, order, cluster),
+            WorkloadAction::Order { name, order } => rules::order::apply(records, entry, &name, order, cluster),
             WorkloadAction::Plan { steps } => Ok(rules::plan::apply(records, entry, steps, cluster)),
             WorkloadAction::Rollback { name, revision } => {
                 rules::rollout::roll_back_to(records, entry, &name, revision, cluster)
             }
             WorkloadAction::Secret(action) => rules::secret::apply(records, entry, action, cluster),
+            WorkloadAction::Define { name, spec, changed, definition, original } => {
+                let definition = rules::container::Definition { sealed: definition, original: original.map(|it| *it) };
+                rules::container::define(records, entry, name, *spec, changed, definition, cluster)
+            }
+            WorkloadAction::GiveBack { name } => rules::adoption::give_back(records, entry, &name, cluster),
+            WorkloadAction::Exec { name, node, command } => {
+                rules::container::note_exec(records, &name, node, &command, cluster)
+            }
         }?;
         rules::secret::forget_unused(records);
         rules::drain::divert_starts(records, entry);

@@ -2,16 +2,20 @@
 
 use std::{sync::Arc, time::Duration};
 
+use postroad_actors::control::secrets;
 use postroad_cluster::{
     command::Action,
     id::Name,
+    refusal::Refusal,
     workload::{
         WorkloadAction,
         check::CheckSpec,
+        container::{ContainerKind, original::Original},
         policy::Policy,
         record::{ProgramSpec, WorkloadRecord, WorkloadSpec},
     },
 };
+use postroad_trust::SecretValue;
 use rand::{RngExt, rngs::StdRng};
 use serde::{Deserialize, Serialize};
 
@@ -33,10 +37,34 @@ pub enum Kind {
     Replicated,
     /// Two replicas, and a third during a change.
     Surging,
+    /// A container in strict mode, which ran before it was adopted.
+    Adopted,
+    /// One replica with two slots.
+    Deployment,
+    /// Two replicas of a Compose project.
+    Project,
 }
 
 impl Kind {
-    pub const ALL: [Self; 4] = [Self::Strict, Self::Available, Self::Replicated, Self::Surging];
+    pub const ALL: [Self; 7] = [
+        Self::Strict,
+        Self::Available,
+        Self::Replicated,
+        Self::Surging,
+        Self::Adopted,
+        Self::Deployment,
+        Self::Project,
+    ];
+
+    #[must_use]
+    pub const fn containers(self) -> Option<ContainerKind> {
+        match self {
+            Self::Strict | Self::Available | Self::Replicated | Self::Surging => None,
+            Self::Adopted => Some(ContainerKind::Container),
+            Self::Deployment => Some(ContainerKind::Deployment),
+            Self::Project => Some(ContainerKind::Compose),
+        }
+    }
 
     #[must_use]
     pub fn name(self) -> Name {
@@ -47,9 +75,10 @@ impl Kind {
     pub const fn policy(self) -> Policy {
         let quick = Policy { drain_seconds: 2, ..Policy::STRICT };
         match self {
-            Self::Strict => Policy::STRICT,
-            Self::Available => Policy { available_mode: true, ..quick },
+            Self::Strict | Self::Adopted => Policy::STRICT,
+            Self::Available | Self::Deployment => Policy { available_mode: true, ..quick },
             Self::Replicated => Policy { replicas: 3, ..quick },
+            Self::Project => Policy { replicas: 2, ..quick },
             Self::Surging => Policy { replicas: 2, max_surge: 1, ..quick },
         }
     }
@@ -58,21 +87,44 @@ impl Kind {
         8_080 + self as u16
     }
 
-    /// The action that adds the workload with a good program.
-    #[must_use]
-    pub fn add(self) -> Action {
-        self.put(&SimProgram::good("first", Some(self.port())), None)
+    /// Adds the workload with a good program.
+    ///
+    /// # Errors
+    /// The cluster's refusal.
+    pub async fn add(self, world: &World) -> Result<(), Refusal> {
+        let (name, spec) = (self.name(), self.spec(&SimProgram::good("first", Some(self.port()))));
+        let owner = world.hosts.last().and_then(|host| Some((host.host, host.id?))).filter(|_| self == Self::Adopted);
+        let original = owner.map(|(host, node)| Original {
+            node,
+            name: name.to_string(),
+            containers: world.engines.run_original(host, &name, &spec.program),
+        });
+        let action = if self.containers().is_some() {
+            defining(world, name, spec, original).await?
+        } else {
+            Action::Capability(WorkloadAction::Put { name, spec: Box::new(spec), changed: None }.into())
+        };
+        world.propose(action).await.map(|_| ())
     }
 
-    fn put(self, program: &SimProgram, known: Option<&WorkloadRecord>) -> Action {
+    fn update(self, program: &SimProgram, known: &WorkloadRecord) -> Action {
+        let mut spec = Box::new(self.spec(program));
+        if let Some(containers) = &mut spec.program.containers {
+            containers.definition = known.spec.program.definition();
+        }
+        Action::Capability(WorkloadAction::Put { name: self.name(), spec, changed: Some(known.changed) }.into())
+    }
+
+    fn spec(self, program: &SimProgram) -> WorkloadSpec {
         let check = CheckSpec {
             interval_seconds: Some(1),
             timeout_seconds: Some(1),
             start_period_seconds: Some(6),
             ..CheckSpec::default()
         };
-        let spec = Box::new(WorkloadSpec {
-            program: ProgramSpec { command: program.command(), ..ProgramSpec::default() },
+        let process = || ProgramSpec { command: program.command(), ..ProgramSpec::default() };
+        WorkloadSpec {
+            program: self.containers().map_or_else(process, |kind| program.contained(kind)),
             port: program.port,
             policy: self.policy(),
             health: Some("/up".to_owned()),
@@ -80,9 +132,7 @@ impl Kind {
             stop_timeout_seconds: Some(2),
             prove_after_seconds: Some(PROVE_AFTER_SECONDS),
             ..WorkloadSpec::default()
-        });
-        let changed = known.map(|record| record.changed);
-        Action::Capability(WorkloadAction::Put { name: self.name(), spec, changed }.into())
+        }
     }
 
     /// The workload as the most advanced control node that runs has it.
@@ -92,6 +142,25 @@ impl Kind {
         let state = members.map(postroad_raft::Consensus::state).max_by_key(|state| state.version)?;
         state.workloads.workloads.get(&self.name()).cloned()
     }
+}
+
+/// The action that adds a workload of containers with an encrypted definition, whose key the control nodes have stored.
+///
+/// # Errors
+/// The refusal to store the key.
+///
+/// # Panics
+/// If no control node runs.
+pub async fn defining(
+    world: &World,
+    name: Name,
+    spec: WorkloadSpec,
+    original: Option<Original>,
+) -> Result<Action, Refusal> {
+    let control = world.control().expect("a control node runs").control();
+    let definition = secrets::seal(control, &SecretValue::new(name.as_str().into())).await?;
+    let (spec, original) = (Box::new(spec), original.map(Box::new));
+    Ok(Action::Capability(WorkloadAction::Define { name, spec, changed: None, definition, original }.into()))
 }
 
 /// An update of a workload.
@@ -120,7 +189,7 @@ impl Deploy {
         let Some((service, known)) = service.zip(self.workload.record(world)) else { return };
         let good = SimProgram::good(&format!("v{number}"), Some(self.workload.port()));
         let program = SimProgram { defect: self.defect, after: Duration::from_millis(self.after_ms), ..good };
-        let action = self.workload.put(&program, Some(&known));
+        let action = self.workload.update(&program, &known);
         tokio::spawn(async move { _ = service.propose(action, None).await });
     }
 }

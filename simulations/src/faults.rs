@@ -10,6 +10,7 @@ use crate::{
     disk::Failure,
     lanes::Tampering,
     network::PathCondition,
+    replicas::EngineFault,
     world::{CONTROLS, HOSTS, RELAYS, World, host},
 };
 
@@ -117,6 +118,8 @@ pub enum Fault {
     },
     /// An operator updates a workload. The world has the workloads that its updates name.
     Deploy(Deploy),
+    /// The host's container engine misbehaves.
+    Engine { host: usize, how: EngineFault, for_ms: u64 },
 }
 
 impl Fault {
@@ -170,6 +173,13 @@ impl Fault {
         }
     }
 
+    /// A random fault of an engine.
+    #[must_use]
+    pub fn draw_of_engine(rng: &mut StdRng) -> Self {
+        let how = EngineFault::ALL[rng.random_range(0..EngineFault::ALL.len())];
+        Self::Engine { host: rng.random_range(0..HOSTS), how, for_ms: rng.random_range(2_000..30_000) }
+    }
+
     /// A random relay that tampers with lanes.
     #[must_use]
     pub fn draw_tampering(rng: &mut StdRng) -> Self {
@@ -191,6 +201,7 @@ impl Fault {
             | Self::BlockUdp { host, .. }
             | Self::Resolver { host, .. }
             | Self::FullDisk { host, .. }
+            | Self::Engine { host, .. }
             | Self::Crash { host, .. }
             | Self::Kill { host, .. }
             | Self::Restart { host, .. }
@@ -213,6 +224,7 @@ impl Fault {
             | Self::BlockUdp { for_ms, .. }
             | Self::Resolver { for_ms, .. }
             | Self::FullDisk { for_ms, .. }
+            | Self::Engine { for_ms, .. }
             | Self::Crash { for_ms, .. }
             | Self::Kill { for_ms, .. }
             | Self::Restart { for_ms, .. }
@@ -248,7 +260,7 @@ impl Fault {
     }
 }
 
-/// The faults of paths, resolvers and disks that are in force.
+/// The faults of paths, resolvers, disks and engines that are in force.
 #[derive(Debug, Default)]
 pub struct ActiveFaults {
     present: BTreeMap<usize, Fault>,
@@ -290,6 +302,11 @@ impl ActiveFaults {
             let fails = |fault: &Fault| matches!(fault, Fault::Resolver { host, .. } if *host == index);
             fabric.fail_resolver(machine.host, self.present.values().any(fails));
             machine.disk.fail(self.fills_disk(index).then_some(Failure::FullToTheLastBlock));
+            let of_engine = self.present.values().find_map(|fault| match fault {
+                Fault::Engine { host, how, .. } if *host == index => Some(*how),
+                _ => None,
+            });
+            world.engines.fail(machine.host, of_engine);
         }
         for from in 0..HOSTS {
             for to in (0..HOSTS).filter(|to| *to != from) {

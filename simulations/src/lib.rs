@@ -7,7 +7,7 @@
 //! | `network.rs`      | conditions between hosts, UDP and TCP over them                           |
 //! | `probe.rs`        | probes of servers                                                         |
 //! | `alert.rs`        | notices of problems                                                       |
-//! | `replicas.rs`     | replicas of workloads and their keepers                                   |
+//! | `replicas.rs`     | replicas of workloads, their keepers, and container engines               |
 //! | `disk.rs`         | files that lose and tear what was not synced                              |
 //! | `clock.rs`        | clocks with an offset, a rate and pauses of their own                     |
 //! | `scenario.rs`     | all inputs of a world, as a value                                         |

@@ -37,12 +37,16 @@ use tokio::{
     task::JoinSet,
 };
 
-pub use self::program::{Defect, SimProgram};
+pub use self::{
+    containers::{EngineFault, SimEngines},
+    program::{Defect, SimProgram},
+};
 use crate::{
     clock::SimClock,
     network::{Host, SimNetwork},
 };
 
+mod containers;
 mod program;
 
 /// How long a program takes to stop when it is asked to.
@@ -328,7 +332,7 @@ impl ReplicaRunner for SimReplicaRunner {
 
     fn start(&self, start: ReplicaStart) -> Arc<dyn ReplicaHandle> {
         let (orders, heard) = mpsc::unbounded_channel();
-        let ReplicaStart { workload, epoch, program, deadline, secrets } = start;
+        let ReplicaStart { workload, epoch, program, deadline, secrets, .. } = start;
         let simulated = SimProgram::of(&program.command);
         let defect_from = self.clock.now().saturating_add(simulated.after);
         let process = ReplicaProcess {

@@ -34,6 +34,12 @@ const HOST_FAULTS_MAX: usize = 2;
 /// Every so many seeds have rollouts, unless they begin at format level 1.
 pub const ROLLOUTS_EVERY: u64 = 5;
 
+/// Every so many seeds have rollouts of containers, on engines with faults. They are other seeds than those.
+const CONTAINERS_EVERY: u64 = 2 * ROLLOUTS_EVERY;
+
+/// The faults of engines in such a seed: about one for each host.
+const ENGINE_FAULTS: usize = 6;
+
 /// The updates of each workload in such a seed: some follow a failed one, and some interrupt another.
 const DEPLOYS: usize = 3;
 
@@ -98,11 +104,17 @@ impl Scenario {
             faults.push(ScheduledFault { at_ms, fault: Fault::draw_of_host(&mut hosts) });
         }
         let is_upgraded = faults.iter().any(|timed| matches!(timed.fault, Fault::Upgrade { .. }));
-        if seed.is_multiple_of(ROLLOUTS_EVERY) && !is_upgraded {
+        let has_containers = seed % CONTAINERS_EVERY == CONTAINERS_EVERY - 1;
+        if (seed.is_multiple_of(ROLLOUTS_EVERY) || has_containers) && !is_upgraded {
             let mut deploys = StdRng::seed_from_u64(seed ^ 0x0064_6570_6C6F_7973);
-            for workload in Kind::ALL.into_iter().flat_map(|kind| [kind; DEPLOYS]) {
+            let kinds = Kind::ALL.into_iter().filter(|kind| kind.containers().is_some() == has_containers);
+            for workload in kinds.flat_map(|kind| [kind; DEPLOYS]) {
                 let at_ms = deploys.random_range(1_000..SECONDS * 1_000 - 15_000);
                 faults.push(ScheduledFault { at_ms, fault: Fault::Deploy(Deploy::draw(workload, &mut deploys)) });
+            }
+            for _ in 0..if has_containers { ENGINE_FAULTS } else { 0 } {
+                let at_ms = deploys.random_range(1_000..SECONDS * 1_000 - 5_000);
+                faults.push(ScheduledFault { at_ms, fault: Fault::draw_of_engine(&mut deploys) });
             }
         }
         faults.sort_by_key(|timed| timed.at_ms);

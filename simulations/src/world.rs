@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, net::SocketAddr, pin::Pin, sync::Arc, time::Dur
 
 use postroad_actors::{
     balancer::BalancerConfig,
-    ports::{NodeSettings, Ports, replica::ReplicaRunner},
+    ports::{NodeSettings, Ports},
     recovery::{self, Recovered},
     setup::{Initialized, Invitation, SetupError, init, join_cluster},
     start::{self, NodeHandle},
@@ -32,12 +32,13 @@ use crate::{
     lanes::LaneTap,
     network::{Host, PathCondition, SimNetwork, VirtualNetwork},
     probe::SimServerProbes,
-    replicas::SimReplicas,
+    replicas::{SimEngines, SimReplicas},
 };
 
 mod addresses;
 mod fenced;
 mod release;
+mod runners;
 
 /// The port of control nodes and relays.
 pub const PORT: u16 = 9443;
@@ -81,6 +82,7 @@ pub struct SimHost {
     pub(crate) settings: NodeSettings,
     balancers: BTreeMap<Name, BalancerConfig>,
     runs_workloads: bool,
+    has_engine: bool,
     boots: u64,
     paused_until: Option<Instant>,
 }
@@ -102,6 +104,8 @@ pub struct World {
     pub receiver: SimReceiver,
     /// The replicas of workloads, whatever nodes believe.
     pub replicas: SimReplicas,
+    /// The same for containers.
+    pub engines: SimEngines,
     /// What relays see of lanes, and do to them.
     pub lanes: LaneTap,
 }
@@ -138,6 +142,7 @@ impl World {
             observer,
             receiver: SimReceiver::default(),
             replicas: SimReplicas::default(),
+            engines: SimEngines::default(),
         }
     }
 
@@ -185,6 +190,7 @@ impl World {
             settings,
             balancers: BTreeMap::new(),
             runs_workloads: false,
+            has_engine: false,
             boots: 0,
             paused_until: None,
         });
@@ -194,11 +200,6 @@ impl World {
     /// Configures a database balancer on a host; in force from its next start on.
     pub fn configure_balancer(&mut self, index: usize, text: &str, setup: BalancerConfig) {
         self.hosts[index].balancers.insert(name(text), setup);
-    }
-
-    /// Lets a host run workloads; in force from its next start on.
-    pub fn run_workloads(&mut self, index: usize) {
-        self.hosts[index].runs_workloads = true;
     }
 
     /// Has a host's links read a PROXY header on connections from these addresses; in force from its next start on.
@@ -224,8 +225,6 @@ impl World {
             let network = network.clone();
             Arc::new(Fenced { inner, network }) as Arc<dyn Observer>
         });
-        let replicas =
-            host.runs_workloads.then(|| Arc::new(self.replicas.on(host.host, host.clock.clone(), network.clone())));
         let ports = Ports {
             clock: Arc::new(host.clock.clone()),
             entropy: Arc::new(SimEntropy::new(entropy_seed)),
@@ -233,7 +232,7 @@ impl World {
             writing: WriteMode::Inline,
             server_probes: Arc::new(SimServerProbes(network.clone())),
             alert_sender: Arc::new(self.receiver.clone()),
-            replica_runner: replicas.map(|runner| runner as Arc<dyn ReplicaRunner>),
+            replica_runner: host.runner(&self.replicas, &self.engines),
             network: Arc::new(network),
             io_runtime: Handle::current(),
             boot_id: host.boots,
@@ -362,6 +361,7 @@ impl World {
         let host = &mut self.hosts[index];
         self.fabric.crash(host.host);
         self.replicas.crash(host.host);
+        self.engines.crash(host.host);
         host.disk.crash(&mut self.rng);
         if let Some(node) = host.node.take() {
             node.kill();

@@ -45,7 +45,7 @@ fn needed<'a>(
     state: Option<&'a ClusterState>,
     snapshot: Option<&'a ActiveSnapshot>,
 ) -> impl Iterator<Item = &'a Sealed> {
-    let agreed = state.into_iter().flat_map(|state| state.workloads.secrets.versions()).map(|version| &version.sealed);
+    let agreed = state.into_iter().flat_map(|state| state.workloads.sealed());
     agreed.chain(snapshot.into_iter().flat_map(|snapshot| snapshot.content.workloads.secrets.values()))
 }
 

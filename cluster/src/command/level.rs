@@ -112,6 +112,9 @@ fn of_workload(action: &WorkloadAction) -> Level {
         WorkloadAction::Put { spec, .. } => of_listeners(&spec.consumers),
         WorkloadAction::Rollback { .. }
         | WorkloadAction::Secret(_)
+        | WorkloadAction::Define { .. }
+        | WorkloadAction::GiveBack { .. }
+        | WorkloadAction::Exec { .. }
         | WorkloadAction::Order { order: ReplicaOrder::Reload, .. } => Level(2),
         WorkloadAction::Remove { .. }
         | WorkloadAction::Drain { .. }
@@ -141,6 +144,8 @@ const fn of_change(change: &Change) -> Level {
         | Change::Renewed(_)
         | Change::Returned(_)
         | Change::Leased(_) => Level::FIRST,
-        Change::Rollout(_) => Level(2),
+        Change::Rollout(_) | Change::Standbys(_) | Change::MoveBegun | Change::MoveGivenUp | Change::Adoption(_) => {
+            Level(2)
+        }
     }
 }

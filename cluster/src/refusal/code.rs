@@ -99,6 +99,8 @@ codes! {
     LINK_UNKNOWN: NotFound,
     /// The link has no consumer, or leads from a node to itself.
     LINK_INVALID: Refused,
+    /// The link or workload cannot be removed, or lose its port, while the containers of a workload connect to it.
+    LINK_IN_USE: Refused,
     /// A link or workload already listens on this address of the node.
     LISTEN_TAKEN: Refused,
     /// A setting's value is out of its bounds.
@@ -191,8 +193,10 @@ codes! {
     AVAILABILITY_NODE_DRAINED: Refused,
     /// The workload has several replicas, and the command is for a single one.
     AVAILABILITY_SEVERAL_COPIES: Refused,
-    /// The workload is switching between running with and without a lease.
+    /// The workload is switching between running with and without a lease, or is giving its original back.
     AVAILABILITY_DISABLE_IN_PROGRESS: Refused,
+    /// The workload has not taken over the container or project that it adopts yet.
+    AVAILABILITY_ADOPTION_IN_PROGRESS: Refused,
     /// A relay has not answered a request about a workload's lease.
     LEASE_NOT_ANSWERED: NotHere,
     /// The node cannot be removed while a workload lists it.

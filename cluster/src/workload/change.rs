@@ -60,6 +60,25 @@ pub enum Change {
     Leased(Option<NodeId>),
     /// The latest rollout has come further, or has met a failure.
     Rollout(RolloutStep),
+    /// These nodes get the images of a workload without a lease beforehand.
+    Standbys(Vec<NodeId>),
+    /// The node to which the only replica is to move has the images.
+    MoveBegun,
+    /// That node cannot get them, or may no longer run the workload.
+    MoveGivenUp,
+    /// The original is being taken over or given back, and that has come further.
+    Adoption(AdoptionStep),
+}
+
+/// What the leader has found out about an original.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AdoptionStep {
+    /// It cannot run without its node's consent any more.
+    TakenOver,
+    /// No other node holds the lease, and none can get it.
+    Closed,
+    /// It is its owner's again, so the workload is removed.
+    GivenBack,
 }
 
 /// What the leader has found out about a rollout.
@@ -75,4 +94,8 @@ pub enum RolloutStep {
     Stalled { node: Option<NodeId>, reason: String },
     /// Every replica runs the current revision, and is healthy.
     Finished,
+    /// The nodes that run a replica have the images of the current revision.
+    Prepared,
+    /// A node that the rollout needs cannot get them, or its engine refuses the containers.
+    Unprepared { node: NodeId, reason: String },
 }

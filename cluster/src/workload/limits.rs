@@ -153,6 +153,41 @@ pub const ACCOUNT_BYTES_MAX: usize = 255;
 /// The longest path of a replica's working directory or environment file, in bytes. Every revision holds both.
 pub const SETTING_PATH_BYTES_MAX: usize = 1_024;
 
+/// The most services of a Compose project, and the most containers of an original. One keeper watches all of them.
+pub const SERVICES_MAX: usize = 64;
+
+/// The longest name of a service, container or project, in bytes. Compose joins two of them to a container's name.
+pub const SERVICE_BYTES_MAX: usize = 128;
+
+/// The longest name of an image, in bytes: a repository of 255, a tag of 128, and a digest.
+pub const IMAGE_NAME_BYTES_MAX: usize = 512;
+
+/// How many spare nodes have the images of a workload without a lease: one to take over, and one in case both fail.
+pub const STANDBYS: usize = 2;
+
+/// How many more nodes are tried when standbys cannot prepare, so that a broken image is not pulled by a whole fleet.
+pub const STANDBYS_UNREADY_MAX: usize = 6;
+
+/// How long a change waits for the images of a node that it could do without. Most pulls take less.
+pub const PREPARATION_WAIT: Duration = Duration::from_mins(2);
+
+/// How long a replica that does not serve waits for its engine or its images before a prepared node takes over. An
+/// engine restarts in less (AV-33).
+pub const ENGINE_WAIT: Duration = Duration::from_mins(1);
+
+/// The longest command that the audit records of a `workload exec`, in bytes.
+pub const EXEC_NOTE_BYTES_MAX: usize = 200;
+
+/// The most links of one workload. Each has a listener in each of its containers.
+pub const LINKS_OF_ONE_MAX: usize = 32;
+
+/// The most pairs of nodes that the links of all containers may connect. Every relay's policy lists them.
+pub const LINKED_PAIRS_MAX: usize = 40_000;
+
+/// How many of the nodes that have pinned images, and how many of its hosts, give a workload's images to the others. Each
+/// holds a circuit with every host.
+pub const IMAGE_SOURCES_MAX: usize = 3;
+
 /// The lower limits of format level 1. Control nodes of release 0.1.0 apply the same log, and refuse more.
 pub mod level_1 {
     /// Workloads of a cluster.

@@ -1,6 +1,7 @@
 //! The leader's part: as nodes and relays come and go, it has the cluster agree on who may run each workload and who
 //! votes on that. It never decides where a replica with a lease runs; that works without it. Where there are several
-//! replicas, it chooses their nodes (`placements`). It also carries each update through (`rollout`).
+//! replicas, it chooses their nodes (`placements`). It also carries each update through (`rollout`), has
+//! images fetched beforehand (`preparation`), and follows originals (`adoption`).
 //!
 //! A holder that hears no control node cannot learn of a change. If other relays vote then, its replica stops. So
 //! nothing changes by itself while a holder is unreachable.
@@ -19,7 +20,8 @@ use super::{
     change::{Change, Step},
     lease::{Terms, VoterId, Wanted},
     limits::{
-        FAILBACK_INTERVAL, ONLY_NODE_WAITS, PLAN_INTERVAL, REPLACED_AFTER, REPORT_LASTS, REPORT_PAUSE, VOTERS_WAIT,
+        FAILBACK_INTERVAL, ONLY_NODE_WAITS, PLAN_INTERVAL, PREPARATION_WAIT, REPLACED_AFTER, REPORT_LASTS,
+        REPORT_PAUSE, VOTERS_WAIT,
     },
     record::{WorkloadRecord, WorkloadRecords},
     view::{VoteReport, WorkloadReport},
@@ -33,8 +35,10 @@ use crate::{
 
 pub use self::{placements::SeenReplicas, rollout::SeenRollout};
 
+mod adoption;
 mod candidates;
 mod placements;
+mod preparation;
 mod rollout;
 
 /// The state of the planning.
@@ -277,6 +281,9 @@ impl Planner {
     }
 
     fn next_change(&self, now: MonotonicTime, name: &Name, record: &WorkloadRecord) -> Option<Change> {
+        if let Some(change) = self.move_step(now, name, record) {
+            return Some(change);
+        }
         if !record.has_lease() {
             return self.next_placement(now, name, record);
         }
@@ -285,7 +292,8 @@ impl Planner {
             Wanted::Stopped => None,
             _ if !record.spec.policy.has_lease() => self.first_placements(now, name, record),
             Wanted::OnlyOn(only) => {
-                let waits = record.lease.terms.duration + ONLY_NODE_WAITS;
+                let is_pulling = self.images(now, name, record, record.history.active()).are_coming_to(only);
+                let waits = if is_pulling { PREPARATION_WAIT } else { record.lease.terms.duration + ONLY_NODE_WAITS };
                 let is_late = self.progress.get(name).is_some_and(|known| now.duration_since(known.since) >= waits);
                 // All had time to report to this leader.
                 let is_silent = !self.is_heard(now, only) && now.duration_since(self.since) >= REPORT_LASTS;
@@ -293,7 +301,8 @@ impl Planner {
             }
             Wanted::Running if self.is_holder_silent(now, name, record) => None,
             Wanted::Running => {
-                let candidates = self.may_change_candidates(now, name, record).then(|| self.candidates(now, record));
+                let candidates =
+                    self.may_change_candidates(now, name, record).then(|| self.candidates(now, name, record));
                 let running = self.runners.get(name).copied();
                 candidates
                     .flatten()
@@ -375,8 +384,9 @@ impl Planner {
         if has_just_returned || record.history.is_updating() {
             return None;
         }
+        let images = self.images(now, name, record, record.history.current);
         let is_healthy = |node: &NodeId| {
-            let heard = self.reports.get(node).filter(|_| self.is_heard(now, *node));
+            let heard = self.reports.get(node).filter(|_| self.is_heard(now, *node) && images.are_on(*node));
             heard.is_some_and(|heard| heard.report.is_host && now.duration_since(heard.since.max(since)) >= delay)
         };
         let on = &record.spec.on;

@@ -8,13 +8,17 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     check::CheckSpec,
+    container::{
+        ContainerKind, ContainerSpec,
+        original::{Adoption, AdoptionState},
+    },
     lease::{LeasePolicy, Terms, VoterId, Wanted},
     limits::PROVE_AFTER_SECONDS,
     policy::Policy,
     readiness::HealthCheck,
     restart::RestartBackoff,
     revision::History,
-    secret::{SecretRecords, SecretUse},
+    secret::{Sealed, SecretRecords, SecretUse},
     settings::ProcessSettings,
 };
 use crate::id::{Name, NodeId, Version};
@@ -28,6 +32,17 @@ pub struct WorkloadRecords {
     pub drained: BTreeSet<NodeId>,
     #[serde(default)]
     pub secrets: SecretRecords,
+    /// The definitions of clones and Compose projects, by the log entry that stored each. They hold passwords, so they
+    /// are encrypted and passed on as secrets are.
+    #[serde(default)]
+    pub definitions: BTreeMap<Version, Sealed>,
+}
+
+impl WorkloadRecords {
+    /// Everything that is encrypted: each version of each secret, and the definitions.
+    pub fn sealed(&self) -> impl Iterator<Item = &Sealed> {
+        self.secrets.versions().map(|version| &version.sealed).chain(self.definitions.values())
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,6 +73,14 @@ pub struct WorkloadRecord {
     /// Log index of the last order to reload.
     #[serde(default)]
     pub reloaded: Version,
+    /// The nodes that get the images of a workload without a lease beforehand. With a lease, the candidates do.
+    #[serde(default)]
+    pub standbys: Vec<NodeId>,
+    /// The node to which the only replica moves once that node has the images.
+    #[serde(default)]
+    pub moves_to: Option<NodeId>,
+    #[serde(default)]
+    pub adoption: Option<Adoption>,
 }
 
 /// A node that runs one of several replicas.
@@ -109,9 +132,31 @@ pub struct WorkloadSpec {
     /// How long a replica must be healthy to prove its revision, where that is not the default.
     #[serde(default, with = "Since::<2>")]
     pub prove_after_seconds: Option<u32>,
+    /// The links and workloads that its containers reach by name, each with the port at which they do. A command may
+    /// leave a port out. Links change without a restart (AV-17).
+    #[serde(default, with = "Since::<2>")]
+    pub links: BTreeMap<Name, Option<u16>>,
 }
 
 impl WorkloadSpec {
+    /// Whether a replica's successor becomes ready beside it, on the same host.
+    #[must_use]
+    pub fn has_two_slots(&self) -> bool {
+        self.program.kind() == Some(ContainerKind::Deployment) && !self.policy.has_lease()
+    }
+
+    /// How many replicas an update may start on other nodes before it stops old ones.
+    #[must_use]
+    pub fn surge(&self) -> u32 {
+        if self.has_two_slots() { 0 } else { self.policy.surge() }
+    }
+
+    /// The port that a replica takes on its host. A container has ports of its own.
+    #[must_use]
+    pub fn host_port(&self) -> Option<u16> {
+        self.port.filter(|_| self.program.uses_host_network())
+    }
+
     /// How long a replica must be healthy to prove its revision.
     #[must_use]
     pub fn prove_after(&self) -> Duration {
@@ -128,7 +173,7 @@ impl WorkloadSpec {
 /// What a replica runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProgramSpec {
-    /// The path of the program, then its arguments.
+    /// The path of the program, then its arguments. For a container, it replaces the image's command unless it is empty.
     pub command: Vec<String>,
     /// Its environment. Consoles show it, so it is no place for passwords.
     pub environment: BTreeMap<String, String>,
@@ -139,19 +184,53 @@ pub struct ProgramSpec {
     /// The secrets that it gets, each with its version, so that a revision names the values that it runs with.
     #[serde(default, with = "Since::<2>")]
     pub secrets: Vec<SecretUse>,
+    /// Its containers. Without them it is a process of the host.
+    #[serde(default, with = "Since::<2>")]
+    pub containers: Option<ContainerSpec>,
 }
 
 impl ProgramSpec {
+    /// The kind of its containers; nothing for a process.
+    #[must_use]
+    pub fn kind(&self) -> Option<ContainerKind> {
+        self.containers.as_ref().map(|containers| containers.kind)
+    }
+
+    /// The log entry that stored its definition, if it has one.
+    #[must_use]
+    pub fn definition(&self) -> Option<Version> {
+        self.containers.as_ref()?.definition
+    }
+
+    #[must_use]
+    pub fn uses_host_network(&self) -> bool {
+        self.containers.as_ref().is_none_or(|containers| containers.uses_host_network)
+    }
+
+    /// Whether a replica of one needs no restart to be a replica of the other.
+    #[must_use]
+    pub fn runs_like(&self, other: &Self) -> bool {
+        let Self { command, environment, limits, settings, secrets, containers } = self;
+        let has_same_containers = match (containers, &other.containers) {
+            (Some(own), Some(other)) => own.runs_like(other),
+            (own, other) => own == other,
+        };
+        has_same_containers
+            && (command, environment, limits) == (&other.command, &other.environment, &other.limits)
+            && (settings, secrets) == (&other.settings, &other.secrets)
+    }
+
     /// Its words, and the names and values of its variables.
     pub fn texts(&self) -> impl Iterator<Item = &String> {
         self.command.iter().chain(self.environment.iter().flat_map(|(name, value)| [name, value]))
     }
 
-    /// The size of those, of its settings and of the names of its secrets together.
+    /// The size of those, of its settings, and of the names of its secrets and images together.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let secrets: usize = self.secrets.iter().map(SecretUse::bytes).sum();
-        self.texts().map(String::len).sum::<usize>() + self.settings.bytes() + secrets
+        let containers = self.containers.as_ref().map_or(0, ContainerSpec::bytes);
+        self.texts().map(String::len).sum::<usize>() + self.settings.bytes() + secrets + containers
     }
 }
 
@@ -216,6 +295,17 @@ impl WorkloadRecord {
     #[must_use]
     pub fn has_lease(&self) -> bool {
         !self.lease.voters.is_empty()
+    }
+
+    #[must_use]
+    pub const fn has_containers(&self) -> bool {
+        self.spec.program.containers.is_some()
+    }
+
+    /// Its adoption, while the original is being taken over or given back. Nothing else changes meanwhile (AV-62).
+    #[must_use]
+    pub fn adoption_under_way(&self) -> Option<&Adoption> {
+        self.adoption.as_ref().filter(|adoption| adoption.state != AdoptionState::Adopted)
     }
 
     /// The nodes to which connections may lead.

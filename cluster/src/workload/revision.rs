@@ -63,7 +63,8 @@ impl Template {
     #[must_use]
     pub fn needs_rollout_to(&self, other: &Self) -> bool {
         let Self { program, port, health, check, restart: _, stop_timeout_seconds: _ } = self;
-        (program, health, check) != (&other.program, &other.health, &other.check)
+        !program.runs_like(&other.program)
+            || (health, check) != (&other.health, &other.check)
             || port.zip(other.port).is_some_and(|(own, other)| own != other)
     }
 }
@@ -97,9 +98,18 @@ pub struct History {
     pub restarted: Version,
     /// Whether a restart waits for the end of the rollout (AV-61).
     pub is_restart_queued: bool,
+    /// The revision that goes on running while the hosts get the images of the current one.
+    #[serde(default)]
+    pub held: Option<u32>,
 }
 
 impl History {
+    /// The current revision, or the one before it until the hosts have the images.
+    #[must_use]
+    pub fn active(&self) -> u32 {
+        self.held.unwrap_or(self.current)
+    }
+
     #[must_use]
     pub fn revision(&self, number: u32) -> Option<&Revision> {
         self.revisions.iter().find(|revision| revision.number == number)
@@ -143,8 +153,8 @@ impl History {
     /// Whether replicas are being replaced by another revision. The first start of a workload replaces nothing.
     #[must_use]
     pub fn is_updating(&self) -> bool {
-        self.rollout()
-            .is_some_and(|rollout| rollout.state.is_under_way() && (rollout.revision > 1 || rollout.is_rollback()))
+        let replaces = |rollout: &Rollout| rollout.revision > 1 || rollout.is_rollback();
+        self.held.is_some() || self.rollout().is_some_and(|rollout| rollout.state.is_under_way() && replaces(rollout))
     }
 
     /// Whether the current revision has yet to be proven, so that it must not replace more than one replica.
@@ -184,7 +194,19 @@ impl WorkloadRecord {
     /// The number of the revision with which a replica starts on a node.
     #[must_use]
     pub fn revision_on(&self, node: NodeId) -> u32 {
-        self.placements.get(&node).map_or(self.history.current, |placement| placement.revision).max(1)
+        self.placements.get(&node).map_or(self.history.active(), |placement| placement.revision).max(1)
+    }
+
+    /// The revision that a new placement gets. While another replica is proving the current one, or its images are on
+    /// their way, that is the last proven one.
+    #[must_use]
+    pub fn revision_to_place(&self) -> u32 {
+        let history = &self.history;
+        if let Some(held) = history.held {
+            return history.last_proven().filter(|_| !history.is_proven(held)).unwrap_or(held);
+        }
+        let has_first = self.placements.values().any(|it| !it.is_leaving && it.revision == history.current);
+        history.last_proven().filter(|_| has_first).unwrap_or(history.current)
     }
 
     /// What a replica on a node runs when it starts.
@@ -224,7 +246,7 @@ impl WorkloadRecord {
     pub fn runs_current(&self, node: NodeId, version: Version) -> bool {
         match self.placements.get(&node) {
             Some(placement) => self.has_current(node) && version >= placement.replica_version.max(self.restarted()),
-            None => version >= self.replica_version,
+            None => self.history.held.is_none() && version >= self.replica_version,
         }
     }
 
@@ -234,6 +256,8 @@ impl WorkloadRecord {
         let staying = self.placements.iter().filter(|(_, placement)| !placement.is_leaving);
         let under_way = self.history.rollout().filter(|rollout| rollout.state.is_under_way());
         let fallback = under_way.and_then(|rollout| rollout.fallback);
-        staying.map(|(node, _)| self.revision_on(*node)).chain(fallback).chain([self.history.current.max(1)])
+        let earlier =
+            fallback.into_iter().chain(self.history.held).chain(self.history.held.map(|_| self.revision_to_place()));
+        staying.map(|(node, _)| self.revision_on(*node)).chain(earlier).chain([self.history.current.max(1)])
     }
 }

@@ -94,6 +94,8 @@ pub enum FailureKind {
     NodeLost,
     /// The rollout made no progress for too long.
     Stalled,
+    /// A host could not get an image, or its engine refused the containers.
+    Unprepared,
 }
 
 impl Rollout {

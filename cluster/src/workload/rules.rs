@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use postroad_core::level::Level;
 
 use super::{
-    change::ReplicaOrder,
     lease::{LeasePolicy, VoterId, Wanted},
     limits::{CANDIDATES_MAX, VOTERS_MAX, VOTERS_MIN, WORKLOADS_MAX},
+    links,
     record::{WorkloadRecord, WorkloadRecords, WorkloadSpec},
     revision::{History, Template},
     voters,
@@ -19,8 +19,11 @@ use crate::{
     refusal::{Refusal, code},
 };
 
+pub(super) mod adoption;
+pub(super) mod container;
 pub(super) mod drain;
 mod history;
+pub(super) mod order;
 pub(super) mod plan;
 pub(super) mod rollout;
 pub(super) mod secret;
@@ -33,7 +36,7 @@ pub(super) fn add(
     mut spec: WorkloadSpec,
     cluster: &dyn ClusterInfo,
 ) -> Result<Applied, Refusal> {
-    records.secrets.pin(&mut spec.program.secrets)?;
+    pin(records, &name, &mut spec, cluster)?;
     if let Some(known) = records.workloads.get(&name) {
         // A retry after a lost answer gets the same answer.
         if known.spec == spec {
@@ -68,6 +71,9 @@ pub(super) fn add(
         stopped: None,
         placements: BTreeMap::new(),
         history: History::default(),
+        standbys: Vec::new(),
+        moves_to: None,
+        adoption: None,
         reloaded: Version(0),
     };
     if has_revisions(cluster) {
@@ -78,6 +84,18 @@ pub(super) fn add(
     records.workloads.insert(name, record);
     history::prune(records);
     Ok(Applied::audited(audit))
+}
+
+/// Fills in what a command may leave to the cluster, and refuses a specification that names what is not there.
+fn pin(
+    records: &WorkloadRecords,
+    name: &Name,
+    spec: &mut WorkloadSpec,
+    cluster: &dyn ClusterInfo,
+) -> Result<(), Refusal> {
+    records.secrets.pin(&mut spec.program.secrets)?;
+    links::rules::pin(records, name, spec, cluster)?;
+    container::check_definition(records, name, &spec.program)
 }
 
 /// Below format level 2 a workload has no history, and an update replaces its replicas without a proof.
@@ -132,7 +150,7 @@ pub(super) fn set(
     changed: Version,
     cluster: &dyn ClusterInfo,
 ) -> Result<Applied, Refusal> {
-    records.secrets.pin(&mut spec.program.secrets)?;
+    pin(records, name, &mut spec, cluster)?;
     let known = records.workloads.get(name).ok_or_else(|| unknown(name))?;
     if known.spec == spec {
         return Ok(Applied::Unchanged);
@@ -162,9 +180,11 @@ fn revise(
     spec: WorkloadSpec,
     cluster: &dyn ClusterInfo,
 ) -> Result<(), Refusal> {
+    let (known, template) = (records.workloads.get(name).ok_or_else(|| unknown(name))?, Template::of(&spec));
+    adoption::check_at_rest(name, known)?;
+    container::check_same_kind(name, &known.spec.program, &spec.program)?;
     spec::check(name, &spec, cluster)?;
     spec::check_beside(records, name, &spec, cluster)?;
-    let (known, template) = (records.workloads.get(name).ok_or_else(|| unknown(name))?, Template::of(&spec));
     let is_rollout = has_revisions(cluster) && Template::of(&known.spec).needs_rollout_to(&template);
     if is_rollout {
         history::check_room(records, name, &spec)?;
@@ -176,7 +196,7 @@ fn revise(
     if is_rollout {
         history::adopt(known);
         rollout::begin(known, entry, template);
-    } else if known.spec.program != spec.program || known.spec.health_check() != spec.health_check() {
+    } else if !known.spec.program.runs_like(&spec.program) || known.spec.health_check() != spec.health_check() {
         // A replica keeps the check that it began with, so that a wrong one does not stop all of them at once.
         known.replica_version = entry.version;
     } else {
@@ -188,7 +208,10 @@ fn revise(
         known.links_version = entry.version;
     }
     if known.has_lease() && spec.policy.has_lease() && known.spec.on != spec.on && !spec.on.is_empty() {
-        known.lease.candidates.clone_from(&spec.on);
+        // Running containers leave their node only when the leader sees that another one has the images.
+        if !known.has_containers() || !known.is_wanted() {
+            known.lease.candidates.clone_from(&spec.on);
+        }
         if matches!(known.lease.wanted, Wanted::OnlyOn(only) if !spec.on.contains(&only)) {
             known.lease.wanted = Wanted::Running;
         }
@@ -241,6 +264,7 @@ fn begin_lease(
     known.former_voters.clone_from(&lease.voters);
     known.lease = lease;
     known.placements.clear();
+    known.standbys.clear();
     Ok(())
 }
 
@@ -248,6 +272,9 @@ fn begin_lease(
 fn end_lease(known: &mut WorkloadRecord) {
     known.lease.voters.clear();
     known.former_voters.clear();
+    if known.has_containers() {
+        known.standbys.extend(&known.lease.candidates);
+    }
     known.lease.candidates.clear();
     if known.is_wanted() {
         known.lease.wanted = Wanted::Running;
@@ -256,6 +283,7 @@ fn end_lease(known: &mut WorkloadRecord) {
 
 pub(super) fn remove(records: &mut WorkloadRecords, name: &Name, is_vouched: bool) -> Result<Applied, Refusal> {
     let known = records.workloads.get(name).ok_or_else(|| unknown(name))?;
+    links::rules::check_unused(records, name, "cannot be removed")?;
     if known.stopped.is_none() && !is_vouched {
         let (found, hint) = if known.is_wanted() {
             (format!("the workload {name} is not stopped"), format!("Stop it first: postroad workload stop {name}"))
@@ -272,120 +300,13 @@ pub(super) fn remove(records: &mut WorkloadRecords, name: &Name, is_vouched: boo
     Ok(Applied::audited(format!("workload {name} removed{vouched}")))
 }
 
-pub(super) fn order(
-    records: &mut WorkloadRecords,
-    entry: Entry,
-    name: &Name,
-    order: ReplicaOrder,
-    cluster: &dyn ClusterInfo,
-) -> Result<Applied, Refusal> {
-    let known = records.workloads.get_mut(name).ok_or_else(|| unknown(name))?;
-    let what = match order {
-        ReplicaOrder::Start if known.is_wanted() => return Ok(Applied::Unchanged),
-        ReplicaOrder::Start => {
-            let last = known.stopped.take().and_then(|stopped| stopped.last);
-            let last = last.filter(|last| known.lease.candidates.contains(last));
-            known.lease.wanted = last.map_or(Wanted::Running, Wanted::OnlyOn);
-            for (node, placement) in &mut known.placements {
-                placement.is_leaving |= records.drained.contains(node);
-            }
-            rollout::start_with_current(known, entry);
-            // New epochs are higher than any that a node may have claimed before.
-            known.lease.voters_version = voters_version(entry.version);
-            format!("workload {name} is to run")
-        }
-        ReplicaOrder::Stop if !known.is_wanted() => return Ok(Applied::Unchanged),
-        ReplicaOrder::Stop => {
-            (known.lease.wanted, known.history.is_restart_queued) = (Wanted::Stopped, false);
-            format!("workload {name} is to stop")
-        }
-        ReplicaOrder::MoveTo(_) | ReplicaOrder::Restart | ReplicaOrder::Retry | ReplicaOrder::Reload
-            if !known.is_wanted() =>
-        {
-            return Err(Refusal::new(
-                code::AVAILABILITY_STOPPED,
-                format!("the workload {name} is stopped"),
-                format!("Start it: postroad workload start {name}"),
-            ));
-        }
-        ReplicaOrder::MoveTo(_) if known.has_lease() != known.spec.policy.has_lease() => {
-            return Err(Refusal::new(
-                code::AVAILABILITY_DISABLE_IN_PROGRESS,
-                format!("the workload {name} is switching between running with and without a lease"),
-                format!("Wait until that is done, then try again: postroad workload show {name}"),
-            ));
-        }
-        ReplicaOrder::MoveTo(_) if known.spec.policy.replicas > 1 => {
-            return Err(Refusal::new(
-                code::AVAILABILITY_SEVERAL_COPIES,
-                format!("the workload {name} has several replicas, and this command is for a single replica"),
-                format!("Say which nodes run them, the preferred one first: postroad workload set {name} --on NODE"),
-            ));
-        }
-        ReplicaOrder::MoveTo(node) if records.drained.contains(&node) => return Err(drain::refusal(node, cluster)),
-        ReplicaOrder::MoveTo(node) => {
-            admit(name, known, node, cluster)?;
-            if !known.has_lease() {
-                rollout::place(known, entry, node);
-            }
-            known.lease.wanted = Wanted::OnlyOn(node);
-            format!("workload {name} is to move to {}", name_of(node, cluster))
-        }
-        ReplicaOrder::Retry => {
-            known.changed = entry.version;
-            format!("workload {name} is tried again where it has failed")
-        }
-        ReplicaOrder::Restart if known.history.is_updating() => {
-            known.history.is_restart_queued = true;
-            return Ok(Applied::audited(format!("workload {name} is to restart after its rollout")));
-        }
-        ReplicaOrder::Restart => {
-            rollout::restart(known, entry);
-            format!("workload {name} is to restart")
-        }
-        ReplicaOrder::Reload if known.spec.program.settings.reload_signal.is_none() => {
-            return Err(Refusal::new(
-                code::WORKLOAD_INVALID,
-                format!("the workload {name} has no reload signal"),
-                format!("Name the signal that its program expects: postroad workload set {name} --reload-signal HUP"),
-            ));
-        }
-        ReplicaOrder::Reload => {
-            known.reloaded = entry.version;
-            return Ok(Applied::audited(format!("workload {name} is to reload")));
-        }
-    };
-    known.lease.revision = entry.version.0;
-    Ok(Applied::audited(what))
-}
-
-/// Makes sure that a node may run the workload.
-fn admit(name: &Name, known: &mut WorkloadRecord, node: NodeId, cluster: &dyn ClusterInfo) -> Result<(), Refusal> {
-    cluster.check_role(node, Role::Node)?;
-    if known.lease.candidates.contains(&node) {
-        return Ok(());
-    }
-    if !known.spec.on.is_empty() && !known.spec.on.contains(&node) {
-        let node = name_of(node, cluster);
-        return Err(Refusal::new(
-            code::AVAILABILITY_NODE_NOT_LISTED,
-            format!("the workload {name} may not run on {node}"),
-            format!("Allow that node: postroad workload set {name} --on {node}"),
-        ));
-    }
-    if known.has_lease() {
-        known.lease.candidates.truncate(CANDIDATES_MAX - 1);
-        known.lease.candidates.push(node);
-    }
-    Ok(())
-}
-
 fn name_of(node: NodeId, cluster: &dyn ClusterInfo) -> String {
     cluster.node_name(node).map_or_else(|| node.to_string(), ToString::to_string)
 }
 
 fn describe(spec: &WorkloadSpec, cluster: &dyn ClusterInfo) -> String {
-    let program = spec.program.command.first().map_or("", String::as_str);
+    let command = || spec.program.command.first().cloned().unwrap_or_default();
+    let program = spec.program.containers.as_ref().map_or_else(command, container::describe);
     let on: Vec<String> = spec.on.iter().map(|node| name_of(*node, cluster)).collect();
     let on = if on.is_empty() { "any node".to_owned() } else { on.join(", ") };
     let replicas = match spec.policy.replicas {
@@ -412,6 +333,7 @@ pub(super) fn check(records: &WorkloadRecords, cluster: &dyn ClusterInfo) -> Res
         let newest = Version(lease.revision).max(record.changed).max(record.replica_version).max(record.links_version);
         holds(newest <= cluster.version(), || format!("workload {name} is newer than the state"))?;
         holds(record.stopped.is_none() || !record.is_wanted(), || format!("{name} is stopped and wanted"))?;
+        holds(record.standbys.is_empty() || voters == 0, || format!("{name} has standbys beside its candidates"))?;
         history::check(name, record)?;
     }
     secret::check(records)

@@ -9,6 +9,11 @@ use serde::{Deserialize, Serialize};
 use super::{
     check::CheckPlan,
     condition::ReplicaCondition,
+    container::{
+        EngineReport,
+        original::{AdoptionState, OriginalOrder, OriginalReport, OriginalView},
+        preparation::{PreparationReport, PreparationView, Prepared},
+    },
     ingress::RoutesView,
     lease::{Epoch, LeasePolicy, VoterId},
     limits::{PROVE_AFTER_SECONDS, STOP_TIMEOUT_SECONDS},
@@ -39,9 +44,15 @@ pub struct WorkloadView {
     /// The HTTP requests that the node passes on.
     #[serde(default, with = "Since::<2>")]
     pub routes: BTreeMap<Name, RoutesView>,
-    /// The encrypted secrets of the replicas that the node may start.
+    /// The encrypted secrets of the replicas that the node may start, and the definitions that it prepares.
     #[serde(default)]
     pub secrets: SecretsView,
+    /// The workloads of containers whose images the node gets or keeps.
+    #[serde(default)]
+    pub preparations: BTreeMap<Name, PreparationView>,
+    /// The adopted containers and projects of this host.
+    #[serde(default)]
+    pub originals: BTreeMap<Name, OriginalView>,
 }
 
 /// The replicas of a workload, as its consumers see them.
@@ -77,6 +88,9 @@ pub struct PlacementView {
     pub port: Option<u16>,
     /// For how many seconds it still serves open connections when it is to stop.
     pub drain_seconds: u32,
+    /// Whether an older replica goes on serving until its successor on this node is ready.
+    #[serde(default, with = "Since::<2>")]
+    pub has_two_slots: bool,
 }
 
 /// A workload as one node sees it.
@@ -110,6 +124,12 @@ pub struct ReplicaView {
     /// Log index of the last order to reload.
     #[serde(default, with = "Since::<2>")]
     pub reloaded: Version,
+    /// The number under which the node prepares the program; 0 for a process.
+    #[serde(default, with = "Since::<2>")]
+    pub revision: u32,
+    /// The names that its containers reach, each with its port.
+    #[serde(default, with = "Since::<2>")]
+    pub links: BTreeMap<Name, u16>,
 }
 
 impl ReplicaView {
@@ -123,9 +143,14 @@ impl ReplicaView {
 /// `has_plans` says whether the cluster's format level carries a [`CheckPlan`].
 pub(super) fn view(records: &WorkloadRecords, node: NodeId, has_plans: bool) -> WorkloadView {
     let all = || records.workloads.iter();
-    let workloads = all().filter_map(|(name, record)| Some((name.clone(), item(record, node, has_plans)?)));
+    let linked = links::linked_from(records, node);
+    let connects =
+        |name: &Name, record: &WorkloadRecord| record.spec.consumers.contains_key(&node) || linked.contains(name);
+    let workloads =
+        all().filter_map(|(name, record)| Some((name.clone(), item(record, node, connects(name, record), has_plans)?)));
     let placements = all().filter_map(|(name, record)| Some((name.clone(), placed(record, node, has_plans)?)));
-    let targets = records.workloads.iter().filter_map(|(name, record)| Some((name.clone(), targets(record, node)?)));
+    let reached = all().filter(|(name, record)| connects(name, record));
+    let targets = reached.filter_map(|(name, record)| Some((name.clone(), targets(record)?)));
     let own = records.workloads.iter().filter(|(_, record)| record.targets().any(|target| target == node));
     let checks =
         own.filter_map(|(name, record)| Some((name.clone(), record.template_on(node).health_check()?))).collect();
@@ -133,7 +158,11 @@ pub(super) fn view(records: &WorkloadRecords, node: NodeId, has_plans: bool) -> 
         (workloads.collect(), placements.collect());
     let with_lease = workloads.values().filter_map(|item| item.replica.as_ref());
     let may_start = with_lease.chain(placements.values().filter(|it| it.is_wanted).map(|it| &it.replica));
-    let secrets = records.secrets.view(may_start.flat_map(|replica| &replica.program.secrets));
+    let preparations: BTreeMap<Name, PreparationView> =
+        all().filter_map(|(name, record)| Some((name.clone(), record.preparation(node)?))).collect();
+    let mut secrets = records.secrets.view(may_start.flat_map(|replica| &replica.program.secrets));
+    let definitions = preparations.values().flat_map(|it| it.revisions.values()).filter_map(ProgramSpec::definition);
+    secrets.extend(definitions.filter_map(|at| Some((at, records.definitions.get(&at)?.clone()))));
     WorkloadView {
         workloads,
         placements,
@@ -141,11 +170,23 @@ pub(super) fn view(records: &WorkloadRecords, node: NodeId, has_plans: bool) -> 
         targets: targets.collect(),
         checks,
         routes: links::routes(records, node),
+        preparations,
+        originals: all().filter_map(|(name, record)| Some((name.clone(), original(record, node)?))).collect(),
     }
 }
 
-fn targets(record: &WorkloadRecord, consumer: NodeId) -> Option<TargetsView> {
-    if record.has_lease() || !record.spec.consumers.contains_key(&consumer) {
+fn original(record: &WorkloadRecord, node: NodeId) -> Option<OriginalView> {
+    let adoption = record.adoption.as_ref().filter(|adoption| adoption.original.node == node)?;
+    let order = match adoption.state {
+        AdoptionState::Adopting => OriginalOrder::TakeOver,
+        AdoptionState::Adopted | AdoptionState::Closing => OriginalOrder::Keep,
+        AdoptionState::GivingBack => OriginalOrder::GiveBack { starts: record.is_wanted() },
+    };
+    Some(OriginalView { added: record.added, original: adoption.original.clone(), order })
+}
+
+fn targets(record: &WorkloadRecord) -> Option<TargetsView> {
+    if record.has_lease() {
         return None;
     }
     let serving = record.placements.iter().filter(|(_, placement)| record.is_wanted() && !placement.is_leaving);
@@ -153,10 +194,9 @@ fn targets(record: &WorkloadRecord, consumer: NodeId) -> Option<TargetsView> {
     Some(TargetsView { nodes, drain_seconds: record.spec.policy.drain_seconds })
 }
 
-fn item(record: &WorkloadRecord, node: NodeId, has_plans: bool) -> Option<WorkloadItem> {
+fn item(record: &WorkloadRecord, node: NodeId, connects: bool, has_plans: bool) -> Option<WorkloadItem> {
     let runs = record.lease.candidates.contains(&node);
     let votes = record.lease.voters.contains(&VoterId::of(node));
-    let connects = record.spec.consumers.contains_key(&node);
     let replica = runs.then(|| replica(record, node, has_plans));
     (record.has_lease() && (runs || votes || connects)).then(|| WorkloadItem { lease: record.lease.clone(), replica })
 }
@@ -170,6 +210,7 @@ fn placed(record: &WorkloadRecord, node: NodeId, has_plans: bool) -> Option<Plac
         is_wanted: record.is_wanted() && !placement.is_leaving,
         port: record.template_on(node).port,
         drain_seconds: record.spec.policy.drain_seconds,
+        has_two_slots: record.spec.has_two_slots(),
     })
 }
 
@@ -189,6 +230,8 @@ fn replica(record: &WorkloadRecord, node: NodeId, has_plans: bool) -> ReplicaVie
         restart: template.restart,
         prove_after_seconds: is_on_trial.then(|| record.spec.prove_after_seconds.unwrap_or(PROVE_AFTER_SECONDS)),
         reloaded: record.reloaded,
+        revision: if record.has_containers() { record.revision_on(node) } else { 0 },
+        links: record.spec.links.iter().filter_map(|(name, port)| Some((name.clone(), (*port)?))).collect(),
     }
 }
 
@@ -218,6 +261,55 @@ pub struct WorkloadReport {
     /// The health and the last failure of its replicas, with and without a lease.
     #[serde(default)]
     pub conditions: BTreeMap<Name, ReplicaCondition>,
+    /// The host's container engine, if its configuration names one.
+    #[serde(default)]
+    pub engine: Option<EngineReport>,
+    #[serde(default)]
+    pub preparations: BTreeMap<Name, PreparationReport>,
+    #[serde(default)]
+    pub originals: BTreeMap<Name, OriginalReport>,
+    /// The workloads whose containers cannot reach one of their links there, each with the reason.
+    #[serde(default)]
+    pub unlinked: BTreeMap<Name, String>,
+}
+
+impl WorkloadReport {
+    /// Why this host is of no use for a program, whatever it prepares and however long one waits.
+    #[must_use]
+    pub fn obstacle(&self, program: &ProgramSpec) -> Option<&'static str> {
+        if !self.is_host {
+            return Some("its host runs no workloads");
+        }
+        let containers = program.containers.as_ref()?;
+        let Some(engine) = &self.engine else { return Some("its configuration names no container engine") };
+        let fits = engine.platform.is_empty() || containers.images.values().all(|it| it.fits(&engine.platform));
+        (!fits).then_some("an image was built for another platform, and no registry has it")
+    }
+
+    /// What the node says of one revision of a workload of containers.
+    #[must_use]
+    pub fn prepared(&self, name: &Name, record: &WorkloadRecord, revision: u32) -> Option<&Prepared> {
+        self.preparations.get(name).filter(|report| report.added == record.added)?.revisions.get(&revision)
+    }
+
+    /// Why no container can start on this host for now.
+    #[must_use]
+    pub fn engine_problem(&self) -> Option<&str> {
+        self.engine.as_ref()?.problem.as_deref()
+    }
+
+    /// Whether the node could start a replica of this revision at once.
+    #[must_use]
+    pub fn can_start(&self, name: &Name, record: &WorkloadRecord, revision: u32) -> bool {
+        let is_ready = || self.prepared(name, record, revision) == Some(&Prepared::Ready);
+        self.is_host && (!record.has_containers() || is_ready() && self.engine_problem().is_none())
+    }
+
+    /// What the node says of a workload's original. Only the original's own node is to be asked.
+    #[must_use]
+    pub fn original(&self, name: &Name, record: &WorkloadRecord) -> Option<&OriginalReport> {
+        self.originals.get(name).filter(|report| report.added == record.added)
+    }
 }
 
 /// Why a node accepts nothing for a workload.

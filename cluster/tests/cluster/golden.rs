@@ -65,8 +65,16 @@ use postroad_cluster::{
     vote::Verdict,
     workload::{
         WorkloadAction,
-        change::{Change, ReplicaOrder, RolloutStep, Step},
+        change::{AdoptionStep, Change, ReplicaOrder, RolloutStep, Step},
         condition::ReplicaFailure,
+        container::{
+            ContainerKind, ContainerSpec, EngineReport, PinnedImage,
+            original::{
+                Adoption, AdoptionState, Original, OriginalContainer, OriginalOrder, OriginalReport, OriginalState,
+                OriginalView,
+            },
+            preparation::{PreparationReport, PreparationView, Prepared},
+        },
         ingress::{HttpAddress, RoutesView},
         lease::{
             self, Answer, Ask, Ended, Epoch, LeasePolicy, Reply, Terms, VoterId, VoterView, Wanted, voter::VoteRecord,
@@ -375,10 +383,14 @@ fn workloads(golden: &mut Golden) {
         stopped: Some(Stopped { at, last: Some(NodeId(3)) }),
         placements: BTreeMap::new(),
         history: History::default(),
+        standbys: Vec::new(),
+        moves_to: None,
+        adoption: None,
         reloaded: Version(0),
     };
     rollouts(golden, record.clone());
     secrets(golden);
+    containers(golden, record.clone());
     checked_replicas(golden, record.clone());
     several_replicas(golden, record.clone());
     golden.check(
@@ -441,6 +453,7 @@ fn several_replicas(golden: &mut Golden, mut record: WorkloadRecord) {
         is_wanted: true,
         port: Some(8_080),
         drain_seconds: 5,
+        has_two_slots: false,
     };
     golden.check(
         "workload.records.placed",
@@ -463,6 +476,77 @@ fn several_replicas(golden: &mut Golden, mut record: WorkloadRecord) {
     let closed = ClosedIngress { reason: "the port is in use".to_owned() };
     let closed = [(name("api"), closed)].into();
     golden.check("workload.report.closed", &WorkloadReport { closed, ..WorkloadReport::default() });
+}
+
+/// An adopted project, as the log, a snapshot and a report have it.
+fn containers(golden: &mut Golden, mut record: WorkloadRecord) {
+    let (node, added, text) = (NodeId(3), record.added, str::to_owned);
+    let image = PinnedImage {
+        reference: text("web:1"),
+        digest: text("sha256:0a"),
+        upstream: Some(text("web@sha256:0b")),
+        platform: text("linux/amd64"),
+        size: 300,
+    };
+    record.spec.links = [(name("db"), Some(5_432))].into();
+    record.spec.program.containers = Some(ContainerSpec {
+        kind: ContainerKind::Compose,
+        images: [(text("web"), image.clone())].into(),
+        service: text("web"),
+        definition: Some(added),
+        pinned_on: Some(node),
+        is_untied: true,
+        uses_host_network: false,
+    });
+    let container = OriginalContainer { id: text("0c"), service: text("web"), restart_policy: text("always") };
+    let original = Original { node, name: text("shop"), containers: vec![container] };
+    let definition = Sealed { key: SecretKeyId(7), ciphertext: Ciphertext(vec![1, 2]) };
+    let steps = [
+        Change::Standbys(vec![node]),
+        Change::MoveBegun,
+        Change::MoveGivenUp,
+        Change::Adoption(AdoptionStep::GivenBack),
+        Change::Rollout(RolloutStep::Prepared),
+        Change::Rollout(RolloutStep::Unprepared { node, reason: text("denied") }),
+    ];
+    let step = |(at, change)| (name(&format!("api-{at}")), Step { revision: 9, change });
+    let define = WorkloadAction::Define {
+        name: name("api"),
+        spec: Box::new(record.spec.clone()),
+        changed: None,
+        definition: definition.clone(),
+        original: Some(Box::new(original.clone())),
+    };
+    for (what, action) in [
+        ("define", define),
+        ("give_back", WorkloadAction::GiveBack { name: name("api") }),
+        ("exec", WorkloadAction::Exec { name: name("api"), node, command: text("ls") }),
+        ("plan.containers", WorkloadAction::Plan { steps: steps.into_iter().enumerate().map(step).collect() }),
+    ] {
+        golden.check_since(Level(2), &format!("command.workload.{what}"), &command(Action::Capability(action.into())));
+    }
+    let revisions = [(1, record.spec.program.clone())].into();
+    let order = OriginalOrder::GiveBack { starts: true };
+    let view = WorkloadView {
+        preparations: [(name("api"), PreparationView { added, revisions, images: [image].into() })].into(),
+        originals: [(name("api"), OriginalView { added, original: original.clone(), order })].into(),
+        ..WorkloadView::default()
+    };
+    golden.check_since(Level(2), "workload.view.containers", &view);
+    let revisions = [(1, Prepared::Ready), (2, Prepared::Failed { reason: text("denied") })].into();
+    let report = WorkloadReport {
+        engine: Some(EngineReport { version: text("Docker 28"), platform: text("linux/amd64"), problem: None }),
+        preparations: [(name("api"), PreparationReport { added, revisions })].into(),
+        originals: [(name("api"), OriginalReport { added, state: OriginalState::GivenBack, problem: None })].into(),
+        unlinked: [(name("api"), text("in use"))].into(),
+        ..WorkloadReport::default()
+    };
+    golden.check_since(Level(2), "workload.report.containers", &report);
+    record.adoption = Some(Adoption { original, state: AdoptionState::GivingBack, is_stop_queued: false });
+    (record.standbys, record.moves_to, record.history.held) = (vec![node], Some(node), Some(1));
+    let (workloads, definitions) = ([(name("api"), record)].into(), [(added, definition)].into());
+    let records = WorkloadRecords { workloads, definitions, ..WorkloadRecords::default() };
+    golden.check_since(Level(2), "workload.records.containers", &records);
 }
 
 /// A workload that has been rolled back, from one that has no history.
@@ -517,6 +601,8 @@ fn secrets(golden: &mut Golden) {
     }
     golden.check_since(Level(2), "control.request.secret_keys", &ControlRequest::SecretKeys { ids: [id].into() });
     golden.check_since(Level(2), "control.request.secret_key_store", &ControlRequest::SecretKeyStore { id, key });
+    let request = ControlRequest::RemoteRequest { node: NodeId(3), path: "/api/job".to_owned(), body: b"{}".to_vec() };
+    golden.check_since(Level(2), "control.request.remote_request", &request);
     golden.check_since(Level(2), "control.response.secret_keys", &ControlResponse::SecretKeys([(id, key)].into()));
 }
 

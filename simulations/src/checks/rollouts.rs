@@ -1,5 +1,6 @@
 //! A rollout leaves as many healthy replicas as the policy asks for, ends, is rolled back only to a proven revision, and
-//! never lets two strict replicas run. The agreed records are compared with the replicas that really run.
+//! never lets two strict replicas run. No container is to start without its image. The agreed records are compared with
+//! the replicas that really run.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -45,10 +46,11 @@ fn is_recent(at: Option<&Instant>) -> bool {
     at.is_some_and(|at| at.elapsed() < LAG)
 }
 
-/// The replicas of a workload that run, by their nodes.
-fn running(world: &World, kind: Kind) -> BTreeMap<NodeId, SeenReplica> {
+/// The replicas of a workload that run, with their nodes. A node with two slots has the older one first.
+fn running(world: &World, kind: Kind) -> Vec<(NodeId, SeenReplica)> {
     let node = |replica: &SeenReplica| world.hosts.iter().find(|host| host.host == replica.host)?.id;
-    world.replicas.all(&kind.name()).into_iter().filter_map(|replica| Some((node(&replica)?, replica))).collect()
+    let all = world.replicas.all(&kind.name()).into_iter().chain(world.engines.all(&kind.name()));
+    all.filter_map(|replica| Some((node(&replica)?, replica))).collect()
 }
 
 impl RolloutCheck {
@@ -84,7 +86,7 @@ impl RolloutCheck {
     fn follow(&mut self, kind: Kind, record: WorkloadRecord, world: &World) -> Result<(), String> {
         let mut taken = Ok(());
         let (now, mut well) = (Instant::now(), running(world, kind));
-        well.retain(|_, replica| replica.is_well);
+        well.retain(|(_, replica)| replica.is_well);
         let mut seen = self.workloads.remove(&kind).unwrap_or_else(|| Seen {
             at: now,
             record: record.clone(),
@@ -93,7 +95,8 @@ impl RolloutCheck {
         });
         for (node, replica) in &well {
             let revisions = record.history.revisions.iter();
-            let own = revisions.filter(|revision| revision.template.program.command == replica.command);
+            let own =
+                revisions.filter(|revision| SimProgram::command_of(&revision.template.program) == replica.command);
             seen.well.extend(own.map(|revision| ((*node, revision.number), now)));
         }
         // While a control node that was ahead is down, the record may be an older one.
@@ -117,7 +120,8 @@ impl RolloutCheck {
 fn check_proofs(record: &WorkloadRecord) -> Result<(), String> {
     let history = &record.history;
     let mut proven = history.revisions.iter().filter(|revision| revision.proven.is_some());
-    if let Some(bad) = proven.find(|it| SimProgram::of(&it.template.program.command).defect.is_some()) {
+    if let Some(bad) = proven.find(|it| SimProgram::of(&SimProgram::command_of(&it.template.program)).defect.is_some())
+    {
         return Err(format!("revision {} has a defect and is proven", bad.number));
     }
     if history.rollout().is_some_and(Rollout::is_rollback) && !history.is_proven(history.current) {
@@ -130,7 +134,7 @@ impl RolloutCheck {
     /// What is wrong in the world now, each with the name of its property.
     pub(super) fn look(&mut self, world: &World, is_faulty: bool) -> Vec<(&'static str, String)> {
         let now = Instant::now();
-        if world.replicas.started() == 0 {
+        if world.replicas.started() == 0 && !world.engines.are_used() {
             return Vec::new();
         }
         let down =
@@ -139,7 +143,9 @@ impl RolloutCheck {
         self.faulty = is_faulty.then_some(now).or(self.faulty);
         let strict = world.replicas.places(&Kind::Strict.name());
         let beside = (strict.len() > 1).then(|| format!("the strict workload runs on {strict:?}"));
-        let mut found: Vec<_> = world.replicas.doubles().into_iter().chain(beside).map(|it| ("strict", it)).collect();
+        let doubles = world.replicas.doubles().into_iter().chain(world.engines.doubles()).chain(beside);
+        let unprepared = world.engines.unprepared_starts().into_iter().map(|it| ("images-first", it));
+        let mut found: Vec<_> = doubles.map(|it| ("strict", it)).chain(unprepared).collect();
         for (kind, record) in records(world) {
             let results =
                 [("rollback", check_proofs(&record)), ("rollout-availability", self.follow(kind, record, world))];
@@ -173,10 +179,11 @@ pub(super) fn unfinished(world: &World) -> impl Iterator<Item = Kind> {
 pub fn have_settled(world: &World) -> Result<(), String> {
     for (kind, record) in records(world) {
         let (replicas, rollout) = (running(world, kind), record.history.rollout());
-        let is_right = |replica: &SeenReplica| replica.is_well && replica.command == record.spec.program.command;
+        let command = SimProgram::command_of(&record.spec.program);
+        let is_right = |(_, replica): &(NodeId, SeenReplica)| replica.is_well && replica.command == command;
         if rollout.is_some_and(|rollout| rollout.state.is_under_way())
             || replicas.len() != kind.policy().replicas as usize
-            || !replicas.values().all(is_right)
+            || !replicas.iter().all(is_right)
         {
             return Err(format!("{kind:?} runs {replicas:?} with {:?} in {rollout:?}", record.placements));
         }

@@ -30,7 +30,9 @@ impl Life {
         ] {
             let index = self.world.add(HostPlan { name, role });
             self.world.hosts[index].settings.lane_after_bytes = self.scenario.lane_after_bytes(index);
-            if !workloads.is_empty() {
+            if workloads.iter().any(|kind| kind.containers().is_some()) {
+                self.world.run_containers(index);
+            } else if !workloads.is_empty() {
                 self.world.run_workloads(index);
             }
         }
@@ -53,7 +55,7 @@ impl Life {
             self.world.link(route.name, &[route.consumer], route.listen, route.target, route.port).await?;
         }
         for workload in workloads {
-            self.world.propose(workload.add()).await.map_err(|refusal| refusal.to_string())?;
+            workload.add(&self.world).await.map_err(|refusal| refusal.to_string())?;
         }
         let limit = Instant::now() + READY_WITHIN;
         while let Err(missing) = convergence::is_ready(&self.world).and_then(|()| rollouts::have_settled(&self.world)) {

@@ -1,6 +1,7 @@
 //! Whole worlds: without faults nothing is found, with them nothing is found either, and one seed is one world.
 
 use postroad_simulations::{
+    deploys::Kind,
     event_log::difference,
     faults::{Fault, ScheduledFault},
     run::run,
@@ -62,9 +63,20 @@ fn drains_are_hardly_felt() {
 // AV-24, AV-25, AV-51: random updates of every kind of workload, among random faults.
 #[test]
 fn random_rollouts_keep_their_promises() {
+    run_rollouts(Kind::Strict);
+}
+
+// AV-5, AV-10, AV-33, AV-51: the same for containers, on engines that hang, lose answers, and start or pull late.
+#[test]
+fn random_rollouts_of_containers_keep_their_promises() {
+    run_rollouts(Kind::Adopted);
+}
+
+/// Runs the first seeds that have this workload.
+fn run_rollouts(with: Kind) {
     let seeds = std::env::var("ROLLOUT_SEEDS").map_or(1, |count| count.parse().unwrap());
     let drawn = (1..).map(|seed| Scenario { flows: 0, ..Scenario::draw(seed, None) });
-    let reports = drawn.filter(|scenario| !scenario.workloads().is_empty()).take(seeds).map(|it| run(&it, false));
+    let reports = drawn.filter(|scenario| scenario.workloads().contains(&with)).take(seeds).map(|it| run(&it, false));
     let bad: Vec<String> = reports.filter(|report| !report.is_good()).map(|report| report.to_string()).collect();
     assert!(bad.is_empty(), "{}", bad.join("\n"));
 }

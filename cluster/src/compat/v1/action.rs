@@ -11,9 +11,10 @@ use crate::{
     workload::{
         WorkloadAction,
         change::{ReplicaOrder, Step},
+        container::original::Original,
         policy::Policy,
         record::WorkloadSpec,
-        secret::SecretAction,
+        secret::{Sealed, SecretAction},
     },
 };
 
@@ -65,6 +66,24 @@ pub(crate) enum Action {
     },
     /// Never written, likewise.
     Secret(SecretAction),
+    /// Never written, likewise.
+    Define {
+        name: Name,
+        spec: Box<WorkloadSpec>,
+        changed: Option<Version>,
+        definition: Sealed,
+        original: Option<Box<Original>>,
+    },
+    /// Never written, likewise.
+    GiveBack {
+        name: Name,
+    },
+    /// Never written, likewise.
+    Exec {
+        name: Name,
+        node: NodeId,
+        command: String,
+    },
 }
 
 impl From<WorkloadAction> for Action {
@@ -86,6 +105,11 @@ impl From<WorkloadAction> for Action {
             WorkloadAction::Drain { node, is_drained } => Self::Drain { node, is_drained },
             WorkloadAction::Secret(action) => Self::Secret(action),
             WorkloadAction::Rollback { name, revision } => Self::Rollback { name, revision },
+            WorkloadAction::Define { name, spec, changed, definition, original } => {
+                Self::Define { name, spec, changed, definition, original }
+            }
+            WorkloadAction::GiveBack { name } => Self::GiveBack { name },
+            WorkloadAction::Exec { name, node, command } => Self::Exec { name, node, command },
         }
     }
 }
@@ -110,6 +134,11 @@ impl From<Action> for WorkloadAction {
             Action::Drain { node, is_drained } => Self::Drain { node, is_drained },
             Action::Secret(action) => Self::Secret(action),
             Action::Rollback { name, revision } => Self::Rollback { name, revision },
+            Action::Define { name, spec, changed, definition, original } => {
+                Self::Define { name, spec, changed, definition, original }
+            }
+            Action::GiveBack { name } => Self::GiveBack { name },
+            Action::Exec { name, node, command } => Self::Exec { name, node, command },
         }
     }
 }

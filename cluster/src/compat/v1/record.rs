@@ -72,6 +72,9 @@ impl From<WorkloadRecord> for Record {
             placements: _,
             history: _,
             reloaded: _,
+            standbys: _,
+            moves_to: _,
+            adoption: _,
         } = record;
         Self { spec: spec.into(), made, added, changed, replica_version, links_version, lease, former_voters, stopped }
     }
@@ -93,6 +96,9 @@ impl From<Record> for WorkloadRecord {
             stopped,
             placements: BTreeMap::new(),
             history: History::default(),
+            standbys: Vec::new(),
+            moves_to: None,
+            adoption: None,
             reloaded: Version(0),
         }
     }
@@ -119,7 +125,7 @@ pub(crate) struct Records {
 }
 
 impl From<WorkloadRecords> for Records {
-    fn from(WorkloadRecords { workloads, drained, secrets: _ }: WorkloadRecords) -> Self {
+    fn from(WorkloadRecords { workloads, drained, .. }: WorkloadRecords) -> Self {
         let added = workloads.iter().map(|(name, record)| {
             let (policy, placements) = (record.spec.policy, record.placements.clone());
             (name.clone(), Part(AddedFields { policy, placements, health: record.spec.health.clone() }))

@@ -60,7 +60,7 @@ pub(crate) struct View {
 impl From<WorkloadView> for View {
     fn from(view: WorkloadView) -> Self {
         // The routes travel in the snapshot's links, see `routes`.
-        let WorkloadView { workloads, placements, targets, checks, routes: _, secrets: _ } = view;
+        let WorkloadView { workloads, placements, targets, checks, .. } = view;
         Self { workloads, placements: wrap(placements), targets: wrap(targets), checks: wrap(checks) }
     }
 }
@@ -72,8 +72,7 @@ impl From<View> for WorkloadView {
             placements: plain(placements),
             targets: plain(targets),
             checks: plain(checks),
-            routes: BTreeMap::new(),
-            secrets: BTreeMap::new(),
+            ..Self::default()
         }
     }
 }
@@ -92,7 +91,7 @@ pub(crate) struct Report {
 
 impl From<WorkloadReport> for Report {
     fn from(report: WorkloadReport) -> Self {
-        let WorkloadReport { is_host, replicas, votes, placements, usage, closed, unready, conditions: _ } = report;
+        let WorkloadReport { is_host, replicas, votes, placements, usage, closed, unready, .. } = report;
         Self {
             is_host,
             replicas,
@@ -108,6 +107,6 @@ impl From<WorkloadReport> for Report {
 impl From<Report> for WorkloadReport {
     fn from(Report { is_host, replicas, votes, placements, usage, closed, unready }: Report) -> Self {
         let (placements, usage, closed) = (plain(placements), plain(usage), plain(closed));
-        Self { is_host, replicas, votes, placements, usage, closed, unready, conditions: BTreeMap::new() }
+        Self { is_host, replicas, votes, placements, usage, closed, unready, ..Self::default() }
     }
 }

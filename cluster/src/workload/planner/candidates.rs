@@ -25,14 +25,16 @@ impl Planner {
     pub(super) fn may_change_candidates(&self, now: MonotonicTime, name: &Name, record: &WorkloadRecord) -> bool {
         let since = self.progress.get(name).map_or(now, |known| known.since);
         let present = &record.lease.candidates;
-        let is_asked_for = !record.spec.on.is_empty() || present.iter().any(|node| self.is_drained(*node));
+        let is_asked_for = !record.spec.on.is_empty()
+            || record.moves_to.is_some()
+            || present.iter().any(|node| self.is_drained(*node));
         is_asked_for || present.len() < 2 || now.duration_since(since) >= CANDIDATES_INTERVAL
     }
 
     /// The nodes that may run the workload, if they have to change.
-    pub(super) fn candidates(&self, now: MonotonicTime, record: &WorkloadRecord) -> Option<Change> {
+    pub(super) fn candidates(&self, now: MonotonicTime, name: &Name, record: &WorkloadRecord) -> Option<Change> {
         let present = &record.lease.candidates;
-        let is_host = |node: &NodeId| self.reports.get(node).map(|heard| heard.report.is_host);
+        let is_host = |node: &NodeId| self.is_host_for(record, *node);
         let mut wanted = record.spec.on.clone();
         if wanted.is_empty() {
             let may = |node: &NodeId| {
@@ -52,7 +54,27 @@ impl Planner {
         if !has_successor && present.iter().any(|node| self.is_drained(*node)) {
             return None;
         }
+        if record.has_containers() {
+            self.add_for_handover(now, name, record, &mut wanted);
+        }
         (!wanted.is_empty() && wanted != *present).then_some(Change::Candidates(wanted))
+    }
+
+    /// Adds the node to which containers are to move, and keeps the node that runs them until another has the images.
+    fn add_for_handover(&self, now: MonotonicTime, name: &Name, record: &WorkloadRecord, wanted: &mut Vec<NodeId>) {
+        let (images, present) = (self.images(now, name, record, record.history.active()), &record.lease.candidates);
+        let runner = self.runner(now, name, record).filter(|runner| present.contains(runner));
+        let has_successor = wanted.iter().any(|node| present.contains(node) && images.are_on(*node));
+        for node in record.moves_to.into_iter().chain(runner.filter(|_| !has_successor)) {
+            if wanted.contains(&node) {
+                continue;
+            }
+            let spare = wanted.iter().rposition(|other| ![runner, record.moves_to].contains(&Some(*other)));
+            if let Some(spare) = spare.filter(|_| wanted.len() >= CANDIDATES_MAX) {
+                wanted.remove(spare);
+            }
+            wanted.push(node);
+        }
     }
 
     pub(super) fn preferred_by(&self, node: NodeId) -> usize {

@@ -17,8 +17,8 @@ use crate::{
         change::{Change, Step},
         lease::Wanted,
         limits::{
-            CHANGING_FOR, CHANGING_MAX, FAILED_FOR, FAILING_AFTER, ONLY_NODE_WAITS, OUTLIVES_REMOVAL, REPLACED_AFTER,
-            VOTERS_MIN,
+            CHANGING_FOR, CHANGING_MAX, ENGINE_WAIT, FAILED_FOR, FAILING_AFTER, ONLY_NODE_WAITS, OUTLIVES_REMOVAL,
+            REPLACED_AFTER, VOTERS_MIN,
         },
         record::WorkloadRecord,
         rollout::RolloutState,
@@ -60,7 +60,9 @@ impl Planner {
             let start_period = record.spec.check.as_ref().and_then(|check| check.start_period_seconds);
             let failing_after = FAILING_AFTER.max(Duration::from_secs(start_period.unwrap_or(0).into()));
             let fails = |(node, since): &(&NodeId, &MonotonicTime)| {
-                self.is_heard(now, **node) && now.duration_since(**since) >= failing_after
+                // A replica that waits for its engine or its images has not failed (AV-33).
+                let could_start = self.images(now, name, record, record.revision_on(**node)).are_on(**node);
+                self.is_heard(now, **node) && could_start && now.duration_since(**since) >= failing_after
             };
             let failing = seen.idle.iter().filter(fails).map(|(node, _)| (*node, (now, record.replica_version)));
             seen.failed.extend(failing);
@@ -82,7 +84,7 @@ impl Planner {
         let mut free = CHANGING_MAX.saturating_sub(changing);
         steps.retain(|name, step| {
             let Some(record) = self.agreed.workloads.get(name) else { return true };
-            let was_restarted = record.replica_version > record.changed;
+            let was_restarted = record.restarted() > record.changed;
             let rolls_back = record.history.rollout().is_some_and(|rollout| rollout.state == RolloutState::RollingBack);
             let is_limited = match step.change {
                 Change::Placed(_) => true,
@@ -146,10 +148,11 @@ impl Planner {
         }
         let missing = wanted.saturating_sub(replicas.fit.len());
         let found = self.free_nodes(now, name, record, &replicas.fit, missing);
-        if !found.is_empty() {
+        if !found.is_empty() && !self.awaits_best_nodes(now, name, record) {
             return Some(Change::Placed(found));
         }
-        if let Some(change) = self.renewal(now, name, record, &replicas) {
+        let standbys = self.standbys(now, name, record, &replicas);
+        if let Some(change) = standbys.or_else(|| self.renewal(now, name, record, &replicas)) {
             return Some(change);
         }
         let is_calm = replicas.staying.len() == wanted && replicas.serving.len() == wanted;
@@ -168,7 +171,8 @@ impl Planner {
         let record = self.agreed.workloads.get(name)?;
         let next = |record: &WorkloadRecord| {
             let taken: Vec<NodeId> = record.placements.keys().copied().collect();
-            self.free_nodes(MonotonicTime::ZERO, name, record, &taken, 1).first().copied()
+            let prepared = self.free_nodes(MonotonicTime::ZERO, name, record, &taken, 1).pop();
+            prepared.or_else(|| self.best_nodes(MonotonicTime::ZERO, name, record, &taken, 1, |_| true).pop())
         };
         next(record).or_else(|| {
             let mut later = record.clone();
@@ -221,8 +225,24 @@ impl Planner {
         !self.agreed.nodes.contains_key(&node) || self.silence(now, node) >= replace_after
     }
 
-    /// Nodes that could run another replica, in the operator's order if there is one. Otherwise the first are those
-    /// that share a failure domain with the fewest replicas, then those that run the fewest.
+    /// Whether a replica does not serve, and its node has been unable to start another for too long.
+    fn is_stranded(&self, now: MonotonicTime, name: &Name, record: &WorkloadRecord, node: NodeId) -> bool {
+        let idle = self.replicas.get(name).and_then(|seen| seen.idle.get(&node));
+        idle.is_some_and(|since| now.duration_since(*since) >= ENGINE_WAIT)
+            && self.is_heard(now, node)
+            && !self.images(now, name, record, record.revision_on(node)).are_on(node)
+            && self.placement(name, node).is_none_or(|report| !report.serves)
+    }
+
+    /// Whether the agreed state and earlier failures allow a new replica on a node.
+    pub(super) fn may_get_replica(&self, name: &Name, record: &WorkloadRecord, node: NodeId) -> bool {
+        (record.spec.on.is_empty() || record.spec.on.contains(&node))
+            && !record.placements.contains_key(&node)
+            && self.agreed.nodes.get(&node).is_some_and(|facts| facts.may_run)
+            && self.replicas.get(name).is_none_or(|seen| !seen.failed.contains_key(&node))
+    }
+
+    /// The best nodes that could start another replica at once.
     pub(super) fn free_nodes(
         &self,
         now: MonotonicTime,
@@ -231,16 +251,31 @@ impl Planner {
         taken: &[NodeId],
         count: usize,
     ) -> Vec<NodeId> {
-        let (on, seen) = (&record.spec.on, self.replicas.get(name));
+        let images = self.images(now, name, record, record.revision_to_place());
+        self.best_nodes(now, name, record, taken, count, |node| images.are_on(node))
+    }
+
+    /// Accepted nodes that could run another replica, in the operator's order if there is one. Otherwise the first are
+    /// those that share a failure domain with the fewest replicas, then those that run the fewest.
+    pub(super) fn best_nodes(
+        &self,
+        now: MonotonicTime,
+        name: &Name,
+        record: &WorkloadRecord,
+        taken: &[NodeId],
+        count: usize,
+        accepts: impl Fn(NodeId) -> bool,
+    ) -> Vec<NodeId> {
+        if count == 0 {
+            return Vec::new();
+        }
+        let on = &record.spec.on;
         let is_free = |node: &NodeId| {
-            let is_host = self.reports.get(node).is_some_and(|heard| heard.report.is_host);
-            (on.is_empty() || on.contains(node))
-                && !record.placements.contains_key(node)
+            self.may_get_replica(name, record, *node)
                 && !taken.contains(node)
-                && self.agreed.nodes[node].may_run
-                && is_host
-                && seen.is_none_or(|seen| !seen.failed.contains_key(node))
+                && self.is_host_for(record, *node) == Some(true)
                 && self.is_heard(now, *node)
+                && accepts(*node)
         };
         let mut free: Vec<NodeId> = self.agreed.nodes.keys().copied().filter(is_free).collect();
         let mut found: Vec<NodeId> = Vec::new();
@@ -248,7 +283,9 @@ impl Planner {
             let domains = self.domains(taken.iter().chain(&found));
             let key = |node: &NodeId| {
                 let rank = on.iter().position(|known| known == node);
-                (rank, shared_with(&self.agreed.nodes[node].domain, &domains), self.replicas_on(*node), *node)
+                let shared = shared_with(&self.agreed.nodes[node].domain, &domains);
+                let stands_by = if record.has_containers() { self.standbys_on(*node, name) } else { 0 };
+                (rank, shared, self.replicas_on(*node), stands_by, *node)
             };
             let Some(next) = free.iter().copied().min_by_key(key) else { break };
             free.retain(|node| *node != next);
@@ -261,6 +298,11 @@ impl Planner {
         nodes.filter_map(|node| Some(&self.agreed.nodes.get(node)?.domain)).collect()
     }
 
+    /// For how many other workloads a node stands by. Workloads that are added together would choose the same nodes.
+    fn standbys_on(&self, node: NodeId, name: &Name) -> usize {
+        self.agreed.workloads.iter().filter(|(other, record)| *other != name && record.standbys.contains(&node)).count()
+    }
+
     fn replicas_on(&self, node: NodeId) -> usize {
         let of_several = self.agreed.workloads.values().filter(|record| record.placements.contains_key(&node));
         of_several.count() + self.preferred_by(node)
@@ -271,7 +313,7 @@ impl Planner {
 pub(super) struct Replicas {
     pub(super) staying: Vec<NodeId>,
     /// The replicas on reachable, allowed nodes, except those that fail while others serve.
-    fit: Vec<NodeId>,
+    pub(super) fit: Vec<NodeId>,
     /// Those that get connections.
     pub(super) serving: Vec<NodeId>,
 }
@@ -291,7 +333,10 @@ impl Replicas {
         let is_fit = |node: &NodeId| {
             // Where none serves, the program is to blame and not a node.
             let fails_alone = !serving.is_empty() && seen.is_some_and(|seen| seen.failed.contains_key(node));
-            may_stay(planner, record, *node) && !planner.is_lost(now, record, *node) && !fails_alone
+            may_stay(planner, record, *node)
+                && !planner.is_lost(now, record, *node)
+                && !planner.is_stranded(now, name, record, *node)
+                && !fails_alone
         };
         let fit = staying.iter().copied().filter(is_fit).collect();
         Self { staying, fit, serving }
@@ -326,7 +371,7 @@ impl Replicas {
             )
         };
         // An extra replica takes the place of no other until it has proven its revision.
-        let has_extra = record.spec.policy.surge() > 0 && is_held_back(record);
+        let has_extra = record.spec.surge() > 0 && is_held_back(record);
         let is_extra = |node: &NodeId| has_extra && record.has_current(*node);
         let counted = self.serving.iter().filter(|node| !is_extra(node)).count();
         let can_end = |node: &NodeId| match (self.serving.contains(node), is_extra(node)) {
@@ -339,6 +384,6 @@ impl Replicas {
     }
 }
 
-fn may_stay(planner: &Planner, record: &WorkloadRecord, node: NodeId) -> bool {
+pub(super) fn may_stay(planner: &Planner, record: &WorkloadRecord, node: NodeId) -> bool {
     (record.spec.on.is_empty() || record.spec.on.contains(&node)) && !planner.is_drained(node)
 }

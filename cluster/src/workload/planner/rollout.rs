@@ -18,6 +18,7 @@ use crate::{
         change::{Change, RolloutStep, Step},
         check::START_PERIOD_SECONDS,
         condition::{ReplicaCondition, ReplicaHealth},
+        container::original::OriginalState,
         lease::VoterId,
         limits::{FAILURES_PROPOSED_MAX, ROLLOUT_STALLS_AFTER, STOP_TIMEOUT_SECONDS},
         record::WorkloadRecord,
@@ -31,7 +32,7 @@ pub struct SeenRollout {
     /// The log entry that began it.
     pub entry: Version,
     pub state: RolloutState,
-    /// The most placements that have had the current revision in that state.
+    /// The most placements that have had the current revision in that state. The arrival of images counts as one more.
     pub replaced: usize,
     /// Since when it has come no further.
     pub since: MonotonicTime,
@@ -44,6 +45,7 @@ impl Planner {
             let rollout = record.history.rollout().filter(|it| it.state.is_under_way() && record.is_wanted())?;
             let (entry, state) = (rollout.entry, rollout.state);
             let replaced = staying(record).filter(|node| record.has_current(*node)).count();
+            let replaced = replaced + usize::from(record.has_containers() && record.history.held.is_none());
             let known = self.rollouts.get(name).filter(|it| (it.entry, it.state) == (entry, state));
             let known = known.filter(|known| known.replaced >= replaced).copied();
             Some((name.clone(), known.unwrap_or(SeenRollout { entry, state, replaced, since: now })))
@@ -54,6 +56,9 @@ impl Planner {
     /// The next change of a workload. What decides its rollout comes first, and the rollout ends when nothing else is
     /// left to do.
     pub(super) fn next_with_rollout(&self, now: MonotonicTime, name: &Name, record: &WorkloadRecord) -> Option<Change> {
+        if let Some(adoption) = record.adoption_under_way() {
+            return self.adoption_step(now, name, record, adoption).map(Change::Adoption);
+        }
         let is_open = |rollout: &&Rollout| !matches!(rollout.state, RolloutState::Done | RolloutState::RolledBack);
         let Some(rollout) = record.history.rollout().filter(is_open).filter(|_| record.is_wanted()) else {
             return self.next_change(now, name, record);
@@ -62,6 +67,7 @@ impl Planner {
         let verdict = failed(record, rollout, &conditions)
             .or_else(|| proven(record, &conditions))
             .or_else(|| self.lost(now, record, rollout))
+            .or_else(|| self.preparation_step(now, name, record, rollout))
             .or_else(|| self.stalled(now, name, record, &conditions));
         verdict.map(Change::Rollout).or_else(|| self.next_change(now, name, record)).or_else(|| {
             self.is_finished(now, name, record, &conditions).then_some(Change::Rollout(RolloutStep::Finished))
@@ -105,7 +111,9 @@ impl Planner {
             return None;
         }
         let is_unwell = |node: &&NodeId| record.has_current(**node) && !is_healthy(record, conditions, **node);
-        let (node, why) = if let Some(node) = conditions.keys().find(is_unwell) {
+        let (node, why) = if let Some((node, why)) = self.unprepared_node(now, name, record) {
+            (Some(node), why)
+        } else if let Some(node) = conditions.keys().find(is_unwell) {
             (Some(*node), "its replica did not become healthy; look at its output and its health check".to_owned())
         } else if conditions.is_empty() {
             (None, "no reachable node runs a replica; look at the nodes and the relays".to_owned())
@@ -131,7 +139,7 @@ impl Planner {
         if crate::mutation::has(crate::mutation::RolloutFault::Endless) && record.history.is_updating() {
             return false;
         }
-        if record.history.awaits_proof() {
+        if record.history.awaits_proof() || record.history.held.is_some() {
             return false;
         }
         let healthy = conditions.keys().filter(|node| is_healthy(record, conditions, **node)).count();
@@ -163,9 +171,12 @@ impl Planner {
         record: &WorkloadRecord,
         replicas: &Replicas,
     ) -> Option<Change> {
+        if record.history.held.is_some() {
+            return None;
+        }
         let old = replicas.staying.iter().filter(|node| record.is_outdated(**node)).count();
         let old = if is_held_back(record) { usize::from(!has_first(record)) } else { old };
-        let (wanted, surge) = (record.spec.policy.replicas as usize, record.spec.policy.surge() as usize);
+        let (wanted, surge) = (record.spec.policy.replicas as usize, record.spec.surge() as usize);
         if old > 0 && surge > 0 {
             let room = (wanted + surge).saturating_sub(replicas.staying.len()).min(old);
             let found = self.free_nodes(now, name, record, &replicas.staying, room);
@@ -174,11 +185,24 @@ impl Planner {
             }
             let mut leaving = record.placements.iter().filter(|(_, placement)| placement.is_leaving);
             let gets_room = leaving.any(|(node, _)| self.is_heard(now, *node));
-            if gets_room || replicas.staying.len() > wanted || self.fails_new(name, record, replicas) {
+            let waits = gets_room || replicas.staying.len() > wanted || self.awaits_spare_node(now, name, record);
+            if waits || self.fails_new(name, record, replicas) {
                 return None;
             }
         }
         self.next_renewed(now, name, record, replicas).map(Change::Renewed)
+    }
+
+    /// Whether an update waits for another node rather than replace a replica in place: for a standby that is still
+    /// pulling, and for any node if the only replica is an original that could stay (AV-11).
+    fn awaits_spare_node(&self, now: MonotonicTime, name: &Name, record: &WorkloadRecord) -> bool {
+        let images = self.images(now, name, record, record.history.current);
+        let is_coming = self.is_patient(now, name) && record.standbys.iter().any(|node| images.are_coming_to(*node));
+        let keeps_original = record.spec.policy.replicas == 1
+            && record.spec.on.len() != 1
+            && !has_first(record)
+            && self.original_state(name, record) == Some(OriginalState::Running);
+        is_coming || keeps_original
     }
 
     /// Whether the new program has failed somewhere and come up nowhere. It must then not replace the last working
@@ -205,12 +229,20 @@ impl Planner {
         let is_abandoned = |node: NodeId| record.history.is_abandoned(record.revision_on(node));
         let has_restarted =
             |node: NodeId| self.placement(name, node).is_some_and(|it| record.runs_current(node, it.version));
+        let images = self.images(now, name, record, record.history.current);
+        let is_prepared = |node: &NodeId| record.history.held.is_none() && images.are_on(*node);
         let may_go = |node: &NodeId| {
             let is_due = !waits_for_proof || record.has_current(*node) || is_abandoned(*node) && !serves(*node);
             // A node that has not reported, as after an election, may well serve.
             is_due && self.is_heard(now, *node) && (may_stop || !serves(*node) || has_restarted(*node))
         };
-        let old = replicas.staying.iter().copied().filter(|node| record.is_outdated(*node)).filter(may_go);
+        let old = replicas
+            .staying
+            .iter()
+            .copied()
+            .filter(|node| record.is_outdated(*node))
+            .filter(may_go)
+            .filter(is_prepared);
         old.max_by_key(|node| (has_restarted(*node), is_abandoned(*node), !serves(*node), Reverse(*node)))
     }
 }
@@ -218,7 +250,7 @@ impl Planner {
 /// What the nodes that run a workload's replicas say of them.
 type Conditions<'a> = BTreeMap<NodeId, &'a ReplicaCondition>;
 
-fn staying(record: &WorkloadRecord) -> impl Iterator<Item = NodeId> {
+pub(super) fn staying(record: &WorkloadRecord) -> impl Iterator<Item = NodeId> {
     record.placements.iter().filter(|(_, placement)| !placement.is_leaving).map(|(node, _)| *node)
 }
 

@@ -48,6 +48,9 @@ fn workload(voters: impl IntoIterator<Item = u64>) -> WorkloadRecord {
         stopped: None,
         placements: BTreeMap::new(),
         history: History::default(),
+        standbys: Vec::new(),
+        moves_to: None,
+        adoption: None,
         reloaded: Version(0),
     }
 }

@@ -31,7 +31,8 @@ pub(crate) fn set(
 /// Where this entry has the only replica start on a drained node, another one starts it: it would have to move at once.
 pub(crate) fn divert_starts(records: &mut WorkloadRecords, entry: Entry) {
     let WorkloadRecords { workloads, drained, .. } = records;
-    for lease in workloads.values_mut().map(|record| &mut record.lease) {
+    let movable = workloads.values_mut().filter(|record| record.adoption_under_way().is_none());
+    for lease in movable.map(|record| &mut record.lease) {
         if lease.revision == entry.version.0
             && matches!(lease.wanted, Wanted::OnlyOn(only) if drained.contains(&only))
             && let Some(other) = lease.candidates.iter().find(|node| !drained.contains(node))
@@ -54,6 +55,13 @@ pub(super) fn refusal(node: NodeId, cluster: &dyn ClusterInfo) -> Refusal {
 /// Refuses to remove a node that a workload needs.
 pub(crate) fn check_removal(records: &WorkloadRecords, node: NodeId, name: &Name) -> Result<(), Refusal> {
     for (workload, record) in &records.workloads {
+        if record.adoption_under_way().is_some_and(|adoption| adoption.original.node == node) {
+            return Err(Refusal::new(
+                code::NODE_HAS_WORKLOADS,
+                format!("the workload {workload} is taking its original on {name} over, or giving it back"),
+                format!("If that host is gone for good: postroad workload remove {workload} --force"),
+            ));
+        }
         if record.spec.on.contains(&node) {
             return Err(Refusal::new(
                 code::NODE_HAS_WORKLOADS,

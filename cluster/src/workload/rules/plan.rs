@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{begin_lease, end_lease, name_of, rollout, voters_version};
+use super::{adoption, begin_lease, end_lease, name_of, order, rollout, voters_version};
 use crate::{
     capability::{Applied, ClusterInfo, Entry},
     id::Name,
     workload::{
-        change::{Change, Step},
+        change::{AdoptionStep, Change, Step},
         lease::{VoterId, Wanted},
         record::{PlacementRecord, Stopped, WorkloadRecord, WorkloadRecords},
     },
@@ -38,7 +38,7 @@ pub(crate) fn apply(
             Change::AnyNode => known.lease.wanted = Wanted::Running,
             Change::Placed(nodes) => {
                 // Every node that may still run the only replica must confirm that it has stopped it.
-                let revision = known.history.current;
+                let revision = known.history.active();
                 let leaving = PlacementRecord { is_leaving: true, revision, ..PlacementRecord::default() };
                 known.placements.extend(known.lease.candidates.iter().map(|node| (*node, leaving)));
                 end_lease(known);
@@ -52,7 +52,31 @@ pub(crate) fn apply(
                 known.placements.entry(node).or_default().is_leaving = true;
                 news.push(format!("workload {name} leaves {}", name_of(node, cluster)));
             }
-            Change::Vacated(node) => _ = known.placements.remove(&node),
+            Change::Vacated(node) => {
+                known.placements.remove(&node);
+                // The node keeps the images until the leader has chosen the standbys.
+                if known.has_containers() && !known.standbys.contains(&node) {
+                    known.standbys.push(node);
+                }
+            }
+            Change::Standbys(nodes) => known.standbys = nodes,
+            Change::MoveBegun => {
+                if let Some(node) = known.moves_to.take() {
+                    order::begin_move(known, entry, node);
+                }
+            }
+            Change::MoveGivenUp => {
+                let node = known.moves_to.take().map(|node| name_of(node, cluster));
+                news.extend(node.map(|node| format!("workload {name} does not move to {node}, which cannot start it")));
+            }
+            Change::Adoption(AdoptionStep::GivenBack) => {
+                records.workloads.remove(&name);
+                news.push(format!("workload {name} has given its original back, and is removed"));
+                continue;
+            }
+            Change::Adoption(step) => {
+                news.extend(adoption::advance(known, entry, step).map(|what| format!("workload {name} {what}")));
+            }
             Change::Renewed(node) => rollout::renew(known, entry, node),
             Change::Returned(node) => {
                 if known.has_lease() {

@@ -1,6 +1,6 @@
 //! How rollouts begin, go on, fail and are rolled back, and which revision each placement gets.
 
-use super::{history, name_of, spec, unknown};
+use super::{adoption, container, history, name_of, spec, unknown};
 use crate::{
     capability::{Applied, ClusterInfo, Entry},
     id::{Name, NodeId},
@@ -18,12 +18,16 @@ use crate::{
 
 /// Makes a template the current revision, and begins its rollout.
 pub(super) fn begin(known: &mut WorkloadRecord, entry: Entry, template: Template) {
+    let held = held(known);
     let history = &mut known.history;
     let fallback = history.last_proven();
     let number = history.newest + 1;
     history.revisions.push(Revision { number, made: entry.at, template, previous: fallback, proven: None });
     (history.current, history.newest, history.is_restart_queued) = (number, number, false);
-    known.replica_version = entry.version;
+    history.held = held;
+    if held.is_none() {
+        known.replica_version = entry.version;
+    }
     push(known, entry, number, fallback);
     #[cfg(feature = "mutations")]
     if crate::mutation::has(crate::mutation::RolloutFault::Unleased) && number > 1 && known.has_lease() {
@@ -32,6 +36,19 @@ pub(super) fn begin(known: &mut WorkloadRecord, entry: Entry, template: Template
         for node in candidates {
             place(known, entry, node);
         }
+    }
+}
+
+/// The revision that goes on running when another one becomes current, because the hosts need the images first.
+fn held(known: &WorkloadRecord) -> Option<u32> {
+    let runs_containers = known.has_containers() && known.is_wanted() && !known.history.revisions.is_empty();
+    runs_containers.then(|| known.history.active())
+}
+
+/// Lets the current revision replace the one that was held.
+const fn release(known: &mut WorkloadRecord, entry: Entry) {
+    if known.history.held.take().is_some() {
+        (known.replica_version, known.lease.revision) = (entry.version, entry.version.0);
     }
 }
 
@@ -66,6 +83,7 @@ pub(crate) fn roll_back_to(
     cluster: &dyn ClusterInfo,
 ) -> Result<Applied, Refusal> {
     let known = records.workloads.get(name).ok_or_else(|| unknown(name))?;
+    adoption::check_at_rest(name, known)?;
     let history = known.history();
     let hint = format!("See which revisions are proven: postroad workload history {name}");
     let Some(revision) = history.revision(number) else {
@@ -79,6 +97,7 @@ pub(crate) fn roll_back_to(
     let (current, mut restored) = (history.current, revision.template.within(&known.spec));
     if number != current {
         records.secrets.pin(&mut restored.program.secrets)?;
+        container::check_definition(records, name, &restored.program)?;
         let fits = spec::check(name, &restored, cluster);
         fits.and_then(|()| spec::check_beside(records, name, &restored, cluster)).map_err(|mut refusal| {
             refusal.message = format!("revision {number} does not fit the present settings: {}", refusal.message);
@@ -98,26 +117,35 @@ pub(crate) fn roll_back_to(
     if let Some(rollout) = known.history.rollouts.last_mut() {
         rollout.is_manual_rollback = true;
     }
-    roll_back(known, entry, number);
+    // Unlike the target of an automatic rollback, an older revision may have lost its images.
+    let held = held(known);
+    roll_back(known, entry, number, held);
     history::prune(records);
     Ok(Applied::audited(format!("workload {name} is to roll back to revision {number}")))
 }
 
 /// Turns the latest rollout toward a proven revision. Placements that still have that revision are not touched.
-fn roll_back(known: &mut WorkloadRecord, entry: Entry, number: u32) {
+/// `held` goes on running until the hosts have the images.
+fn roll_back(known: &mut WorkloadRecord, entry: Entry, number: u32, held: Option<u32>) {
     let Some(revision) = known.history.revision(number) else { return };
     known.spec = revision.template.within(&known.spec);
     // Listeners that came with the failed revision may not fit the port of this one.
     let (port, consumers) = (known.spec.port, known.spec.consumers.len());
-    let is_at = |listen: &str, port| {
-        Ingress::parse(listen).is_ok_and(|ingress| ingress.port().is_some_and(|address| address.port() == port))
+    let host_port = known.spec.host_port();
+    let is_taken = |listen: &str| {
+        let address = Ingress::parse(listen).ok().and_then(|ingress| ingress.port());
+        address.is_some_and(|address| Some(address.port()) == host_port)
     };
-    known.spec.consumers.retain(|_, listen| port.is_some_and(|port| !is_at(listen, port)));
+    known.spec.consumers.retain(|_, listen| port.is_some() && !is_taken(listen));
     if known.spec.consumers.len() < consumers {
         known.links_version = entry.version;
     }
-    known.history.current = number;
-    (known.changed, known.replica_version, known.lease.revision) = (entry.version, entry.version, entry.version.0);
+    // A revision that was held has never stopped, so its replica goes on.
+    if held.is_none() && known.history.held != Some(number) {
+        known.replica_version = entry.version;
+    }
+    (known.history.current, known.history.held) = (number, held.filter(|held| *held != number));
+    (known.changed, known.lease.revision) = (entry.version, entry.version.0);
     if let Some(rollout) = known.history.rollouts.last_mut() {
         (rollout.fallback, rollout.rollback_began, rollout.is_dismissed) = (Some(number), Some(entry.at), false);
     }
@@ -167,6 +195,13 @@ pub(super) fn advance(
         RolloutStep::Stalled { node, reason } => {
             fail(known, entry, failure(FailureKind::Stalled, node, reason), String::new(), cluster)
         }
+        RolloutStep::Prepared => {
+            release(known, entry);
+            None
+        }
+        RolloutStep::Unprepared { node, reason } => {
+            fail(known, entry, failure(FailureKind::Unprepared, Some(node), reason), String::new(), cluster)
+        }
         RolloutStep::Finished => {
             let (rollout, current) = (known.history.rollout()?, known.history.current);
             let (state, what) = match rollout.state {
@@ -181,7 +216,7 @@ pub(super) fn advance(
     }
 }
 
-fn prove(known: &mut WorkloadRecord, entry: Entry, number: u32) -> Option<String> {
+pub(super) fn prove(known: &mut WorkloadRecord, entry: Entry, number: u32) -> Option<String> {
     let history = &mut known.history;
     let revision = history.revisions.iter_mut().find(|it| it.number == number && it.proven.is_none())?;
     revision.proven = Some(entry.at);
@@ -201,7 +236,7 @@ fn prove(known: &mut WorkloadRecord, entry: Entry, number: u32) -> Option<String
     if !rollout.has_failed() && rollout.failures.iter().all(|failure| failure.kind != FailureKind::Replica) {
         return None;
     }
-    roll_back(known, entry, number);
+    roll_back(known, entry, number, None);
     Some(format!("rolls back to revision {number}, which is proven now"))
 }
 
@@ -227,7 +262,8 @@ fn fail(
     }
     let attempts = if is_rollback { &mut rollout.rollback_failures } else { &mut rollout.failures };
     attempts.push(failure);
-    let is_last = attempts.len() >= ROLLOUT_ATTEMPTS_MAX || kind == FailureKind::Stalled;
+    let is_last =
+        attempts.len() >= ROLLOUT_ATTEMPTS_MAX || matches!(kind, FailureKind::Stalled | FailureKind::Unprepared);
     match rollout.fallback {
         Some(fallback) if !is_rollback && (is_last || kind == FailureKind::Replica) => {
             #[cfg(feature = "mutations")]
@@ -235,7 +271,7 @@ fn fail(
                 if crate::mutation::has(crate::mutation::RolloutFault::BlindRollback) { number - 1 } else { fallback };
             let failed = known.history.revisions.iter_mut().filter(|revision| revision.number == number);
             failed.for_each(|revision| revision.proven = None);
-            roll_back(known, entry, fallback);
+            roll_back(known, entry, fallback, None);
             Some(format!("rolls back to revision {fallback}: revision {number} failed{place}"))
         }
         _ if !is_last => None,
@@ -250,8 +286,9 @@ fn fail(
     }
 }
 
-/// Has a node run a replica. While another replica is proving the current revision, it gets the last proven one.
+/// Has a node run a replica.
 pub(super) fn place(known: &mut WorkloadRecord, entry: Entry, node: NodeId) {
+    known.standbys.retain(|standby| *standby != node);
     let history = &known.history;
     if history.revisions.is_empty() {
         let placed = PlacementRecord { replica_version: known.replica_version, ..PlacementRecord::default() };
@@ -262,10 +299,9 @@ pub(super) fn place(known: &mut WorkloadRecord, entry: Entry, node: NodeId) {
     if before.is_some_and(|placement| !placement.is_leaving) {
         return;
     }
-    let has_first = known.placements.values().any(|it| !it.is_leaving && it.revision == history.current);
-    let revision = history.last_proven().filter(|_| has_first).unwrap_or(history.current);
+    let revision = known.revision_to_place();
     // A replica that still runs on the node goes on only if it has the same revision.
-    let goes_on = revision == history.current && before.is_none_or(|placement| placement.revision == revision);
+    let goes_on = revision == history.active() && before.is_none_or(|placement| placement.revision == revision);
     let replica_version = if goes_on { known.replica_version } else { entry.version };
     known.placements.insert(node, PlacementRecord { replica_version, is_leaving: false, revision });
 }
@@ -281,6 +317,7 @@ pub(super) fn renew(known: &mut WorkloadRecord, entry: Entry, node: NodeId) {
 /// A stopped workload starts with its current revision on every node. Nothing serves that a proof could protect, and the
 /// operator may have stopped it so that two versions never run side by side.
 pub(super) fn start_with_current(known: &mut WorkloadRecord, entry: Entry) {
+    release(known, entry);
     let behind: Vec<NodeId> = known.placements.keys().copied().filter(|node| !known.has_current(*node)).collect();
     for node in behind {
         renew(known, entry, node);

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use super::revise;
+use super::{container, revise};
 use crate::{
     capability::{Applied, ClusterInfo, Entry, holds},
     id::{Name, Version},
     printable::some,
     refusal::{Refusal, code},
     workload::{
-        record::{WorkloadRecord, WorkloadRecords},
+        record::{ProgramSpec, WorkloadRecord, WorkloadRecords},
         secret::{
-            self, SecretAction, SecretRecords, SecretUse, SecretVersion,
+            self, SecretAction, SecretUse, SecretVersion,
             limits::{BYTES_OF_ALL_MAX, OVERHEAD_BYTES, SECRETS_MAX, VERSIONS_FOR_HISTORY, VERSIONS_MAX},
         },
     },
@@ -28,7 +28,7 @@ pub(crate) fn apply(
     let audit = match action {
         SecretAction::Set { name, sealed, is_text } => {
             // A command that is sent again after a lost answer gets the same answer.
-            if records.secrets.versions().any(|known| known.sealed.key == sealed.key) {
+            if records.sealed().any(|known| known.key == sealed.key) {
                 return Ok(Applied::Unchanged);
             }
             secret::check_size(&name, sealed.ciphertext.0.len().saturating_sub(OVERHEAD_BYTES))?;
@@ -100,11 +100,15 @@ fn check_unused(records: &WorkloadRecords, name: &Name) -> Result<(), Refusal> {
     Err(Refusal::new(code::SECRET_IN_USE, found, hint))
 }
 
-/// The secrets with which a replica of the workload may start, now or in an automatic rollback.
 fn in_use(record: &WorkloadRecord) -> impl Iterator<Item = &SecretUse> {
+    programs_in_use(record).flat_map(|program| &program.secrets)
+}
+
+/// The programs with which a replica of the workload may start, now or in an automatic rollback.
+pub(super) fn programs_in_use(record: &WorkloadRecord) -> impl Iterator<Item = &ProgramSpec> {
     let numbers: BTreeSet<u32> = record.revisions_in_use().chain(record.history.last_proven()).collect();
     let revisions = record.history.revisions.iter().filter(move |revision| numbers.contains(&revision.number));
-    revisions.flat_map(|revision| &revision.template.program.secrets)
+    revisions.map(|revision| &revision.template.program)
 }
 
 /// Forgets the earlier versions that nothing needs any more.
@@ -115,6 +119,7 @@ pub(crate) fn forget_unused(records: &mut WorkloadRecords) {
 /// Keeps the newest version of each secret, the versions in use, and those of its `for_history` newest that a revision
 /// in a history names.
 fn forget_beyond(records: &mut WorkloadRecords, for_history: usize) {
+    container::forget_definitions(records, for_history > 0);
     if records.secrets.0.values().all(|versions| versions.len() == 1) {
         return;
     }
@@ -131,21 +136,21 @@ fn forget_beyond(records: &mut WorkloadRecords, for_history: usize) {
     }
 }
 
-/// Brings the secrets within their bounds. What only a history names gives way to a new value.
-fn make_room(records: &mut WorkloadRecords) -> Result<(), Refusal> {
+/// Brings the secrets and definitions within their bounds. What only a history names gives way to a new value.
+pub(super) fn make_room(records: &mut WorkloadRecords) -> Result<(), Refusal> {
     forget_unused(records);
-    if check_bounds(&records.secrets).is_err() {
+    if check_bounds(records).is_err() {
         forget_beyond(records, 0);
     }
-    check_bounds(&records.secrets)
+    check_bounds(records)
 }
 
-fn check_bounds(secrets: &SecretRecords) -> Result<(), Refusal> {
-    let bytes = secrets.versions().map(|version| version.sealed.ciphertext.0.len()).sum();
+fn check_bounds(records: &WorkloadRecords) -> Result<(), Refusal> {
+    let bytes = records.sealed().map(|sealed| sealed.ciphertext.0.len()).sum();
     for (found, limit, what) in [
-        (secrets.0.len(), SECRETS_MAX, "secrets"),
-        (secrets.versions().count(), VERSIONS_MAX, "versions of secrets"),
-        (bytes, BYTES_OF_ALL_MAX, "bytes of secrets"),
+        (records.secrets.0.len(), SECRETS_MAX, "secrets"),
+        (records.sealed().count(), VERSIONS_MAX, "versions of secrets and definitions"),
+        (bytes, BYTES_OF_ALL_MAX, "bytes of secrets and definitions"),
     ] {
         if found > limit {
             return Err(Refusal::new(
@@ -160,10 +165,12 @@ fn check_bounds(secrets: &SecretRecords) -> Result<(), Refusal> {
 
 /// Whether the secrets are within their bounds, and every version in use is kept.
 pub(super) fn check(records: &WorkloadRecords) -> Result<(), String> {
-    check_bounds(&records.secrets).map_err(|refusal| refusal.to_string())?;
+    check_bounds(records).map_err(|refusal| refusal.to_string())?;
     for (name, record) in &records.workloads {
         let is_kept = in_use(record).all(|used| records.secrets.of(used).is_some());
         holds(is_kept, || format!("{name} uses a version of a secret that is not kept"))?;
+        let is_defined = container::definitions_in_use(record).all(|at| records.definitions.contains_key(&at));
+        holds(is_defined, || format!("{name} uses a definition that is not kept"))?;
     }
     Ok(())
 }

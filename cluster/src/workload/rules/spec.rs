@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use postroad_core::level::Level;
 
-use super::name_of;
+use super::{container, name_of};
 use crate::{
     address::listener_free,
     capability::ClusterInfo,
@@ -40,6 +40,7 @@ pub(super) fn check(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo)
     check_consumers(name, spec, cluster)?;
     check_health(name, spec)?;
     check_program(name, &spec.program)?;
+    container::check(name, spec, cluster)?;
     spec.program.settings.check()?;
     check_uses(name, &spec.program.secrets, &spec.program.environment)?;
     spec.restart.check(name)?;
@@ -117,7 +118,7 @@ fn check_consumers(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo) 
             );
         };
         // Any node may become one that runs it, and the program could not listen there.
-        if let Some(address) = ingress.port().filter(|address| address.port() == port) {
+        if let Some(address) = ingress.port().filter(|address| Some(address.port()) == spec.host_port()) {
             return invalid(
                 format!("{consumer} would take the port {port}, on which {name} itself has to listen if it runs there"),
                 format!("Choose another: --from {consumer}={}:{}", address.ip(), port.checked_add(1).unwrap_or(1_024)),
@@ -143,8 +144,9 @@ pub(super) fn check_beside(
     // Replicas of an earlier revision still listen on its port, and a rollback returns to it.
     for (other, record) in records.workloads.iter().filter(|(other, _)| *other != name) {
         let templates = record.revisions_in_use().filter_map(|number| Some(&record.history.revision(number)?.template));
-        let ports: BTreeSet<u16> = templates.filter_map(|template| template.port).collect();
-        for port in ports.into_iter().filter(|port| Some(*port) != record.spec.port) {
+        let on_host = templates.filter(|template| template.program.uses_host_network());
+        let ports: BTreeSet<u16> = on_host.filter_map(|template| template.port).collect();
+        for port in ports.into_iter().filter(|port| Some(*port) != record.spec.host_port()) {
             let earlier = WorkloadSpec { port: Some(port), on: record.spec.on.clone(), ..WorkloadSpec::default() };
             check_port(&earlier, other, spec)?;
         }
@@ -214,14 +216,14 @@ fn http_free<'a>(
 /// Refuses a port of one workload that another one has on the same node, for its replica or for those that connect to
 /// it: who connects to one would reach the other.
 fn check_port(one: &WorkloadSpec, name: &Name, other: &WorkloadSpec) -> Result<(), Refusal> {
-    let Some(port) = one.port else { return Ok(()) };
+    let Some(port) = one.host_port() else { return Ok(()) };
     let may_run = |node: &NodeId| one.on.is_empty() || one.on.contains(node);
     let meets = other.on.is_empty() || one.on.is_empty() || other.on.iter().any(may_run);
     let is_listener = |(node, listen): (&NodeId, &String)| {
         may_run(node)
             && Ingress::parse(listen).is_ok_and(|ingress| ingress.port().is_some_and(|address| address.port() == port))
     };
-    if meets && other.port == one.port || other.consumers.iter().any(is_listener) {
+    if meets && other.host_port() == Some(port) || other.consumers.iter().any(is_listener) {
         return Err(Refusal::new(
             code::LISTEN_TAKEN,
             format!("the workload {name} has the port {port} too, and may run or be reached on the same node"),
@@ -233,7 +235,7 @@ fn check_port(one: &WorkloadSpec, name: &Name, other: &WorkloadSpec) -> Result<(
 
 fn check_program(name: &Name, program: &ProgramSpec) -> Result<(), Refusal> {
     let invalid = |what: String, hint: &str| Err(Refusal::new(code::WORKLOAD_INVALID, what, hint));
-    if !program.command.first().is_some_and(|path| path.starts_with('/')) {
+    if program.containers.is_none() && !program.command.first().is_some_and(|path| path.starts_with('/')) {
         return invalid(
             format!("the command of {name} does not begin with the absolute path of a program"),
             "Write it as --run '/usr/bin/python3 /srv/api.py'; for shell syntax: --run \"/bin/sh -c '…'\"",

@@ -23,6 +23,7 @@ use crate::{
 };
 
 mod cases;
+mod containers;
 
 const THREE: Policy = Policy { replicas: 3, ..Policy::STRICT };
 
@@ -55,6 +56,10 @@ impl ClusterInfo for Info {
         Ok(())
     }
 
+    fn link_port(&self, _link: &Name) -> Option<u16> {
+        None
+    }
+
     fn is_draining(&self, _relay: NodeId) -> bool {
         false
     }
@@ -83,6 +88,7 @@ struct Cluster {
     lies: BTreeMap<u64, ReplicaCondition>,
     /// The fewest healthy replicas in any second since the last `set`.
     fewest: usize,
+    engines: containers::Engines,
 }
 
 fn program(name: &str) -> ProgramSpec {
@@ -90,9 +96,8 @@ fn program(name: &str) -> ProgramSpec {
 }
 
 impl Cluster {
-    /// The workload has just been added.
-    fn new(level: Level, nodes: u64, policy: Policy, first: &str) -> Self {
-        let mut cluster = Self {
+    fn empty(level: Level, nodes: u64) -> Self {
+        Self {
             fleet: Fleet::new(0, 0, workload([])),
             info: Info { version: Version(1), level, nodes, domain: FailureDomain::default() },
             records: WorkloadRecords::default(),
@@ -101,7 +106,13 @@ impl Cluster {
             broken: BTreeSet::new(),
             lies: BTreeMap::new(),
             fewest: 0,
-        };
+            engines: containers::Engines::default(),
+        }
+    }
+
+    /// The workload has just been added.
+    fn new(level: Level, nodes: u64, policy: Policy, first: &str) -> Self {
+        let mut cluster = Self::empty(level, nodes);
         let spec =
             Box::new(WorkloadSpec { program: program(first), port: Some(80), policy, ..WorkloadSpec::default() });
         cluster.apply(WorkloadAction::Put { name: api(), spec, changed: None }).unwrap();
@@ -208,7 +219,7 @@ impl Cluster {
             votes: [(api(), vote)].into(),
             placements: placement.map(|placement| (api(), placement)).into_iter().collect(),
             conditions: [(api(), self.lies.get(&node).cloned().unwrap_or(condition))].into(),
-            ..WorkloadReport::default()
+            ..self.engines.report(node, &view, self.record().added)
         }
     }
 

@@ -1,0 +1,155 @@
+//! Workloads that consist of containers: their kinds and pinned images, and what a host says of its engine.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::limits::{IMAGE_NAME_BYTES_MAX, SERVICE_BYTES_MAX};
+use crate::id::{NodeId, Version};
+
+pub mod original;
+pub mod preparation;
+
+/// The service name of a container that is not part of a Compose project.
+pub const ONLY_SERVICE: &str = "";
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ContainerKind {
+    #[default]
+    Container,
+    /// A container that is updated on its own host: the new version becomes ready in a second slot, and then gets the
+    /// connections. Strict mode allows no second slot.
+    Deployment,
+    /// A Compose project. Each replica has all of its services.
+    Compose,
+}
+
+impl ContainerKind {
+    /// The name that people read.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Container => "container",
+            Self::Deployment => "deployment",
+            Self::Compose => "compose",
+        }
+    }
+}
+
+/// The containers of a replica.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ContainerSpec {
+    pub kind: ContainerKind,
+    /// The image of each service. A single container has one, under [`ONLY_SERVICE`].
+    pub images: BTreeMap<String, PinnedImage>,
+    /// The service that has the workload's port, and in which commands run.
+    pub service: String,
+    /// The log entry that stored the encrypted definition of a clone or of a project. A plain image has none.
+    pub definition: Option<Version>,
+    /// The node on which the images were pinned. It may be the only one that has them.
+    pub pinned_on: Option<NodeId>,
+    /// Whether the containers outlive a killed keeper, so that a debugger can attach to their first processes.
+    pub is_untied: bool,
+    /// Whether the workload's port is a port of the host, as with `--network host`.
+    pub uses_host_network: bool,
+}
+
+impl ContainerSpec {
+    /// Whether both make the same containers. Neither an image's name nor the place of its pinning matters.
+    #[must_use]
+    pub fn runs_like(&self, other: &Self) -> bool {
+        fn digests(spec: &ContainerSpec) -> impl Iterator<Item = (&String, &String)> {
+            spec.images.iter().map(|(service, image)| (service, &image.digest))
+        }
+        let Self { kind, images: _, service, definition, pinned_on: _, is_untied, uses_host_network } = self;
+        (kind, service, definition) == (&other.kind, &other.service, &other.definition)
+            && (*is_untied, *uses_host_network) == (other.is_untied, other.uses_host_network)
+            && digests(self).eq(digests(other))
+    }
+
+    /// About how many bytes of the state it takes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.service.len() + self.images.iter().map(|(service, image)| service.len() + image.bytes()).sum::<usize>()
+    }
+}
+
+/// An image whose content cannot change any more (AV-5).
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct PinnedImage {
+    /// What the operator wrote, such as `nginx:1.27`.
+    pub reference: String,
+    /// `sha256:HEX` of the manifest that Postroad writes for the image. Unlike the image's id, it is the same on every
+    /// engine.
+    pub digest: String,
+    /// `REPOSITORY@sha256:HEX`, if a registry has the image.
+    pub upstream: Option<String>,
+    /// The platform that `digest` is for, such as `linux/amd64`.
+    pub platform: String,
+    /// The bytes of its uncompressed layers.
+    pub size: u64,
+}
+
+impl PinnedImage {
+    /// Whether a host of this platform may be able to get the image. Only a registry has other platforms (AV-7).
+    #[must_use]
+    pub fn fits(&self, platform: &str) -> bool {
+        // Engines do not report a variant, such as the `v8` of `linux/arm64/v8`.
+        self.upstream.is_some() || self.platform.split('/').take(2).eq(platform.split('/').take(2))
+    }
+
+    /// Whether a text can name an image, and is safe in a request to an engine.
+    #[must_use]
+    pub fn is_reference(text: &str) -> bool {
+        (1..=IMAGE_NAME_BYTES_MAX).contains(&text.len())
+            && text.starts_with(|first: char| first.is_ascii_alphanumeric() || first == '[')
+            && text.chars().all(|letter| letter.is_ascii_alphanumeric() || "._-/:@[]".contains(letter))
+    }
+
+    /// Whether its names are safe in a request to an engine, and its digests are whole.
+    #[must_use]
+    pub fn is_valid(&self) -> bool {
+        let is_name = Self::is_reference;
+        let is_pinned = |text: &str| is_name(text) && text.split_once('@').is_some_and(|(_, digest)| is_digest(digest));
+        is_name(&self.reference)
+            && is_name(&self.platform)
+            && is_digest(&self.digest)
+            && self.upstream.as_deref().is_none_or(is_pinned)
+    }
+
+    fn bytes(&self) -> usize {
+        let texts = [&self.reference, &self.digest, &self.platform].into_iter().chain(&self.upstream);
+        texts.map(String::len).sum::<usize>() + size_of::<u64>()
+    }
+}
+
+fn is_digest(text: &str) -> bool {
+    text.strip_prefix("sha256:").is_some_and(is_hash)
+}
+
+/// Whether a text is 256 bits in lower-case hexadecimal, as digests and the ids of containers are.
+fn is_hash(text: &str) -> bool {
+    text.len() == 64 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+}
+
+/// Whether a text can name a container, a Compose project or one of its services.
+#[must_use]
+pub fn is_engine_name(text: &str) -> bool {
+    (1..=SERVICE_BYTES_MAX).contains(&text.len())
+        && !text.starts_with('-')
+        && text.chars().any(|letter| letter.is_ascii_alphanumeric())
+        && text.chars().all(|letter| letter.is_ascii_alphanumeric() || "._-".contains(letter))
+}
+
+/// The container engine that a host's configuration names.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EngineReport {
+    /// The product and its version, such as `Docker 28.5.2`. It is empty until the engine has answered.
+    pub version: String,
+    /// Such as `linux/amd64`. It is empty until the engine has answered.
+    pub platform: String,
+    /// Why no container can start there now, with a next step. That delays operations, and fails none (AV-33).
+    pub problem: Option<String>,
+}

@@ -1,0 +1,123 @@
+//! What the rules take and refuse of containers, and who gets a definition.
+
+use super::*;
+use crate::workload::secret::limits::VALUE_BYTES_MAX;
+
+fn containers(spec: &mut WorkloadSpec) -> &mut ContainerSpec {
+    spec.program.containers.as_mut().unwrap()
+}
+
+fn only_image(spec: &mut WorkloadSpec) -> &mut PinnedImage {
+    containers(spec).images.get_mut(ONLY_SERVICE).unwrap()
+}
+
+fn put(name: &str, spec: WorkloadSpec) -> WorkloadAction {
+    WorkloadAction::Put { name: name.parse().unwrap(), spec: Box::new(spec), changed: None }
+}
+
+fn define(spec: WorkloadSpec, changed: Option<Version>, definition: Sealed) -> WorkloadAction {
+    WorkloadAction::Define { name: api(), spec: Box::new(spec), changed, definition, original: None }
+}
+
+fn project() -> WorkloadSpec {
+    let images = ["web", "cache"].map(|name| (name.to_owned(), image(name))).into();
+    let (kind, service) = (ContainerKind::Compose, "web".to_owned());
+    let containers = Some(ContainerSpec { kind, images, service, ..ContainerSpec::default() });
+    WorkloadSpec { program: ProgramSpec { containers, ..ProgramSpec::default() }, ..spec(Policy::STRICT, &[1, 2]) }
+}
+
+#[test]
+fn containers_that_no_engine_could_run_are_refused() {
+    let of_container: [fn(&mut WorkloadSpec); 9] = [
+        |spec| containers(spec).images.clear(),
+        |spec| containers(spec).service = "web".to_owned(),
+        |spec| only_image(spec).digest = "sha256:abc".to_owned(),
+        |spec| only_image(spec).reference = "a?force=1".to_owned(),
+        |spec| only_image(spec).upstream = Some("nginx:latest".to_owned()),
+        |spec| spec.program.settings.env_file = Some("/etc/api.env".to_owned()),
+        |spec| spec.program.settings.workdir = Some("~".to_owned()),
+        |spec| containers(spec).kind = ContainerKind::Compose,
+        |spec| {
+            let containers = containers(spec);
+            (containers.kind, containers.uses_host_network) = (ContainerKind::Deployment, true);
+        },
+    ];
+    let of_project: [fn(&mut WorkloadSpec); 4] = [
+        |spec| containers(spec).service = "db".to_owned(),
+        |spec| containers(spec).service.clear(),
+        |spec| _ = containers(spec).images.insert("a b".to_owned(), image("ab")),
+        |spec| spec.program.command.push("serve".to_owned()),
+    ];
+    let changed = |mut spec, change: fn(&mut WorkloadSpec)| {
+        change(&mut spec);
+        spec
+    };
+    let single = of_container.map(|change| put("api", changed(spec(Policy::STRICT, &[]), change)));
+    let several = of_project.map(|change| define(changed(project(), change), None, sealed(1)));
+    let mut cluster = Cluster::empty(Level(2), 3);
+    for action in single.into_iter().chain(several) {
+        let refusal = cluster.apply(action.clone()).expect_err(&format!("{action:?}"));
+        assert_eq!(refusal.code, code::WORKLOAD_INVALID, "{refusal}");
+    }
+    let refusal = Cluster::empty(Level::FIRST, 3).apply(put("api", spec(Policy::STRICT, &[]))).unwrap_err();
+    assert_eq!(refusal.code, code::LEVEL_TOO_LOW);
+    cluster.apply(define(project(), None, sealed(1))).unwrap();
+    let process = Box::new(WorkloadSpec { program: program("one"), ..project() });
+    let update = WorkloadAction::Put { name: api(), spec: process, changed: Some(cluster.record().changed) };
+    assert!(cluster.apply(update).unwrap_err().message.contains("cannot become a process"));
+}
+
+#[test]
+fn only_containers_on_the_hosts_network_compete_for_a_port() {
+    let mut cluster = Cluster::of_containers(3, spec(Policy::STRICT, &[]));
+    let consumers = [(NodeId(1), "0.0.0.0:80".to_owned())].into();
+    cluster.apply(put("other", WorkloadSpec { consumers, ..spec(Policy::STRICT, &[]) })).unwrap();
+    let mut on_host = spec(Policy::STRICT, &[]);
+    containers(&mut on_host).uses_host_network = true;
+    assert_eq!(cluster.apply(put("third", on_host)).unwrap_err().code, code::LISTEN_TAKEN);
+}
+
+// AV-7
+#[test]
+fn av7_an_image_is_its_digest_wherever_it_was_pinned() {
+    let mut cluster = Cluster::proven_containers(4, spec(Policy::STRICT, &[1, 2]));
+    let before = cluster.starts();
+    cluster.edit(|spec| {
+        containers(spec).pinned_on = Some(NodeId(4));
+        only_image(spec).reference = "api:latest".to_owned();
+    });
+    cluster.pass(5);
+    assert_eq!((cluster.record().history.newest, cluster.starts()), (1, before));
+    let source = &cluster.view(4).preparations[&api()];
+    assert_eq!((source.images.len(), source.revisions.len(), cluster.view(3).preparations.len()), (1, 0, 0));
+    let from_registry = PinnedImage { upstream: Some(format!("api@{}", image("one").digest)), ..image("one") };
+    assert!(!image("one").fits("linux/arm64") && from_registry.fits("linux/arm64") && from_registry.is_valid());
+}
+
+#[test]
+fn a_definition_reaches_only_its_hosts_and_gives_way_when_no_revision_needs_it() {
+    let mut cluster = Cluster::empty(Level(2), 3);
+    let large = |key| Sealed { ciphertext: Ciphertext(vec![1; VALUE_BYTES_MAX]), ..sealed(key) };
+    for _ in 0..2 {
+        cluster.apply(define(project(), None, large(1))).unwrap();
+    }
+    let first = cluster.record().spec.program.definition().unwrap();
+    assert_eq!((cluster.view(2).secrets.keys().collect(), cluster.view(3).secrets.len()), (vec![&first], 0));
+    for key in 2..40 {
+        cluster.apply(define(project(), Some(cluster.record().changed), large(key))).unwrap();
+    }
+    assert!(cluster.records.definitions.len() <= HISTORY_MAX);
+    assert!(cluster.view(2).secrets.contains_key(&first), "the first revision still runs");
+    let mut unknown = project();
+    containers(&mut unknown).definition = Some(Version(1));
+    assert_eq!(cluster.apply(put("other", unknown)).unwrap_err().code, code::WORKLOAD_REVISION_UNKNOWN);
+}
+
+#[test]
+fn the_audit_takes_only_a_printable_command() {
+    let mut cluster = Cluster::of_containers(3, spec(Policy::STRICT, &[]));
+    for (command, is_taken) in [("ls /", true), ("ls\nworkload api removed", false), ("", false)] {
+        let action = WorkloadAction::Exec { name: api(), node: NodeId(1), command: command.to_owned() };
+        assert_eq!(cluster.apply(action).is_ok(), is_taken, "{command:?}");
+    }
+}

@@ -1,0 +1,172 @@
+//! How a workload takes over what runs already, and gives it back.
+
+use super::{add, drain, name_of, order::stop, rollout, unknown};
+use crate::{
+    capability::{Applied, ClusterInfo, Entry},
+    id::{Name, NodeId, Role},
+    refusal::{Refusal, code},
+    workload::{
+        change::{AdoptionStep, ReplicaOrder},
+        container::original::{Adoption, AdoptionState, Original},
+        lease::Wanted,
+        limits::{CANDIDATES_MAX, SERVICES_MAX, SPEC_BYTES_OF_ALL_MAX},
+        links,
+        record::{WorkloadRecord, WorkloadRecords, WorkloadSpec},
+    },
+};
+
+/// Adds a workload whose first replica is the original, on its own node whichever node is preferred (AV-10, AV-13).
+pub(super) fn adopt(
+    records: &mut WorkloadRecords,
+    entry: Entry,
+    name: &Name,
+    spec: WorkloadSpec,
+    original: Original,
+    cluster: &dyn ClusterInfo,
+) -> Result<Applied, Refusal> {
+    check(records, name, &spec, &original, cluster)?;
+    add(records, entry, name.clone(), spec, cluster)?;
+    let known = records.workloads.get_mut(name).ok_or_else(|| unknown(name))?;
+    let audit = format!("workload {name} adopts {} on {}", original.name, name_of(original.node, cluster));
+    if known.has_lease() {
+        keep_to(known, original.node);
+    } else {
+        rollout::place(known, entry, original.node);
+    }
+    known.adoption = Some(Adoption { original, state: AdoptionState::Adopting, is_stop_queued: false });
+    Ok(Applied::audited(audit))
+}
+
+fn check(
+    records: &WorkloadRecords,
+    name: &Name,
+    spec: &WorkloadSpec,
+    original: &Original,
+    cluster: &dyn ClusterInfo,
+) -> Result<(), Refusal> {
+    cluster.check_role(original.node, Role::Node)?;
+    let node = name_of(original.node, cluster);
+    if !original.is_valid() {
+        return Err(Refusal::new(
+            code::WORKLOAD_INVALID,
+            format!("{node} has not described 1 to {SERVICES_MAX} containers with valid names, ids and policies"),
+            format!("See what it has found: postroad workload check {name}"),
+        ));
+    }
+    if !spec.on.is_empty() && !spec.on.contains(&original.node) {
+        return Err(Refusal::new(
+            code::AVAILABILITY_NODE_NOT_LISTED,
+            format!("{} runs on {node}, and the workload {name} may not run there", original.name),
+            format!("Allow that node too: --on {node}"),
+        ));
+    }
+    if records.drained.contains(&original.node) {
+        return Err(drain::refusal(original.node, cluster));
+    }
+    let adopted = || records.workloads.iter().filter_map(|(name, it)| Some((name, &it.adoption.as_ref()?.original)));
+    // Two workloads would each start a clone of a stranger that took the name, or stop each other's.
+    let overlaps = |other: &Original| {
+        let has = |id: &String| original.containers.iter().any(|own| own.id == *id);
+        other.node == original.node && (other.name == original.name || other.containers.iter().any(|it| has(&it.id)))
+    };
+    if let Some((owner, _)) = adopted().find(|(_, other)| overlaps(other)) {
+        return Err(Refusal::new(
+            code::NAME_TAKEN,
+            format!("the workload {owner} has adopted {} on {node} already", original.name),
+            format!("Look at that workload: postroad workload show {owner}"),
+        ));
+    }
+    if adopted().map(|(_, other)| other.bytes()).sum::<usize>() + original.bytes() > SPEC_BYTES_OF_ALL_MAX / 4 {
+        let found = "the cluster has no room to record more adopted containers";
+        return Err(Refusal::new(code::TOO_MANY, found, "Add the workload without adopting: postroad workload add"));
+    }
+    Ok(())
+}
+
+/// Lets only this node hold the lease.
+fn keep_to(known: &mut WorkloadRecord, node: NodeId) {
+    if !known.lease.candidates.contains(&node) {
+        known.lease.candidates.truncate(CANDIDATES_MAX - 1);
+        known.lease.candidates.push(node);
+    }
+    known.lease.wanted = Wanted::OnlyOn(node);
+}
+
+/// Begins to give the original back. It needs no healthy replica, and a second request changes nothing (AV-63, AV-65).
+pub(crate) fn give_back(
+    records: &mut WorkloadRecords,
+    entry: Entry,
+    name: &Name,
+    cluster: &dyn ClusterInfo,
+) -> Result<Applied, Refusal> {
+    links::rules::check_unused(records, name, "cannot be given back")?;
+    let known = records.workloads.get_mut(name).ok_or_else(|| unknown(name))?;
+    let (has_lease, is_wanted) = (known.has_lease(), known.is_wanted());
+    let Some(adoption) = &mut known.adoption else {
+        return Err(Refusal::new(
+            code::WORKLOAD_INVALID,
+            format!("the workload {name} has adopted nothing that could be given back"),
+            format!("Keep it on one node: postroad workload disable {name} --on NODE"),
+        ));
+    };
+    if adoption.state.is_ending() {
+        return Ok(Applied::Unchanged);
+    }
+    let node = adoption.original.node;
+    cluster.check_role(node, Role::Node)?;
+    let may_run_elsewhere = has_lease && adoption.state == AdoptionState::Adopted && known.stopped.is_none();
+    adoption.state = if may_run_elsewhere { AdoptionState::Closing } else { AdoptionState::GivingBack };
+    adoption.is_stop_queued = false;
+    let audit = format!("workload {name} is to give {} back on {}", adoption.original.name, name_of(node, cluster));
+    if has_lease && is_wanted {
+        keep_to(known, node);
+    }
+    (known.moves_to, known.lease.revision) = (None, entry.version.0);
+    Ok(Applied::audited(audit))
+}
+
+/// Refuses any change while the original is being taken over or given back (AV-62, AV-63).
+pub(super) fn check_at_rest(name: &Name, known: &WorkloadRecord) -> Result<(), Refusal> {
+    let Some(Adoption { original, state, .. }) = known.adoption_under_way() else { return Ok(()) };
+    let (code, what) = if state.is_ending() {
+        (code::AVAILABILITY_DISABLE_IN_PROGRESS, format!("is giving {} back", original.name))
+    } else {
+        (code::AVAILABILITY_ADOPTION_IN_PROGRESS, format!("has not taken {} over yet", original.name))
+    };
+    let hint = format!("See what it waits for: postroad workload show {name}");
+    Err(Refusal::new(code, format!("the workload {name} {what}"), hint))
+}
+
+/// Queues a stop behind the takeover, or takes that stop back (AV-61). Nothing can stop an original that has no keeper.
+pub(super) fn queue(name: &Name, known: &mut WorkloadRecord, order: ReplicaOrder) -> Option<Applied> {
+    let adoption = known.adoption.as_mut().filter(|adoption| adoption.state == AdoptionState::Adopting)?;
+    let (is_stop, what) = match order {
+        ReplicaOrder::Stop => (true, "is to stop after its adoption"),
+        ReplicaOrder::Start => (false, "is to run"),
+        _ => return None,
+    };
+    let has_changed = core::mem::replace(&mut adoption.is_stop_queued, is_stop) != is_stop;
+    Some(if has_changed { Applied::audited(format!("workload {name} {what}")) } else { Applied::Unchanged })
+}
+
+/// Takes a step of the leader, and returns what the audit says of the workload.
+pub(super) fn advance(known: &mut WorkloadRecord, entry: Entry, step: AdoptionStep) -> Option<String> {
+    let adoption = known.adoption.as_mut()?;
+    match (step, adoption.state) {
+        (AdoptionStep::TakenOver, AdoptionState::Adopting) => {
+            adoption.state = AdoptionState::Adopted;
+            let news = format!("has taken {} over", adoption.original.name);
+            if core::mem::take(&mut adoption.is_stop_queued) {
+                stop(known);
+            }
+            // The original has served before, so an update that follows at once has a way back (AV-12).
+            rollout::prove(known, entry, known.history.current);
+            Some(news)
+        }
+        (AdoptionStep::Closed, AdoptionState::Closing) => {
+            adoption.state = AdoptionState::GivingBack;
+            None
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,195 @@
+//! What a workload of containers may be, and how its encrypted definition is stored and forgotten.
+
+use std::collections::BTreeSet;
+
+use postroad_core::level::Level;
+
+use super::{add, adoption, name_of, secret, set, unknown};
+use crate::{
+    capability::{Applied, ClusterInfo, Entry},
+    id::{Name, NodeId, Version},
+    printable::{cleaned, printable},
+    refusal::{Refusal, code},
+    workload::{
+        container::{ContainerKind, ContainerSpec, ONLY_SERVICE, is_engine_name, original::Original},
+        limits::{EXEC_NOTE_BYTES_MAX, SERVICE_BYTES_MAX, SERVICES_MAX},
+        record::{ProgramSpec, WorkloadRecord, WorkloadRecords, WorkloadSpec},
+        secret::{
+            Sealed,
+            limits::{OVERHEAD_BYTES, VALUE_BYTES_MAX},
+        },
+        settings::HOME,
+    },
+};
+
+/// What comes with a specification in `WorkloadAction::Define`.
+pub(crate) struct Definition {
+    pub(crate) sealed: Sealed,
+    pub(crate) original: Option<Original>,
+}
+
+fn invalid<T>(found: String, hint: impl Into<String>) -> Result<T, Refusal> {
+    Err(Refusal::new(code::WORKLOAD_INVALID, found, hint.into()))
+}
+
+/// Stores a definition, and adds or changes its workload in the same entry. A refusal leaves no definition behind.
+pub(crate) fn define(
+    records: &mut WorkloadRecords,
+    entry: Entry,
+    name: Name,
+    mut spec: WorkloadSpec,
+    changed: Option<Version>,
+    Definition { sealed, original }: Definition,
+    cluster: &dyn ClusterInfo,
+) -> Result<Applied, Refusal> {
+    // A command that is sent again after a lost answer gets the same answer.
+    if records.sealed().any(|known| known.key == sealed.key) {
+        return Ok(Applied::Unchanged);
+    }
+    let Some(containers) = &mut spec.program.containers else {
+        return invalid(format!("{name} has a definition and no containers"), "Name what it runs: --compose FILE");
+    };
+    if sealed.ciphertext.0.len() > VALUE_BYTES_MAX + OVERHEAD_BYTES {
+        let found = format!("the definition of {name} has more than {} KiB, the limit", VALUE_BYTES_MAX >> 10);
+        return invalid(found, "Put large files into the image");
+    }
+    containers.definition = Some(entry.version);
+    let mut next = records.clone();
+    next.definitions.insert(entry.version, sealed);
+    let applied = match (changed, original) {
+        (None, None) => add(&mut next, entry, name, spec, cluster),
+        (None, Some(original)) => adoption::adopt(&mut next, entry, &name, spec, original, cluster),
+        (Some(changed), None) => set(&mut next, entry, &name, spec, changed, cluster),
+        (Some(_), Some(_)) => invalid(format!("{name} exists, and only a new workload can adopt"), "Use another name"),
+    }?;
+    secret::make_room(&mut next)?;
+    *records = next;
+    Ok(applied)
+}
+
+/// Refuses a program whose definition is not stored.
+pub(super) fn check_definition(records: &WorkloadRecords, name: &Name, program: &ProgramSpec) -> Result<(), Refusal> {
+    if program.definition().is_none_or(|at| records.definitions.contains_key(&at)) {
+        return Ok(());
+    }
+    Err(Refusal::new(
+        code::WORKLOAD_REVISION_UNKNOWN,
+        format!("that definition of the containers of {name} is no longer kept"),
+        format!("Choose a later revision, or go forward with a new one: postroad workload history {name}"),
+    ))
+}
+
+/// The definitions with which a replica of the workload may start, now or in an automatic rollback.
+pub(super) fn definitions_in_use(record: &WorkloadRecord) -> impl Iterator<Item = Version> {
+    secret::programs_in_use(record).filter_map(ProgramSpec::definition)
+}
+
+/// Forgets the definitions that no revision names. Unless `keeps_history`, only those in use stay.
+pub(super) fn forget_definitions(records: &mut WorkloadRecords, keeps_history: bool) {
+    if records.definitions.is_empty() {
+        return;
+    }
+    let mut kept: BTreeSet<Version> = records.workloads.values().flat_map(definitions_in_use).collect();
+    if keeps_history {
+        let revisions = records.workloads.values().flat_map(|record| &record.history.revisions);
+        kept.extend(revisions.filter_map(|revision| revision.template.program.definition()));
+    }
+    records.definitions.retain(|at, _| kept.contains(at));
+}
+
+/// Refuses containers that no engine could run.
+pub(super) fn check(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo) -> Result<(), Refusal> {
+    let Some(containers) = &spec.program.containers else { return Ok(()) };
+    cluster.check_level(Level(2))?;
+    if let Some(image) = containers.images.values().find(|image| !image.is_valid()) {
+        let found = format!("the image {:?} of {name} is not pinned", cleaned(&image.reference, SERVICE_BYTES_MAX));
+        return invalid(found, "Name it as the engine does: --image nginx:1.27");
+    }
+    let settings = &spec.program.settings;
+    if settings.env_file.is_some() {
+        let found = format!("{name} consists of containers, which read no environment file of the host");
+        return invalid(found, "Pass the variables with --env or --secret");
+    }
+    if settings.workdir.as_deref() == Some(HOME) {
+        return invalid(format!("a container of {name} has no directory {HOME}"), "Give the path: --workdir /app");
+    }
+    if containers.kind == ContainerKind::Compose {
+        return check_project(name, spec, containers);
+    }
+    if !containers.images.keys().eq([ONLY_SERVICE]) || containers.service != ONLY_SERVICE {
+        let found = format!("{name} is a single container, with one image and no services");
+        return invalid(found, "Leave --service out, or give a project: --compose FILE");
+    }
+    if containers.kind == ContainerKind::Deployment && containers.uses_host_network {
+        let found = format!("{name} uses the host's network, where two slots would need the same port");
+        return invalid(found, "Run it as a plain container: --kind container");
+    }
+    Ok(())
+}
+
+fn check_project(name: &Name, spec: &WorkloadSpec, containers: &ContainerSpec) -> Result<(), Refusal> {
+    let services = &containers.images;
+    if containers.definition.is_none() || !(1..=SERVICES_MAX).contains(&services.len()) {
+        let found = format!("{name} needs a Compose file with 1 to {SERVICES_MAX} services");
+        return invalid(found, "Give the file, or split the project: --compose compose.yaml");
+    }
+    if let Some(service) = services.keys().find(|service| !is_engine_name(service)) {
+        let found = format!("{:?} is not a valid name for a service of {name}", cleaned(service, SERVICE_BYTES_MAX));
+        return invalid(found, format!("Use at most {SERVICE_BYTES_MAX} letters, digits, _, - and ."));
+    }
+    let is_asked = spec.port.is_some() || spec.check.is_some() || spec.program.settings.reload_signal.is_some();
+    if (is_asked || !containers.service.is_empty()) && !services.contains_key(&containers.service) {
+        let found = match containers.service.as_str() {
+            ONLY_SERVICE => format!("{name} does not say which service has its port, health check or reload signal"),
+            service => format!("{name} has no service {:?}", cleaned(service, SERVICE_BYTES_MAX)),
+        };
+        let first = services.keys().next().map_or("", String::as_str);
+        return invalid(found, format!("Name one of its services: --service {first}"));
+    }
+    let (program, settings) = (&spec.program, &spec.program.settings);
+    if !program.command.is_empty() || settings.user.is_some() || settings.group.is_some() || settings.workdir.is_some()
+    {
+        let found = format!("{name} is a Compose project, and each service has its own command, user and directory");
+        return invalid(found, "Set command, user and working_dir in the Compose file");
+    }
+    Ok(())
+}
+
+/// Refuses an update to a kind that has other hosts or another definition. A container may become a deployment.
+pub(super) fn check_same_kind(name: &Name, before: &ProgramSpec, after: &ProgramSpec) -> Result<(), Refusal> {
+    let family = |program: &ProgramSpec| match program.kind() {
+        None => "a process",
+        Some(ContainerKind::Container | ContainerKind::Deployment) => "a container",
+        Some(ContainerKind::Compose) => "a Compose project",
+    };
+    if family(before) == family(after) {
+        return Ok(());
+    }
+    invalid(
+        format!("{name} is {}, and cannot become {}", family(before), family(after)),
+        format!("Add another workload, and then remove this one: postroad workload remove {name}"),
+    )
+}
+
+/// What the audit calls a workload's containers.
+pub(super) fn describe(containers: &ContainerSpec) -> String {
+    match containers.images.get(ONLY_SERVICE) {
+        Some(image) => format!("the image {}", image.reference),
+        None => "a Compose project".to_owned(),
+    }
+}
+
+pub(crate) fn note_exec(
+    records: &WorkloadRecords,
+    name: &Name,
+    node: NodeId,
+    command: &str,
+    cluster: &dyn ClusterInfo,
+) -> Result<Applied, Refusal> {
+    records.workloads.get(name).ok_or_else(|| unknown(name))?;
+    if !(1..=EXEC_NOTE_BYTES_MAX).contains(&command.len()) || printable(command) != command {
+        let found = format!("the audit takes a command as one printable line of at most {EXEC_NOTE_BYTES_MAX} bytes");
+        return invalid(found, format!("Run it with postroad workload exec {name} -- COMMAND"));
+    }
+    Ok(Applied::audited(format!("`{command}` is run in workload {name} on {}", name_of(node, cluster))))
+}

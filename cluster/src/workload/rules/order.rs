@@ -1,0 +1,143 @@
+//! What operators order of a workload's replicas: to start, stop, move, restart or reload.
+
+use super::{adoption, drain, name_of, rollout, unknown, voters_version};
+use crate::{
+    capability::{Applied, ClusterInfo, Entry},
+    id::{Name, NodeId, Role},
+    refusal::{Refusal, code},
+    workload::{
+        change::ReplicaOrder,
+        lease::Wanted,
+        limits::CANDIDATES_MAX,
+        record::{WorkloadRecord, WorkloadRecords},
+    },
+};
+
+pub(crate) fn apply(
+    records: &mut WorkloadRecords,
+    entry: Entry,
+    name: &Name,
+    order: ReplicaOrder,
+    cluster: &dyn ClusterInfo,
+) -> Result<Applied, Refusal> {
+    let known = records.workloads.get_mut(name).ok_or_else(|| unknown(name))?;
+    if let Some(queued) = adoption::queue(name, known, order) {
+        return Ok(queued);
+    }
+    adoption::check_at_rest(name, known)?;
+    let what = match order {
+        ReplicaOrder::Start if known.is_wanted() => return Ok(Applied::Unchanged),
+        ReplicaOrder::Start => {
+            let last = known.stopped.take().and_then(|stopped| stopped.last);
+            let last = last.filter(|last| known.lease.candidates.contains(last));
+            known.lease.wanted = last.map_or(Wanted::Running, Wanted::OnlyOn);
+            for (node, placement) in &mut known.placements {
+                placement.is_leaving |= records.drained.contains(node);
+            }
+            rollout::start_with_current(known, entry);
+            // New epochs are higher than any that a node may have claimed before.
+            known.lease.voters_version = voters_version(entry.version);
+            format!("workload {name} is to run")
+        }
+        ReplicaOrder::Stop if !known.is_wanted() => return Ok(Applied::Unchanged),
+        ReplicaOrder::Stop => {
+            stop(known);
+            format!("workload {name} is to stop")
+        }
+        ReplicaOrder::MoveTo(_) | ReplicaOrder::Restart | ReplicaOrder::Retry | ReplicaOrder::Reload
+            if !known.is_wanted() =>
+        {
+            return Err(Refusal::new(
+                code::AVAILABILITY_STOPPED,
+                format!("the workload {name} is stopped"),
+                format!("Start it: postroad workload start {name}"),
+            ));
+        }
+        ReplicaOrder::MoveTo(_) if known.has_lease() != known.spec.policy.has_lease() => {
+            return Err(Refusal::new(
+                code::AVAILABILITY_DISABLE_IN_PROGRESS,
+                format!("the workload {name} is switching between running with and without a lease"),
+                format!("Wait until that is done, then try again: postroad workload show {name}"),
+            ));
+        }
+        ReplicaOrder::MoveTo(_) if known.spec.policy.replicas > 1 => {
+            return Err(Refusal::new(
+                code::AVAILABILITY_SEVERAL_COPIES,
+                format!("the workload {name} has several replicas, and this command is for a single replica"),
+                format!("Say which nodes run them, the preferred one first: postroad workload set {name} --on NODE"),
+            ));
+        }
+        ReplicaOrder::MoveTo(node) if records.drained.contains(&node) => return Err(drain::refusal(node, cluster)),
+        ReplicaOrder::MoveTo(node) => {
+            admit(name, known, node, cluster)?;
+            if known.has_containers() {
+                known.moves_to = Some(node);
+            } else {
+                begin_move(known, entry, node);
+            }
+            format!("workload {name} is to move to {}", name_of(node, cluster))
+        }
+        ReplicaOrder::Retry => {
+            known.changed = entry.version;
+            format!("workload {name} is tried again where it has failed")
+        }
+        ReplicaOrder::Restart if known.history.is_updating() => {
+            known.history.is_restart_queued = true;
+            return Ok(Applied::audited(format!("workload {name} is to restart after its rollout")));
+        }
+        ReplicaOrder::Restart => {
+            rollout::restart(known, entry);
+            format!("workload {name} is to restart")
+        }
+        ReplicaOrder::Reload if known.spec.program.settings.reload_signal.is_none() => {
+            return Err(Refusal::new(
+                code::WORKLOAD_INVALID,
+                format!("the workload {name} has no reload signal"),
+                format!("Name the signal that its program expects: postroad workload set {name} --reload-signal HUP"),
+            ));
+        }
+        ReplicaOrder::Reload => {
+            known.reloaded = entry.version;
+            return Ok(Applied::audited(format!("workload {name} is to reload")));
+        }
+    };
+    known.lease.revision = entry.version.0;
+    Ok(Applied::audited(what))
+}
+
+pub(super) fn stop(known: &mut WorkloadRecord) {
+    (known.lease.wanted, known.history.is_restart_queued, known.moves_to) = (Wanted::Stopped, false, None);
+    // No replica is left to wait for the images of the listed nodes.
+    if known.has_containers() && known.has_lease() && known.spec.policy.has_lease() && !known.spec.on.is_empty() {
+        known.lease.candidates.clone_from(&known.spec.on);
+    }
+}
+
+pub(super) fn begin_move(known: &mut WorkloadRecord, entry: Entry, node: NodeId) {
+    if !known.has_lease() {
+        rollout::place(known, entry, node);
+    }
+    known.lease.wanted = Wanted::OnlyOn(node);
+}
+
+/// Makes sure that a node may run the workload.
+fn admit(name: &Name, known: &mut WorkloadRecord, node: NodeId, cluster: &dyn ClusterInfo) -> Result<(), Refusal> {
+    cluster.check_role(node, Role::Node)?;
+    if known.lease.candidates.contains(&node) {
+        return Ok(());
+    }
+    if !known.spec.on.is_empty() && !known.spec.on.contains(&node) {
+        let node = name_of(node, cluster);
+        return Err(Refusal::new(
+            code::AVAILABILITY_NODE_NOT_LISTED,
+            format!("the workload {name} may not run on {node}"),
+            format!("Allow that node: postroad workload set {name} --on {node}"),
+        ));
+    }
+    // For containers the leader makes room, since it knows which candidate must stay until the move.
+    if known.has_lease() && !known.has_containers() {
+        known.lease.candidates.truncate(CANDIDATES_MAX - 1);
+        known.lease.candidates.push(node);
+    }
+    Ok(())
+}

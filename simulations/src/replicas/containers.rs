@@ -1,0 +1,417 @@
+//! Containers in a simulated world. The real driver runs on a simulated engine and fence. Containers and keepers live on
+//! their host whatever becomes of the node there, and the world knows which of them run.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
+
+use postroad_actors::{
+    ports::engine::{Container, ContainerState, ReplicaId},
+    workload::containers::ContainerRunner,
+};
+use postroad_cluster::{
+    id::Name,
+    workload::{
+        container::{ContainerKind, ContainerSpec, ONLY_SERVICE, PinnedImage, original::OriginalContainer},
+        lease::Epoch,
+        record::ProgramSpec,
+    },
+};
+use serde::{Deserialize, Serialize};
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep},
+};
+
+use self::fence::SimKeeper;
+use super::{Defect, SeenReplica, SimProgram, lock};
+use crate::{
+    clock::SimClock,
+    network::{Host, SimNetwork},
+};
+
+mod engine;
+mod fence;
+
+const NO_RESTART: &str = "no";
+
+/// The services of a simulated project. The first has the workload's port.
+const SERVICES: [&str; 2] = ["web", "worker"];
+
+/// What is wrong with an engine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum EngineFault {
+    /// It answers nothing, and carries out every queued request afterwards.
+    Hang,
+    /// It carries out changes, and their answers are lost.
+    LostAnswers,
+    /// It carries out a start when the client has given up, and a lease may have ended.
+    LateStarts,
+    SlowPulls,
+}
+
+impl EngineFault {
+    pub const ALL: [Self; 4] = [Self::Hang, Self::LostAnswers, Self::LateStarts, Self::SlowPulls];
+}
+
+/// The engines of all hosts, and the registry from which they pull.
+#[derive(Clone, Debug, Default)]
+pub struct SimEngines(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    truth: Mutex<Truth>,
+    changed: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Truth {
+    machines: BTreeMap<Host, Machine>,
+    /// The last number that a container, a process or a connection has got.
+    number: u32,
+    is_registry_down: bool,
+    /// The digests that the registry does not have.
+    withdrawn: BTreeSet<String>,
+    doubles: Vec<String>,
+    /// Each time that a node has tried to create a container without its image.
+    unprepared: Vec<String>,
+    /// How many starts a closed gate has refused.
+    gated: usize,
+}
+
+#[derive(Debug, Default)]
+struct Machine {
+    fault: Option<EngineFault>,
+    /// By digest, and whether each was built here.
+    images: BTreeMap<String, bool>,
+    containers: BTreeMap<String, SimContainer>,
+    keepers: BTreeMap<ReplicaId, SimKeeper>,
+    /// The originals that a keeper has held, and whether each is sealed.
+    originals: BTreeMap<Name, bool>,
+    /// Counts what an engine would send as events.
+    events: u64,
+    /// How often the host has lost its power.
+    crashes: u64,
+    output: BTreeMap<Name, Vec<String>>,
+}
+
+#[derive(Debug)]
+struct SimContainer {
+    seen: Container,
+    workload: Name,
+    /// Nothing unless Postroad has created it.
+    epoch: Option<Epoch>,
+    command: Vec<String>,
+    image: String,
+    started: Instant,
+    /// Whether a lease covers it.
+    is_leased: bool,
+}
+
+/// The engine and the fence of a host, as one run of its node reaches them.
+#[derive(Clone)]
+struct Access {
+    engines: SimEngines,
+    host: Host,
+    clock: SimClock,
+    network: SimNetwork,
+}
+
+impl std::fmt::Debug for Access {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Access({:?})", self.host)
+    }
+}
+
+/// The image of this name. The registry has it, unless it was withdrawn.
+fn image(reference: &str) -> PinnedImage {
+    let hash = reference.bytes().fold(0_u128, |hash, byte| hash.wrapping_mul(257).wrapping_add(byte.into()));
+    let digest = format!("sha256:{hash:064x}");
+    let (upstream, platform) = (Some(format!("simulated@{digest}")), "linux/amd64".to_owned());
+    PinnedImage { reference: reference.to_owned(), digest, upstream, platform, size: 1 }
+}
+
+impl SimProgram {
+    /// The program in containers of a kind. Its version names the image. A project has no command of its own, so the
+    /// program travels in a variable.
+    #[must_use]
+    pub fn contained(&self, kind: ContainerKind) -> ProgramSpec {
+        let services = if kind == ContainerKind::Compose { &SERVICES[..] } else { &[ONLY_SERVICE] };
+        let images = services.iter().map(|service| ((*service).to_owned(), image(&self.version))).collect();
+        ProgramSpec {
+            environment: [("PROGRAM".to_owned(), self.command().join("\n"))].into(),
+            containers: Some(ContainerSpec { kind, images, service: services[0].to_owned(), ..Default::default() }),
+            ..ProgramSpec::default()
+        }
+    }
+
+    /// The command line that a process or a container runs.
+    #[must_use]
+    pub fn command_of(program: &ProgramSpec) -> Vec<String> {
+        let contained = program.environment.get("PROGRAM").filter(|_| program.containers.is_some());
+        contained.map_or_else(|| program.command.clone(), |text| text.split('\n').map(str::to_owned).collect())
+    }
+}
+
+impl SimContainer {
+    const fn runs(&self) -> bool {
+        self.seen.pid().is_some()
+    }
+
+    fn is_of(&self, replica: &ReplicaId) -> bool {
+        self.workload == replica.workload && self.epoch == Some(replica.epoch)
+    }
+
+    /// The defect that it has now.
+    fn defect(&self, host: Host) -> Option<Defect> {
+        let program = SimProgram::of(&self.command);
+        program.defect_on(host).filter(|_| self.started.elapsed() >= program.after)
+    }
+}
+
+impl Truth {
+    fn machine(&mut self, host: Host) -> &mut Machine {
+        self.machines.entry(host).or_default()
+    }
+
+    const fn next_number(&mut self) -> u32 {
+        self.number += 1;
+        self.number
+    }
+
+    fn running(&self) -> impl Iterator<Item = (Host, &SimContainer)> {
+        let all =
+            self.machines.iter().flat_map(|(host, it)| it.containers.values().map(|container| (*host, container)));
+        all.filter(|(_, container)| container.runs())
+    }
+
+    /// Creates the container of one service of a program, and returns its id.
+    fn create(
+        &mut self,
+        host: Host,
+        workload: &Name,
+        epoch: Option<Epoch>,
+        program: &ProgramSpec,
+        service: &str,
+    ) -> String {
+        let id = format!("{:064x}", self.next_number());
+        let name = epoch.map_or_else(|| workload.to_string(), |epoch| format!("{workload}-{}", epoch.0));
+        let (service, restart_policy) = (service.to_owned(), NO_RESTART.to_owned());
+        let image = program.containers.as_ref().map(|spec| spec.images[&service].digest.clone()).unwrap_or_default();
+        let container = SimContainer {
+            seen: Container { id: id.clone(), name, service, restart_policy, ..Container::default() },
+            workload: workload.clone(),
+            epoch,
+            command: SimProgram::command_of(program),
+            image,
+            started: Instant::now(),
+            is_leased: false,
+        };
+        self.machine(host).containers.insert(id.clone(), container);
+        id
+    }
+
+    /// Stops a container's process, if it runs.
+    fn halt(&mut self, host: Host, id: &str, status: i32) -> bool {
+        let machine = self.machine(host);
+        let Some(container) = machine.containers.get_mut(id).filter(|container| container.runs()) else { return false };
+        container.seen.state = ContainerState::Exited { status, is_out_of_memory: false };
+        let line = format!("{} exits with status {status}", SimProgram::of(&container.command).version);
+        machine.output.entry(container.workload.clone()).or_default().push(line);
+        machine.events += 1;
+        true
+    }
+}
+
+impl SimEngines {
+    fn truth(&self) -> MutexGuard<'_, Truth> {
+        lock(&self.0.truth)
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut Truth) -> T) -> T {
+        let done = change(&mut self.truth());
+        self.0.changed.notify_waiters();
+        done
+    }
+
+    async fn until<T>(&self, host: Host, look: impl Fn(&Machine) -> Option<T> + Send) -> T {
+        loop {
+            let changed = self.0.changed.notified();
+            let seen = look(self.truth().machine(host));
+            if let Some(seen) = seen {
+                return seen;
+            }
+            changed.await;
+        }
+    }
+
+    /// Starts a container's process, and notes any other replica that runs although one of the two has a lease.
+    fn begin(&self, truth: &mut Truth, host: Host, id: &str) {
+        let pid = truth.next_number();
+        let machine = truth.machine(host);
+        let Some(container) = machine.containers.get_mut(id).filter(|container| !container.runs()) else { return };
+        (container.seen.state, container.started) = (ContainerState::Running { pid }, Instant::now());
+        let (workload, epoch, is_leased) = (container.workload.clone(), container.epoch, container.is_leased);
+        let program = SimProgram::of(&container.command);
+        machine.events += 1;
+        let is_beside = |(on, other): &(Host, &SimContainer)| {
+            other.workload == workload && (*on, other.epoch) != (host, epoch) && (is_leased || other.is_leased)
+        };
+        let other = truth.running().find(is_beside).map(|(on, other)| (on, other.epoch));
+        truth.doubles.extend(other.map(|other| format!("{workload} runs as {other:?} and {:?}", (host, epoch))));
+        if program.defect_on(host) == Some(Defect::Crash) {
+            let (engines, id) = (self.clone(), id.to_owned());
+            tokio::spawn(async move {
+                sleep(program.after).await;
+                engines.change(|truth| engines.end(truth, host, &id, 1));
+            });
+        }
+    }
+
+    /// Ends a container's process behind the engine's back, so its restart policy applies.
+    fn end(&self, truth: &mut Truth, host: Host, id: &str, status: i32) {
+        if truth.halt(host, id, status) && truth.machine(host).containers[id].seen.restart_policy != NO_RESTART {
+            self.begin(truth, host, id);
+        }
+    }
+
+    /// The driver for a node that starts. After a reboot the engine has started what has a restart policy.
+    pub(crate) fn on(&self, host: Host, clock: SimClock, network: SimNetwork) -> ContainerRunner {
+        self.change(|truth| {
+            let machine = truth.machine(host);
+            let armed = machine.containers.iter().filter(|(_, it)| it.seen.restart_policy != NO_RESTART);
+            let armed: Vec<String> = armed.map(|(id, _)| id.clone()).collect();
+            for id in armed {
+                self.begin(truth, host, &id);
+            }
+        });
+        let access = Arc::new(Access { engines: self.clone(), host, clock: clock.clone(), network });
+        ContainerRunner::new(access.clone(), access, Arc::new(clock))
+    }
+
+    /// Stops the containers and keepers of a host that loses its power.
+    pub(crate) fn crash(&self, host: Host) {
+        self.change(|truth| {
+            let machine = truth.machine(host);
+            machine.crashes += 1;
+            machine.keepers.clear();
+            let all: Vec<String> = machine.containers.keys().cloned().collect();
+            for id in all {
+                truth.halt(host, &id, 255);
+            }
+        });
+    }
+
+    /// Starts containers that always restart, as their owner would, and returns them for an adoption.
+    #[must_use]
+    pub fn run_original(&self, host: Host, name: &Name, program: &ProgramSpec) -> Vec<OriginalContainer> {
+        self.build(host, program);
+        let run = |service: &String| {
+            self.change(|truth| {
+                let (id, restart_policy) = (truth.create(host, name, None, program, service), "always".to_owned());
+                let containers = &mut truth.machine(host).containers;
+                containers.entry(id.clone()).and_modify(|it| it.seen.restart_policy.clone_from(&restart_policy));
+                self.begin(truth, host, &id);
+                OriginalContainer { id, service: service.clone(), restart_policy }
+            })
+        };
+        program.containers.iter().flat_map(|spec| spec.images.keys()).map(run).collect()
+    }
+
+    /// Puts the images of a program on a host, without Postroad.
+    pub fn build(&self, host: Host, program: &ProgramSpec) {
+        self.change(|truth| truth.machine(host).images.extend(digests(program).map(|digest| (digest, true))));
+    }
+
+    /// Removes the images of a program from the registry.
+    pub fn withdraw(&self, program: &ProgramSpec) {
+        self.change(|truth| truth.withdrawn.extend(digests(program)));
+    }
+
+    pub fn set_registry_down(&self, is_down: bool) {
+        self.change(|truth| truth.is_registry_down = is_down);
+    }
+
+    /// Removes the images that no container uses, as `docker image prune -a` does.
+    pub fn prune(&self, host: Host) {
+        self.change(|truth| {
+            let Machine { images, containers, .. } = truth.machine(host);
+            images.retain(|digest, _| containers.values().any(|container| container.image == *digest));
+        });
+    }
+
+    #[must_use]
+    pub fn has_images(&self, host: Host, program: &ProgramSpec) -> bool {
+        digests(program).all(|digest| self.truth().machine(host).images.contains_key(&digest))
+    }
+
+    pub fn fail(&self, host: Host, fault: Option<EngineFault>) {
+        self.change(|truth| {
+            let machine = truth.machine(host);
+            let before = std::mem::replace(&mut machine.fault, fault);
+            machine.events += u64::from(before == Some(EngineFault::Hang) && before != fault);
+        });
+    }
+
+    /// The containers of a workload on a host exit with status 1.
+    pub fn exit(&self, workload: &Name, host: Host) {
+        self.change(|truth| {
+            let own = truth.machine(host).containers.iter().filter(|(_, it)| it.workload == *workload);
+            let own: Vec<String> = own.map(|(id, _)| id.clone()).collect();
+            for id in own {
+                self.end(truth, host, &id, 1);
+            }
+        });
+    }
+
+    /// The replicas of a workload of which any container runs. An original has epoch 0.
+    #[must_use]
+    pub fn all(&self, workload: &Name) -> Vec<SeenReplica> {
+        let truth = self.truth();
+        let seen = truth.running().filter(|(_, it)| it.workload == *workload).map(|(host, container)| {
+            let (epoch, command) = (container.epoch.unwrap_or_default(), container.command.clone());
+            let is_well = container.defect(host).is_none();
+            ((host, epoch), SeenReplica { host, epoch, command, is_well, reloads: Vec::new(), secrets: Vec::new() })
+        });
+        seen.collect::<BTreeMap<_, _>>().into_values().collect()
+    }
+
+    /// The containers of a workload that exist on a host, in whatever state, the oldest first.
+    #[must_use]
+    pub fn containers(&self, workload: &Name, host: Host) -> Vec<Container> {
+        let mut truth = self.truth();
+        let own = truth.machine(host).containers.values().filter(|it| it.workload == *workload);
+        own.map(|container| container.seen.clone()).collect()
+    }
+
+    /// Whether any container was ever created.
+    #[must_use]
+    pub fn are_used(&self) -> bool {
+        self.truth().number > 0
+    }
+
+    /// Each moment at which two replicas of a workload with a lease have run.
+    #[must_use]
+    pub fn doubles(&self) -> Vec<String> {
+        self.truth().doubles.clone()
+    }
+
+    /// Each time that a node has tried to create a container without its image.
+    #[must_use]
+    pub fn unprepared_starts(&self) -> Vec<String> {
+        self.truth().unprepared.clone()
+    }
+
+    /// How many starts a closed gate has refused.
+    #[must_use]
+    pub fn gated_starts(&self) -> usize {
+        self.truth().gated
+    }
+}
+
+fn digests(program: &ProgramSpec) -> impl Iterator<Item = String> {
+    program.containers.iter().flat_map(|spec| spec.images.values()).map(|image| image.digest.clone())
+}

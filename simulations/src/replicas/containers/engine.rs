@@ -1,0 +1,395 @@
+//! A simulated engine. Like a real one, it carries out a request even after its client has given up or died.
+
+use std::{
+    future::{pending, ready},
+    io,
+    net::SocketAddr,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use postroad_actors::ports::{
+    engine::{
+        Container, ContainerPlan, ContainerState, Engine, EngineError, EngineErrorKind, EngineFuture, EngineInfo,
+        ExecOutput, Gate, ReplicaId, ReplicaNetwork, Selection, WakeFuture,
+    },
+    links::{ImagePeers, PeerStream, ReplicaLinks},
+    original::{Description, OriginalQuery},
+    replica::{OutputFuture, OutputPart},
+};
+use postroad_cluster::{
+    id::Name,
+    workload::{container::PinnedImage, lease::Epoch},
+};
+use postroad_transport::network::{Network as _, Pending, TcpStream};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    time::{sleep, timeout},
+};
+
+use super::{Access, EngineFault, Machine, SimContainer, SimEngines, Truth, digests};
+use crate::replicas::{SimProgram, lock, program};
+
+const CALL_TAKES: Duration = Duration::from_millis(20);
+
+/// When a client gives up. It is short, so that retries overlap with the faults of a random world.
+const CALL_TIMEOUT: Duration = Duration::from_secs(4);
+
+const START_TAKES: Duration = Duration::from_millis(300);
+
+/// Longer than a fast lease lasts.
+const LATE_START_TAKES: Duration = Duration::from_secs(11);
+
+const PULL_TAKES: Duration = Duration::from_secs(1);
+
+const SLOW_PULL_TAKES: Duration = Duration::from_secs(20);
+
+/// The lowest of the host's ports that stand in for the ports inside containers.
+const PRIVATE_PORTS: u16 = 20_000;
+
+#[derive(Clone, Copy, PartialEq)]
+enum Request {
+    Read,
+    Change,
+    Start,
+}
+
+fn missing(what: &str) -> EngineError {
+    EngineError::new(EngineErrorKind::Missing, format!("the engine has no such {what}"))
+}
+
+fn container<'a>(machine: &'a mut Machine, id: &str) -> Result<&'a mut SimContainer, EngineError> {
+    machine.containers.get_mut(id).ok_or_else(|| missing("container"))
+}
+
+/// The worlds pin images and describe originals themselves, without an operator's commands.
+fn not_simulated<T: Send + 'static>() -> EngineFuture<T> {
+    Box::pin(ready(Err(EngineError::refused("a simulated engine answers no operator"))))
+}
+
+impl Access {
+    fn fault(&self) -> Option<EngineFault> {
+        self.engines.truth().machine(self.host).fault
+    }
+
+    fn call<T: Send + 'static>(
+        &self,
+        request: Request,
+        act: impl FnOnce(&SimEngines, &mut Truth) -> Result<T, EngineError> + Send + 'static,
+    ) -> EngineFuture<T> {
+        let this = self.clone();
+        Box::pin(async move {
+            if !this.network.is_current() {
+                return pending().await;
+            }
+            let (fault, crashes) = (this.fault(), this.engines.truth().machine(this.host).crashes);
+            let work = tokio::spawn(async move {
+                sleep(match (request, fault) {
+                    (Request::Start, Some(EngineFault::LateStarts)) => LATE_START_TAKES,
+                    (Request::Start, _) => START_TAKES,
+                    _ => CALL_TAKES,
+                })
+                .await;
+                let Self { engines, host, .. } = &this;
+                let is_due = |it: &Machine| (it.fault != Some(EngineFault::Hang)).then_some(it.crashes == crashes);
+                if !engines.until(*host, is_due).await {
+                    return None;
+                }
+                Some(match request {
+                    Request::Read => act(engines, &mut engines.truth()),
+                    Request::Change | Request::Start => engines.change(|truth| act(engines, truth)),
+                })
+            });
+            let answer = async {
+                let is_lost = request != Request::Read && fault == Some(EngineFault::LostAnswers);
+                let answer = work.await.expect("the engine does not panic").filter(|_| !is_lost);
+                if let Some(answer) = answer { answer } else { pending().await }
+            };
+            let unanswered = |_| Err(EngineError::new(EngineErrorKind::Unanswered, "the engine has not answered"));
+            timeout(CALL_TIMEOUT, answer).await.unwrap_or_else(unanswered)
+        })
+    }
+
+    /// A request that concerns only this host.
+    fn on_machine<T: Send + 'static>(
+        &self,
+        request: Request,
+        act: impl FnOnce(&mut Machine) -> Result<T, EngineError> + Send + 'static,
+    ) -> EngineFuture<T> {
+        let host = self.host;
+        self.call(request, move |_, truth| act(truth.machine(host)))
+    }
+
+    /// Gets an image from the registry, or else from another host.
+    async fn pull(&self, digest: String, peers: &dyn ImagePeers) -> Result<(), EngineError> {
+        sleep(if self.fault() == Some(EngineFault::SlowPulls) { SLOW_PULL_TAKES } else { PULL_TAKES }).await;
+        let (is_down, is_withdrawn) = {
+            let truth = self.engines.truth();
+            (truth.is_registry_down, truth.withdrawn.contains(&digest))
+        };
+        let (mut is_there, mut may_come) = (!is_down && !is_withdrawn, is_down);
+        for (source, _) in peers.sources() {
+            if !is_there {
+                let asking = async {
+                    let mut stream = peers.open(source).await?;
+                    stream.write_all(digest.as_bytes()).await?;
+                    stream.shutdown().await?;
+                    stream.read_u8().await
+                };
+                let answer = timeout(CALL_TIMEOUT, asking).await.ok().and_then(Result::ok);
+                (is_there, may_come) = (answer == Some(1), may_come || answer.is_none());
+            }
+        }
+        match (is_there, may_come) {
+            (true, _) => {
+                let host = self.host;
+                self.engines.change(|truth| _ = truth.machine(host).images.entry(digest).or_default());
+                Ok(())
+            }
+            (false, true) => Err(EngineError::unavailable("neither the registry nor another host has answered")),
+            (false, false) => Err(EngineError::refused("neither the registry nor another host has the image")),
+        }
+    }
+}
+
+impl Engine for Access {
+    fn info(&self) -> EngineFuture<EngineInfo> {
+        let (version, platform) = ("a simulated engine".to_owned(), "linux/amd64".to_owned());
+        self.on_machine(Request::Read, |_| Ok(EngineInfo { version, platform, ..EngineInfo::default() }))
+    }
+
+    fn describe(&self, _query: OriginalQuery) -> EngineFuture<Option<Description>> {
+        not_simulated()
+    }
+
+    fn find_image(&self, _reference: String) -> EngineFuture<Option<String>> {
+        not_simulated()
+    }
+
+    fn pin(&self, _reference: String, _id: Option<String>) -> EngineFuture<PinnedImage> {
+        not_simulated()
+    }
+
+    fn serve_images(&self, mut stream: Box<dyn PeerStream>, allowed: Vec<PinnedImage>) -> WakeFuture {
+        let this = self.clone();
+        let serving = async move {
+            let mut digest = String::new();
+            stream.read_to_string(&mut digest).await?;
+            let is_allowed = allowed.iter().any(|image| image.digest == digest);
+            let has = this.on_machine(Request::Read, move |machine| Ok(machine.images.contains_key(&digest)));
+            let has = has.await.map_err(io::Error::other)?;
+            stream.write_u8(u8::from(is_allowed && has)).await?;
+            stream.shutdown().await
+        };
+        Box::pin(async move { _ = timeout(CALL_TIMEOUT, serving).await })
+    }
+
+    fn keep_images(&self, kept: Vec<PinnedImage>) -> EngineFuture<()> {
+        self.on_machine(Request::Change, move |Machine { images, containers, .. }| {
+            images.retain(|digest, is_built| {
+                *is_built
+                    || kept.iter().any(|image| image.digest == *digest)
+                    || containers.values().any(|container| container.image == *digest)
+            });
+            Ok(())
+        })
+    }
+
+    fn prepare(&self, plan: Arc<ContainerPlan>, peers: Option<Arc<dyn ImagePeers>>) -> EngineFuture<()> {
+        let this = self.clone();
+        Box::pin(async move {
+            if plan.program.definition().is_some() && plan.definition.is_none() {
+                return Err(EngineError::refused("the definition is missing"));
+            }
+            let all: Vec<String> = digests(&plan.program).collect();
+            for digest in all {
+                let asked = digest.clone();
+                if !this.on_machine(Request::Read, move |machine| Ok(machine.images.contains_key(&asked))).await? {
+                    this.pull(digest, peers.as_deref().ok_or_else(|| missing("image"))?).await?;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    fn create(&self, plan: Arc<ContainerPlan>, epoch: Epoch, _gate: Gate) -> EngineFuture<()> {
+        let host = self.host;
+        self.call(Request::Change, move |_, truth| {
+            let replica = ReplicaId { workload: plan.workload.clone(), epoch };
+            if !digests(&plan.program).all(|digest| truth.machine(host).images.contains_key(&digest)) {
+                truth.unprepared.push(format!("{replica:?} was to start on {host:?} without its image"));
+                return Err(missing("image"));
+            }
+            for service in plan.program.containers.iter().flat_map(|spec| spec.images.keys()) {
+                if !truth.machine(host).containers.values().any(|it| it.is_of(&replica) && it.seen.service == *service)
+                {
+                    truth.create(host, &plan.workload, Some(epoch), &plan.program, service);
+                }
+            }
+            Ok(())
+        })
+    }
+
+    fn start(&self, plan: Arc<ContainerPlan>, epoch: Epoch, _gate: Gate) -> EngineFuture<()> {
+        let (host, replica) = (self.host, ReplicaId { workload: plan.workload.clone(), epoch });
+        self.call(Request::Start, move |engines, truth| {
+            let machine = truth.machine(host);
+            let Some(is_leased) = machine.keepers.get(&replica).filter(|it| it.is_open).map(|it| it.is_leased) else {
+                truth.gated += 1;
+                return Err(EngineError::refused("the source of a mount does not exist"));
+            };
+            let mut new = Vec::new();
+            for container in machine.containers.values_mut() {
+                if container.is_of(&replica) && container.seen.state == ContainerState::Created {
+                    container.is_leased = is_leased;
+                    new.push(container.seen.id.clone());
+                }
+            }
+            for id in new {
+                engines.begin(truth, host, &id);
+            }
+            Ok(())
+        })
+    }
+
+    fn inspect(&self, selection: Selection) -> EngineFuture<Vec<Container>> {
+        let is_selected = move |container: &&SimContainer| match &selection {
+            Selection::Replica(replica) => container.is_of(replica),
+            Selection::Ids(ids) => ids.contains(&container.seen.id),
+            Selection::Named(name) | Selection::Project(name) => container.runs() && container.seen.name == *name,
+        };
+        self.on_machine(Request::Read, move |machine| {
+            Ok(machine.containers.values().filter(is_selected).map(|container| container.seen.clone()).collect())
+        })
+    }
+
+    fn changed(&self) -> WakeFuture {
+        let (engines, host) = (self.engines.clone(), self.host);
+        let seen = engines.truth().machine(host).events;
+        let has_changed = move |it: &Machine| (it.events != seen && it.fault != Some(EngineFault::Hang)).then_some(());
+        Box::pin(async move { engines.until(host, has_changed).await })
+    }
+
+    fn replicas(&self) -> EngineFuture<Vec<ReplicaId>> {
+        self.on_machine(Request::Read, |machine| {
+            let replica = |it: &SimContainer| Some(ReplicaId { workload: it.workload.clone(), epoch: it.epoch? });
+            let mut all: Vec<ReplicaId> = machine.containers.values().filter_map(replica).collect();
+            all.dedup();
+            Ok(all)
+        })
+    }
+
+    fn remove(&self, replica: ReplicaId) -> EngineFuture<()> {
+        self.on_machine(Request::Change, move |machine| {
+            machine.containers.retain(|_, container| !container.is_of(&replica));
+            Ok(())
+        })
+    }
+
+    fn set_restart_policy(&self, id: String, policy: String) -> EngineFuture<()> {
+        self.on_machine(Request::Change, move |machine| {
+            container(machine, &id).map(|it| it.seen.restart_policy = policy)
+        })
+    }
+
+    fn start_original(&self, id: String) -> EngineFuture<()> {
+        let host = self.host;
+        self.call(Request::Start, move |engines, truth| {
+            let machine = truth.machine(host);
+            let workload = container(machine, &id)?.workload.clone();
+            if machine.originals.get(&workload) == Some(&true) {
+                return Err(EngineError::refused("the container's cgroup is frozen"));
+            }
+            engines.begin(truth, host, &id);
+            Ok(())
+        })
+    }
+
+    fn stop(&self, id: String) -> EngineFuture<()> {
+        let host = self.host;
+        self.call(Request::Change, move |_, truth| {
+            truth.halt(host, &id, 0);
+            Ok(())
+        })
+    }
+
+    fn exec(&self, id: String, _command: Vec<String>, _timeout: Duration) -> EngineFuture<ExecOutput> {
+        let host = self.host;
+        self.on_machine(Request::Read, move |machine| {
+            let has_defect = container(machine, &id)?.defect(host).is_some();
+            Ok(ExecOutput { exit_code: Some(has_defect.into()), ..ExecOutput::default() })
+        })
+    }
+
+    fn record_output(&self, _workload: Name, container: Container) -> WakeFuture {
+        let this = self.clone();
+        Box::pin(async move { this.until_stopped(&container.id).await })
+    }
+
+    fn output(&self, workload: &Name, after: Option<u64>) -> OutputFuture {
+        let part = self.engines.truth().machine(self.host).output.get(workload).map(|lines| OutputPart {
+            position: lines.len() as u64,
+            lines: lines.iter().skip(after.unwrap_or(0) as usize).cloned().collect(),
+        });
+        Box::pin(ready(Ok(part)))
+    }
+
+    fn network(&self, _replica: &ReplicaId) -> Arc<dyn ReplicaNetwork> {
+        Arc::new(Namespaces { access: self.clone(), entered: Mutex::default() })
+    }
+}
+
+impl Access {
+    async fn until_stopped(&self, id: &str) {
+        let has_stopped = |it: &Machine| (!it.containers.get(id).is_some_and(SimContainer::runs)).then_some(());
+        self.engines.until(self.host, has_stopped).await;
+    }
+}
+
+/// The containers of one replica that the driver has entered. Only they can be reached, and without the engine.
+#[derive(Debug)]
+struct Namespaces {
+    access: Access,
+    entered: Mutex<Vec<Container>>,
+}
+
+impl ReplicaNetwork for Namespaces {
+    fn expect(&self, _gate: &Gate) {}
+
+    fn enter(&self, containers: &[Container]) {
+        *lock(&self.entered) = containers.to_vec();
+    }
+
+    fn connect(&self, service: &str, port: u16) -> Pending<TcpStream> {
+        let this = self.access.clone();
+        let entered = lock(&self.entered).iter().find(|it| it.service == service).map(|it| it.id.clone());
+        Box::pin(async move {
+            let (id, host) = (entered.unwrap_or_default(), this.host);
+            let (program, number) = {
+                let mut truth = this.engines.truth();
+                let running = truth.machine(host).containers.get(&id).filter(|container| container.runs());
+                (running.map(|container| SimProgram::of(&container.command)), truth.next_number())
+            };
+            let program = program.filter(|it| it.port == Some(port)).ok_or(io::ErrorKind::ConnectionRefused)?;
+            let address = SocketAddr::new(host.ip(), PRIVATE_PORTS + (number % 10_000) as u16);
+            let listener = this.network.tcp_listen(address)?;
+            let (near, far) = (this.network.tcp_connect(address).await?, listener.accept().await?);
+            tokio::spawn(async move {
+                let defect = || this.engines.truth().machine(host).containers.get(&id)?.defect(host);
+                tokio::select! {
+                    biased;
+                    () = this.until_stopped(&id) => {}
+                    () = program::answer(far, format!("{} {}", program.version, host.0), defect) => {}
+                }
+            });
+            Ok(near)
+        })
+    }
+
+    /// Simulated programs connect to nothing.
+    fn set_links(&self, _links: ReplicaLinks) {}
+
+    fn close(&self) {
+        lock(&self.entered).clear();
+    }
+}

@@ -1,0 +1,270 @@
+//! The simulated keepers of containers. They have the decisions of the real one, and never wait for the engine.
+
+use std::{future::ready, sync::Arc};
+
+use postroad_actors::ports::{
+    engine::{Gate, ReplicaId},
+    fence::{Fence, FenceHandle, FenceStart, FenceSubject, FindFencesFuture, FirstProcess, FoundFence, OpenFuture},
+    replica::{EndFuture, HostUsage, OutcomeFuture, ReplicaEnd, StopKill},
+};
+use postroad_cluster::{
+    id::Name,
+    workload::{
+        lease::{
+            claimant::Cause,
+            keeper::{Effect, Event, Keeper, Order, Phase},
+        },
+        limits::OUTLIVES_NODE,
+        settings::ProcessSignal,
+    },
+};
+use postroad_core::{
+    behavior::{Behavior as _, Turn},
+    time::{Clock as _, MonotonicTime},
+};
+use tokio::sync::mpsc;
+
+use super::{Access, Machine, SimContainer};
+use crate::replicas::{Defect, ENDS_AFTER};
+
+#[derive(Debug)]
+pub(super) struct SimKeeper {
+    /// Whether containers can still start behind its gate.
+    pub(super) is_open: bool,
+    pub(super) is_leased: bool,
+    is_original: bool,
+    is_started: bool,
+    is_stopping: bool,
+    held: Vec<String>,
+    /// The keeper's task ends when this is dropped.
+    orders: Option<mpsc::UnboundedSender<Order>>,
+    end: Option<ReplicaEnd>,
+}
+
+#[derive(Clone, Debug)]
+struct Handle {
+    access: Access,
+    replica: ReplicaId,
+}
+
+const fn end(cause: Cause, failure: Option<String>) -> ReplicaEnd {
+    ReplicaEnd { cause, failure, kill: None }
+}
+
+fn outcome(outcome: Result<(), &str>) -> OutcomeFuture {
+    Box::pin(ready(outcome.map_err(str::to_owned)))
+}
+
+impl Machine {
+    fn runs(&self, id: &str) -> bool {
+        self.containers.get(id).is_some_and(SimContainer::runs)
+    }
+}
+
+impl Access {
+    fn start_keeper(&self, FenceStart { replica, deadline, subject, .. }: FenceStart) -> Result<Handle, ReplicaEnd> {
+        let now = self.clock.now();
+        let keeper = Keeper::new(now, deadline).filter(|_| self.network.is_current());
+        let keeper = keeper.ok_or_else(|| end(Cause::Kept, Some("its lease ends too soon".to_owned())))?;
+        let held: Vec<String> = match subject {
+            FenceSubject::Original(processes) => processes.into_iter().map(|process| process.container).collect(),
+            FenceSubject::Gated { .. } => Vec::new(),
+        };
+        let mut truth = self.engines.truth();
+        let machine = truth.machine(self.host);
+        if !held.iter().all(|id| machine.runs(id)) {
+            return Err(end(Cause::Kept, Some("the original has just stopped".to_owned())));
+        }
+        // A lease is shorter.
+        let (is_original, is_leased) = (!held.is_empty(), deadline.until < now.saturating_add(OUTLIVES_NODE / 2));
+        for (_, container) in machine.containers.iter_mut().filter(|(id, _)| held.contains(id)) {
+            container.is_leased = is_leased;
+        }
+        machine.originals.extend(is_original.then(|| (replica.workload.clone(), false)));
+        let (orders, heard) = mpsc::unbounded_channel();
+        let (is_open, is_started, orders) = (!is_original, is_original, Some(orders));
+        let new =
+            SimKeeper { is_open, is_leased, is_original, is_started, is_stopping: false, held, orders, end: None };
+        machine.keepers.insert(replica.clone(), new);
+        let handle = Handle { access: self.clone(), replica };
+        tokio::spawn(handle.clone().keep(keeper, heard));
+        Ok(handle)
+    }
+}
+
+impl Fence for Access {
+    fn obstacle(&self) -> Option<String> {
+        None
+    }
+
+    fn open(&self, start: FenceStart) -> OpenFuture {
+        let this = self.clone();
+        Box::pin(async move { this.start_keeper(start).map(|handle| Arc::new(handle) as Arc<dyn FenceHandle>) })
+    }
+
+    fn find(&self) -> FindFencesFuture {
+        let mut truth = self.engines.truth();
+        let live = truth.machine(self.host).keepers.iter().filter(|(_, keeper)| keeper.end.is_none());
+        let found = live.map(|(replica, keeper)| FoundFence {
+            replica: replica.clone(),
+            original: if keeper.is_original { keeper.held.clone() } else { Vec::new() },
+            is_started: keeper.is_started,
+            handle: Arc::new(Handle { access: self.clone(), replica: replica.clone() }),
+        });
+        Box::pin(ready(Ok(found.collect())))
+    }
+
+    fn seal(&self, workload: &Name) -> OutcomeFuture {
+        let mut truth = self.engines.truth();
+        let machine = truth.machine(self.host);
+        if machine.containers.values().any(|it| it.workload == *workload && it.epoch.is_none() && it.runs()) {
+            return outcome(Err("its cgroup is still there"));
+        }
+        machine.originals.entry(workload.clone()).and_modify(|is_sealed| *is_sealed = true);
+        outcome(Ok(()))
+    }
+
+    fn unseal(&self, workload: &Name) -> OutcomeFuture {
+        self.engines.truth().machine(self.host).originals.remove(workload);
+        outcome(Ok(()))
+    }
+
+    fn originals(&self) -> Vec<Name> {
+        self.engines.truth().machine(self.host).originals.keys().cloned().collect()
+    }
+}
+
+impl Handle {
+    /// Asks the keeper, as long as it and the node both run.
+    fn ask<T>(&self, ask: impl FnOnce(&mut SimKeeper) -> T) -> Option<T> {
+        let is_current = self.access.network.is_current();
+        let mut truth = self.access.engines.truth();
+        truth
+            .machine(self.access.host)
+            .keepers
+            .get_mut(&self.replica)
+            .filter(|it| is_current && it.end.is_none())
+            .map(ask)
+    }
+
+    /// Closes the gate, and says how the held containers take their stop signal: at once if there are none.
+    fn terminate(&self, now: MonotonicTime) -> MonotonicTime {
+        let (mut truth, host) = (self.access.engines.truth(), self.access.host);
+        let Machine { keepers, containers, .. } = truth.machine(host);
+        let Some(keeper) = keepers.get_mut(&self.replica) else { return now };
+        (keeper.is_open, keeper.is_stopping) = (false, true);
+        let hangs = |id: &String| containers.get(id).is_some_and(|it| it.defect(host) == Some(Defect::Hang));
+        match (keeper.held.is_empty(), keeper.held.iter().any(hangs)) {
+            (true, _) => now,
+            (false, true) => MonotonicTime::NEVER,
+            (false, false) => now.saturating_add(ENDS_AFTER),
+        }
+    }
+
+    /// Closes the gate, kills whatever is left, and gives the proof.
+    fn finish(&self, end: ReplicaEnd) {
+        let Access { engines, host, .. } = &self.access;
+        engines.change(|truth| {
+            let Machine { keepers, containers, .. } = truth.machine(*host);
+            let Some(keeper) = keepers.get_mut(&self.replica) else { return };
+            let own = containers.iter().filter(|(id, it)| it.is_of(&self.replica) || keeper.held.contains(id));
+            let own: Vec<String> = own.map(|(id, _)| id.clone()).collect();
+            (keeper.is_open, keeper.end) = (false, Some(end));
+            for id in own {
+                engines.end(truth, *host, &id, 0);
+            }
+        });
+    }
+
+    /// The keeper's process.
+    async fn keep(self, mut keeper: Keeper, mut heard: mpsc::UnboundedReceiver<Order>) {
+        let Access { engines, host, clock, .. } = &self.access;
+        let (mut due, mut ends, mut effects, mut kill) = (clock.now(), MonotonicTime::NEVER, Vec::new(), None);
+        let exited = |it: &Machine| it.keepers.get(&self.replica)?.held.iter().find(|id| !it.runs(id)).cloned();
+        while clock.now() < ends {
+            let event = tokio::select! {
+                biased;
+                order = heard.recv() => match order {
+                    Some(order) => Event::from(order),
+                    // It has let go, or its host has lost its power.
+                    None => return,
+                },
+                id = engines.until(*host, exited), if keeper.phase == Phase::Running => {
+                    return self.finish(end(Cause::Exited, Some(format!("{id} has exited"))));
+                }
+                () = clock.sleep_until(due.min(ends)) => Event::Timer,
+            };
+            let (before, now) = (keeper.phase, clock.now());
+            if now >= ends {
+                break;
+            }
+            keeper.on(Turn { now, ..Turn::default() }, event, &mut effects);
+            kill = StopKill::of(before, keeper.phase, now);
+            for effect in effects.drain(..) {
+                match effect {
+                    Effect::Terminate => ends = ends.min(self.terminate(now)),
+                    Effect::Kill => ends = now,
+                    Effect::WakeAt { at } => due = at,
+                }
+            }
+        }
+        self.finish(ReplicaEnd { kill, ..end(Cause::Kept, None) });
+    }
+}
+
+impl FenceHandle for Handle {
+    fn gate(&self) -> Option<Gate> {
+        let mut truth = self.access.engines.truth();
+        let keeper = truth.machine(self.access.host).keepers.get(&self.replica);
+        keeper.is_none_or(|keeper| !keeper.is_original).then(Gate::default)
+    }
+
+    fn hold(&self, process: FirstProcess) -> OutcomeFuture {
+        let id = process.container;
+        if !self.access.engines.truth().machine(self.access.host).runs(&id) {
+            return outcome(Err("its process has exited"));
+        }
+        let held = self.ask(|keeper| {
+            if !keeper.held.contains(&id) {
+                keeper.held.push(id);
+            }
+        });
+        outcome(held.ok_or("the keeper has exited"))
+    }
+
+    fn started(&self) -> OutcomeFuture {
+        outcome(self.ask(|keeper| keeper.is_started = true).ok_or("the keeper has exited"))
+    }
+
+    fn order(&self, order: Order) {
+        // A keeper that has exited hears nothing more.
+        self.ask(|keeper| keeper.orders.as_ref().map(|orders| orders.send(order)));
+    }
+
+    fn signal(&self, container: String, _signal: ProcessSignal) -> OutcomeFuture {
+        let is_held = self.ask(|keeper| keeper.held.contains(&container)) == Some(true);
+        outcome(is_held.then_some(()).ok_or("the keeper does not hold that container"))
+    }
+
+    fn detach(&self) -> OutcomeFuture {
+        if self.ask(|keeper| keeper.is_original && !keeper.is_stopping) != Some(true) {
+            return outcome(Err("a stop has begun"));
+        }
+        self.ask(|keeper| (keeper.orders, keeper.end) = (None, Some(end(Cause::Kept, None))));
+        self.access.engines.0.changed.notify_waiters();
+        outcome(Ok(()))
+    }
+
+    fn gap(&self) -> Option<String> {
+        None
+    }
+
+    fn usage(&self) -> HostUsage {
+        HostUsage::default()
+    }
+
+    fn ended(&self) -> EndFuture {
+        let Self { access, replica } = self.clone();
+        Box::pin(async move { access.engines.until(access.host, |it| it.keepers.get(&replica)?.end.clone()).await })
+    }
+}

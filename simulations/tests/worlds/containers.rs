@@ -1,0 +1,302 @@
+//! Containers on whole nodes, with the real driver on engines that hang, lose answers and start late.
+
+use std::{cell::RefCell, future::Future, time::Duration};
+
+use postroad_actors::ports::engine::Container;
+use postroad_cluster::{
+    id::Role,
+    workload::{
+        WorkloadAction,
+        change::ReplicaOrder,
+        container::{
+            ContainerKind,
+            original::{AdoptionState, Original},
+        },
+        policy::Policy,
+        record::{ProgramSpec, WorkloadSpec},
+        rollout::{FailureKind, RolloutState},
+    },
+};
+use postroad_simulations::{
+    deploys::defining,
+    network::{Host, PathCondition},
+    replicas::{Defect, EngineFault, SimProgram},
+    world::{HostPlan, World, host},
+};
+use tokio::{
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+
+use crate::{
+    rollouts::ask,
+    support::{ms, run, seconds, until},
+    workload::{AMS, FRA, INGRESS, PAR, PORT, api, change, cut, order, record},
+};
+
+mod adoption;
+
+/// The hosts after the three relays: the client's, and those with engines.
+const EDGE: usize = 3;
+const A: usize = 4;
+const B: usize = 5;
+
+const KINDS: [ContainerKind; 3] = [ContainerKind::Container, ContainerKind::Deployment, ContainerKind::Compose];
+
+fn program(version: &str, kind: ContainerKind) -> ProgramSpec {
+    SimProgram::good(version, Some(PORT)).contained(kind)
+}
+
+async fn world(seed: u64) -> World {
+    let mut world = World::new(seed, PathCondition::default(), None);
+    let relays = [("ams", Role::Control), ("fra", Role::Relay), ("par", Role::Relay)];
+    for (name, role) in relays.into_iter().chain(["edge", "a", "b"].map(|name| (name, Role::Node))) {
+        world.add(HostPlan { name, role });
+    }
+    world.run_containers(A);
+    world.run_containers(B);
+    world.init_cluster(AMS).await.unwrap();
+    for index in FRA..=B {
+        world.join(index).await.unwrap();
+    }
+    world
+}
+
+fn spec(world: &World, kind: ContainerKind, policy: Policy) -> WorkloadSpec {
+    WorkloadSpec {
+        program: program("v1", kind),
+        on: [A, B].map(|index| world.hosts[index].id.unwrap()).into(),
+        port: Some(PORT),
+        consumers: [(world.hosts[EDGE].id.unwrap(), format!("0.0.0.0:{INGRESS}"))].into(),
+        policy,
+        health: Some("/up".to_owned()),
+        prove_after_seconds: Some(10),
+        ..WorkloadSpec::default()
+    }
+}
+
+async fn add(world: &World, spec: WorkloadSpec, original: Option<Original>) {
+    let action = defining(world, api(), spec, original).await.unwrap();
+    world.propose(action).await.unwrap();
+}
+
+/// A workload that has proven `v1` on the first host.
+async fn running(seed: u64, kind: ContainerKind, policy: Policy) -> World {
+    let world = world(seed).await;
+    add(&world, spec(&world, kind, policy), None).await;
+    settles(&world, RolloutState::Done, 1).await;
+    assert_eq!(replicas(&world), [(host(A), "v1".to_owned())]);
+    world
+}
+
+/// Each replica's host and version.
+fn replicas(world: &World) -> Vec<(Host, String)> {
+    world.engines.all(&api()).into_iter().map(|replica| (replica.host, replica.command[1].clone())).collect()
+}
+
+fn containers(world: &World, index: usize) -> Vec<Container> {
+    world.engines.containers(&api(), host(index))
+}
+
+#[track_caller]
+fn assert_sound(world: &World) {
+    assert_eq!((world.engines.doubles(), world.engines.unprepared_starts()), (vec![], vec![]));
+}
+
+/// Waits for a condition, and shows the workload if it does not come.
+async fn expect(world: &World, what: &str, limit: u64, mut is: impl FnMut() -> bool) -> Duration {
+    let waited = timeout(seconds(limit), until(what, seconds(limit + 1), &mut is)).await;
+    waited.unwrap_or_else(|_| {
+        let seen = replicas(world);
+        let all = [containers(world, A), containers(world, B)];
+        panic!("not within {limit} s: {what}\n{seen:?}\n{all:?}\n{:?}", record(world))
+    })
+}
+
+async fn runs_only(world: &World, index: usize, version: &str, limit: u64) -> Duration {
+    let what = format!("{version} runs on host {index}, and nothing else");
+    expect(world, &what, limit, || replicas(world) == [(host(index), version.to_owned())]).await
+}
+
+/// Waits until the rollout of a revision has ended in a state.
+async fn settles(world: &World, state: RolloutState, revision: u32) {
+    let has_ended = || record(world).history.rollout().is_some_and(|it| (it.state, it.revision) == (state, revision));
+    expect(world, &format!("revision {revision} is {state:?}"), 120, has_ended).await;
+}
+
+/// Sets another program, which keeps the definition.
+async fn set(world: &World, mut program: ProgramSpec) {
+    let known = record(world);
+    program.containers.as_mut().unwrap().definition = known.spec.program.definition();
+    let spec = Box::new(WorkloadSpec { program, ..known.spec });
+    change(world, WorkloadAction::Put { name: api(), spec, changed: Some(known.changed) }).await;
+}
+
+/// The answers that were no success, of ten requests a second during the work.
+async fn lost_during(world: &World, work: impl Future<Output = ()>) -> Vec<Option<String>> {
+    let (network, requests) = (world.hosts[EDGE].applications.clone(), RefCell::new(JoinSet::new()));
+    let client = async {
+        loop {
+            let asking = timeout(seconds(10), ask(network.clone()));
+            requests.borrow_mut().spawn(async move { asking.await.ok().flatten() });
+            sleep(ms(100)).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = work => {}
+        () = client => {}
+    }
+    let mut lost = requests.into_inner().join_all().await;
+    lost.retain(|answer| !answer.as_ref().is_some_and(|answer| answer.starts_with("HTTP/1.1 200")));
+    lost
+}
+
+// AV-5, AV-50, AV-54: the standby has the images, so a takeover needs neither the registry nor a control node.
+#[test]
+fn av5_containers_of_each_kind_fail_over_without_registry_and_control_plane() {
+    for kind in KINDS {
+        run(move || async move {
+            let mut world = running(5, kind, Policy::STRICT).await;
+            world.engines.set_registry_down(true);
+            world.crash(AMS);
+            world.crash(A);
+            runs_only(&world, B, "v1", 10).await;
+            world.start(A).await.unwrap();
+            expect(&world, "the reboot's stopped containers are removed", 60, || containers(&world, A).is_empty())
+                .await;
+            assert_eq!(lost_during(&world, sleep(seconds(1))).await, [], "{kind:?}");
+            assert_sound(&world);
+        });
+    }
+}
+
+// AV-51 and case A9: the keeper needs no engine.
+#[test]
+fn av51_a_cut_off_container_is_gone_before_the_next_starts_while_its_engine_hangs() {
+    run(|| async {
+        let world = running(51, ContainerKind::Compose, Policy::STRICT).await;
+        world.engines.fail(host(A), Some(EngineFault::Hang));
+        let before = world.engines.all(&api());
+        assert_eq!(lost_during(&world, sleep(seconds(45))).await, []);
+        assert_eq!(world.engines.all(&api()), before, "a silent engine alone ends nothing");
+        cut(&world, A, &[AMS, FRA, PAR, EDGE, B], true);
+        runs_only(&world, B, "v1", 11).await;
+        world.engines.fail(host(A), None);
+        expect(&world, "the old containers are removed", 60, || containers(&world, A).is_empty()).await;
+        assert_sound(&world);
+    });
+}
+
+// AV-51
+#[test]
+fn a_start_that_the_engine_carries_out_after_the_lease_has_ended_runs_nothing() {
+    run(|| async {
+        let world = running(52, ContainerKind::Container, Policy::STRICT).await;
+        let first = containers(&world, A)[0].id.clone();
+        world.engines.fail(host(A), Some(EngineFault::LateStarts));
+        world.engines.exit(&api(), host(A));
+        expect(&world, "the next container is created", 10, || containers(&world, A).iter().any(|it| it.id != first))
+            .await;
+        sleep(ms(100)).await;
+        cut(&world, A, &[AMS, FRA, PAR, EDGE, B], true);
+        runs_only(&world, B, "v1", 11).await;
+        expect(&world, "the late start meets the closed gate", 15, || world.engines.gated_starts() > 0).await;
+        assert_eq!(replicas(&world), [(host(B), "v1".to_owned())]);
+        assert_sound(&world);
+    });
+}
+
+// AV-33
+#[test]
+fn av33_lost_answers_make_no_second_container_and_fail_no_replica() {
+    run(|| async {
+        let world = running(33, ContainerKind::Deployment, Policy::AVAILABLE).await;
+        world.engines.fail(host(A), Some(EngineFault::LostAnswers));
+        set(&world, program("v2", ContainerKind::Deployment)).await;
+        assert_eq!(lost_during(&world, sleep(seconds(40))).await, []);
+        assert_eq!(containers(&world, A).len(), 2, "one container for each slot: {:?}", containers(&world, A));
+        world.engines.fail(host(A), None);
+        settles(&world, RolloutState::Done, 2).await;
+        runs_only(&world, A, "v2", 20).await;
+        assert_eq!(record(&world).history.rollout().unwrap().failures, []);
+    });
+}
+
+// AV-12, AV-29
+#[test]
+fn av29_nothing_stops_for_an_image_that_is_late_or_never_comes() {
+    run(|| async {
+        let world = running(29, ContainerKind::Container, Policy::STRICT).await;
+        let (before, unknown) = (world.engines.all(&api()), program("unknown", ContainerKind::Container));
+        world.engines.withdraw(&unknown);
+        set(&world, unknown).await;
+        settles(&world, RolloutState::RolledBack, 2).await;
+        assert_eq!(record(&world).history.rollout().unwrap().failures[0].kind, FailureKind::Unprepared);
+
+        world.engines.set_registry_down(true);
+        set(&world, program("v2", ContainerKind::Container)).await;
+        sleep(seconds(30)).await;
+        world.engines.fail(host(A), Some(EngineFault::SlowPulls));
+        assert_eq!(world.engines.all(&api()), before);
+        world.engines.set_registry_down(false);
+        settles(&world, RolloutState::Done, 3).await;
+        assert_eq!(replicas(&world), [(host(A), "v2".to_owned())]);
+        assert_sound(&world);
+    });
+}
+
+// AV-5, AV-7
+#[test]
+fn av7_a_standby_gets_a_local_image_from_another_host_and_again_after_a_prune() {
+    run(|| async {
+        let world = world(7).await;
+        let mut spec = spec(&world, ContainerKind::Container, Policy::STRICT);
+        spec.program.containers.as_mut().unwrap().pinned_on = world.hosts[A].id;
+        world.engines.withdraw(&spec.program);
+        world.engines.build(host(A), &spec.program);
+        add(&world, spec.clone(), None).await;
+        for _ in 0..2 {
+            expect(&world, "the standby has the image", 60, || world.engines.has_images(host(B), &spec.program)).await;
+            world.engines.prune(host(B));
+        }
+        assert_eq!(replicas(&world), [(host(A), "v1".to_owned())]);
+    });
+}
+
+// AV-12, AV-16, AV-24
+#[test]
+fn av16_a_deployment_switches_and_falls_back_on_its_host_without_losing_a_request() {
+    run(|| async {
+        let world = running(16, ContainerKind::Deployment, Policy::AVAILABLE).await;
+        let bad = SimProgram::good("v3", Some(PORT)).with(Defect::Crash, Duration::ZERO);
+        let updates = async {
+            set(&world, program("v2", ContainerKind::Deployment)).await;
+            settles(&world, RolloutState::Done, 2).await;
+            runs_only(&world, A, "v2", 20).await;
+            set(&world, bad.contained(ContainerKind::Deployment)).await;
+            settles(&world, RolloutState::RolledBack, 3).await;
+            runs_only(&world, A, "v2", 20).await;
+        };
+        assert_eq!(lost_during(&world, updates).await, []);
+        assert_eq!(containers(&world, B), []);
+        assert_sound(&world);
+    });
+}
+
+// AV-25
+#[test]
+fn a_node_that_restarts_with_two_slots_ends_with_the_new_one() {
+    run(|| async {
+        let mut world = running(25, ContainerKind::Deployment, Policy::AVAILABLE).await;
+        set(&world, program("v2", ContainerKind::Deployment)).await;
+        expect(&world, "both slots run", 30, || replicas(&world).len() == 2).await;
+        sleep(seconds(1)).await;
+        let new = world.engines.all(&api()).pop();
+        world.kill(A);
+        world.start(A).await.unwrap();
+        settles(&world, RolloutState::Done, 2).await;
+        runs_only(&world, A, "v2", 20).await;
+        assert_eq!(world.engines.all(&api()).pop(), new);
+    });
+}

@@ -1,0 +1,97 @@
+//! An original on whole nodes: taken over, replaced by clones, and given back.
+
+use super::*;
+
+/// A world in which the original runs on the second host, which is not the preferred one, and is being adopted.
+async fn adopting(
+    seed: u64,
+    kind: ContainerKind,
+    policy: Policy,
+    fault: Option<EngineFault>,
+) -> (World, Vec<Container>) {
+    let world = world(seed).await;
+    let spec = spec(&world, kind, policy);
+    let found = world.engines.run_original(host(B), &api(), &spec.program);
+    let before = containers(&world, B);
+    world.engines.fail(host(B), fault);
+    let original = Original { node: world.hosts[B].id.unwrap(), name: api().to_string(), containers: found };
+    add(&world, spec, Some(original)).await;
+    (world, before)
+}
+
+fn state(world: &World) -> AdoptionState {
+    record(world).adoption.unwrap().state
+}
+
+async fn give_back(world: &World) {
+    change(world, WorkloadAction::GiveBack { name: api() }).await;
+    let control = world.control().unwrap().control().consensus.clone().unwrap();
+    expect(world, "the workload is removed", 60, || control.state().workloads.workloads.is_empty()).await;
+}
+
+// AV-10, AV-13, AV-63, AV-65
+#[test]
+fn av65_an_original_is_taken_over_and_given_back_without_a_restart() {
+    for (kind, policy) in KINDS.into_iter().zip([Policy::STRICT, Policy::AVAILABLE, Policy::STRICT]) {
+        run(move || async move {
+            let (world, before) = adopting(65, kind, policy, None).await;
+            settles(&world, RolloutState::Done, 1).await;
+            sleep(seconds(3)).await;
+            assert_eq!(lost_during(&world, sleep(seconds(1))).await, []);
+            let disarmed = before.iter().map(|it| Container { restart_policy: "no".to_owned(), ..it.clone() });
+            assert_eq!(containers(&world, B), disarmed.collect::<Vec<_>>(), "{kind:?}");
+            give_back(&world).await;
+            sleep(seconds(20)).await;
+            assert_eq!((containers(&world, B), containers(&world, A)), (before, vec![]), "{kind:?}");
+            assert_sound(&world);
+        });
+    }
+}
+
+// AV-10, AV-51, AV-61
+#[test]
+fn av10_nothing_starts_beside_an_original_that_has_no_keeper_yet() {
+    run(|| async {
+        let (world, before) = adopting(10, ContainerKind::Container, Policy::STRICT, Some(EngineFault::Hang)).await;
+        order(&world, ReplicaOrder::Stop).await;
+        cut(&world, B, &[AMS, FRA, PAR, EDGE, A], true);
+        sleep(seconds(40)).await;
+        assert_eq!(
+            (state(&world), containers(&world, B), containers(&world, A)),
+            (AdoptionState::Adopting, before, vec![])
+        );
+        world.fabric.heal();
+        world.engines.fail(host(B), None);
+        expect(&world, "the queued stop is proven", 90, || record(&world).stopped.is_some()).await;
+        assert_eq!((replicas(&world), containers(&world, B).len()), (vec![], 1));
+        assert_sound(&world);
+    });
+}
+
+// AV-51, AV-60, AV-65
+#[test]
+fn av60_a_stopped_original_stays_stopped_through_a_reboot_until_it_is_given_back() {
+    run(|| async {
+        let (mut world, before) = adopting(60, ContainerKind::Compose, Policy::STRICT, None).await;
+        settles(&world, RolloutState::Done, 1).await;
+        expect(&world, "the standby is prepared", 30, || {
+            world.engines.has_images(host(A), &record(&world).spec.program)
+        })
+        .await;
+        world.crash(B);
+        runs_only(&world, A, "v1", 11).await;
+        world.start(B).await.unwrap();
+        sleep(seconds(10)).await;
+        order(&world, ReplicaOrder::MoveTo(world.hosts[B].id.unwrap())).await;
+        runs_only(&world, B, "v1", 30).await;
+        assert!(containers(&world, B)[..2].iter().all(|original| original.pid().is_none()), "a clone runs");
+
+        give_back(&world).await;
+        let seen = |it: &Container| (it.id.clone(), it.restart_policy.clone(), it.pid().is_some());
+        assert_eq!(
+            containers(&world, B).iter().map(seen).collect::<Vec<_>>(),
+            before.iter().map(seen).collect::<Vec<_>>()
+        );
+        assert_sound(&world);
+    });
+}
