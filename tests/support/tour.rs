@@ -193,8 +193,12 @@ impl Tour {
     /// The steps of a section that both programs can take.
     pub(crate) fn steps(&self, section: &str) -> Vec<Step> {
         let is_first = self.of_nodes.is_first || self.of_commands.is_first;
-        let is_lacking =
-            |step: &Step| (step.needs_second && is_first) || (step.is_lost_in_second && self.of_nodes.is_second);
+        let is_before_third = is_first || self.of_nodes.is_second || self.of_commands.is_second;
+        let is_lacking = |step: &Step| {
+            (step.needs_second && is_first)
+                || (step.needs_third && is_before_third)
+                || (step.is_lost_in_second && self.of_nodes.is_second)
+        };
         script::section(section).into_iter().filter(|step| !is_lacking(step)).collect()
     }
 

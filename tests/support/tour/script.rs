@@ -29,6 +29,8 @@ pub(crate) struct Step {
     pub(crate) needs_second: bool,
     /// Whether the nodes of the second release do.
     pub(crate) is_lost_in_second: bool,
+    /// Whether the first two releases do.
+    pub(crate) needs_third: bool,
     pub(crate) node: String,
     pub(crate) line: String,
     /// A pointer into the JSON, and the text of the value that it waits for; without a text, any value but null.
@@ -42,11 +44,12 @@ pub(crate) struct Step {
 
 impl Step {
     fn parse(text: &str) -> Self {
-        let mut parts = text.trim_start_matches(['+', '-']).split(" | ");
+        let mut parts = text.trim_start_matches(['+', '-', '*']).split(" | ");
         let (node, line) = parts.next().and_then(|first| first.split_once(": ")).unwrap_or_else(|| panic!("{text}"));
         let needs_second = text.starts_with('+');
         let mut step = Self { needs_second, node: node.to_owned(), line: line.to_owned(), ..Self::default() };
         step.is_lost_in_second = text.starts_with('-');
+        step.needs_third = text.starts_with('*');
         for part in parts {
             match part.split(' ').collect::<Vec<_>>()[..] {
                 ["until", pointer] => step.until = Some((pointer.to_owned(), None)),
