@@ -27,6 +27,7 @@ mod conditional;
 mod console;
 mod control;
 mod health;
+mod jobs;
 mod leave;
 mod links;
 mod lookup;
@@ -89,6 +90,7 @@ pub(crate) struct ApiState {
     /// Whether control nodes may restart this node's actors, for operators who act from their consoles.
     acts: bool,
     cache: FleetCache,
+    jobs: jobs::Jobs,
     /// Itself, for tasks that run beside a request.
     me: Weak<ApiState>,
 }

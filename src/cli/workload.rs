@@ -1,13 +1,19 @@
 //! `postroad workload`: programs that the cluster keeps running.
 
+mod adopt;
 mod change;
 mod check;
+mod containers;
+mod disable;
 pub(super) mod drain;
+mod exec;
 mod explain;
 mod file;
 mod flags;
 mod follow;
 mod history;
+mod images;
+mod jobs;
 mod logs;
 mod mcp;
 mod request;
@@ -36,7 +42,7 @@ use self::{
 };
 use super::{Context, confirm, read};
 
-/// Run programs that restart on another node when their node fails
+/// Run programs and containers that restart on another node when their node fails
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad workload add api --run \"/srv/api --port 8080\" --on any\n\n\
                         A node runs workloads only if its postroad.toml has run = \"on\" under [workload]. A replica \
@@ -54,7 +60,8 @@ enum Verb {
         after_help = "Example: postroad workload add api --run \"/srv/api --port 8080\" --on web-1 --on web-2\n\n\
                       Give the program's absolute path; it must already be installed on each node. The program must \
                       stay in the foreground, and is restarted when it exits. The variable POSTROAD_EPOCH in its \
-                      environment is a fencing token, which increases with each start."
+                      environment is a fencing token, which increases with each start. For containers, give \
+                      --image or --compose instead; their nodes need engine under [workload] in postroad.toml."
     )]
     Add {
         /// The workload's name
@@ -62,6 +69,27 @@ enum Verb {
         #[command(flatten)]
         flags: Flags,
         /// Return once the cluster has accepted the workload, without waiting until it runs
+        #[arg(long)]
+        detach: bool,
+    },
+    /// Make a running container or Compose project a workload, without restarting it
+    #[command(
+        after_help = "Example: postroad workload adopt shop --on any\n\n\
+                      What runs becomes the first replica, and other nodes get its images. To see the obstacles \
+                      first: postroad workload check shop",
+        mut_args(adopt::hide_program_flag)
+    )]
+    Adopt {
+        /// The workload's name
+        workload: Name,
+        #[command(flatten)]
+        which: adopt::Which,
+        #[command(flatten)]
+        flags: Flags,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+        /// Return once the cluster has accepted the workload, without waiting for the takeover
         #[arg(long)]
         detach: bool,
     },
@@ -150,10 +178,16 @@ enum Verb {
     },
     /// Show which failures a workload would survive, and what prevents it from surviving more
     #[command(after_help = "Example: postroad workload check api\n\n\
-                            The exit status is 0 only if the check finds no problem.")]
+                            The exit status is 0 only if the check finds no problem. If there is no workload of that \
+                            name, the command checks whether a running container or Compose project can be adopted.")]
     Check {
         /// The workload's name
         workload: Name,
+        /// The node that runs what is to be adopted [default: whichever node has it]
+        #[arg(long, value_name = "NODE")]
+        host: Option<String>,
+        #[command(flatten)]
+        which: adopt::Which,
     },
     /// Start a stopped workload, on the node where it last ran
     #[command(after_help = "Example: postroad workload start api")]
@@ -194,7 +228,8 @@ enum Verb {
     /// Turn off a workload's failover, and keep it on one node
     #[command(after_help = "Example: postroad workload disable api --on web-1\n\n\
                             The replica on that node is not restarted. It no longer needs the relays' votes, so it \
-                            keeps running even while the node is cut off. Other replicas stop.")]
+                            keeps running even while the node is cut off. Other replicas stop. On the node of an adopted \
+                            container or project, the original is given back, and the workload is removed.")]
     Disable {
         /// The workload's name
         workload: Name,
@@ -208,6 +243,11 @@ enum Verb {
     /// Show the output of a workload's replicas, wherever they run
     #[command(after_help = "Example: postroad workload logs api --follow")]
     Logs(logs::Logs),
+    /// Run a command inside a replica's container, and print its output
+    #[command(after_help = "Example: postroad workload exec web -- ls /srv\n\n\
+                            The command has no terminal and no input. It is written to the audit, which every node can \
+                            read, so keep passwords out of it. The exit status is 0 only if the command's is.")]
+    Exec(exec::Exec),
     /// Remove a workload that was stopped
     #[command(after_help = "Example: postroad workload remove api --yes")]
     Remove {
@@ -235,6 +275,9 @@ impl Command {
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         match &self.verb {
             Verb::Add { workload, flags, detach } => change::add(context, workload, flags, *detach),
+            Verb::Adopt { workload, which, flags, yes, detach } => {
+                adopt::adopt(context, workload, which, flags, *yes, *detach)
+            }
             Verb::Set { workload, flags, removals, following } => {
                 change::set(context, workload, flags, removals, following)
             }
@@ -252,14 +295,15 @@ impl Command {
             Verb::List => list(context),
             Verb::Show { workload } => show(context, workload),
             Verb::Explain { workload } => Ok(explain::output(&read(&present(context, workload)?)?, context.style)),
-            Verb::Check { workload } => Ok(check::output(&read(&present(context, workload)?)?, context.style)),
+            Verb::Check { workload, host, which } => adopt::check(context, workload, host.as_deref(), which),
             Verb::Start { workload } => order(context, workload, &WorkloadOrder::Start),
             Verb::Stop { workload } => order(context, workload, &WorkloadOrder::Stop),
             Verb::Restart { workload } => order(context, workload, &WorkloadOrder::Restart),
             Verb::Retry { workload } => order(context, workload, &WorkloadOrder::Retry),
             Verb::Move { workload, to } => order(context, workload, &WorkloadOrder::Move { to: to.clone() }),
-            Verb::Disable { workload, on, yes } => change::disable(context, workload, on.as_deref(), *yes),
+            Verb::Disable { workload, on, yes } => disable::disable(context, workload, on.as_deref(), *yes),
             Verb::Logs(logs) => logs.run(context),
+            Verb::Exec(exec) => exec.run(context),
             Verb::Remove { workload, yes, force } => remove(context, workload, *yes, *force),
         }
     }
@@ -335,8 +379,16 @@ fn remove(context: &Context, name: &Name, yes: bool, force: bool) -> Result<Outp
     let warnings = if force { stop_first(context, name)? } else { Vec::new() };
     let mut output = context.ask(Method::DELETE, &format!("{}?vouched={}", at(name), u8::from(force)), None)?;
     let workload: Workload = read(&output)?;
-    let again = text::command_line(name, &workload.spec);
-    output.human = format!("workload {name} is removed\nTo add it again: {again}");
+    let is_defined = workload.spec.containers.as_ref().is_some_and(|containers| containers.definition.is_some());
+    let rest = match workload.status.and_then(|status| status.original) {
+        Some(original) => {
+            format!("\nIts original {} stays stopped on {}, without a restart policy", original.name, original.node)
+        }
+        // No flag brings a definition back.
+        None if is_defined => String::new(),
+        None => format!("\nTo add it again: {}", text::command_line(name, &workload.spec)),
+    };
+    output.human = format!("workload {name} is removed{rest}");
     Ok(output.warn(warnings))
 }
 

@@ -1,12 +1,23 @@
 //! How long the clients of a workload wait when the node that runs it dies, and when only the program does.
 //! It also measures what bad and good updates cost them.
 //!
-//! `cargo bench --bench workload` takes some fifteen minutes. `-- quick` has a few kills and takes one minute, and
+//! `cargo bench --bench workload` takes some twenty minutes. `-- quick` has a few kills and takes one minute, and
 //! `-- deploys` has only the updates and takes four. Goals: 9 s and 1 s, and a rollback within 5 s of the failed check.
+//!
+//! `-- containers` has only containers, needs Docker, and takes five minutes; with `quick` it takes two. Goals: 10 s plus
+//! the container's start, and 2 s; no lost request in a switch; about the size of the new layers; and 5 MB a container.
 
+#[path = "workload/containers.rs"]
+mod container_figures;
+#[allow(dead_code, reason = "the tests need the rest")]
+#[path = "../support/containers.rs"]
+mod containers;
 #[allow(dead_code, reason = "the tests need the rest")]
 #[path = "../support/deploys.rs"]
 mod deploys;
+#[allow(dead_code, reason = "the tests need the rest")]
+#[path = "../support/engines.rs"]
+mod engines;
 #[allow(dead_code, reason = "the tests need the rest")]
 #[path = "../support/hosts.rs"]
 mod hosts;
@@ -16,6 +27,9 @@ mod networks;
 #[allow(dead_code, reason = "the tests need the rest")]
 #[path = "../support/ports.rs"]
 mod ports;
+#[allow(dead_code, reason = "the tests need the rest")]
+#[path = "../support/programs.rs"]
+mod programs;
 #[allow(dead_code, reason = "the tests need the rest")]
 #[path = "../support/skip.rs"]
 mod skip;
@@ -35,6 +49,8 @@ use workloads::{NAMES, SERVER, ask, cluster, join_relays, node_of};
 
 const KILLS: usize = 50;
 const KILLS_QUICK: usize = 5;
+const CONTAINER_ROUNDS: usize = 8;
+const CONTAINER_ROUNDS_QUICK: usize = 2;
 
 /// The time from an accident to the first answer of the next replica.
 fn until_next(ingress: u16, before: u64) -> Duration {
@@ -113,6 +129,9 @@ fn updates() {
 
 fn main() {
     let is_named = |name: &str| std::env::args().any(|word| word == name);
+    if is_named("containers") {
+        return container_figures::run(if is_named("quick") { CONTAINER_ROUNDS_QUICK } else { CONTAINER_ROUNDS });
+    }
     if is_named("quick") {
         accidents(KILLS_QUICK);
     } else if !is_named("deploys") {
@@ -120,6 +139,9 @@ fn main() {
     }
     if is_named("deploys") || !is_named("quick") {
         updates();
+    }
+    if !is_named("deploys") && !is_named("quick") {
+        container_figures::run(CONTAINER_ROUNDS);
     }
 }
 

@@ -23,6 +23,10 @@ fn manage(line: &str) -> Value {
     call(line, "manage_availability", &json!({ "command": line.split(' ').collect::<Vec<_>>() }))
 }
 
+fn docker(operation: &str, field: &str, value: &str) -> Value {
+    call(operation, "manage_docker_availability", &json!({ "operation": operation, "workload": "api", field: value }))
+}
+
 /// The answers to lines that a script pipes in.
 fn answers(hosts: &Hosts, lines: &[String]) -> Vec<Value> {
     fs::write(hosts.path("requests"), lines.join("\n")).unwrap();
@@ -46,6 +50,9 @@ fn av38_the_commands_are_tools() {
         (manage("logs api --follow"), "does not end", Some(true)),
         (manage("list --data /elsewhere"), "unexpected argument", Some(true)),
         (call("text", "manage_availability", &json!({ "command": "list" })), "USAGE", Some(true)),
+        (docker("enable", "image", "api:1"), "NO_ENGINE", Some(true)),
+        (docker("check", "host", "ams-1"), "no node called ams-1 has a container engine", Some(true)),
+        (docker("disable", "confirm", "yes"), "confirm must be api", Some(true)),
         (call("reader", "list_workloads", &json!({})), "workloads", Some(false)),
         (call("logs", "read_workload_logs", &json!({ "workload": "api", "lines": 3 })), "api", Some(true)),
         (call("flag", "show_workload", &json!({ "workload": "--help" })), "USAGE", Some(true)),
@@ -64,7 +71,11 @@ fn av38_the_commands_are_tools() {
     }
     assert_eq!(answer(&Value::Null)["error"]["code"], -32_700);
     for tool in answer(&json!(2))["result"]["tools"].as_array().unwrap() {
-        assert_eq!(tool["annotations"]["readOnlyHint"], tool["name"] != "manage_availability", "{tool}");
+        assert_eq!(
+            tool["annotations"]["readOnlyHint"],
+            !tool["name"].as_str().unwrap().starts_with("manage_"),
+            "{tool}"
+        );
     }
 
     // The revision without a handshake.

@@ -32,6 +32,9 @@ const FRONT: usize = 1;
 /// A host that is neither a control node nor an operator's.
 const MEMBER: usize = 4;
 
+/// The port of the ingress.
+const INGRESS: u16 = 8000;
+
 const ASK_EVERY: Duration = Duration::from_millis(100);
 
 /// It notes its start, the beginning of its defect, and each request that it answers wrongly. Replicas outlive their
@@ -152,7 +155,7 @@ pub(crate) fn all(hang_flags: &'static str) -> Option<Vec<Deploy>> {
 fn serving_cluster() -> Option<Hosts> {
     let mut hosts = cluster_on(Hosts::apart(HOSTS.len())?, SERVER);
     (FRONT..HOSTS.len()).for_each(|host| hosts.configure(host, "[workload]\nrun = \"on\"\n"));
-    hosts.configure(FRONT, "[http]\nlisten = \"127.0.0.1:8000\"\n");
+    hosts.configure(FRONT, &format!("[http]\nlisten = \"127.0.0.1:{INGRESS}\"\n"));
     for (host, name) in HOSTS.iter().enumerate().skip(1) {
         if host < 3 {
             hosts.join_control(host, name);
@@ -171,7 +174,7 @@ fn serving_cluster() -> Option<Hosts> {
     hosts.until(MEMBER, "workload show api", |_| true);
     hosts.say(MEMBER, "workload wait api --timeout 120").done();
     let (networks, deadline) = (hosts.networks(), Instant::now() + PATIENCE);
-    while let Err(error) = networks.on(FRONT, || get("/first")) {
+    while let Err(error) = networks.on(FRONT, || get(INGRESS, "/first")) {
         assert!(Instant::now() < deadline, "the ingress does not answer: {error}\n{}", hosts.log(FRONT));
         sleep(ASK_EVERY);
     }
@@ -189,7 +192,7 @@ impl Case {
         let mut hosts = serving_cluster()?;
         let version = self.version.as_str();
         let [started, defect, wrong] = [&*format!("started-{version}"), "defect", "wrong"].map(|file| hosts.path(file));
-        let client = Client::start(hosts.networks());
+        let client = Client::start(hosts.networks(), FRONT, INGRESS);
         let line = format!(
             "workload set api --env VERSION={version} --env AFTER={} --prove-after= --timeout 240 {}",
             self.unhealthy_after, self.flags
@@ -209,7 +212,8 @@ impl Case {
         let requests = answers.len();
         let answered_by_new = answers.iter().filter(|(_, answer)| answer.as_deref() == Ok(version)).count();
         let lost = answers.into_iter().filter_map(|(path, answer)| Some((path, answer.err()?))).collect();
-        let serving = hosts.networks().on(FRONT, || (0..12).map(|_| get("/last").unwrap_or_else(|why| why)).collect());
+        let serving =
+            hosts.networks().on(FRONT, || (0..12).map(|_| get(INGRESS, "/last").unwrap_or_else(|why| why)).collect());
         let lines = |path| fs::read_to_string(path).unwrap_or_default().lines().map(str::to_owned).collect::<Vec<_>>();
         let deploy = Deploy {
             case: self,
@@ -276,10 +280,10 @@ impl Deploy {
     }
 }
 
-/// The body of a good answer from the ingress, or what came instead.
-fn get(path: &str) -> Result<String, String> {
+/// The body of a good answer from a port of this host, or what came instead.
+pub(crate) fn get(port: u16, path: &str) -> Result<String, String> {
     let exchange = || {
-        let mut tcp = TcpStream::connect("127.0.0.1:8000")?;
+        let mut tcp = TcpStream::connect(("127.0.0.1", port))?;
         tcp.set_read_timeout(Some(PATIENCE))?;
         tcp.write_all(format!("GET {path} HTTP/1.1\r\nHost: example.org\r\nConnection: close\r\n\r\n").as_bytes())?;
         let mut answer = String::new();
@@ -293,35 +297,35 @@ fn get(path: &str) -> Result<String, String> {
 }
 
 /// A request's path, and what [`get`] made of it.
-type Exchange = (String, Result<String, String>);
+pub(crate) type Exchange = (String, Result<String, String>);
 
 /// Begins a request ten times a second, whether or not the earlier ones were answered.
-struct Client {
+pub(crate) struct Client {
     is_over: Arc<AtomicBool>,
     thread: Option<JoinHandle<Vec<Exchange>>>,
 }
 
 impl Client {
-    fn start(networks: Networks) -> Self {
+    pub(crate) fn start(networks: Networks, host: usize, port: u16) -> Self {
         let is_over = Arc::new(AtomicBool::new(false));
         let seen = Arc::clone(&is_over);
         let ask = move || {
             let (began, mut requests) = (Instant::now(), Vec::new());
             for number in (0..).take_while(|_| !seen.load(Ordering::Relaxed)) {
                 sleep((ASK_EVERY * number).saturating_sub(began.elapsed()));
-                let path = format!("/{number}");
+                let path = format!("/?{number}");
                 let request = thread::Builder::new().stack_size(128 << 10).spawn(move || {
-                    let answer = get(&path);
+                    let answer = get(port, &path);
                     (path, answer)
                 });
                 requests.push(request.unwrap());
             }
             requests.into_iter().map(|request| request.join().unwrap()).collect()
         };
-        Self { is_over, thread: Some(thread::spawn(move || networks.on(FRONT, ask))) }
+        Self { is_over, thread: Some(thread::spawn(move || networks.on(host, ask))) }
     }
 
-    fn stop(mut self) -> Vec<Exchange> {
+    pub(crate) fn stop(mut self) -> Vec<Exchange> {
         self.is_over.store(true, Ordering::Relaxed);
         self.thread.take().unwrap().join().unwrap()
     }

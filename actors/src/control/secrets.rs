@@ -1,5 +1,5 @@
-//! How a control node sets a secret: it encrypts the value, has the control nodes store the key, and only then proposes
-//! the ciphertext.
+//! How a control node sets a secret or a definition: it encrypts the value, has the control nodes store the key, and only
+//! then proposes the ciphertext.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -16,7 +16,7 @@ use postroad_cluster::{
     workload::{
         WorkloadAction,
         secret::{
-            self, SecretAction,
+            self, Sealed, SecretAction,
             limits::{KEY_STORE_STRAGGLERS, KEY_STORE_TIMEOUT},
         },
     },
@@ -47,26 +47,16 @@ pub struct SecretSet {
 /// `SECRET_INVALID`, `SECRET_KEY_NOT_STORED`, and the cluster's refusals.
 pub async fn set(context: &ControlContext, name: &Name, value: &SecretValue) -> Result<SecretSet, Refusal> {
     secret::check_size(name, value.expose().len())?;
-    let (node, group) = (&context.node, context.group().ok_or_else(client::not_control)?);
-    let state = group.state();
-    // Older releases do not know the request that stores a key.
-    if let Err(refusal) = state.check_level(Level(2)) {
-        return Err(releases::name_behind(&state, &context.client.announcements(context).await, &refusal.message));
-    }
-    secret_keys::fetch_missing(context).await;
-    // The values themselves are compared, so no hash of one has to be stored.
-    let same = state.workloads.secrets.newest(name).ok().filter(|(_, newest)| {
-        let key = node.keyring.get(newest.sealed.key);
-        key.and_then(|key| key.open(&node.cluster, &newest.sealed)).as_ref() == Some(value)
-    });
-    let same = same.map(|(version, _)| version);
+    let (node, state) = (&context.node, context.group().ok_or_else(client::not_control)?.state());
+    require_level_2(context).await?;
+    let same = match state.workloads.secrets.newest(name) {
+        Ok((version, newest)) => holds(context, &newest.sealed, value).await.then_some(version),
+        Err(_) => None,
+    };
     let action = if let Some(version) = same {
         SecretAction::Reapply { name: name.clone(), version }
     } else {
-        let key = SecretKey::generate(&*node.entropy);
-        store_on_majority(context, group, &key).await?;
-        let sealed = key.seal(&node.cluster, value, &*node.entropy);
-        SecretAction::Set { name: name.clone(), sealed, is_text: value.is_text() }
+        SecretAction::Set { name: name.clone(), sealed: seal(context, value).await?, is_text: value.is_text() }
     };
     let action = Action::Capability(WorkloadAction::Secret(action).into());
     match client::propose(context, Command { at: node.wall(), proposer: node.me, expected: None, action }).await? {
@@ -76,6 +66,35 @@ pub async fn set(context: &ControlContext, name: &Name, value: &SecretValue) -> 
         Outcome::Refused(refusal) => Err(refusal),
         _ => Err(Refusal::new(code::OUTCOME_UNKNOWN, "the command had an unexpected outcome", "Try again")),
     }
+}
+
+/// Refuses while a member may run a release that lacks the requests of format level 2.
+///
+/// # Errors
+/// `LEVEL_TOO_LOW`, with the nodes that are behind.
+pub async fn require_level_2(context: &ControlContext) -> Result<(), Refusal> {
+    let state = context.group().ok_or_else(client::not_control)?.state();
+    let Err(refusal) = state.check_level(Level(2)) else { return Ok(()) };
+    Err(releases::name_behind(&state, &context.client.announcements(context).await, &refusal.message))
+}
+
+/// Whether a ciphertext holds this value. The values themselves are compared, so no hash of one has to be stored.
+pub async fn holds(context: &ControlContext, sealed: &Sealed, value: &SecretValue) -> bool {
+    secret_keys::fetch_missing(context).await;
+    let key = context.node.keyring.get(sealed.key);
+    key.and_then(|key| key.open(&context.node.cluster, sealed)).as_ref() == Some(value)
+}
+
+/// Encrypts a value with a new key, which the control nodes have stored when this returns.
+///
+/// # Errors
+/// `LEVEL_TOO_LOW` and `SECRET_KEY_NOT_STORED`.
+pub async fn seal(context: &ControlContext, value: &SecretValue) -> Result<Sealed, Refusal> {
+    let (node, group) = (&context.node, context.group().ok_or_else(client::not_control)?);
+    require_level_2(context).await?;
+    let key = SecretKey::generate(&*node.entropy);
+    store_on_majority(context, group, &key).await?;
+    Ok(key.seal(&node.cluster, value, &*node.entropy))
 }
 
 /// Has every control node that answers store the key, and more than half of the voters at least. So the key is as safe
@@ -112,7 +131,7 @@ async fn store_on_majority(context: &ControlContext, group: &Consensus, key: &Se
         return Ok(());
     }
     let found = format!(
-        "the secret was not changed: only {} of {voters} voting control nodes have stored its key",
+        "nothing was changed: only {} of {voters} voting control nodes have stored the key of the encrypted value",
         voters - lacking.len()
     );
     Err(Refusal::new(

@@ -37,6 +37,7 @@ use tokio::{sync::oneshot, task::JoinHandle, time::timeout};
 use super::{
     ApiResult, ApiState, REQUEST_TIMEOUT, compat, conditional,
     console::{FleetCache, Rows},
+    jobs::Jobs,
     request::ApiRequest,
     route,
     stop::StopSignal,
@@ -195,6 +196,7 @@ pub fn serve(path: &Path, node: Arc<NodeHandle>, stop: StopSignal, acts: bool) -
         stop,
         acts,
         cache: FleetCache::default(),
+        jobs: Jobs::default(),
         me: Weak::clone(me),
         link_test: tokio::sync::Mutex::default(),
         waiting: tokio::sync::Semaphore::new(conditional::WAITING_MAX),

@@ -13,13 +13,15 @@ use postroad_core::{level::Level, time::WallTime};
 use postroad_trust::ControlKeys;
 use serde::{Deserialize, Serialize};
 
+pub use self::job::{EngineHost, EnginePage, ExecResult, Job, JobCall, JobRequest, Task};
 pub use self::media::{MediaChange, MediaContent, MediaPublish, MediaVersion};
 pub use self::secret::{Secret, SecretChange, SecretList, SecretRollout, SecretSet};
 pub use self::workload::{
-    Program, RolloutRecord, Workload, WorkloadAdd, WorkloadHistory, WorkloadOrder, WorkloadOutput, WorkloadPage,
-    WorkloadRevision, WorkloadRollback, WorkloadSet, WorkloadSpec,
+    Program, RolloutRecord, Workload, WorkloadAdd, WorkloadDefinition, WorkloadHistory, WorkloadOrder, WorkloadOutput,
+    WorkloadPage, WorkloadRevision, WorkloadRollback, WorkloadSet, WorkloadSpec,
 };
 
+mod job;
 mod media;
 mod secret;
 mod workload;

@@ -1,6 +1,9 @@
 //! The handlers of `/api/workloads`: programs that the cluster keeps running, and where.
 
-use postroad_actors::workload::status::{RolloutStatus, WorkloadState, WorkloadStatus};
+use postroad_actors::{
+    control::secrets,
+    workload::status::{RolloutStatus, WorkloadState, WorkloadStatus},
+};
 use postroad_cluster::{
     command::{Action, Outcome},
     id::{Name, NodeId, Version},
@@ -9,19 +12,21 @@ use postroad_cluster::{
     workload::{
         WorkloadAction,
         change::ReplicaOrder,
+        container::original::Original,
         record::{WorkloadRecord, WorkloadSpec},
         revision::Template,
     },
 };
 use postroad_host::output::errors::Failure;
+use postroad_trust::SecretValue;
 use serde_json::json;
 
 use super::{
     ApiResult, ApiState, node_of,
     request::{ApiRequest, OpenTo, Route, data, delete, get, post},
     types::{
-        self, RolloutRecord, Workload, WorkloadAdd, WorkloadHistory, WorkloadOrder, WorkloadOutput, WorkloadPage,
-        WorkloadRevision, WorkloadRollback, WorkloadSet,
+        self, RolloutRecord, Workload, WorkloadAdd, WorkloadDefinition, WorkloadHistory, WorkloadOrder, WorkloadOutput,
+        WorkloadPage, WorkloadRevision, WorkloadRollback, WorkloadSet,
     },
     unknown,
 };
@@ -37,6 +42,8 @@ pub(super) const ROUTES: &[Route] = &[
     post("workloads/{name}", &ApiState::workload_set),
     delete("workloads/{name}", &ApiState::workload_remove),
     post("workloads/{name}/order", &ApiState::workload_order),
+    post("workloads/{name}/give-back", &ApiState::workload_give_back),
+    post("workloads/{name}/compare", &ApiState::workload_compare).open_to(OpenTo::ThisHost),
     post("nodes/{name}/drain", &ApiState::node_drain),
     post("nodes/{name}/resume", &ApiState::node_resume),
 ];
@@ -154,20 +161,58 @@ impl ApiState {
         let wanted: WorkloadAdd = call.read()?;
         let name: Name = wanted.name.parse().map_err(|error| Failure::usage(format!("{error}")))?;
         let (state, _) = self.state().await?;
-        let spec = Box::new(stored(&state, wanted.spec)?);
-        self.change_workload(WorkloadAction::Put { name: name.clone(), spec, changed: None }, &name).await
+        let spec = stored(&state, wanted.spec)?;
+        self.put(&name, spec, None, wanted.definition_base64.as_deref(), wanted.original).await
     }
 
     async fn workload_set(&self, call: &ApiRequest) -> ApiResult {
         let wanted: WorkloadSet = call.read()?;
         let (state, _) = self.state().await?;
         let (name, _) = find(&state, &call.parameter)?;
-        let spec = Box::new(stored(&state, wanted.spec)?);
-        self.change_workload(
-            WorkloadAction::Put { name: name.clone(), spec, changed: Some(Version(wanted.changed)) },
-            name,
-        )
-        .await
+        let spec = stored(&state, wanted.spec)?;
+        self.put(name, spec, Some(Version(wanted.changed)), wanted.definition_base64.as_deref(), None).await
+    }
+
+    /// Adds or changes a workload. A definition of its containers is encrypted before it enters the log.
+    async fn put(
+        &self,
+        name: &Name,
+        spec: WorkloadSpec,
+        changed: Option<Version>,
+        definition_base64: Option<&str>,
+        original: Option<Original>,
+    ) -> ApiResult {
+        let spec = Box::new(spec);
+        let action = match (definition_base64, original.map(Box::new)) {
+            (None, None) => WorkloadAction::Put { name: name.clone(), spec, changed },
+            (None, Some(_)) => return Err(Failure::usage("an original needs definition_base64")),
+            (Some(text), original) => {
+                let definition = secrets::seal(self.control(), &definition(text)?).await?;
+                WorkloadAction::Define { name: name.clone(), spec, changed, definition, original }
+            }
+        };
+        self.change_workload(action, name).await
+    }
+
+    /// Whether a definition is the one that a workload has. No route gives a stored definition out.
+    async fn workload_compare(&self, call: &ApiRequest) -> ApiResult {
+        let wanted = definition(&call.read::<WorkloadDefinition>()?.definition_base64)?;
+        let (state, _) = self.state().await?;
+        let (_, record) = find(&state, &call.parameter)?;
+        let is_same = match record.spec.program.definition().and_then(|at| state.workloads.definitions.get(&at)) {
+            Some(sealed) => secrets::holds(self.control(), sealed, &wanted).await,
+            None => false,
+        };
+        Ok(data(json!({ "is_same": is_same })))
+    }
+
+    async fn workload_give_back(&self, call: &ApiRequest) -> ApiResult {
+        let before = self.workload(&call.parameter, None).await?;
+        let (state, _) = self.state().await?;
+        let (name, _) = find(&state, &call.parameter)?;
+        self.propose(Action::Capability(WorkloadAction::GiveBack { name: name.clone() }.into())).await?;
+        // The workload may be gone by now.
+        Ok(before)
     }
 
     async fn workload_order(&self, call: &ApiRequest) -> ApiResult {
@@ -273,6 +318,10 @@ impl ApiState {
     }
 }
 
+fn definition(base64: &str) -> Result<SecretValue, Failure> {
+    SecretValue::from_base64(base64).ok_or_else(|| Failure::usage("definition_base64 is not valid Base64"))
+}
+
 fn named(state: &ClusterState, node: NodeId) -> String {
     state.nodes.get(&node).map_or_else(|| node.to_string(), |record| record.name.to_string())
 }
@@ -284,6 +333,7 @@ fn described(state: &ClusterState, spec: &WorkloadSpec) -> types::WorkloadSpec {
         failover: spec.failover,
         policy: spec.policy,
         prove_after_seconds: spec.prove_after_seconds,
+        links: spec.links.clone(),
         ..types::WorkloadSpec::default()
     };
     placement.with(Template::of(spec))
@@ -291,7 +341,7 @@ fn described(state: &ClusterState, spec: &WorkloadSpec) -> types::WorkloadSpec {
 
 fn stored(state: &ClusterState, spec: types::WorkloadSpec) -> Result<WorkloadSpec, Failure> {
     let template = spec.template();
-    let types::WorkloadSpec { on, failover, from, policy, prove_after_seconds, .. } = spec;
+    let types::WorkloadSpec { on, failover, from, policy, prove_after_seconds, links, .. } = spec;
     let id = |node: &String| node_of(state, node).map(|(node, _)| node);
     let on = on.iter().map(id).collect::<Result<_, _>>()?;
     let consumers = from.into_iter().map(|(node, listen)| Ok((id(&node)?, listen))).collect::<Result<_, Failure>>()?;
@@ -301,6 +351,7 @@ fn stored(state: &ClusterState, spec: types::WorkloadSpec) -> Result<WorkloadSpe
         consumers,
         policy,
         prove_after_seconds,
+        links,
         ..WorkloadSpec::default()
     }))
 }

@@ -1,11 +1,14 @@
-//! The verbs that change a workload's definition: `add`, `set`, `apply`, `disable` and `rollback`.
+//! The verbs that change a workload's definition: `add`, `set`, `apply` and `rollback`.
 
 use std::path::Path;
 
 use axum::http::Method;
 use postroad_actors::workload::status::WorkloadStatus;
 use postroad_admin::api::types::{Workload, WorkloadAdd, WorkloadRollback, WorkloadSet, WorkloadSpec};
-use postroad_cluster::{id::Name, workload::policy::Policy};
+use postroad_cluster::{
+    id::Name,
+    workload::container::original::{AdoptionState, Original},
+};
 use postroad_host::output::{errors::Failure, progress::ProgressOutput, result::Output};
 use serde_json::json;
 
@@ -13,35 +16,68 @@ use super::{
     file,
     flags::{Flags, Removals},
     follow::{Follower, Following, Outcome, Subject},
+    images::{self, Wanted},
     request::{at, present},
     text, undo,
     wait::{has_moved, is_replaced, runs, wait},
 };
-use crate::cli::{Context, confirm, confirm_by, read, read_to_change};
+use crate::cli::{Context, confirm, read, read_to_change};
 
 pub(super) fn add(context: &Context, name: &Name, flags: &Flags, detach: bool) -> Result<Output, Failure> {
-    let mut spec = WorkloadSpec::default();
-    flags.apply(&mut spec);
-    if spec.program.command.is_empty() {
+    let spec = flags.new_spec(flags.containers.new_kind());
+    if spec.containers.is_none() && flags.run.is_none() {
         return Err(Failure::usage(format!("{name} has no program to run")).hint(format!(
-            "Name the program: postroad workload add {name} --run \"/srv/{name} --port 8080\" --on any"
+            "Name the program: postroad workload add {name} --run \"/srv/{name} --port 8080\" --on any; or its \
+             containers, with --image or --compose"
         )));
     }
+    flags.check(name, &spec)?;
+    require_nodes(name, flags)?;
+    let mut wanted = images::resolve(context, name, flags, spec, None)?;
+    wanted.warnings.extend(default_mode(flags, &wanted.spec));
+    add_as(context, name, wanted, None, detach).map(|output| with_undo(name, output))
+}
+
+pub(super) fn require_nodes(name: &Name, flags: &Flags) -> Result<(), Failure> {
     if flags.on.is_empty() {
         return Err(Failure::usage(format!("{name} has no node that may run it")).hint(
             "Name the nodes in order of preference: --on NODE --on NODE; or allow every node that runs workloads: \
              --on any",
         ));
     }
-    add_as(context, name, spec, detach)
+    Ok(())
 }
 
-fn add_as(context: &Context, name: &Name, spec: WorkloadSpec, detach: bool) -> Result<Output, Failure> {
-    let wanted = WorkloadAdd { name: name.to_string(), spec };
-    let answer = context.ask(Method::POST, "/api/workloads", Some(&json!(wanted))).map_err(with_conversion)?;
-    let output = if detach { at_once(answer, Outcome::Detached)? } else { waited(wait(context, name, None, runs)?) };
+/// A warning if a new workload is in available mode although no flag has said so (AV-15).
+pub(super) fn default_mode(flags: &Flags, spec: &WorkloadSpec) -> Option<String> {
+    (flags.mode.is_none() && spec.policy.available_mode).then(|| {
+        "a deployment is in available mode, so two replicas may run at once; --mode strict rules that out, at the \
+         cost of a short gap in each update"
+            .to_owned()
+    })
+}
+
+/// Adds a workload, and waits until it runs and its original has a keeper.
+pub(super) fn add_as(
+    context: &Context,
+    name: &Name,
+    wanted: Wanted,
+    original: Option<Original>,
+    detach: bool,
+) -> Result<Output, Failure> {
+    let Wanted { spec, definition_base64, warnings } = wanted;
+    let request = json!(WorkloadAdd { name: name.to_string(), spec, definition_base64, original });
+    let answer = context.ask(Method::POST, "/api/workloads", Some(&request)).map_err(with_conversion)?;
+    let is_done = |status: &WorkloadStatus| {
+        runs(status) && status.original.as_ref().is_none_or(|original| original.state == AdoptionState::Adopted)
+    };
+    let output = if detach { at_once(answer, Outcome::Detached)? } else { waited(wait(context, name, None, is_done)?) };
+    Ok(output.warn(warnings))
+}
+
+fn with_undo(name: &Name, output: Output) -> Output {
     let undo = format!("To undo: postroad workload stop {name} && postroad workload remove {name} --yes");
-    Ok(Output { human: format!("{}\n{undo}", output.human), ..output })
+    Output { human: format!("{}\n{undo}", output.human), ..output }
 }
 
 /// The cluster cannot tell UTF-16 text from a binary value, so the refusal of a binary value also names that cause.
@@ -74,19 +110,21 @@ pub(super) fn set(
     let before: Workload = read_to_change::<_, WorkloadSpec>(&present(context, name)?)?;
     let mut spec = before.spec.clone();
     removals.apply_with(flags, name, &mut spec)?;
-    let subject = if flags.run.is_some() || spec == before.spec { Subject::deploy } else { Subject::change };
-    set_to(context, &before, spec, following, subject)
+    flags.check(name, &spec)?;
+    let is_deploy = flags.run.is_some() || flags.containers.has_source() || spec == before.spec;
+    let wanted = images::resolve(context, name, flags, spec, before.spec.containers.as_ref())?;
+    set_to(context, &before, wanted, following, if is_deploy { Subject::deploy } else { Subject::change })
 }
 
-fn set_to(
+pub(super) fn set_to(
     context: &Context,
     before: &Workload,
-    spec: WorkloadSpec,
+    wanted: Wanted,
     following: &Following,
     subject: fn(u64) -> Subject,
 ) -> Result<Output, Failure> {
-    let name = &before.name;
-    let wanted = WorkloadSet { spec, changed: before.changed };
+    let (name, Wanted { spec, definition_base64, warnings }) = (&before.name, wanted);
+    let wanted = WorkloadSet { spec, changed: before.changed, definition_base64 };
     let answer = context.ask(Method::POST, &at(name), Some(&json!(wanted))).map_err(with_conversion)?;
     let followed = match read::<Workload>(&answer)?.entry {
         Some(entry) => Follower::new(context, following).follow(answer.clone(), subject(entry))?,
@@ -101,7 +139,7 @@ fn set_to(
     if output.data["outcome"] != Outcome::Superseded.as_str() {
         output.human.extend(undo::advice(before, &after).map(|undo| format!("\nTo undo: {undo}")));
     }
-    Ok(output)
+    Ok(output.warn(warnings))
 }
 
 /// Waits for a change that began no rollout. At format level 1 that includes another program.
@@ -128,42 +166,18 @@ fn without_rollout(
     }
 }
 
-/// Takes everything from a workload that could move or stop its replica on one node (AV-63).
-pub(super) fn disable(context: &Context, name: &Name, on: Option<&str>, yes: bool) -> Result<Output, Failure> {
-    let before: Workload = read_to_change::<_, WorkloadSpec>(&present(context, name)?)?;
-    let replicas = before.status.iter().flat_map(WorkloadStatus::serving);
-    let running: Vec<&str> = replicas.map(|replica| replica.node.as_str()).collect();
-    let preferred = before.spec.on.iter().map(String::as_str).find(|node| running.contains(node));
-    let Some(survivor) = on.or(preferred).or(running.first().copied()).map(str::to_owned) else {
-        return Err(Failure::usage(format!("{name} is not running, so there is no node to keep it on"))
-            .hint(format!("Name the node: postroad workload disable {name} --on NODE")));
-    };
-    if let Some(status) = &before.status {
-        let known = status.candidates.iter().find(|candidate| candidate.node == survivor);
-        let obstacle = known.map_or(Some("that node is not on the workload's list"), |known| known.obstacle.as_deref());
-        if let Some(obstacle) = obstacle {
-            return Err(Failure::refused(
-                "AVAILABILITY_NODE_UNFIT",
-                format!("{survivor} cannot run {name}: {obstacle}"),
-            )
-            .hint(format!("See which nodes can: postroad workload show {name}")));
-        }
-    }
-    confirm_by(name.as_str(), yes, &format!("workload {name} stays on {survivor}, and stops if that node fails"))?;
-    let policy = Policy { drain_seconds: before.spec.policy.drain_seconds, ..Policy::AVAILABLE };
-    let spec = WorkloadSpec { on: vec![survivor], policy, ..before.spec.clone() };
-    set_to(context, &before, spec, &Following::default(), Subject::change)
-}
-
 pub(super) fn apply(context: &Context, path: &Path, yes: bool, following: &Following) -> Result<Output, Failure> {
     let (name, flags) = file::read(path)?;
-    let mut spec = WorkloadSpec::default();
-    flags.apply(&mut spec);
+    let spec = flags.new_spec(flags.containers.new_kind());
+    flags.check(&name, &spec)?;
     let before: Option<(Workload, Output)> = match present(context, &name) {
         Ok(answer) => Some((read_to_change::<_, WorkloadSpec>(&answer)?, answer)),
         Err(failure) if failure.code == "WORKLOAD_UNKNOWN" => None,
         Err(failure) => return Err(failure),
     };
+    let old = before.as_ref().map(|(before, _)| &before.spec);
+    let mut wanted = images::resolve(context, &name, &flags, spec, old.and_then(|old| old.containers.as_ref()))?;
+    let spec = &mut wanted.spec;
     if let Some((before, answer)) = &before {
         // A file names no values, and applying it must not change one unseen.
         for used in &mut spec.secrets {
@@ -171,20 +185,26 @@ pub(super) fn apply(context: &Context, path: &Path, yes: bool, following: &Follo
                 before.spec.secrets.iter().find(|known| (&known.name, &known.target) == (&used.name, &used.target));
             used.version = known.and_then(|known| known.version);
         }
-        if before.spec == spec {
+        for (link, port) in &mut spec.links {
+            *port = port.or_else(|| *before.spec.links.get(link)?);
+        }
+        if before.spec == *spec && wanted.definition_base64.is_none() {
             let followed = Follower::new(context, following).follow(answer.clone(), Subject::deploy(before.as_of))?;
             let output = followed.map_or_else(|| at_once(answer.clone(), Outcome::Done), Ok)?;
-            return Ok(Output { human: format!("nothing to change: {}", output.human), ..output });
+            return Ok(Output { human: format!("nothing to change: {}", output.human), ..output }.warn(wanted.warnings));
         }
     }
     let what = if before.is_some() { "changes" } else { "is added" };
-    let changes = text::changes(before.as_ref().map(|(before, _)| &before.spec), &spec);
+    let changes = text::changes(old, &wanted.spec, wanted.definition_base64.is_some());
     let progress = ProgressOutput::new(context.style, context.global.json);
     progress.line(format!("workload {name} {what}:\n{changes}"));
     confirm(yes, &format!("workload {name} {what}"))?;
     match before {
-        Some((before, _)) => set_to(context, &before, spec, following, Subject::deploy),
-        None => add_as(context, &name, spec, following.detach),
+        Some((before, _)) => set_to(context, &before, wanted, following, Subject::deploy),
+        None => {
+            wanted.warnings.extend(default_mode(&flags, &wanted.spec));
+            add_as(context, &name, wanted, None, following.detach).map(|output| with_undo(&name, output))
+        }
     }
 }
 

@@ -1,8 +1,16 @@
 //! `postroad workload check`: which failures a workload would survive, and what prevents it from surviving more.
 
-use postroad_actors::workload::status::{WorkloadState, WorkloadStatus};
+use postroad_actors::{
+    ports::engine::Obstacle,
+    workload::status::{WorkloadState, WorkloadStatus},
+};
 use postroad_admin::api::types::Workload;
-use postroad_cluster::{refusal::Kind, workload::lease::Terms};
+use postroad_cluster::{
+    id::Name,
+    printable::{printable, some},
+    refusal::Kind,
+    workload::{container::ContainerKind, lease::Terms},
+};
 use postroad_host::output::{
     format,
     result::{Output, Style},
@@ -10,32 +18,80 @@ use postroad_host::output::{
 use serde::Serialize;
 use serde_json::json;
 
-/// Something that is missing, with its stable code.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-struct Finding {
-    code: &'static str,
-    message: String,
-    hint: String,
-}
-
 /// What no policy helps with (AV-55).
 const NOT_COVERED: &str =
     "not checked: its data, the databases that it uses, and the nodes through which it is reached";
 
-/// Every obstacle, and how long a takeover lasts (AV-4, AV-54). With an obstacle the exit status is not 0.
+/// The result of a check.
+#[derive(Serialize)]
+pub(super) struct Report {
+    pub(super) promises: Vec<String>,
+    /// The obstacles. With one, the exit status is not 0.
+    pub(super) found: Vec<Obstacle>,
+    /// What the operator should know, and may have chosen.
+    pub(super) notes: Vec<Obstacle>,
+}
+
+pub(super) fn finding(code: &str, message: String, hint: impl Into<String>) -> Obstacle {
+    Obstacle { code: code.to_owned(), message, hint: hint.into() }
+}
+
+impl Report {
+    pub(super) fn output(&self, name: &Name, style: Style) -> Output {
+        let mut lines = vec![style.heading(name)];
+        lines.extend(self.promises.iter().map(|promise| format!("  {}", printable(promise))));
+        lines.push(format!("  {NOT_COVERED}"));
+        for (sign, all) in [(style.dim("note:"), &self.notes), (style.warning("!"), &self.found)] {
+            for Obstacle { code, message, hint } in all {
+                lines.push(format!("  {sign} {} ({code})\n    {hint}", printable(message)));
+            }
+        }
+        if self.found.is_empty() {
+            lines.push(format!("  {} no problem was found", style.good("✓")));
+        }
+        let exit = (!self.found.is_empty()).then_some(Kind::Failed);
+        Output { exit, ..Output::new(json!(self), lines.join("\n")) }
+    }
+}
+
+/// Every obstacle, and how long a takeover lasts (AV-4, AV-54).
 pub(super) fn output(workload: &Workload, style: Style) -> Output {
     let found = workload.status.as_ref().map(|status| findings(workload, status)).unwrap_or_default();
-    let mut lines = vec![style.heading(&workload.name)];
-    lines.extend(promises(workload).into_iter().map(|promise| format!("  {promise}")));
-    lines.push(format!("  {NOT_COVERED}"));
-    for Finding { code, message, hint } in &found {
-        lines.push(format!("  {} {message} ({code})\n    {hint}", style.warning("!")));
+    Report { promises: promises(workload), found, notes: notes(workload) }.output(&workload.name, style)
+}
+
+/// Where a workload of containers gets less than its kind could give.
+fn notes(workload: &Workload) -> Vec<Obstacle> {
+    let (name, spec) = (&workload.name, &workload.spec);
+    let Some(containers) = &spec.containers else { return Vec::new() };
+    let (mut notes, is_project) = (Vec::new(), containers.kind == ContainerKind::Compose);
+    if spec.policy.has_lease() && containers.kind != ContainerKind::Container {
+        let message =
+            "each update has a short gap, since in strict mode the old replica stops before the new one starts";
+        let hint = format!("If two replicas may run at once: postroad workload set {name} --mode available");
+        notes.push(finding("AVAILABILITY_UPDATE_GAP", message.to_owned(), hint));
+    } else if is_project && spec.is_unmoved() {
+        let message = "each update has a short gap, since no other node may run the new version meanwhile";
+        let hint = format!("Allow another node: postroad workload set {name} --on NODE");
+        notes.push(finding("AVAILABILITY_UPDATE_GAP", message.to_owned(), hint));
     }
-    if found.is_empty() {
-        lines.push(format!("  {} no problem was found", style.good("✓")));
+    if containers.is_untied {
+        let message =
+            "its containers outlive a killed keeper, so two replicas can run if a node and its keeper both die";
+        let hint = format!("Unless a debugger has to attach: postroad workload set {name} --tie on");
+        notes.push(finding("AVAILABILITY_UNTIED", message.to_owned(), hint));
     }
-    let exit = (!found.is_empty()).then_some(Kind::Failed);
-    Output { exit, ..Output::new(json!({ "promises": promises(workload), "found": found }), lines.join("\n")) }
+    let candidates = workload.status.iter().flat_map(|status| &status.candidates);
+    let podman: Vec<_> =
+        candidates.filter(|it| it.engine.as_ref().is_some_and(|it| it.starts_with("Podman"))).collect();
+    if !podman.is_empty() {
+        let nodes = some(podman.iter().map(|candidate| &candidate.node));
+        let message =
+            format!("the engine on {nodes} is Podman, which runs a container's own health check only under systemd");
+        let hint = format!("Have Postroad check the replicas: postroad workload set {name} --port PORT --health PATH");
+        notes.push(finding("AVAILABILITY_PODMAN", message, hint));
+    }
+    notes
 }
 
 /// What its clients notice of an accident.
@@ -53,7 +109,11 @@ pub(super) fn promises(workload: &Workload) -> Vec<String> {
                 "if its node dies, a control node starts it on another node after {} s",
                 policy.replace_after_seconds
             ),
-            "a change starts the new replica before it stops the old one, if another node is free".to_owned(),
+            if workload.spec.kind() == Some(ContainerKind::Deployment) {
+                "an update becomes ready beside the old replica on its node, and then gets the connections".to_owned()
+            } else {
+                "a change starts the new replica before it stops the old one, if another node is free".to_owned()
+            },
             "a node that is cut off keeps running its replica alongside the new one, so both may write".to_owned(),
         ];
     }
@@ -80,9 +140,9 @@ pub(super) fn promises(workload: &Workload) -> Vec<String> {
     ]
 }
 
-fn findings(workload: &Workload, status: &WorkloadStatus) -> Vec<Finding> {
+fn findings(workload: &Workload, status: &WorkloadStatus) -> Vec<Obstacle> {
     let (name, mut found) = (&workload.name, Vec::new());
-    let mut add = |code, message: String, hint: String| found.push(Finding { code, message, hint });
+    let mut add = |code, message: String, hint: String| found.push(finding(code, message, hint));
     let look = || format!("See more: postroad workload show {name}");
     if !matches!(status.state, WorkloadState::Running | WorkloadState::Stopped) {
         let reason = status.reason.clone().unwrap_or_default();
@@ -118,9 +178,18 @@ fn findings(workload: &Workload, status: &WorkloadStatus) -> Vec<Finding> {
         let message = format!("nothing would take over a replica on {node} if its host died: {left}");
         add("AVAILABILITY_SINGLE_POINT", message, hint.to_owned());
     }
+    if let Some((original, problem)) = status.original.as_ref().and_then(|it| Some((it, it.problem.as_ref()?))) {
+        let message = format!("its original {} on {}: {problem}", original.name, original.node);
+        add("AVAILABILITY_ORIGINAL", message, look());
+    }
+    let is_untied = workload.spec.containers.as_ref().is_some_and(|containers| containers.is_untied);
     for replica in &status.replicas {
         if let Some(gap) = &replica.gap {
-            let hint = "Run its node as root, on a host with cgroup v2".to_owned();
+            let hint = if is_untied {
+                format!("Turn the tie on: postroad workload set {name} --tie on")
+            } else {
+                "Run its node as root, on a host with cgroup v2".to_owned()
+            };
             add("AVAILABILITY_WEAK_HOST", format!("on {} {gap}", replica.node), hint);
         }
     }
@@ -150,6 +219,17 @@ mod tests {
         for code in ["_NOT_REACHED", "_NODE_UNFIT", "_FEW_RELAYS", "_NO_SPARE", "_SINGLE_POINT"] {
             assert!(checked.human.contains(&format!("(AVAILABILITY{code})")), "{}", checked.human);
         }
+    }
+
+    // AV-12, AV-15: what the operator has chosen is a note, and no obstacle.
+    #[test]
+    fn av12_a_strict_deployment_and_a_missing_tie_are_noted() {
+        let spec = json!({ "containers": { "kind": "deployment", "is_untied": true } });
+        let workload = json!({ "name": "api", "spec": spec, "made": 0, "changed": 1 });
+        let checked = output(&serde_json::from_value(workload).unwrap(), Style::default());
+        let codes: Vec<_> = checked.data["notes"].as_array().unwrap().iter().map(|note| &note["code"]).collect();
+        assert_eq!(codes, ["AVAILABILITY_UPDATE_GAP", "AVAILABILITY_UNTIED"]);
+        assert_eq!(checked.exit, None);
     }
 
     // AV-15, AV-53, AV-54, AV-55: it says what is promised, and what is not.

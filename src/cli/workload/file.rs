@@ -26,6 +26,7 @@ use postroad_host::{
 
 pub use self::keys::SCHEMA;
 use super::{
+    containers::{self, ContainerFlags},
     flags::Flags,
     settings::{self, SettingFlags},
     text,
@@ -50,7 +51,9 @@ fn parse(path: &Path, content: &str) -> Result<(Name, Flags), Failure> {
     let read = values::read(&SCHEMA, path, content).map_err(|error| invalid(&[error], EXAMPLE))?;
     let mut reader = Reader { path, text: content, is_read: read.errors.is_empty(), content: read };
     let name = reader.required("name", |text| text.parse::<Name>().map_err(|error| error.to_string()));
-    let run = reader.required("run", text::command);
+    let containers = reader.containers();
+    let has_containers = ["image", "compose"].iter().any(|key| reader.content.values.contains_key(&("workload", *key)));
+    let run = if has_containers { reader.parsed("run", text::split) } else { reader.required("run", text::command) };
     let on = reader.required("on", nodes);
     let memory = reader.parsed("memory", text::size);
     let failover = reader.parsed("failover", |text| {
@@ -62,6 +65,7 @@ fn parse(path: &Path, content: &str) -> Result<(Name, Flags), Failure> {
     let flags = Flags {
         run,
         on: on.unwrap_or_default(),
+        containers,
         env: reader.list("environment").collect(),
         memory,
         cpu: reader.number("cpu_percent"),
@@ -109,6 +113,25 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
+    fn containers(&mut self) -> ContainerFlags {
+        let directory = self.path.parent().unwrap_or(self.path);
+        let files = |text: &str| Ok(text::split(text)?.0.iter().map(|file| directory.join(file)).collect());
+        let links = |text: &str| {
+            let words = text.split(|letter: char| letter == ',' || letter.is_whitespace());
+            words.filter(|word| !word.is_empty()).map(containers::link).collect()
+        };
+        let [service, host] = ["service", "host"].map(|name| self.parsed(name, |text| Ok(text.trim().to_owned())));
+        ContainerFlags {
+            image: self.parsed("image", containers::image),
+            compose: self.parsed("compose", files).unwrap_or_default(),
+            kind: self.parsed("kind", |text| Ok(containers::kind(text))),
+            service,
+            link: self.parsed("link", links).unwrap_or_default(),
+            host,
+            tie: self.content.values.get(&("workload", "tie")).map(|(value, _)| matches!(value, Value::Flag(true))),
+        }
+    }
+
     fn settings(&mut self) -> SettingFlags {
         let [user, group, workdir, env_file, health] = ["user", "group", "workdir", "env_file", "health"]
             .map(|name| self.parsed(name, |text| Ok(text.trim().to_owned())));
@@ -189,9 +212,20 @@ mod tests {
 
     fn parsed(text: &str) -> Result<(Name, WorkloadSpec), String> {
         let (name, flags) = parse(Path::new("api.toml"), text).map_err(|failure| failure.to_string())?;
-        let mut spec = WorkloadSpec::default();
-        flags.apply(&mut spec);
-        Ok((name, spec))
+        Ok((name, flags.new_spec(flags.containers.new_kind())))
+    }
+
+    #[test]
+    fn a_file_of_containers_needs_no_command_and_names_files_beside_itself() {
+        let head = "[workload]\nname = \"shop\"\non = \"any\"\n";
+        let text = format!("{head}compose = [\"compose.yaml\", \"/etc/a b.yaml\"]\nlink = [\"db\", \"api:81\"]\n");
+        let (_, flags) = parse(Path::new("/srv/shop.toml"), &text).unwrap();
+        assert_eq!(flags.containers.compose, ["/srv/compose.yaml", "/etc/a b.yaml"].map(Path::new));
+        assert_eq!(Vec::from_iter(flags.containers.link.iter().map(|(_, port)| *port)), [None, Some(81)]);
+        let (_, spec) =
+            parsed(&format!("{head}image = \"a:1\"\nkind = \"deployment\"\nrun = \"httpd\"\ntie = false\n")).unwrap();
+        assert!(spec.policy.available_mode && spec.containers.unwrap().is_untied);
+        assert!(parsed(&format!("{head}image = \"a b\"\n")).unwrap_err().contains("api.toml:4:9"));
     }
 
     #[test]

@@ -9,22 +9,31 @@ use clap::{
 use postroad_admin::api::types::WorkloadSpec;
 use postroad_cluster::{
     id::Name,
-    workload::{ingress::Ingress, limits::STOP_TIMEOUT_SECONDS, policy::Policy, record::FailoverSpeed},
+    workload::{
+        container::{ContainerKind, ContainerSpec},
+        ingress::Ingress,
+        limits::STOP_TIMEOUT_SECONDS,
+        policy::Policy,
+        record::FailoverSpeed,
+    },
 };
 use postroad_host::output::errors::Failure;
 
-use super::{settings::SettingFlags, text};
+use super::{containers::ContainerFlags, settings::SettingFlags, text};
 use crate::cli::link::{End, end};
 
 /// What a workload is.
 #[derive(Clone, Debug, Default, Args)]
 pub(super) struct Flags {
-    /// The program's absolute path and its arguments, quoted as in a shell
-    #[arg(long, value_name = "COMMAND", value_parser = text::command)]
+    /// The program's absolute path and its arguments, quoted as in a shell. For a container, it replaces the image's
+    /// command, and needs no absolute path
+    #[arg(long, value_name = "COMMAND", value_parser = text::split)]
     pub(super) run: Option<text::Words>,
     /// A node that may run the workload; repeat in order of preference. `any` allows every node that runs workloads
     #[arg(long, value_name = "NODE")]
     pub(super) on: Vec<String>,
+    #[command(flatten)]
+    pub(super) containers: ContainerFlags,
     /// An environment variable; can be repeated. Everyone who can read the console sees the value, so use
     /// --secret-env for passwords
     #[arg(long, value_name = "NAME=VALUE", value_parser = text::variable)]
@@ -38,7 +47,7 @@ pub(super) struct Flags {
     /// The limit on processes and threads of each replica [default: no limit]
     #[arg(long, value_name = "COUNT", value_parser = text::number)]
     pub(super) tasks: Option<u32>,
-    /// The port on 127.0.0.1 that the program listens on; --from and --health use it
+    /// The port on 127.0.0.1 that the program listens on, inside its container if it has one; --from and --health use it
     #[arg(long, value_name = "PORT", value_parser = text::port)]
     pub(super) port: Option<u16>,
     /// A node that accepts connections for the workload, and the address that it listens on; can be repeated. With a
@@ -111,6 +120,23 @@ fn mode() -> impl TypedValueParser<Value = bool> {
 }
 
 impl Flags {
+    /// A new workload as the flags describe it: one of containers if it has a kind, and still without its images.
+    pub(super) fn new_spec(&self, kind: Option<ContainerKind>) -> WorkloadSpec {
+        let containers = kind.map(|kind| ContainerSpec { kind, ..ContainerSpec::default() });
+        let mut spec = WorkloadSpec { containers, ..WorkloadSpec::default() };
+        // Two slots are two replicas, which strict mode does not allow (AV-12).
+        spec.policy.available_mode = kind == Some(ContainerKind::Deployment);
+        self.apply(&mut spec);
+        spec
+    }
+
+    /// Refuses the flags that do not fit the workload's kind.
+    pub(super) fn check(&self, name: &Name, spec: &WorkloadSpec) -> Result<(), Failure> {
+        self.containers.check(name, spec.kind())?;
+        let Some(run) = self.run.as_ref().filter(|_| spec.containers.is_none()) else { return Ok(()) };
+        run.check_path().map_err(|reason| Failure::usage(format!("the value of --run is invalid: {reason}")))
+    }
+
     /// Changes a workload to what the flags say.
     pub(super) fn apply(&self, spec: &mut WorkloadSpec) {
         let program = &mut spec.program;
@@ -131,6 +157,7 @@ impl Flags {
         }
         spec.port = self.port.or(spec.port).filter(|port| *port > 0);
         self.settings.apply(spec);
+        self.containers.apply(spec);
         let mut from = BTreeMap::<String, Vec<&str>>::new();
         self.from.iter().for_each(|end| from.entry(end.node.clone()).or_default().push(&end.address));
         // A node accepts requests at several addresses, and connections at one: the cluster refuses more.
@@ -187,6 +214,9 @@ pub(super) struct Removals {
     /// Stop giving this secret to the replicas; can be repeated
     #[arg(long, value_name = "NAME")]
     no_secret: Vec<Name>,
+    /// Take this link away from the containers; can be repeated
+    #[arg(long, value_name = "NAME")]
+    no_link: Vec<Name>,
 }
 
 impl Removals {
@@ -221,6 +251,11 @@ impl Removals {
         for variable in &self.no_env {
             if spec.program.environment.remove(variable).is_none() {
                 return absent(format!("has no variable {variable}"));
+            }
+        }
+        for link in &self.no_link {
+            if spec.links.remove(link).is_none() {
+                return absent(format!("has no link {link}"));
             }
         }
         for node in &self.no_from {

@@ -85,6 +85,8 @@ struct Watch {
     /// The lines that were printed last: that of the rollout, and that of each node.
     headline: String,
     placements: BTreeMap<String, String>,
+    /// The hosts whose images the rollout waited for, each with the reason.
+    preparing: Vec<(String, String)>,
 }
 
 impl<'a> Follower<'a> {
@@ -237,7 +239,14 @@ fn in_transition(replica: &ReplicaStatus, rollout: Option<&RolloutStatus>) -> Op
 impl Watch {
     fn new(answer: Output) -> Result<Self, Failure> {
         let workload = read(&answer)?;
-        Ok(Self { answer, workload, silence: None, headline: String::new(), placements: BTreeMap::new() })
+        Ok(Self {
+            answer,
+            workload,
+            silence: None,
+            headline: String::new(),
+            placements: BTreeMap::new(),
+            preparing: Vec::new(),
+        })
     }
 
     /// Why the command stops following a rollout that has not ended, if it does.
@@ -275,6 +284,10 @@ impl Watch {
         let Some(status) = self.workload.status.as_ref().filter(|it| it.state != WorkloadState::Unknown) else {
             return;
         };
+        for (node, why) in status.preparing.iter().filter(|host| !self.preparing.contains(host)) {
+            progress.line(printable(&format!("  {node}: {why}")));
+        }
+        self.preparing.clone_from(&status.preparing);
         let mut now = status.placements();
         let rollout = status.rollout.as_ref();
         now.extend(status.replicas.iter().filter_map(|it| Some((it.node.clone(), in_transition(it, rollout)?))));

@@ -7,7 +7,7 @@ use postroad_admin::{
 use postroad_cluster::printable::printable;
 use postroad_host::output::{format::relative_time, result::Style};
 
-use super::text;
+use super::{containers, text};
 
 pub(super) fn show(history: &WorkloadHistory, style: Style) -> String {
     let change = |revision: &WorkloadRevision| match history
@@ -16,6 +16,7 @@ pub(super) fn show(history: &WorkloadHistory, style: Style) -> String {
         .find(|earlier| Some(earlier.number) == revision.previous)
     {
         Some(before) => format!("as {}, but {}", before.number, changes(&before.spec, &revision.spec)),
+        None if revision.spec.containers.is_some() => revision.spec.summary(),
         None => text::words(&revision.spec.program.command),
     };
     let mut lines = vec![grid::rollout::revisions(history, "runs", change).list(style)];
@@ -42,7 +43,8 @@ fn changes(before: &WorkloadSpec, after: &WorkloadSpec) -> String {
         ("secret-file" | "secret-env", _) => format!("{flag} {value}"),
         _ => (*flag).to_owned(),
     };
-    let set = new.iter().filter(|flag| !old.contains(flag));
+    // The line of a new pin names its image.
+    let set = new.iter().filter(|flag| !old.contains(flag) && flag.0 != "image");
     let set = set.map(|(flag, value)| format!("{flag} {value}").trim_end().to_owned());
     let gone = old.iter().map(key).filter(|gone| new.iter().all(|flag| key(flag) != *gone));
     let renewed = after.secrets.iter().filter(|new| {
@@ -52,6 +54,7 @@ fn changes(before: &WorkloadSpec, after: &WorkloadSpec) -> String {
             .any(|old| (&old.name, &old.target) == (&new.name, &new.target) && old.version != new.version)
     });
     let renewed = renewed.map(|used| format!("another value of the secret {}", used.name));
-    let all: Vec<String> = set.chain(gone.map(|gone| format!("no {gone}"))).chain(renewed).collect();
+    let pins = containers::changes(before.containers.as_ref(), after.containers.as_ref());
+    let all: Vec<String> = set.chain(gone.map(|gone| format!("no {gone}"))).chain(renewed).chain(pins).collect();
     if all.is_empty() { "rolled out again".to_owned() } else { all.join(", ") }
 }

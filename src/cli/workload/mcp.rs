@@ -1,6 +1,7 @@
 //! `postroad workload mcp`: the workload commands as tools of the Model Context Protocol (AV-38). Each call runs a
 //! command of this program, so the tools can never do more than the commands.
 
+mod docker;
 mod stdio;
 mod tools;
 

@@ -5,7 +5,7 @@ use postroad_admin::api::types::WorkloadSpec;
 use postroad_cluster::{
     id::Name,
     workload::{
-        check::{CheckPlan, CheckSpec, Probe},
+        check::{CheckSpec, Probe},
         limits::PROVE_AFTER_SECONDS,
         secret::{SecretTarget, SecretUse},
         settings::ProcessSignal,
@@ -204,11 +204,15 @@ pub(super) fn flags(spec: &WorkloadSpec) -> Vec<(&'static str, String)> {
 /// The lines of `workload show` for these settings, each with its label.
 pub(super) fn lines(spec: &WorkloadSpec) -> Vec<(&'static str, String)> {
     let process = spec.process.clone();
-    let check = CheckPlan::of(spec.port, spec.health.as_deref(), spec.check.as_ref()).map(|plan| {
+    let check = spec.template().check_plan().map(|plan| {
         let probe = match &plan.probe {
             Probe::Http(check) => format!("GET {}", check.path),
             Probe::Tcp { port } => format!("a connection to port {port}"),
             Probe::Command(words) => text::words(words),
+            Probe::Engine { port: None } => "the container's own health check, if it has one".to_owned(),
+            Probe::Engine { port: Some(port) } => {
+                format!("the container's own health check, or else a connection to port {port}")
+            }
         };
         let start = plan.start_period.map(|period| format!(", start period {} s", period.as_secs()));
         let (interval, timeout) = (plan.interval.as_secs(), plan.timeout.as_secs());
@@ -223,8 +227,11 @@ pub(super) fn lines(spec: &WorkloadSpec) -> Vec<(&'static str, String)> {
         let (first, longest) = (spec.restart.wait(1).as_secs(), spec.restart.wait(u32::MAX).as_secs());
         format!("{first} s after a failure, and up to {longest} s after several")
     });
-    let stop =
-        format!("{}, then SIGKILL after {} s", process.stop_signal.unwrap_or_default(), spec.stop_timeout().as_secs());
+    let signal = match process.stop_signal {
+        None if spec.containers.is_some() => "the container's own stop signal".to_owned(),
+        signal => signal.unwrap_or_default().to_string(),
+    };
+    let stop = format!("{signal}, then SIGKILL after {} s", spec.stop_timeout().as_secs());
     let single = [
         ("health", check),
         ("user", process.user),

@@ -9,6 +9,7 @@ use postroad_cluster::{
     id::Name,
     printable::printable,
     workload::{
+        container::{ContainerKind, original::AdoptionState},
         ingress::Ingress,
         policy::Policy,
         record::{FailoverSpeed, Limits},
@@ -21,25 +22,35 @@ use postroad_host::output::{
     result::Style,
 };
 
-use super::settings;
+use super::{containers, settings};
 
 /// The words of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Words(pub(super) Vec<String>);
 
-/// Splits a command as a shell does, for clap.
-pub(super) fn command(text: &str) -> Result<Words, String> {
-    match shlex::split(text) {
-        Some(words) if words.first().is_some_and(|path| path.starts_with('/')) => Ok(Words(words)),
-        Some(words) if words.first().is_some_and(|path| path.starts_with('~') || path.starts_with("$HOME/")) => {
-            Err("~ and $HOME are not expanded, since the program runs on another host: write its absolute path"
-                .to_owned())
+impl Words {
+    /// Checks that they begin with a program of a host.
+    pub(super) fn check_path(&self) -> Result<(), &'static str> {
+        match self.0.first() {
+            Some(path) if path.starts_with('/') => Ok(()),
+            Some(path) if path.starts_with('~') || path.starts_with("$HOME/") => {
+                Err("~ and $HOME are not expanded, since the program runs on another host: write its absolute path")
+            }
+            _ => Err("it must begin with the absolute path of a program, as in \"/usr/bin/python3 /srv/api.py\""),
         }
-        Some(_) => {
-            Err("it must begin with the absolute path of a program, as in \"/usr/bin/python3 /srv/api.py\"".to_owned())
-        }
-        None => Err("a quote is not closed".to_owned()),
     }
+}
+
+/// Splits a command as a shell does, for clap.
+pub(super) fn split(text: &str) -> Result<Words, String> {
+    shlex::split(text).map(Words).ok_or_else(|| "a quote is not closed".to_owned())
+}
+
+/// The same for a command that must begin with an absolute path.
+pub(super) fn command(text: &str) -> Result<Words, String> {
+    let words = split(text)?;
+    words.check_path()?;
+    Ok(words)
 }
 
 pub(super) fn variable(text: &str) -> Result<(String, String), String> {
@@ -177,7 +188,12 @@ pub(super) fn show(workload: &Workload, style: Style) -> String {
     if let Some(status) = status {
         describe(spec, status, style, &mut line);
     }
-    line("runs", words(&spec.program.command));
+    for (label, text) in containers::lines(spec) {
+        line(label, text);
+    }
+    if !spec.program.command.is_empty() {
+        line("runs", words(&spec.program.command));
+    }
     for (name, value) in &spec.program.environment {
         line("variable", printable(&format!("{name}={value}")).into_owned());
     }
@@ -241,11 +257,27 @@ fn describe(spec: &WorkloadSpec, status: &WorkloadStatus, style: Style, line: &m
         let is_old = replica.is_old.then(|| "it still runs the workload's previous definition".to_owned());
         let revision = replica.revision.map(|revision| format!("revision {revision}"));
         let missed = replica.failed_check.as_ref().map(|why| format!("its latest health check failed: {why}"));
-        let notes =
-            revision.into_iter().chain(replica.obstacle.clone().or(missed)).chain(is_old).chain(usage(&replica.usage));
+        let notes = revision
+            .into_iter()
+            .chain(replica.obstacle.clone().or(missed))
+            .chain(is_old)
+            .chain(replica.next_slot.clone())
+            .chain(usage(&replica.usage));
         let begun =
             format!("on {} since {}, epoch {}", replica.node, relative_time(replica.since, now()), replica.epoch);
         line("replica", [begun].into_iter().chain(notes).collect::<Vec<_>>().join("; "));
+    }
+    if let Some(original) = &status.original {
+        let state = match original.state {
+            AdoptionState::Adopting => "is being taken over",
+            AdoptionState::Adopted => "was adopted",
+            AdoptionState::Closing | AdoptionState::GivingBack => "is being given back",
+        };
+        let problem = original.problem.as_ref().map(|problem| format!("; {}", style.warning(problem)));
+        line("original", format!("{} on {} {state}{}", original.name, original.node, problem.unwrap_or_default()));
+    }
+    for (node, why) in &status.unlinked {
+        line("unlinked", style.warning(format!("{node}: {why}")));
     }
     let after = match status.failover {
         _ if !status.needs_lease() => spec.policy.replace_after_seconds,
@@ -280,7 +312,8 @@ fn describe(spec: &WorkloadSpec, status: &WorkloadStatus, style: Style, line: &m
     for candidate in &status.candidates {
         let obstacle = candidate.obstacle.clone().unwrap_or_else(|| "may run it".to_owned());
         let failed = candidate.failure.as_ref().map_or_else(String::new, |(at, why)| format!("; {}: {why}", ago(*at)));
-        line("node", format!("{}: {obstacle}{failed}", candidate.node));
+        let engine = candidate.engine.as_ref().map_or_else(String::new, |engine| format!(" ({engine})"));
+        line("node", format!("{}{engine}: {obstacle}{failed}", candidate.node));
     }
     for voter in &status.voters {
         line("relay", format!("{}: {}", voter.relay, voter.vote()));
@@ -325,7 +358,8 @@ fn policy(policy: &Policy) -> [(&'static str, String, String); 7] {
 
 /// The flags that describe a workload, each with its value. What is as usual is left out.
 pub(super) fn flags(spec: &WorkloadSpec) -> Vec<(&'static str, String)> {
-    let mut flags = vec![("run", words(&spec.program.command))];
+    let mut flags = containers::flags(spec);
+    flags.extend((!spec.program.command.is_empty()).then(|| ("run", words(&spec.program.command))));
     if spec.on.is_empty() {
         flags.push(("on", "any".to_owned()));
     }
@@ -340,7 +374,10 @@ pub(super) fn flags(spec: &WorkloadSpec) -> Vec<(&'static str, String)> {
         flags.push(("failover", spec.failover.as_str().to_owned()));
     }
     flags.extend(spec.stop_timeout_seconds.map(|seconds| ("stop-timeout", seconds.to_string())));
-    let policy = policy(&spec.policy).into_iter().filter(|(_, value, usual)| value != usual);
+    // A deployment has another default.
+    let names_mode = spec.kind() == Some(ContainerKind::Deployment) && spec.policy.replicas == 1;
+    let policy = policy(&spec.policy).into_iter();
+    let policy = policy.filter(|(name, value, usual)| value != usual || (*name == "mode" && names_mode));
     flags.extend(policy.map(|(name, value, _)| (name, value)));
     flags.extend(settings::flags(spec));
     flags
@@ -363,12 +400,16 @@ pub(super) fn command_line(name: &Name, spec: &WorkloadSpec) -> String {
     format!("postroad workload add {name}{}", flags.collect::<String>())
 }
 
-/// What changes from one specification to another, a line for each.
-pub(super) fn changes(before: Option<&WorkloadSpec>, after: &WorkloadSpec) -> String {
+/// What changes from one specification to another, a line for each. `is_redefined` says that the containers get a new
+/// definition with it.
+pub(super) fn changes(before: Option<&WorkloadSpec>, after: &WorkloadSpec, is_redefined: bool) -> String {
+    let pins = containers::changes(before.and_then(|before| before.containers.as_ref()), after.containers.as_ref());
+    let definition = is_redefined.then(|| "the definition in its Compose files".to_owned());
+    let others = pins.into_iter().chain(definition).map(|change| format!("  + {change}"));
     let (before, after) = (before.map(flags).unwrap_or_default(), flags(after));
     let gone = before.iter().filter(|flag| !after.contains(flag)).map(|(name, value)| format!("  - {name} {value}"));
     let new = after.iter().filter(|flag| !before.contains(flag)).map(|(name, value)| format!("  + {name} {value}"));
-    let lines: Vec<String> = gone.chain(new).map(|line| printable(&line).into_owned()).collect();
+    let lines: Vec<String> = gone.chain(new).chain(others).map(|line| printable(&line).into_owned()).collect();
     // Only the order of the nodes differs.
     if lines.is_empty() { "  the order of its nodes".to_owned() } else { lines.join("\n") }
 }

@@ -5,7 +5,7 @@ use postroad_admin::api::types::{Workload, WorkloadSpec};
 use postroad_cluster::id::Name;
 
 use super::{
-    Command, Verb,
+    Command, Verb, containers,
     settings::{CHECK_KINDS, TCP},
     text,
 };
@@ -47,6 +47,13 @@ fn flags(before: &WorkloadSpec, after: &WorkloadSpec) -> Vec<(String, String)> {
         let (flag, value) = match *flag {
             "env" | "from" if was_there => continue,
             "env" | "from" => (format!("no-{flag}"), key(value)),
+            "link" => {
+                let name = |link: &str| link.split(':').next().unwrap_or_default().to_owned();
+                if before.iter().any(|(known, old)| known == flag && name(old) == name(value)) {
+                    continue;
+                }
+                ("no-link".to_owned(), name(value))
+            }
             "on" if value == "any" || before.contains(&("on", "any".to_owned())) => continue,
             "on" => ("off".to_owned(), value.clone()),
             "secret-file" => ("no-secret".to_owned(), key(value)),
@@ -57,6 +64,8 @@ fn flags(before: &WorkloadSpec, after: &WorkloadSpec) -> Vec<(String, String)> {
             TCP => ("health".to_owned(), String::new()),
             _ if before.iter().any(|(known, _)| known == flag) => continue,
             "failover" => ("failover".to_owned(), "fast".to_owned()),
+            "kind" => ("kind".to_owned(), containers::KINDS[0].to_owned()),
+            "tie" => ("tie".to_owned(), "on".to_owned()),
             "replicas" => ("replicas".to_owned(), "1".to_owned()),
             "mode" => ("mode".to_owned(), text::MODES[0].to_owned()),
             _ => ((*flag).to_owned(), String::new()),
@@ -76,6 +85,8 @@ fn apply(flags: impl Iterator<Item = String>, name: &Name, spec: &mut WorkloadSp
 
 #[cfg(test)]
 mod tests {
+    use postroad_cluster::workload::container::{ContainerSpec, PinnedImage};
+
     use super::*;
 
     fn spec(line: &str) -> WorkloadSpec {
@@ -159,6 +170,26 @@ mod tests {
             let exported = text::command_line(&name, &changed).replace('\'', "");
             assert_eq!(exported, format!("postroad workload add api --run /srv/a --on any {setting}"));
             assert!(command(&name, &plain, &changed).is_some(), "{setting} cannot be cleared");
+        }
+    }
+
+    #[test]
+    fn the_flags_of_containers_are_exported_and_undone() {
+        let name: Name = "api".parse().unwrap();
+        let mut plain = spec("--on any");
+        let image = PinnedImage { reference: "api:1".to_owned(), ..PinnedImage::default() };
+        plain.containers = Some(ContainerSpec { images: [(String::new(), image)].into(), ..ContainerSpec::default() });
+        for (change, exported, undo) in [
+            ("--link db:5432", "--link db:5432 --on any", "--no-link db"),
+            ("--tie off", "--tie off --on any", "--tie on"),
+            ("--run httpd", "--run httpd --on any", "--run="),
+            ("--kind deployment", "--kind deployment --on any --mode strict", "--kind container --mode strict"),
+        ] {
+            let mut changed = plain.clone();
+            apply(change.split(' ').map(str::to_owned), &name, &mut changed).unwrap();
+            let line = text::command_line(&name, &changed).replace('\'', "");
+            assert_eq!(line, format!("postroad workload add api --image api:1 {exported}"));
+            assert_eq!(command(&name, &plain, &changed), Some(format!("postroad workload set api {undo}")));
         }
     }
 

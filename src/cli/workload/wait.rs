@@ -14,6 +14,9 @@ use crate::cli::{Context, read};
 /// cannot.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 const FAILING_MAX: Duration = Duration::from_secs(6);
+
+/// How long a command waits while hosts get images, beside its other waits. Few pulls take longer.
+const PREPARING_MAX: Duration = Duration::from_mins(15);
 const ASK_EVERY: Duration = Duration::from_millis(300);
 
 /// When a command says what it waits for. Most changes are done by then.
@@ -50,6 +53,7 @@ pub(super) fn wait(
     let progress = ProgressOutput::new(context.style, context.global.json);
     let (failed_before, mut waited) = (before.and_then(WorkloadStatus::last_failure), Duration::ZERO);
     let (mut seen, mut times, mut counts, mut is_explained) = (Vec::new(), 0, None, false);
+    let mut preparing = Duration::ZERO;
     loop {
         let mut output = present(context, name)?;
         let workload: Workload = read(&output)?;
@@ -77,7 +81,9 @@ pub(super) fn wait(
                 WAIT_MAX + workload.spec.stop_timeout() + Duration::from_secs(workload.spec.policy.drain_seconds.into())
             }
         };
-        if is_done || waited >= limit || is_steady && status.has_no_node_left() {
+        let is_preparing =
+            preparing < PREPARING_MAX && status.is_wanted() && status.candidates.iter().any(|it| it.is_preparing);
+        if is_done || waited >= limit || is_steady && !is_preparing && status.has_no_node_left() {
             output.human = text::state(&workload);
             output.warnings.extend(kills(&workload, before, status));
             if !is_done {
@@ -87,7 +93,7 @@ pub(super) fn wait(
             }
             return Ok(output);
         }
-        if waited >= EXPLAINED_AFTER && !is_explained {
+        if waited + preparing >= EXPLAINED_AFTER && !is_explained {
             is_explained = true;
             let timeout = workload.spec.stop_timeout().as_secs();
             let slow = (earlier > 0).then(|| format!("a replica has up to {timeout} s to stop"));
@@ -95,7 +101,12 @@ pub(super) fn wait(
             progress.line(format!("still waiting: {}", lines.collect::<Vec<_>>().join("\n  ")));
         }
         sleep(ASK_EVERY);
-        waited += ASK_EVERY;
+        // Images do not help a replica that fails.
+        if is_preparing && limit != FAILING_MAX {
+            preparing += ASK_EVERY;
+        } else {
+            waited += ASK_EVERY;
+        }
     }
 }
 

@@ -7,6 +7,7 @@ use postroad_cluster::{
     id::Name,
     workload::{
         check::CheckSpec,
+        container::{ContainerKind, ContainerSpec, original::Original},
         limits::{PROVE_AFTER_SECONDS, STOP_TIMEOUT_SECONDS},
         policy::Policy,
         record::{FailoverSpeed, Limits, ProgramSpec},
@@ -56,6 +57,12 @@ pub struct WorkloadSpec {
     /// How long a replica must stay healthy to prove a revision, where that is not the default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prove_after_seconds: Option<u32>,
+    /// The containers of a replica. Without them it is a process of its host.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub containers: Option<ContainerSpec>,
+    /// The links and workloads that its containers reach by name, each with its port. A request may leave a port out.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub links: BTreeMap<Name, Option<u16>>,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -65,7 +72,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 /// What a replica runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Program {
-    /// The path of the program, then its arguments.
+    /// The path of the program, then its arguments. For a container, it replaces the image's command unless it is empty.
     pub command: Vec<String>,
     pub environment: BTreeMap<String, String>,
     pub limits: Limits,
@@ -75,9 +82,10 @@ impl WorkloadSpec {
     /// The part of the specification that a revision holds.
     #[must_use]
     pub fn template(&self) -> Template {
-        let Self { program, port, health, check, restart, stop_timeout_seconds, process, secrets, .. } = self.clone();
+        let Self { program, port, health, check, restart, stop_timeout_seconds, process, secrets, containers, .. } =
+            self.clone();
         let Program { command, environment, limits } = program;
-        let program = ProgramSpec { command, environment, limits, settings: process, secrets };
+        let program = ProgramSpec { command, environment, limits, settings: process, secrets, containers };
         Template { program, port, health, check, restart, stop_timeout_seconds }
     }
 
@@ -85,9 +93,23 @@ impl WorkloadSpec {
     #[must_use]
     pub fn with(self, template: Template) -> Self {
         let Template { program, port, health, check, restart, stop_timeout_seconds } = template;
-        let ProgramSpec { command, environment, limits, settings: process, secrets } = program;
+        let ProgramSpec { command, environment, limits, settings: process, secrets, containers } = program;
         let program = Program { command, environment, limits };
-        Self { program, port, health, stop_timeout_seconds, process, secrets, check, restart, ..self }
+        Self { program, port, health, stop_timeout_seconds, process, secrets, check, restart, containers, ..self }
+    }
+
+    /// The kind of its containers; nothing for a process.
+    #[must_use]
+    pub fn kind(&self) -> Option<ContainerKind> {
+        self.containers.as_ref().map(|containers| containers.kind)
+    }
+
+    /// What a replica runs, in a few words: a command, an image, or the images of a project.
+    #[must_use]
+    pub fn summary(&self) -> String {
+        let images = self.containers.iter().flat_map(|containers| containers.images.values());
+        let words = images.map(|image| &image.reference).chain(&self.program.command);
+        words.map(String::as_str).collect::<Vec<_>>().join(" ")
     }
 
     /// How long a replica must stay healthy to prove a revision.
@@ -195,22 +217,38 @@ pub struct WorkloadOutput {
     pub lines: Vec<String>,
 }
 
-/// What `workload add` asks for.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// What `workload add` and `workload adopt` ask for.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WorkloadAdd {
     pub name: String,
     pub spec: WorkloadSpec,
+    /// The definition of a clone or of a Compose project. It holds passwords.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub definition_base64: Option<String>,
+    /// What becomes the first replica as it runs. It needs a definition.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub original: Option<Original>,
 }
 
 /// What `workload set` asks for.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WorkloadSet {
     /// What it becomes, as a whole.
     pub spec: WorkloadSpec,
     /// The version that was changed: if there is a newer one, nothing is done.
     pub changed: u64,
+    /// A new definition of its containers. It holds passwords.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub definition_base64: Option<String>,
+}
+
+/// A definition that is to be compared with that of a workload.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct WorkloadDefinition {
+    pub definition_base64: String,
 }
 
 /// What `workload start|stop|restart|retry|move|reload` ask for.

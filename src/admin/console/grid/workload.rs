@@ -1,6 +1,7 @@
 //! The grid of the workloads: where each replica runs, who could take it over, and which relays vote on that.
 
 use postroad_actors::workload::status::{ReplicaStatus, WorkloadState, WorkloadStatus};
+use postroad_cluster::workload::container::ContainerKind;
 use postroad_core::time::WallTime;
 use postroad_host::output::format::relative_time;
 
@@ -26,14 +27,24 @@ pub fn workloads(page: &WorkloadPage) -> Grid {
         let open = workload.open_rollout()?;
         Some(cell(format!("{}: {}", workload.name, open.summary())).style(rollout::state(open).style()))
     });
+    let originals = page.workloads.iter().filter_map(|workload| {
+        let original = workload.original.as_ref()?;
+        let (name, problem) = (&workload.name, original.problem.as_ref()?);
+        Some(
+            cell(format!("{name}: its original {} on {}: {problem}", original.name, original.node))
+                .style(CellStyle::Warn),
+        )
+    });
     let add = cell("postroad workload add NAME --run COMMAND --on any").form(&Form::Code);
     Grid::new("Workloads")
         .about("programs that move when their node dies")
         .empty(cell("There is no workload yet. Add one: ").and(add))
         .lines(reasons)
         .lines(rollouts)
+        .lines(originals)
         .of(&page.workloads)
         .column("workload", |workload| workload.name.as_str())
+        .wide("kind", |workload| workload.kind.map_or("process", ContainerKind::as_str))
         .column("state", |workload| state(workload.state).named(workload.state.as_str()))
         .column("replicas", |workload| format!("{} of {}", workload.serving().count(), workload.wanted))
         .column("revision", revision)

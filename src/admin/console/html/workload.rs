@@ -33,7 +33,7 @@ pub const ROLLOUTS: Page = Page {
 };
 
 fn rollouts(history: &WorkloadHistory, query: &Query) -> Markup {
-    let revisions = rollout::revisions(history, "runs", |revision| revision.spec.program.command.join(" "));
+    let revisions = rollout::revisions(history, "runs", |revision| revision.spec.summary());
     let grids = [rollout::placements(history), rollout::rollouts(history), revisions];
     html! { @for grid in &grids { (section(grid, query)) } }
 }

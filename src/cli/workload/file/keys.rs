@@ -14,7 +14,7 @@ use postroad_cluster::{
 };
 use postroad_host::config::keys::{Key, Kind, List, Schema};
 
-use crate::cli::workload::text;
+use crate::cli::workload::{containers, text};
 
 /// What such a file may contain.
 pub const SCHEMA: Schema = Schema {
@@ -23,7 +23,7 @@ pub const SCHEMA: Schema = Schema {
     aliases: &[("copies", "replicas"), ("grace_seconds", "replace_after_seconds"), ("calm", "slow")],
     heading: "# A workload. Every key is listed with its default, or with an example if it has none. Remove the # \
               before a\n\
-              # key to change it. Only workload.name, workload.run and workload.on are required. Apply the file as \
+              # key to change it. Only name, on, and one of run, image and compose are required. Apply the file as \
               often as\n\
               # you like: postroad workload apply FILE\n",
 };
@@ -92,7 +92,8 @@ const KEYS: &[Key] = &[
         "run",
         Kind::Text,
         "/srv/api --port 8080",
-        "The program's absolute path and its arguments, quoted as in a shell or given as a list. It is required.",
+        "The program's absolute path and its arguments, quoted as in a shell or given as a list. It is required, \
+         unless image or compose is set. For a container, it replaces the image's command.",
         "the program must stay in the foreground, and is restarted whenever it exits",
     ),
     key(
@@ -101,6 +102,56 @@ const KEYS: &[Key] = &[
         "web-1, web-2",
         "The nodes that may run the workload, in order of preference, or any. It is required.",
         "the program must already be installed on each of these nodes",
+    ),
+    key(
+        "image",
+        Kind::Text,
+        "nginx:1.27",
+        "The image of a container, which runs instead of a program of the host.",
+        "the image is pinned by its digest whenever the file is applied",
+    ),
+    key(
+        "kind",
+        Kind::Choice(&containers::KINDS),
+        "deployment",
+        "With image: a deployment's update becomes ready beside the old container, and its mode defaults to \
+         available. If unset, it is container.",
+        "an update without a gap needs two containers for a while",
+    ),
+    key(
+        "compose",
+        Kind::Text,
+        "compose.yaml",
+        "The file of a Compose project, or a list of it and its override files, relative to this file.",
+        "each replica runs all services of the project on one host",
+    ),
+    key(
+        "service",
+        Kind::Text,
+        "web",
+        "With compose: the service that listens on port, and in which commands run. If unset, it is the only one.",
+        "each service has ports of its own",
+    ),
+    key(
+        "link",
+        Kind::Text,
+        "db, api:8081",
+        "The links and workloads that the containers reach by name, each with an optional port.",
+        "such a name is the same on every host",
+    ),
+    key(
+        "host",
+        Kind::Text,
+        "web-1",
+        "The node whose engine has the images. If unset, it is whichever node in the list has them.",
+        "hosts can have different images under one name",
+    ),
+    key(
+        "tie",
+        Kind::Flag,
+        "false",
+        "Whether the kernel ends the containers when their keeper is killed. If unset, it does.",
+        "the tie keeps debuggers off a container's first process",
     ),
     key(
         "replicas",

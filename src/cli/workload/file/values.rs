@@ -59,8 +59,8 @@ pub(super) const fn start(location: &Location) -> (usize, usize) {
 fn text(section: &str, name: &str, value: &Toml, source: &str) -> Option<String> {
     let words = || value.as_array()?.iter().map(|word| word_of(word, source)).collect::<Option<Vec<_>>>();
     match (section, name) {
-        ("workload", "run" | "health_command") => shlex::try_join(words()?.iter().map(String::as_str)).ok(),
-        ("workload", "on") | ("from", _) => Some(words()?.join(" ")),
+        ("workload", "run" | "health_command" | "compose") => shlex::try_join(words()?.iter().map(String::as_str)).ok(),
+        ("workload", "on" | "link") | ("from", _) => Some(words()?.join(" ")),
         ("workload", "memory" | "user" | "group") => value.as_integer().map(|number| number.to_string()),
         ("environment", _) if value.as_str().is_none_or(str::is_empty) => word_of(value, source),
         _ => None,

@@ -1,11 +1,13 @@
-//! The MCP tools, and the command that each call runs. One tool accepts every command. The others are marked read-only,
-//! so that a client can allow them without asking.
+//! The MCP tools, and the command that each call runs. One tool accepts every command, and one has typed fields for
+//! containers. The others are marked read-only, so that a client can allow them without asking.
 
 use postroad_cluster::id::Name;
 use postroad_host::output::errors::Failure;
 use rmcp::model::{JsonObject, Tool, ToolAnnotations, object};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
+
+use super::docker;
 
 const MANAGE: &str = "manage_availability";
 
@@ -50,7 +52,7 @@ pub(super) fn all(mut parser: clap::Command) -> Vec<Tool> {
     let schema = json!({ "type": "object", "properties": { "command": command }, "required": ["command"] });
     let manage = Tool::new(MANAGE, parser.render_help().to_string(), object(schema))
         .with_annotations(ToolAnnotations::new().read_only(false).destructive(true));
-    [manage].into_iter().chain(READERS.map(|(name, verb)| reader(name, verb, &parser))).collect()
+    [manage, docker::tool()].into_iter().chain(READERS.map(|(name, verb)| reader(name, verb, &parser))).collect()
 }
 
 fn reader(name: &'static str, verb: &str, parser: &clap::Command) -> Tool {
@@ -75,6 +77,9 @@ pub(super) fn call(tool: &str, arguments: JsonObject) -> Option<Result<Call, Fai
     let arguments = Value::Object(arguments);
     if tool == MANAGE {
         return Some(typed(&arguments).map(|ManageArguments { command }| Call::Change(command)));
+    }
+    if tool == docker::NAME {
+        return Some(docker::words(&arguments).map(Call::Change));
     }
     let (_, verb) = READERS.iter().find(|(name, _)| *name == tool)?;
     Some(read(verb, &arguments).map(Call::Read))

@@ -1,0 +1,177 @@
+//! The handlers of `/api/engines` and `/api/jobs`: what a control node has a host do with its container engine.
+//!
+//! A job can take longer than any request, and a request can reach its host once through each control node. So a job has
+//! an id, runs once, and is asked for again until it is done.
+
+mod table;
+
+use std::time::Duration;
+
+use postroad_actors::{control::secrets, ports::engine::EngineError};
+use postroad_cluster::{
+    command::Action,
+    id::{NodeId, Role},
+    limits::REMOTE_ACTION_TIMEOUT,
+    printable::printable,
+    refusal::{Refusal, code},
+    workload::{WorkloadAction, container::EngineReport, limits::EXEC_NOTE_BYTES_MAX},
+};
+use postroad_host::{api::exchange, output::errors::Failure};
+use postroad_trust::SecretValue;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+pub(super) use self::table::Jobs;
+use self::table::Work;
+use super::{
+    ApiResult, ApiState, node_of,
+    request::{ApiRequest, OpenTo, Route, data, get, post},
+    types::{EngineHost, EnginePage, ExecResult, Job, JobCall, JobRequest, Task},
+};
+
+pub(super) const ROUTES: &[Route] = &[
+    get("engines", &ApiState::engine_list),
+    post("jobs", &ApiState::job_begin).open_to(OpenTo::ThisHost),
+    post("jobs/{id}", &ApiState::job_follow).open_to(OpenTo::ThisHost),
+    post("job", &ApiState::job_here).open_to(OpenTo::ControlNodes),
+];
+
+/// How long a host holds a request for a job that still runs. The answer must be back within the caller's timeout.
+const HELD_MAX: Duration = Duration::from_secs(REMOTE_ACTION_TIMEOUT.as_secs() / 2);
+
+impl ApiState {
+    async fn engine_list(&self, _: &ApiRequest) -> ApiResult {
+        let (state, warnings) = self.state().await?;
+        secrets::require_level_2(self.control()).await?;
+        let Some(facts) = self.facts().await else {
+            let message = "only the leader knows the hosts' engines, and it did not answer";
+            return Err(
+                Refusal::new(code::NO_LEADER, message, "Try again in a few seconds: postroad control list").into()
+            );
+        };
+        let hosts = state.nodes.iter().filter_map(|(id, record)| {
+            let report = &facts.reports.get(id)?.workloads;
+            let engine = report.engine.clone().filter(|_| report.is_host)?;
+            let problem = if facts.hears(*id) { engine.problem } else { Some("its node is unreachable".to_owned()) };
+            Some(EngineHost { id: *id, node: record.name.to_string(), engine: EngineReport { problem, ..engine } })
+        });
+        let relays = state.nodes.values().filter(|record| record.roles.contains(&Role::Relay)).count();
+        Ok(data(EnginePage { hosts: hosts.collect(), relays }).warn(warnings))
+    }
+
+    /// Gives a host a job. A command in a replica is in the audit before it runs.
+    async fn job_begin(&self, call: &ApiRequest) -> ApiResult {
+        let JobRequest { node, task } = call.read()?;
+        let (state, _) = self.state().await?;
+        let (node, _) = node_of(&state, &node)?;
+        secrets::require_level_2(self.control()).await?;
+        if let Task::Exec { workload, command, timeout_seconds, .. } = &task {
+            if command.is_empty() || !(1..=Task::EXEC_SECONDS_MAX).contains(timeout_seconds) {
+                let max = Task::EXEC_SECONDS_MAX;
+                return Err(Failure::usage(format!("exec needs a command, and a timeout from 1 to {max} s")));
+            }
+            let note = WorkloadAction::Exec { name: workload.clone(), node, command: audit_line(command) };
+            self.propose(Action::Capability(note.into())).await?;
+        }
+        let id = format!("{:016x}", self.context().entropy.next_u64());
+        match self.ask_host(node, JobCall { id: id.clone(), task: Some(task) }).await {
+            // The host may have begun the job, and the command finds that out when it asks again.
+            Err(failure) if failure.code == code::NODE_SILENT.as_str() => {
+                Ok(data(Job { id, is_done: false, result: Value::Null }))
+            }
+            answer => answer,
+        }
+    }
+
+    /// `node=` names the job's host.
+    async fn job_follow(&self, call: &ApiRequest) -> ApiResult {
+        let (node, _) = node_of(&self.consensus()?.state(), call.filters().get("node"))?;
+        secrets::require_level_2(self.control()).await?;
+        self.ask_host(node, JobCall { id: call.parameter.clone(), task: None }).await
+    }
+
+    async fn ask_host(&self, node: NodeId, call: JobCall) -> ApiResult {
+        let (status, body) = self.service()?.act(node, "/api/job".to_owned(), json!(call).to_string().into()).await?;
+        exchange::parse(status, &body)
+    }
+
+    async fn job_here(&self, call: &ApiRequest) -> ApiResult {
+        let JobCall { id, task } = call.read()?;
+        if let Some(task) = task {
+            let limit = task.time_limit();
+            self.jobs.begin(&id, limit, self.work(task)?)?;
+        }
+        let result = self.jobs.result(&id, HELD_MAX).await?;
+        Ok(data(Job { id, is_done: result.is_some(), result: result.unwrap_or_default() }))
+    }
+
+    fn work(&self, task: Task) -> Result<Work, Failure> {
+        let workloads = &self.node.components().workload;
+        let engine = workloads.engine().ok_or_else(|| {
+            Failure::refused("NO_ENGINE", "its configuration names no container engine")
+                .hint("Set engine under [workload] in its postroad.toml, and restart the node")
+        })?;
+        Ok(match task {
+            Task::Describe(query) => of_engine(engine.describe(query)),
+            Task::FindImage { reference } => of_engine(engine.find_image(reference)),
+            Task::Pin { reference, id } => {
+                let pinning = engine.pin(reference, id);
+                Box::pin(async move {
+                    pinning.await.map(|image| json!(image)).map_err(|error| {
+                        Failure::failed("IMAGE_NOT_PINNED", error.message)
+                            .hint("Check the image's name, or build or pull it on a host of the workload")
+                    })
+                })
+            }
+            Task::Exec { workload, service, command, timeout_seconds } => {
+                let running = workloads.exec(&workload, service, command, Duration::from_secs(timeout_seconds.into()));
+                Box::pin(async move {
+                    let output = running.await.map_err(|error| {
+                        Failure::failed("EXEC_FAILED", error.message)
+                            .hint(format!("See its replicas: postroad workload show {workload}"))
+                    })?;
+                    let encoded = |text: String| SecretValue::new(text.into_bytes()).to_base64();
+                    Ok(json!(ExecResult {
+                        exit_code: output.exit_code,
+                        stdout_base64: encoded(output.stdout),
+                        stderr_base64: encoded(output.stderr),
+                        is_cut: output.is_cut,
+                    }))
+                })
+            }
+        })
+    }
+}
+
+fn of_engine<T: Serialize>(call: impl Future<Output = Result<T, EngineError>> + Send + 'static) -> Work {
+    Box::pin(async move {
+        call.await.map(|result| json!(result)).map_err(|error| {
+            Failure::failed("ENGINE_FAILED", error.message).hint("Check the engine on that host: docker info")
+        })
+    })
+}
+
+/// A command as one line of the audit. A line that had to be cut says so.
+fn audit_line(command: &[String]) -> String {
+    const CUT: &str = " [cut]";
+    let is_plain = |word: &str| !word.is_empty() && !word.contains([' ', '"', '\\']) && printable(word) == word;
+    let words = command.iter().map(|word| if is_plain(word) { word.clone() } else { format!("{word:?}") });
+    let line = words.collect::<Vec<_>>().join(" ");
+    if line.len() <= EXEC_NOTE_BYTES_MAX {
+        return line;
+    }
+    format!("{}{CUT}", &line[..line.floor_char_boundary(EXEC_NOTE_BYTES_MAX - CUT.len())])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_audit_gets_one_bounded_line_that_keeps_words_apart() {
+        let line = |words: &[&str]| audit_line(&words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>());
+        assert_eq!(line(&["sh", "-c", "echo a\necho \u{1b}b", ""]), r#"sh -c "echo a\necho \u{1b}b" """#);
+        let long = line(&["echo", &"ü".repeat(500)]);
+        assert!(long.len() <= EXEC_NOTE_BYTES_MAX && long.ends_with("ü [cut]"), "{long}");
+    }
+}

@@ -1,0 +1,263 @@
+//! `postroad workload adopt`, and `workload check` before it: a running container or Compose project becomes the first
+//! replica of a workload, as it runs (AV-10).
+
+use clap::{Arg, Args};
+use postroad_actors::ports::{
+    engine::Obstacle,
+    original::{Description, OriginalQuery},
+};
+use postroad_admin::api::types::{EngineHost, EnginePage, Task, WorkloadSpec};
+use postroad_cluster::{
+    id::Name,
+    printable::{printable, some},
+    workload::{
+        container::{
+            ContainerKind, is_engine_name,
+            original::{Original, OriginalContainer},
+        },
+        limits::VOTERS_MIN,
+    },
+};
+use postroad_host::output::{errors::Failure, progress::ProgressOutput, result::Output};
+use postroad_services::workload::docker::definition::privileges;
+
+use super::{
+    change,
+    check::{self, Report, finding},
+    flags::Flags,
+    images::{self, Wanted},
+    jobs::{self, Hosts},
+    request::present,
+    text,
+};
+use crate::cli::{Context, confirm, read};
+
+/// The flags that would make replicas differ from the original, by their ids.
+const PROGRAM_FLAGS: [&str; 14] = [
+    "run",
+    "image",
+    "compose",
+    "env",
+    "memory",
+    "cpu",
+    "tasks",
+    "user",
+    "group",
+    "workdir",
+    "env_file",
+    "stop_signal",
+    "secret_file",
+    "secret_env",
+];
+
+/// Keeps the flags that `adopt` refuses out of its help.
+pub(super) fn hide_program_flag(flag: Arg) -> Arg {
+    if PROGRAM_FLAGS.contains(&flag.get_id().as_str()) { flag.hide(true) } else { flag }
+}
+
+/// What is to be adopted.
+#[derive(Clone, Debug, Args)]
+pub(super) struct Which {
+    /// The running container, by its name or id [default: the project, or else the container, with the workload's name]
+    #[arg(long, value_name = "NAME", value_parser = engine_name, conflicts_with = "project")]
+    container: Option<String>,
+    /// The running Compose project, by its name
+    #[arg(long, value_name = "NAME", value_parser = engine_name)]
+    project: Option<String>,
+}
+
+fn engine_name(text: &str) -> Result<String, String> {
+    let wrong = || "give the name as docker ps or docker compose ls shows it".to_owned();
+    is_engine_name(text).then(|| text.to_owned()).ok_or_else(wrong)
+}
+
+/// An original, and the host on which it runs.
+struct Found {
+    host: EngineHost,
+    description: Description,
+    /// What its replicas may do on other hosts beyond the usual.
+    privileges: Vec<String>,
+    warnings: Vec<String>,
+}
+
+impl Which {
+    fn find(&self, context: &Context, name: &Name, mut hosts: Hosts) -> Result<Found, Failure> {
+        let (query, what) = match (&self.container, &self.project) {
+            (Some(name), _) => (OriginalQuery::Container(name.clone()), format!("container {name}")),
+            (_, Some(name)) => (OriginalQuery::Project(name.clone()), format!("Compose project {name}")),
+            _ => (OriginalQuery::Any(name.to_string()), format!("container or Compose project {name}")),
+        };
+        let answers = hosts.ask::<Option<Description>>(context, &Task::Describe(query))?;
+        let mut found: Vec<_> = answers.into_iter().filter_map(|(host, found)| Some((host, found?))).collect();
+        // A stopped namesake on another host is no rival of one that runs.
+        if found.iter().any(|(_, description)| !description.containers.is_empty()) {
+            found.retain(|(_, description)| !description.containers.is_empty());
+        }
+        if found.len() > 1 {
+            let nodes = some(found.iter().map(|(host, _)| &host.node));
+            return Err(Failure::refused("ORIGINAL_AMBIGUOUS", format!("{nodes} each have a {what}"))
+                .hint("Name the node that runs the one to adopt: --host NODE"));
+        }
+        let Some((host, mut description)) = found.pop() else {
+            let nodes = some(hosts.usable.iter().map(|host| &host.node));
+            let message = [format!("there is no {what} on {nodes}")].into_iter();
+            return Err(Failure::not_found(
+                "ORIGINAL_UNKNOWN",
+                message.chain(hosts.warnings).collect::<Vec<_>>().join("; "),
+            )
+            .hint("Give its name with --container or --project, as docker ps or docker compose ls shows it"));
+        };
+        // The definition is read here, since a compromised host could leave these out of its own findings.
+        let privileges = description.definition.as_ref().map_or(Ok(Vec::new()), privileges).unwrap_or_else(|reason| {
+            let message = format!("{} has sent a definition that cannot be used: {reason}", host.node);
+            let hint = "Check that all nodes run the same release: postroad node list";
+            description.obstacles.push(finding("ANSWER_MALFORMED", message, hint));
+            Vec::new()
+        });
+        Ok(Found { host, description, privileges, warnings: hosts.warnings })
+    }
+}
+
+impl Found {
+    /// What was found, for people.
+    fn lines(&self) -> Vec<String> {
+        let Description { name, is_project, images, .. } = &self.description;
+        let what = if *is_project { "the Compose project" } else { "the container" };
+        let images = images.iter().map(|(service, image)| match service.as_str() {
+            "" => format!("it runs {}", image.reference),
+            _ => format!("its service {service} runs {}", image.reference),
+        });
+        let privileges = self.privileges.iter().map(|privilege| format!("on every host, {privilege}"));
+        let place = format!("{what} {name} is on {} ({})", self.host.node, self.host.engine.version);
+        [place].into_iter().chain(images).chain(privileges).collect()
+    }
+
+    /// The obstacle if no second node of `on` has a working engine (AV-3). One node that is named alone needs none.
+    fn lack_of_spare(&self, page: &EnginePage, on: &[String], fits: impl Fn(&EngineHost) -> bool) -> Option<Obstacle> {
+        let hosts = Hosts::choose(page, None, on).map(|hosts| hosts.usable).unwrap_or_default();
+        let has_spare = hosts.iter().any(|host| host.id != self.host.id && fits(host));
+        (!has_spare && on.len() != 1).then(|| {
+            let message = format!("no node other than {} has a working engine that can run it", self.host.node);
+            let hint = format!(
+                "Set engine under [workload] in the postroad.toml of another host; or do without failover: --on {} \
+                 --mode available",
+                self.host.node
+            );
+            finding("AVAILABILITY_NO_SPARE", message, hint)
+        })
+    }
+
+    fn original(&self) -> Original {
+        let containers = self.description.containers.iter().map(|container| OriginalContainer {
+            id: container.id.clone(),
+            service: container.service.clone(),
+            restart_policy: container.restart_policy.clone(),
+        });
+        Original { node: self.host.id, name: self.description.name.clone(), containers: containers.collect() }
+    }
+}
+
+/// Checks a workload, or else the adoption of what has its name.
+pub(super) fn check(context: &Context, name: &Name, host: Option<&str>, which: &Which) -> Result<Output, Failure> {
+    let is_named = host.is_some() || which.container.is_some() || which.project.is_some();
+    let unknown = match present(context, name) {
+        Ok(_) if is_named => return Err(taken(name)),
+        Ok(answer) => return Ok(check::output(&read(&answer)?, context.style)),
+        Err(failure) if failure.code == "WORKLOAD_UNKNOWN" => failure,
+        Err(failure) => return Err(failure),
+    };
+    let search = || {
+        let page = jobs::engines(context)?;
+        Ok((which.find(context, name, Hosts::choose(&page, host, &[])?)?, page))
+    };
+    let (found, page) = search().map_err(|failure: Failure| match &*failure.code {
+        _ if is_named => failure,
+        "ORIGINAL_UNKNOWN" | "NOT_CONTROL" => {
+            Failure { message: format!("{}; {}", unknown.message, failure.message), ..unknown }
+        }
+        "NO_ENGINE" | "LEVEL_TOO_LOW" | "NODE_TOO_OLD" => unknown,
+        _ => failure,
+    })?;
+    let (description, lack) = (&found.description, found.lack_of_spare(&page, &[], |_| true));
+    let few_relays = (page.relays < VOTERS_MIN).then(|| {
+        let message = format!("strict mode needs {VOTERS_MIN} relays, and the cluster has {}", page.relays);
+        finding(
+            "AVAILABILITY_FEW_RELAYS",
+            message,
+            "Add relays: postroad token create --role relay; or use --mode available",
+        )
+    });
+    let report = Report {
+        promises: found.lines(),
+        found: description.obstacles.iter().cloned().chain(lack).collect(),
+        notes: description.warnings.iter().cloned().chain(few_relays).collect(),
+    };
+    let mut output = report.output(name, context.style);
+    if output.exit.is_none() {
+        let flag = text::flag(if description.is_project { "project" } else { "container" }, description.name.clone());
+        let flags = if is_named { format!(" --host {}{flag}", found.host.node) } else { String::new() };
+        output.human = format!("{}\nTo adopt it: postroad workload adopt {name} --on any{flags}", output.human);
+    }
+    Ok(output.warn(found.warnings))
+}
+
+fn taken(name: &Name) -> Failure {
+    Failure::refused("NAME_TAKEN", format!("there is already a workload {name}"))
+        .hint(format!("Choose another name for the new workload; or see this one: postroad workload show {name}"))
+}
+
+pub(super) fn adopt(
+    context: &Context,
+    name: &Name,
+    which: &Which,
+    flags: &Flags,
+    yes: bool,
+    detach: bool,
+) -> Result<Output, Failure> {
+    let plain = flags.new_spec(None);
+    refuse_changes(name, flags, &plain)?;
+    change::require_nodes(name, flags)?;
+    if present(context, name).is_ok() {
+        return Err(taken(name));
+    }
+    let page = jobs::engines(context)?;
+    let found = which.find(context, name, Hosts::choose(&page, flags.containers.host.as_deref(), &plain.on)?)?;
+    let description = &found.description;
+    let kind = if description.is_project { ContainerKind::Compose } else { flags.containers.kind.unwrap_or_default() };
+    flags.containers.check(name, Some(kind))?;
+    let lack = found.lack_of_spare(&page, &plain.on, |_| true);
+    let obstacles: Vec<Obstacle> = description.obstacles.iter().cloned().chain(lack).collect();
+    if !obstacles.is_empty() {
+        return Err(images::refusal(&obstacles));
+    }
+    let mut wanted = Wanted::from(flags.new_spec(Some(kind)));
+    wanted.define(description, flags)?;
+    let notes = description.warnings.iter().map(|note| format!("{} ({})", note.message, note.code));
+    let progress = ProgressOutput::new(context.style, context.global.json);
+    found.lines().into_iter().chain(notes).for_each(|line| progress.line(printable(&line)));
+    confirm(
+        yes,
+        &format!("it becomes the workload {name} without a restart, and its own restart policy is turned off"),
+    )?;
+    wanted.pin(context, &found.host, &description.images)?;
+    let pins = || wanted.spec.containers.iter().flat_map(|containers| containers.images.values());
+    if let Some(lack) = found.lack_of_spare(&page, &plain.on, |host| pins().all(|pin| pin.fits(&host.engine.platform)))
+    {
+        return Err(images::refusal(&[lack]));
+    }
+    wanted.warnings.extend(found.warnings.iter().cloned().chain(change::default_mode(flags, &wanted.spec)));
+    let output = change::add_as(context, name, wanted, Some(found.original()), detach)?;
+    let undo = format!("To undo: postroad workload disable {name} --on {}", found.host.node);
+    Ok(Output { human: format!("{}\n{undo}", output.human), ..output })
+}
+
+/// The original is the first replica, so it could not have what these flags ask for.
+fn refuse_changes(name: &Name, flags: &Flags, spec: &WorkloadSpec) -> Result<(), Failure> {
+    let given = text::flags(spec).into_iter().map(|(flag, _)| flag);
+    let sources = [("image", flags.containers.image.is_some()), ("compose", !flags.containers.compose.is_empty())];
+    let mut given = given.chain(sources.into_iter().filter_map(|(flag, is_given)| is_given.then_some(flag)));
+    given.find(|flag| PROGRAM_FLAGS.contains(&flag.replace('-', "_").as_str())).map_or(Ok(()), |flag| {
+        Err(Failure::usage(format!("--{flag} would need a restart, and adopt takes {name} as it runs"))
+            .hint(format!("Adopt it without --{flag}, and then make that change with postroad workload set {name}")))
+    })
+}

@@ -1,0 +1,158 @@
+//! Has hosts do something with their container engines, through this control node.
+
+use std::time::{Duration, Instant};
+
+use axum::http::Method;
+use futures_util::{StreamExt as _, stream};
+use postroad_admin::{
+    api::{
+        client::Client,
+        types::{EngineHost, EnginePage, Job, JobRequest, Task},
+    },
+    model::query::Query,
+};
+use postroad_cluster::{printable::some, refusal::code};
+use postroad_host::output::{errors::Failure, result::Output};
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use tokio::time::sleep;
+
+use crate::cli::{Context, read, segment};
+
+/// The pause between two requests for a job. Its host holds each request for a while.
+const ASK_EVERY: Duration = Duration::from_millis(100);
+
+/// How long a host may be unreachable while it has a job. Its connection to a control node comes back sooner.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
+
+/// How many hosts are asked at once. A control node has few requests to other nodes under way.
+const HOSTS_AT_ONCE: usize = 8;
+
+pub(super) fn engines(context: &Context) -> Result<EnginePage, Failure> {
+    read(&context.ask(Method::GET, "/api/engines", None)?)
+}
+
+/// The hosts that a command may ask, and a warning for each that it has to leave out.
+pub(super) struct Hosts {
+    /// At least one. Their engines work.
+    pub(super) usable: Vec<EngineHost>,
+    pub(super) warnings: Vec<String>,
+}
+
+impl Hosts {
+    /// The host that `--host` names, or else the nodes of `on` in their order. An empty `on` allows every node.
+    pub(super) fn choose(page: &EnginePage, host: Option<&str>, on: &[String]) -> Result<Self, Failure> {
+        let names: Vec<&str> = host.map_or_else(|| on.iter().map(String::as_str).collect(), |host| vec![host]);
+        let named = |name: &&str| page.hosts.iter().find(|host| host.node == *name || host.id.to_string() == *name);
+        let all: Vec<&EngineHost> =
+            if names.is_empty() { page.hosts.iter().collect() } else { names.iter().filter_map(named).collect() };
+        let problem = |host: &&EngineHost| Some(format!("{}: {}", host.node, host.engine.problem.as_ref()?));
+        let problems: Vec<String> = all.iter().filter_map(problem).collect();
+        let usable: Vec<EngineHost> = all.into_iter().filter(|host| host.engine.problem.is_none()).cloned().collect();
+        if !usable.is_empty() {
+            let warnings = problems.iter().map(|problem| format!("a host was not asked; {problem}")).collect();
+            return Ok(Self { usable, warnings });
+        }
+        if let Some(problem) = problems.first() {
+            return Err(Failure::failed("ENGINE_FAILED", format!("no container engine works; {problem}"))
+                .hint("Mend the engine on that host, and try again"));
+        }
+        let among = if names.is_empty() { "no node".to_owned() } else { format!("no node called {}", some(&names)) };
+        Err(Failure::refused("NO_ENGINE", format!("{among} has a container engine")).hint(
+            "On each host, set run = \"on\" and engine = \"/run/docker.sock\" under [workload] in its postroad.toml, \
+             and restart the node",
+        ))
+    }
+
+    /// Gives all hosts the same task, and returns the answers in their order. A host that fails is left out from now on,
+    /// unless all do.
+    pub(super) fn ask<T: DeserializeOwned>(
+        &mut self,
+        context: &Context,
+        task: &Task,
+    ) -> Result<Vec<(EngineHost, T)>, Failure> {
+        let client = context.client()?;
+        let asked = stream::iter(&self.usable).map(|host| follow::<T>(&client, &host.node, task.clone()));
+        let results: Vec<_> = context.block_on(async { Ok(asked.buffered(HOSTS_AT_ONCE).collect().await) })?;
+        if let Some(Err(failure)) = results.first().filter(|_| results.iter().all(Result::is_err)) {
+            return Err(failure.clone());
+        }
+        let mut answers = Vec::new();
+        for (host, result) in std::mem::take(&mut self.usable).into_iter().zip(results) {
+            match result {
+                Ok(answer) => {
+                    self.usable.push(host.clone());
+                    answers.push((host, answer));
+                }
+                Err(failure) => self.warnings.push(format!("a host gave no answer; {}", failure.message)),
+            }
+        }
+        Ok(answers)
+    }
+}
+
+/// Gives one host a task, and waits for its result.
+pub(super) fn run<T: DeserializeOwned>(context: &Context, node: &str, task: Task) -> Result<T, Failure> {
+    context.block_on(follow(&context.client()?, node, task))
+}
+
+async fn follow<T: DeserializeOwned>(client: &Client, node: &str, task: Task) -> Result<T, Failure> {
+    let at_node = |failure: Failure| Failure { message: format!("{node}: {}", failure.message), ..failure };
+    let deadline = Instant::now() + task.time_limit() + SILENCE_MAX;
+    let request = json!(JobRequest { node: node.to_owned(), task });
+    let mut job: Job = read(&client.request(Method::POST, "/api/jobs", Some(&request)).await.map_err(at_node)?)?;
+    let address = Query::default().with("node", node).address(&format!("/api/jobs/{}", segment(&job.id)?));
+    let mut heard = Instant::now();
+    while !job.is_done {
+        if Instant::now() > deadline {
+            return Err(at_node(Failure::timed_out("it did not finish in time").hint("Check that node's log")));
+        }
+        sleep(ASK_EVERY).await;
+        let may_pass =
+            |failure: &Failure| [code::NODE_SILENT, code::REMOTE_BUSY].iter().any(|it| failure.code == it.as_str());
+        match client.request(Method::POST, &address, None).await {
+            Ok(answer) => (job, heard) = (read(&answer)?, Instant::now()),
+            Err(failure) if may_pass(&failure) && heard.elapsed() < SILENCE_MAX => {}
+            Err(failure) => return Err(at_node(failure)),
+        }
+    }
+    read(&Output::new(job.result, ""))
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use postroad_cluster::{id::NodeId, workload::container::EngineReport};
+
+    use super::*;
+
+    /// Hosts with an engine each, which has a problem if its name ends in `!`.
+    pub(in crate::cli::workload) fn page(names: &[&str]) -> EnginePage {
+        let host = |(name, number): (&&str, u64)| EngineHost {
+            id: NodeId(number),
+            node: name.trim_end_matches('!').to_owned(),
+            engine: EngineReport {
+                version: "Docker 28.5.2".to_owned(),
+                platform: "linux/amd64".to_owned(),
+                problem: name.ends_with('!').then(|| "it hangs".to_owned()),
+            },
+        };
+        EnginePage { hosts: names.iter().zip(1..).map(host).collect(), relays: 3 }
+    }
+
+    #[test]
+    fn only_allowed_hosts_with_a_working_engine_are_asked() {
+        let page = page(&["a", "b!", "c"]);
+        let chosen = |host, on: &[&str]| {
+            let on: Vec<String> = on.iter().map(|node| (*node).to_owned()).collect();
+            match Hosts::choose(&page, host, &on) {
+                Ok(hosts) => (hosts.usable.iter().map(|host| host.node.as_str()).collect(), hosts.warnings.len()),
+                Err(failure) => (failure.code.into_owned(), 0),
+            }
+        };
+        assert_eq!(chosen(None, &[]), ("ac".to_owned(), 1));
+        assert_eq!(chosen(None, &["c", "d", "a"]), ("ca".to_owned(), 0));
+        assert_eq!(chosen(Some("a"), &["c"]), ("a".to_owned(), 0));
+        assert_eq!(chosen(Some("b"), &[]).0, "ENGINE_FAILED");
+        assert_eq!(chosen(None, &["d"]).0, "NO_ENGINE");
+    }
+}

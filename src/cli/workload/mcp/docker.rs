@@ -1,0 +1,194 @@
+//! The tool `manage_docker_availability`: the operations on containers with typed fields, under the names of AV-26.
+
+use postroad_cluster::id::Name;
+use postroad_host::output::errors::Failure;
+use rmcp::model::{Tool, ToolAnnotations, object};
+use serde_json::{Value, json};
+
+use self::Field::{Boolean, List, Number, Text};
+
+pub(super) const NAME: &str = "manage_docker_availability";
+
+/// The failback delay of priority mode, unless the call names one (AV-22).
+const FAILBACK_SECONDS: u32 = 300;
+
+/// Each operation with its verb. `enable` adds a workload instead if the call says what to run.
+const OPERATIONS: [(&str, &str); 10] = [
+    ("check", "check"),
+    ("enable", "adopt"),
+    ("update", "set"),
+    ("show", "show"),
+    ("start", "start"),
+    ("stop", "stop"),
+    ("restart", "restart"),
+    ("retry", "retry"),
+    ("rollback", "rollback"),
+    ("disable", "disable"),
+];
+
+#[derive(Clone, Copy)]
+enum Field {
+    Text,
+    Number,
+    Boolean,
+    List,
+}
+
+/// Each field with its type, its flag and its description.
+const FIELDS: [(&str, Field, &str, &str); 22] = [
+    ("confirm", Text, "yes", "For disable, and for enable without image or compose: the workload's name again"),
+    ("host", Text, "host", "The node that runs the container or project, or that has the image"),
+    ("container", Text, "container", "The running container to check or adopt, if it has another name"),
+    ("project", Text, "project", "The running Compose project to check or adopt, if it has another name"),
+    ("image", Text, "image", "The image to run"),
+    ("compose", List, "compose", "The Compose files to run, as paths on the server's host"),
+    ("kind", Text, "kind", "container, or deployment for updates without a gap"),
+    ("service", Text, "service", "The service of a project that listens on the port"),
+    ("port", Number, "port", "The port inside the container"),
+    ("from", List, "from", "Where clients reach the workload, each as NODE=ADDRESS or NODE=URL"),
+    ("links", List, "link", "The links and workloads that the containers reach by name"),
+    ("replicas", Number, "replicas", "How many replicas run, each on another node"),
+    ("nodePriority", List, "on", "The nodes that may run it, the primary first; for enable, by default all"),
+    ("priorityMode", Boolean, "failback", "Whether it returns to an earlier node of nodePriority"),
+    ("failbackDelaySeconds", Number, "failback", "How long that node must be healthy first; by default 300"),
+    ("replacementGraceSeconds", Number, "replace-after", "How long a node may be unreachable, without a lease"),
+    ("maxUnavailable", Number, "max-unavailable", "How many replicas an update may take out at once"),
+    ("maxSurge", Number, "surge", "How many extra replicas an update may start"),
+    ("drainSeconds", Number, "drain", "How long a replica serves open connections before it stops"),
+    ("availableMode", Boolean, "mode", "Whether a single replica may overlap with the next"),
+    ("survivor", Text, "on", "For disable: the node that keeps the workload"),
+    ("detach", Boolean, "detach", "Whether to answer at once, instead of at the end of the rollout"),
+];
+
+impl Field {
+    fn schema(self) -> Value {
+        match self {
+            Text => json!({ "type": "string" }),
+            Number => json!({ "type": "integer", "minimum": 0 }),
+            Boolean => json!({ "type": "boolean" }),
+            List => json!({ "type": "array", "items": { "type": "string" } }),
+        }
+    }
+
+    /// The values for a flag; nothing if the argument has another type.
+    fn values(self, argument: &Value) -> Option<Vec<String>> {
+        match self {
+            Text => Some(vec![argument.as_str()?.to_owned()]),
+            Number => Some(vec![argument.as_u64()?.to_string()]),
+            Boolean => Some(vec![argument.as_bool()?.to_string()]),
+            List => argument.as_array()?.iter().map(|item| item.as_str().map(str::to_owned)).collect(),
+        }
+    }
+}
+
+pub(super) fn tool() -> Tool {
+    let mut properties = json!({
+        "operation": { "type": "string", "enum": OPERATIONS.map(|(operation, _)| operation) },
+        "workload": { "type": "string", "description": "The workload's name" },
+    });
+    for (name, field, _, description) in FIELDS {
+        properties[name] = field.schema();
+        properties[name]["description"] = json!(description);
+    }
+    let required = ["operation", "workload"];
+    let schema =
+        json!({ "type": "object", "properties": properties, "required": required, "additionalProperties": false });
+    let about = "Keep a Docker container or Compose project available on several nodes. check lists the obstacles. \
+                 enable adopts what runs under the workload's name without a restart, or starts image or compose. \
+                 update changes the given fields. disable ends the failover, and gives an adopted original back.";
+    Tool::new(NAME, about, object(schema)).with_annotations(ToolAnnotations::new().read_only(false).destructive(true))
+}
+
+/// The command of a call. Its parser refuses the fields that the operation does not take.
+pub(super) fn words(arguments: &Value) -> Result<Vec<String>, Failure> {
+    let wrong = |what: String| Failure::usage(what).hint("The tool's input schema describes the arguments");
+    let has = |name: &str| !arguments[name].is_null();
+    let name: Name = arguments["workload"]
+        .as_str()
+        .unwrap_or_default()
+        .parse()
+        .map_err(|error| wrong(format!("workload is wrong: {error}")))?;
+    let verb = match OPERATIONS.iter().find(|(operation, _)| arguments["operation"] == *operation) {
+        Some((_, "adopt")) if has("image") || has("compose") => "add",
+        Some((_, verb)) => verb,
+        None => return Err(wrong("operation is missing or unknown".to_owned())),
+    };
+    let mut words = vec![verb.to_owned(), name.to_string()];
+    // `any` empties the list, so that nodePriority is the whole order.
+    if matches!(verb, "add" | "adopt") || has("nodePriority") {
+        words.push("--on=any".to_owned());
+    }
+    let given = arguments.as_object().into_iter().flatten();
+    for (key, argument) in
+        given.filter(|(key, value)| !value.is_null() && !matches!(key.as_str(), "operation" | "workload"))
+    {
+        let (_, field, flag, _) = FIELDS
+            .iter()
+            .find(|(name, ..)| name == key)
+            .ok_or_else(|| wrong(format!("there is no argument {key:?}")))?;
+        for value in field.values(argument).ok_or_else(|| wrong(format!("{key} has the wrong type")))? {
+            words.push(match (key.as_str(), value.as_str()) {
+                ("confirm", _) if value != name.as_str() => return Err(wrong(format!("confirm must be {name}"))),
+                ("confirm", _) if !matches!(verb, "adopt" | "disable") => continue,
+                ("priorityMode", "true") if has("failbackDelaySeconds") => continue,
+                ("priorityMode", "true") => format!("--{flag}={FAILBACK_SECONDS}"),
+                ("priorityMode", _) if has("failbackDelaySeconds") => {
+                    return Err(wrong("failbackDelaySeconds needs priorityMode".to_owned()));
+                }
+                ("priorityMode", _) => format!("--{flag}="),
+                ("availableMode", "true") => format!("--{flag}=available"),
+                ("availableMode", _) => format!("--{flag}=strict"),
+                ("detach", "false") => continue,
+                ("confirm" | "detach", _) => format!("--{flag}"),
+                _ => format!("--{flag}={value}"),
+            });
+        }
+    }
+    Ok(words)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::parser, *};
+
+    fn line(operation: &str, mut arguments: Value) -> Result<String, String> {
+        (arguments["operation"], arguments["workload"]) = (json!(operation), json!("shop"));
+        let mut words = words(&arguments).map_err(|failure| failure.message)?;
+        parser().try_get_matches_from(&words).map_err(|error| error.to_string())?;
+        words[2..].sort_by_key(|word| word.split('=').next().map(str::to_owned));
+        Ok(words.join(" "))
+    }
+
+    // AV-26, AV-38
+    #[test]
+    fn av38_every_field_and_operation_is_a_command() {
+        let policy = json!({
+            "nodePriority": ["b", "a"], "priorityMode": true, "failbackDelaySeconds": 60, "replacementGraceSeconds": 20,
+            "maxUnavailable": 2, "maxSurge": 3, "drainSeconds": 9, "availableMode": true, "detach": false,
+        });
+        let expected = "set shop --drain=9 --failback=60 --max-unavailable=2 --mode=available --on=any --on=b --on=a \
+                        --replace-after=20 --surge=3";
+        for (operation, arguments, expected) in [
+            ("update", policy, expected),
+            ("update", json!({ "priorityMode": true, "port": null }), "set shop --failback=300"),
+            ("update", json!({ "priorityMode": false }), "set shop --failback="),
+            ("enable", json!({ "confirm": "shop", "project": "a" }), "adopt shop --on=any --project=a --yes"),
+            ("enable", json!({ "confirm": "shop", "image": "a:1" }), "add shop --image=a:1 --on=any"),
+            ("disable", json!({ "survivor": "--yes" }), "disable shop --on=--yes"),
+        ] {
+            assert_eq!(line(operation, arguments).as_deref(), Ok(expected));
+        }
+        for (operation, _) in OPERATIONS {
+            assert!(line(operation, json!({})).is_ok(), "{operation}");
+        }
+        for (operation, arguments, expected) in [
+            ("remove", json!({}), "unknown"),
+            ("disable", json!({ "confirm": "yes" }), "confirm must be shop"),
+            ("update", json!({ "maxSurge": "3" }), "wrong type"),
+            ("update", json!({ "surge": 3 }), "no argument"),
+            ("stop", json!({ "maxSurge": 3 }), "unexpected argument"),
+        ] {
+            assert!(line(operation, arguments).is_err_and(|error| error.contains(expected)), "{expected}");
+        }
+    }
+}

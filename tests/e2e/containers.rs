@@ -1,0 +1,95 @@
+//! The life of a container, a deployment and a Compose project on real engines: adoption, the death of their host, a bad
+//! update, and the return to their owner. The three kinds share one bed, and go through each step side by side.
+
+use serde_json::json;
+
+use crate::support::{
+    containers::{BACKUP, FRONT, Kind, PRIMARY, SITES, Site, side_by_side},
+    engines::{Bed, engine::compose_tool, image::Image},
+    turn,
+};
+
+#[test]
+fn av10_each_kind_is_adopted_fails_over_is_rolled_back_and_is_given_back() {
+    let _turn = turn::shared();
+    let Some(mut bed) = compose_tool().and_then(|_| Bed::fleet()) else { return };
+    // AV-5, AV-7: no other host has the images, and there is no registry.
+    bed.engine(PRIMARY).load(&Image::web("web:1", "one"));
+    bed.engine(PRIMARY).load(&Image::busybox("web:bad").script("echo the configuration is broken; exit 3"));
+    side_by_side(&SITES, |site| is_adopted_as_it_runs(&bed, *site));
+    runs_commands_that_are_audited(&bed, SITES[2]);
+
+    bed.power_off(PRIMARY);
+    side_by_side(&SITES, |site| {
+        site.until(&bed, "runs on the backup", |it| it["state"] == "running" && it["copies"][0]["node"] == "par-1");
+        site.serves(&bed, "one");
+        assert!(site.epoch(&bed).is_some(), "{site:?} has no fencing token");
+    });
+    bed.power_on(PRIMARY);
+    assert_eq!(bed.engine(PRIMARY).running(), [""; 0], "an original has started beside its successor");
+    bed.hosts.start(PRIMARY);
+
+    side_by_side(&SITES, |site| {
+        survives_a_bad_update(&bed, *site);
+        is_given_back(&bed, *site);
+    });
+}
+
+fn is_adopted_as_it_runs(bed: &Bed, site: Site) {
+    site.run_original(bed);
+    let before = site.original(bed);
+    let has_engines = || site.say(bed, "check", "").exit == 0;
+    bed.eventually("the check of the adoption passes", has_engines);
+    site.say(bed, "adopt", &site.placement()).failed(3, "NOT_CONFIRMED");
+    site.say(bed, "adopt", &format!("{} --memory 64M --yes", site.placement())).failed(2, "USAGE");
+    assert_eq!(site.original(bed)["HostConfig"], before["HostConfig"], "a refused adoption has changed it");
+
+    let adopted = site.say(bed, "adopt", &format!("{} --yes", site.placement())).done();
+    assert_eq!(adopted["status"]["original"]["state"], "adopted", "{adopted}");
+    assert_eq!(adopted["spec"]["policy"]["available_mode"], site.kind == Kind::Deployment);
+    site.serves(bed, "one");
+    assert_eq!(site.settled(bed), PRIMARY);
+    let after = site.original(bed);
+    assert_eq!((&after["Id"], &after["State"]["Pid"]), (&before["Id"], &before["State"]["Pid"]));
+    assert_eq!(after["HostConfig"]["RestartPolicy"]["Name"], "no");
+    let runs_on_backup = site.containers(bed.engine(BACKUP)).iter().any(|it| it["State"] == "running");
+    assert!(!runs_on_backup, "{site:?} runs twice");
+}
+
+fn runs_commands_that_are_audited(bed: &Bed, site: Site) {
+    let listed = site.say(bed, "exec", "--service cache -- ls /www").done();
+    assert_eq!((&listed["node"], &listed["stdout"]), (&json!("fra-1"), &json!("epoch\nindex.html\n")));
+    let failed = site.say(bed, "exec", "-- cat /absent");
+    assert_eq!((failed.exit, &failed.json["data"]["exit_code"]), (1, &json!(1)), "{}", failed.text);
+    assert!(failed.json["data"]["stderr"].as_str().unwrap().contains("/absent"), "{}", failed.text);
+    site.say(bed, "exec", "--on par-1 -- true").failed(3, "REPLICA_ABSENT");
+    site.say(bed, "exec", "--service db -- true").failed(2, "USAGE");
+    let audit = bed.hosts.say(FRONT, "audit").done().to_string();
+    assert!(audit.contains("`ls /www` is run in workload shop on fra-1") && !audit.contains("`true`"), "{audit}");
+}
+
+// AV-24
+fn survives_a_bad_update(bed: &Bed, site: Site) {
+    site.settled(bed);
+    let update = site.say(bed, "set", &format!("{} --timeout 120", site.source(bed, "web:bad")));
+    let data = &update.json["data"];
+    let found = (update.exit, &data["outcome"], &data["rollout"]["state"], &data["status"]["revision"]);
+    assert_eq!(found, (1, &json!("failed"), &json!("rolled-back"), &json!(1)), "{site:?}: {}", update.text);
+    assert!(data["output"].as_str().is_some_and(|it| it.contains("the configuration is broken")), "{}", update.text);
+    site.serves(bed, "one");
+    let history = site.say(bed, "history", "").done();
+    assert!(history["revisions"][1]["spec"]["containers"].to_string().contains("web:bad"), "{history}");
+}
+
+// AV-63, AV-65
+fn is_given_back(bed: &Bed, site: Site) {
+    site.say(bed, "disable", "--on fra-1").failed(3, "NOT_CONFIRMED");
+    assert_eq!(site.say(bed, "disable", "--on fra-1 --yes").done()["outcome"], "done");
+    site.say(bed, "show", "").failed(3, "WORKLOAD_UNKNOWN");
+    let original = site.original(bed);
+    let found = (&original["State"]["Running"], &original["HostConfig"]["RestartPolicy"]["Name"]);
+    assert_eq!(found, (&json!(true), &json!("always")), "{site:?}");
+    bed.eventually("Postroad's own containers are removed", || {
+        [PRIMARY, BACKUP].into_iter().all(|host| site.containers(bed.engine(host)).is_empty())
+    });
+}

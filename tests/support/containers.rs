@@ -1,0 +1,164 @@
+//! Web servers of the three kinds on a bed of engines, as the tests and the benchmark use them. Commands and clients are
+//! on host 0, and replicas on the other two.
+
+use std::{fs, panic::resume_unwind, thread, time::Duration};
+
+use serde_json::Value;
+
+use super::{
+    deploys::{Client, get},
+    engines::{Bed, engine::Engine},
+    hosts::CommandOutput,
+};
+
+pub(crate) const FRONT: usize = 0;
+pub(crate) const PRIMARY: usize = 1;
+pub(crate) const BACKUP: usize = 2;
+
+/// A password in every Compose file, which no command may show.
+pub(crate) const PASSWORD: &str = "correct-horse";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Container,
+    Deployment,
+    Compose,
+}
+
+/// A workload whose port 80 is reached at `port` of host 0.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Site {
+    pub(crate) name: &'static str,
+    pub(crate) kind: Kind,
+    pub(crate) port: u16,
+}
+
+pub(crate) const SITES: [Site; 3] = [
+    Site { name: "web", kind: Kind::Container, port: 8001 },
+    Site { name: "api", kind: Kind::Deployment, port: 8002 },
+    Site { name: "shop", kind: Kind::Compose, port: 8003 },
+];
+
+/// Does something with each item, side by side. All have ended before the first panic goes on.
+pub(crate) fn side_by_side<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
+    let ended: Vec<_> = thread::scope(|scope| {
+        let threads: Vec<_> = items.iter().map(|item| scope.spawn(|| work(item))).collect();
+        threads.into_iter().map(thread::ScopedJoinHandle::join).collect()
+    });
+    ended.into_iter().map(|result| result.unwrap_or_else(|panic| resume_unwind(panic))).collect()
+}
+
+impl Site {
+    /// Runs `workload VERB NAME FLAGS`.
+    pub(crate) fn say(self, bed: &Bed, verb: &str, flags: &str) -> CommandOutput {
+        let mut said = bed.hosts.say(FRONT, &format!("workload {verb} {} {flags}", self.name));
+        assert!(!said.text.contains(PASSWORD), "{verb} shows a password: {}", said.text);
+        if said.exit != 0 {
+            said.text += &bed.logs();
+        }
+        said
+    }
+
+    /// The flags of `add` and `adopt` that say where it runs and how it is reached.
+    pub(crate) fn placement(self) -> String {
+        let kind = match self.kind {
+            Kind::Container => "",
+            Kind::Deployment => "--kind deployment",
+            Kind::Compose => "--service web",
+        };
+        format!("--on fra-1 --on par-1 --port 80 --from ams-1=127.0.0.1:{} --prove-after 1 {kind}", self.port)
+    }
+
+    /// The flag that has it run an image. A project has a second service, a fixed name and a published port.
+    pub(crate) fn source(self, bed: &Bed, image: &str) -> String {
+        if self.kind != Kind::Compose {
+            return format!("--image {image}");
+        }
+        let path = bed.hosts.path(&format!("{}/compose.yaml", self.name));
+        let Self { name, port, .. } = self;
+        let text = format!(
+            "services:
+  web:
+    image: {image}
+    container_name: {name}-web
+    restart: always
+    ports: ['{port}:80']
+    environment: {{PASSWORD: {PASSWORD}}}
+  cache:
+    image: web:1
+    restart: always
+"
+        );
+        fs::create_dir_all(bed.hosts.path(name)).unwrap();
+        fs::write(&path, text).unwrap();
+        format!("--compose {}", path.display())
+    }
+
+    /// Starts it from `web:1` on the primary, as its owner would without Postroad.
+    pub(crate) fn run_original(self, bed: &Bed) {
+        bed.engine(PRIMARY).run(&match self.source(bed, "web:1").strip_prefix("--compose ") {
+            Some(file) => format!("docker-compose --file {file} up --detach --pull never"),
+            None => format!("docker run --detach --pull never --restart always --name {} web:1", self.name),
+        });
+    }
+
+    /// What the primary's engine says of the original's web server.
+    pub(crate) fn original(self, bed: &Bed) -> Value {
+        let suffix = if self.kind == Kind::Compose { "-web" } else { "" };
+        bed.engine(PRIMARY).inspect(&format!("{}{suffix}", self.name))
+    }
+
+    /// The containers that Postroad has created for it, in whatever state.
+    pub(crate) fn containers(self, engine: &Engine) -> Vec<Value> {
+        engine.containers().into_iter().filter(|it| it["Labels"]["postroad.workload"] == self.name).collect()
+    }
+
+    pub(crate) fn get(self, bed: &Bed, path: &'static str) -> Result<String, String> {
+        bed.hosts.networks().on(FRONT, move || get(self.port, path))
+    }
+
+    /// The epoch of the replica that answers. An original has none.
+    pub(crate) fn epoch(self, bed: &Bed) -> Option<u64> {
+        self.get(bed, "/epoch").ok()?.trim().parse().ok()
+    }
+
+    #[track_caller]
+    pub(crate) fn serves(self, bed: &Bed, page: &str) {
+        bed.eventually(&format!("{} answers {page}", self.name), || self.get(bed, "/").as_deref() == Ok(page));
+    }
+
+    /// Waits for a status, and returns it.
+    #[track_caller]
+    pub(crate) fn until(self, bed: &Bed, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
+        let mut status = Value::Null;
+        bed.eventually(&format!("{} {what}", self.name), || {
+            let now = bed.hosts.say(FRONT, &format!("workload show {}", self.name)).json["data"]["status"].take();
+            if now["reason"] != status["reason"] || now["candidates"] != status["candidates"] {
+                println!("{}: {} {} {}", self.name, now["state"], now["reason"], now["candidates"]);
+            }
+            status = now;
+            thread::sleep(Duration::from_millis(200));
+            holds(&status)
+        });
+        status
+    }
+
+    /// Waits until it runs, every relay votes and the other host could take it over. Returns the host that runs it.
+    #[track_caller]
+    pub(crate) fn settled(self, bed: &Bed) -> usize {
+        let status = self.until(bed, "runs and has a standby", |status| {
+            let are_fit =
+                |list: &str| status[list].as_array().is_some_and(|all| all.iter().all(|it| it["obstacle"].is_null()));
+            status["state"] == "running" && status["next"].is_string() && are_fit("candidates") && are_fit("voters")
+        });
+        bed.host_of(status["copies"][0]["node"].as_str().unwrap())
+    }
+
+    /// Does something while a client asks ten times a second. Returns the number of requests, and those that were lost.
+    pub(crate) fn under_load(self, bed: &Bed, work: impl FnOnce()) -> (usize, Vec<String>) {
+        let client = Client::start(bed.hosts.networks(), FRONT, self.port);
+        work();
+        let answers = client.stop();
+        (answers.len(), answers.into_iter().filter_map(|(path, it)| Some(format!("{path}: {}", it.err()?))).collect())
+    }
+}
