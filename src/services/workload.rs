@@ -4,9 +4,9 @@
 //! - [`runner`]: the port through which the node's actors run replicas
 //! - [`replicas`]: what a node does: start a replica, find those that run, talk to their keepers, learn of their end
 //! - [`message`]: what is passed between them, among it how a host holds the processes of a replica together
-//! - `keeper`: the keeper's process, around the decisions of [`postroad_cluster::workload::lease::keeper`]
+//! - `keeper`: the keeper's process; `countdown`: how it follows [`postroad_cluster::workload::lease::keeper`]
 //! - [`activation`]: keepers that systemd starts, each as a unit of its own
-//! - `containment`: the ways to hold a replica together
+//! - `containment`: the ways to hold a program together; `enclosure`: the gate and the cgroups around containers
 //! - `first_process`: how a replica's first process comes to be where it belongs
 //! - `init`: what that process does while the replica runs
 //! - `launch`: how the program gets its user (`account`), its variables (`environment_file`) and its [`secret_files`]
@@ -22,7 +22,9 @@ mod cgroup;
 mod check;
 mod connection;
 mod containment;
+mod countdown;
 pub mod docker;
+mod enclosure;
 mod environment_file;
 mod first_process;
 mod init;
@@ -50,5 +52,9 @@ pub fn run_beside_replica(mut line: impl Iterator<Item = OsString>) -> Option<Ex
         return None;
     }
     let part = line.next().unwrap_or_default();
-    Some(if part.is_empty() { keeper::run() } else { first_process::run(&part.to_string_lossy()) })
+    Some(if part.is_empty() {
+        keeper::run(docker::fence::keeper::serve)
+    } else {
+        first_process::run(&part.to_string_lossy())
+    })
 }

@@ -72,6 +72,13 @@ fn a_service_is_installed_and_removed() {
         assert_eq!(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()), "");
     }
 
+    hosts.configure(0, &format!("[workload]\nrun = \"on\"\nengine = \"{}\"\n", hosts.path("engine.sock").display()));
+    for (user, is_warned) in [("daemon", true), ("root", false)] {
+        let said = hosts.say(0, &format!("{} --user {user}", line("install")));
+        assert_eq!(said.json["warnings"].to_string().contains("add --user root"), is_warned, "{}", said.text);
+        assert!(said.done()["other_units"][1]["text"].to_string().contains("remote-fs.target docker.service"));
+    }
+
     // A directory that systemd has made for the unit exists by the next install, and is gone again after a boot.
     fs::write(units.join("postroad.service"), "[Service]\nRuntimeDirectory=lock\n").unwrap();
     hosts.configure(0, "[api]\nsocket = \"/run/lock/api.sock\"\n");

@@ -5,6 +5,7 @@
 #[path = "../support"]
 mod support {
     pub(crate) mod balancer;
+    pub(crate) mod containers;
     pub(crate) mod deploys;
     pub(crate) mod engines;
     pub(crate) mod hosts;
@@ -22,6 +23,7 @@ mod support {
     pub(crate) mod workloads;
 }
 
+mod adoption;
 mod balancer_galera;
 mod balancer_mysql;
 mod balancer_patroni;
@@ -29,8 +31,13 @@ mod bed;
 mod behind;
 mod clients;
 mod commands;
+mod container_network;
+mod containers;
 mod deploys;
+mod engine;
+mod fencing;
 mod fleet;
+mod images;
 mod keepers;
 mod outage;
 mod package;

@@ -156,6 +156,11 @@ impl Plan {
             }
         }
         self.unit.runs_workloads = loaded.config.workload.run;
+        self.unit.runs_containers = loaded.config.workload.run && loaded.config.workload.engine.is_some();
+        if self.unit.runs_containers && !self.unit.is_root() {
+            let user = &self.unit.user;
+            self.warnings.push(format!("workload.engine is set, but {user} cannot run containers: add --user root"));
+        }
         self.unit.runs_alert_command = loaded.config.alert.command.is_some();
         loaded.config.balancers.values().try_for_each(|file| self.follow_balancer(&absolute(file)?))
     }

@@ -68,6 +68,7 @@ pub(super) struct Unit {
     /// The other directories in which it writes.
     pub(super) writes: BTreeSet<PathBuf>,
     pub(super) runs_workloads: bool,
+    pub(super) runs_containers: bool,
     pub(super) runs_alert_command: bool,
 }
 
@@ -93,6 +94,10 @@ impl Unit {
 
     pub(super) fn is_node(&self) -> bool {
         self.name == NODE
+    }
+
+    pub(super) fn is_root(&self) -> bool {
+        matches!(self.user.as_str(), "root" | "0")
     }
 
     /// The name and the text of each file, the service's own first.
@@ -189,7 +194,7 @@ WantedBy=multi-user.target
             return vec![format!("# There is no sandbox, because the needs of {what} are unknown."), user];
         }
         // Without this, root could not read a key that is closed to all but another owner.
-        let files = if matches!(self.user.as_str(), "root" | "0") { " CAP_DAC_OVERRIDE" } else { "" };
+        let files = if self.is_root() { " CAP_DAC_OVERRIDE" } else { "" };
         let mut lines = vec![
             "# The service needs only sockets and its own files.".to_owned(),
             user,
@@ -230,11 +235,13 @@ TriggerLimitIntervalSec=0
 
     fn keeper_service(&self) -> String {
         let (program, user) = (listed(&self.program), &self.user);
+        // The node is not ordered after the engine, since an engine that hangs must not keep it from starting.
+        let engine = if self.runs_containers { " docker.service" } else { "" };
         format!(
             "[Unit]
 Description=Postroad keeper of a replica
 # At a shutdown the replica stops while the node still renews its lease and carries its links.
-After={NODE} network-online.target remote-fs.target
+After={NODE} network-online.target remote-fs.target{engine}
 CollectMode=inactive-or-failed
 
 [Service]

@@ -25,14 +25,26 @@ pub(super) struct Cgroup {
     path: PathBuf,
 }
 
+/// Where cgroup v2 is mounted.
+pub(super) fn root() -> Option<PathBuf> {
+    let mounts = fs::read_to_string("/proc/thread-self/mountinfo").ok()?;
+    mounts.lines().find(|line| line.contains(" - cgroup2 "))?.split(' ').nth(4).map(PathBuf::from)
+}
+
+/// Whether version 1 has the controllers, and version 2 is mounted beside it.
+pub(super) fn is_hybrid() -> bool {
+    Path::new("/sys/fs/cgroup/unified/cgroup.procs").exists()
+}
+
+/// The group of version 2 below [`root`], from the text of a `/proc/PID/cgroup`.
+pub(super) fn unified_path(groups: &str) -> Option<&str> {
+    groups.lines().find_map(|line| line.strip_prefix("0::/"))
+}
+
 /// The groups that this process is in, the outermost first.
 fn surrounding() -> Vec<PathBuf> {
-    let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    let mount = mounts.lines().find(|line| line.contains(" - cgroup2 ")).and_then(|line| line.split(' ').nth(4));
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let own = groups.lines().find_map(|line| line.strip_prefix("0::/"));
-    let (Some(mount), Some(own)) = (mount, own) else { return Vec::new() };
-    let mut path = PathBuf::from(mount);
+    let (Some(mut path), Some(own)) = (root(), unified_path(&groups)) else { return Vec::new() };
     let mut found = vec![path.clone()];
     for part in own.split('/').filter(|part| !part.is_empty()) {
         path.push(part);
@@ -79,6 +91,11 @@ impl Cgroup {
         Ok(Self { path: create(name)? })
     }
 
+    /// Creates the group at that path, and those around it.
+    pub(super) fn make(path: &Path) -> io::Result<Self> {
+        fs::create_dir_all(path).map(|()| Self::at(path.to_owned()))
+    }
+
     /// Moves a process into it.
     pub(super) fn add(&self, process: Pid) -> io::Result<()> {
         fs::write(self.path.join("cgroup.procs"), process.as_raw_nonzero().to_string())
@@ -117,6 +134,36 @@ impl Cgroup {
         }
     }
 
+    /// The same for a group two levels below the root, whose parent may have no controllers yet.
+    pub(super) fn limit_nested(&self, wanted: Limits) {
+        let Some(parent) = self.path.parent() else { return };
+        for (controller, _) in needs(wanted) {
+            let _ = fs::write(parent.with_file_name("cgroup.subtree_control"), format!("+{controller}"));
+        }
+        self.limit(wanted);
+    }
+
+    /// Whether it has a limit of each kind that is wanted, whoever has set it.
+    pub(super) fn has_limits(&self, wanted: Limits) -> bool {
+        needs(wanted).all(|(_, file)| fs::read_to_string(self.path.join(file)).is_ok_and(|it| !it.starts_with("max")))
+    }
+
+    /// Whether it is proved that no process is in it or in a group below it.
+    pub(super) fn is_empty(&self) -> bool {
+        match fs::read_to_string(self.path.join("cgroup.events")) {
+            Ok(events) => events.lines().any(|line| line == "populated 0"),
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        }
+    }
+
+    pub(super) fn freeze(&self, is_frozen: bool) -> io::Result<()> {
+        fs::write(self.path.join("cgroup.freeze"), if is_frozen { "1" } else { "0" })
+    }
+
+    pub(super) fn is_frozen(&self) -> bool {
+        fs::read_to_string(self.path.join("cgroup.freeze")).is_ok_and(|value| value.trim() == "1")
+    }
+
     /// The memory and the CPU time that all in it use together.
     pub(super) fn usage(&self) -> HostUsage {
         let read = |file: &str| fs::read_to_string(self.path.join(file)).ok();
@@ -146,6 +193,13 @@ impl Cgroup {
     }
 }
 
+/// The controller and the file of each limit that is set.
+fn needs(limits: Limits) -> impl Iterator<Item = (&'static str, &'static str)> {
+    let memory = limits.memory_bytes.map(|_| ("memory", "memory.max"));
+    let cpu = limits.cpu_percent.map(|_| ("cpu", "cpu.max"));
+    [memory, cpu, limits.tasks.map(|_| ("pids", "pids.max"))].into_iter().flatten()
+}
+
 fn remove(path: &Path) -> bool {
     match fs::remove_dir(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {}
@@ -170,7 +224,10 @@ mod tests {
         assert_eq!(group.limit(wanted), Limits::default(), "there is no such group");
         fs::create_dir(group.path()).unwrap();
         assert_eq!(group.limit(Limits { cpu_percent: None, ..wanted }), Limits { cpu_percent: None, ..wanted });
+        fs::write(group.path().join("cpu.max"), "max 100000\n").unwrap();
+        assert!(group.has_limits(Limits { cpu_percent: None, ..wanted }) && !group.has_limits(wanted));
         assert_eq!(group.limit(wanted), wanted);
+        assert!(group.has_limits(wanted));
         let text = |file: &str| fs::read_to_string(group.path().join(file)).unwrap();
         assert_eq!((text("memory.max"), text("cpu.max")), ("67108864".to_owned(), "150000 100000".to_owned()));
         assert_eq!(text("pids.max"), "10", "the replica's first process is ours");

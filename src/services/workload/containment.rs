@@ -3,15 +3,16 @@
 use std::io::{self, PipeWriter};
 
 use postroad_cluster::workload::record::Limits;
+use rustix::process::Signal;
 
 use super::{
     cgroup::Cgroup,
+    countdown::Subject,
     first_process::FirstProcess,
-    message::{ContainmentKind, ReplicaSpec},
+    message::{ContainmentKind, ReplicaEnd, ReplicaSpec},
+    process::{KILLED, signal_descendants},
+    signals::system_signal,
 };
-
-/// The exit status of a process that SIGKILL has ended.
-const KILLED: u8 = 128 + 9;
 
 /// A prepared replica in a PID namespace. The kernel kills a namespace with its first process, which has exited only
 /// when all others have.
@@ -20,6 +21,7 @@ pub(super) struct Containment {
     pub(super) group: Option<Cgroup>,
     /// The limits in force.
     pub(super) limits: Limits,
+    stop_signal: Signal,
 }
 
 impl Containment {
@@ -28,9 +30,7 @@ impl Containment {
     pub(super) fn prepare(kind: ContainmentKind, replica: &ReplicaSpec, output: &PipeWriter) -> io::Result<Self> {
         match kind {
             ContainmentKind::Cgroup => Self::in_group(replica, output),
-            ContainmentKind::PidNamespace => {
-                Ok(Self { first: FirstProcess::prepare(replica, output)?, group: None, limits: Limits::default() })
-            }
+            ContainmentKind::PidNamespace => Ok(Self::around(FirstProcess::prepare(replica, output)?, None, replica)),
             ContainmentKind::Reaper => Err(io::Error::new(io::ErrorKind::Unsupported, kind.gap())),
         }
     }
@@ -42,7 +42,7 @@ impl Containment {
             Ok(first)
         });
         match first {
-            Ok(first) => Ok(Self { first, limits: group.limit(replica.limits), group: Some(group) }),
+            Ok(first) => Ok(Self::around(first, Some(group), replica)),
             Err(error) => {
                 // What is prepared stops by itself, and was not in it.
                 group.remove();
@@ -51,21 +51,33 @@ impl Containment {
         }
     }
 
-    /// Whether the replica has stopped because the kernel had no memory for it.
-    pub(super) fn is_out_of_memory(&self) -> bool {
-        self.first.status() == Some(KILLED) && self.group.as_ref().is_some_and(Cgroup::has_oom_kill)
+    fn around(first: FirstProcess, group: Option<Cgroup>, replica: &ReplicaSpec) -> Self {
+        let limits = group.as_ref().map(|group| group.limit(replica.limits)).unwrap_or_default();
+        let stop_signal = system_signal(replica.setup.settings.stop_signal.unwrap_or_default());
+        Self { first, group, limits, stop_signal }
+    }
+}
+
+impl Subject for Containment {
+    fn own_end(&self) -> Option<ReplicaEnd> {
+        let status = self.first.status()?;
+        let is_out_of_memory = status == KILLED && self.group.as_ref().is_some_and(Cgroup::has_oom_kill);
+        Some(if is_out_of_memory { ReplicaEnd::OutOfMemory } else { ReplicaEnd::Exited { status } })
     }
 
-    /// Kills what there is. It is called again until all is gone.
-    pub(super) fn kill(&self) {
+    fn is_running(&self) -> bool {
+        self.first.status().is_none()
+    }
+
+    fn terminate(&mut self) {
+        signal_descendants(self.stop_signal);
+    }
+
+    fn kill_all(&mut self) -> bool {
         if let Some(group) = &self.group {
             group.kill();
         }
         self.first.kill();
-    }
-
-    /// Whether it is proved that nothing is left, and that nothing can start in its place.
-    pub(super) fn is_gone(&mut self) -> bool {
         self.first.reap() && self.group.as_ref().is_none_or(Cgroup::remove)
     }
 }

@@ -18,7 +18,7 @@ use postroad_cluster::{
 use postroad_host::output::errors::Failure;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::process::ProcessIdentity;
+use super::{enclosure::Enclosure, process::ProcessIdentity};
 
 /// The variable that tells a replica its epoch (AV-52).
 pub(super) const EPOCH_VARIABLE: &str = "POSTROAD_EPOCH";
@@ -142,17 +142,17 @@ impl ReplicaSpec {
 /// What a node says while the replica runs.
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
-pub(super) enum FromNode {
+pub(super) enum FromNode<A = Action> {
     Order(Order),
-    Request(Request),
+    Request(Request<A>),
 }
 
-/// Something that the keeper passes on to the replica's first process.
+/// Something that has an [`Answer`]. The keeper of a program passes it on to the replica's first process.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Request {
+pub(super) struct Request<A = Action> {
     /// A number, which the answer repeats.
     pub(super) request: u64,
-    pub(super) action: Action,
+    pub(super) action: A,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -177,8 +177,8 @@ pub(super) enum FirstReport {
 /// What a keeper says.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) enum Report {
-    /// The replica runs. Every node that connects is told so first.
-    Running(KeeperRecord),
+    /// The replica runs. Every node that connects is told so first, and again when the record changes.
+    Running(Box<KeeperRecord>),
     /// Another node has connected, and this one hears nothing more.
     Replaced,
     /// Nothing of it is left, and nothing can start in its place.
@@ -209,6 +209,8 @@ pub enum ReplicaEnd {
     StoppedByKill(StopKill),
     /// The kernel killed it for lack of memory.
     OutOfMemory,
+    /// One of its containers stopped by itself, and only the engine knows the exit status.
+    ContainerExited,
 }
 
 /// Why a replica was not started. Nothing of it is left then.
@@ -311,6 +313,22 @@ pub struct KeeperRecord {
     /// Keepers of release 0.1.0 ignore every [`Request`].
     #[serde(default)]
     pub(super) takes_requests: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) containers: Option<ContainerRecord>,
+}
+
+/// What a keeper knows of a replica that consists of containers. On disk it stays as it was at the keeper's start.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct ContainerRecord {
+    pub(super) enclosure: Enclosure,
+    /// The ids of the containers if they are an original, and otherwise empty.
+    pub(super) original: Vec<String>,
+    /// Those that the workload asks for.
+    pub(super) limits: Limits,
+    /// Whether the node has said that it has started all of them.
+    pub(super) is_started: bool,
+    /// Why a container would outlive the keeper.
+    pub(super) untied: Option<String>,
 }
 
 /// A message as a line.
@@ -357,10 +375,11 @@ mod tests {
     #[test]
     fn orders_keep_their_form_beside_requests() {
         for order in [Order::Extend(DEADLINE), Order::Stop, Order::Release, Order::StopTimeout(Duration::MAX)] {
-            assert!(matches!(read(&line(&order)), Some(FromNode::Order(found)) if found == order), "{order:?}");
+            let found = read::<FromNode>(&line(&order));
+            assert!(matches!(found, Some(FromNode::Order(found)) if found == order), "{order:?}");
         }
         let request = line(&Request { request: u64::MAX, action: Action::Reload(ProcessSignal::Hup) });
-        assert!(matches!(read(&request), Some(FromNode::Request(Request { request: u64::MAX, .. }))));
+        assert!(matches!(read::<FromNode>(&request), Some(FromNode::Request(Request { request: u64::MAX, .. }))));
         assert_eq!(read::<Order>(&request), None, "an older keeper ignores it");
     }
 }

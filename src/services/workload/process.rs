@@ -18,6 +18,9 @@ pub const OWN_PROGRAM: &str = "/proc/self/exe";
 /// The first word of the command lines that only this program uses.
 pub(super) const KEEPER: &str = "keeper";
 
+/// The exit status of a process that SIGKILL has ended.
+pub(super) const KILLED: u8 = 128 + 9;
+
 /// A process by its number and its start, since numbers are used again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ProcessIdentity {
@@ -106,7 +109,7 @@ pub(super) fn reap(mut on_exit: impl FnMut(Pid, u8)) -> bool {
 }
 
 /// As shells have it.
-fn exit_status(status: WaitStatus) -> u8 {
+pub(super) fn exit_status(status: WaitStatus) -> u8 {
     let signal = || status.terminating_signal().map(|signal| 128 + signal);
     status.exit_status().or_else(signal).and_then(|status| status.try_into().ok()).unwrap_or(u8::MAX)
 }

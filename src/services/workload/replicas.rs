@@ -15,6 +15,7 @@ use postroad_cluster::{
     workload::{lease::keeper::Order, record::Limits, settings::ProcessSignal},
 };
 use postroad_host::api::socket::connect;
+use serde::Serialize;
 use tokio::{
     io::AsyncWriteExt,
     net::UnixStream,
@@ -26,16 +27,17 @@ use super::{
     activation,
     cgroup::Cgroup,
     connection::{Incoming, Outgoing, split},
+    enclosure::Enclosure,
     message::{
-        self, Action, Answer, ContainmentKind, KeeperRecord, ReplicaEnd, ReplicaLabel, ReplicaSpec, Report, Request,
-        StartError, read,
+        self, Action, Answer, ContainerRecord, ContainmentKind, KeeperRecord, ReplicaEnd, ReplicaLabel, ReplicaSpec,
+        Report, Request, StartError, read,
     },
     process::boot,
 };
 
 /// How long a keeper may take to start a replica, or to answer a new node. It takes milliseconds; one that hangs is
 /// killed.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+pub(super) const ANSWER_MAX: Duration = Duration::from_secs(10);
 
 /// How often what a dead keeper has left is killed, until it is gone.
 const KILL_AGAIN: Duration = Duration::from_millis(10);
@@ -44,7 +46,7 @@ const KILL_AGAIN: Duration = Duration::from_millis(10);
 /// busy host.
 const CHECK_ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// Answers that wait to be read. A node has one check and one reload under way for a replica.
+/// Answers that wait to be read. A node has one check, one reload and one hold under way for a replica.
 const ANSWERS_MAX: usize = 16;
 
 /// What a request to a replica fails with once the replica is gone.
@@ -75,6 +77,8 @@ pub struct Replicas {
 #[derive(Debug)]
 pub struct RunningReplica {
     record: KeeperRecord,
+    /// As the keeper has last reported them.
+    containers: watch::Receiver<Option<ContainerRecord>>,
     orders: Outgoing,
     answers: broadcast::Receiver<Answer>,
     end: watch::Receiver<Option<ReplicaEnd>>,
@@ -87,8 +91,12 @@ impl Replicas {
     /// # Errors
     /// When the directory for replicas cannot be made.
     pub fn open(data: &Path, program: impl Into<PathBuf>) -> io::Result<Self> {
-        let directory = directory(data);
-        match DirBuilder::new().mode(0o700).create(&directory) {
+        Self::open_in(&directory(data), program)
+    }
+
+    /// The replicas whose keepers have their files in this directory.
+    pub(super) fn open_in(directory: &Path, program: impl Into<PathBuf>) -> io::Result<Self> {
+        match DirBuilder::new().mode(0o700).create(directory) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
             _ => {}
         }
@@ -106,15 +114,20 @@ impl Replicas {
     /// # Errors
     /// Why not. Nothing of the replica is left then.
     pub async fn start(&self, spec: &ReplicaSpec) -> Result<RunningReplica, StartError> {
+        self.start_keeper(&spec.label, spec.to_line()).await
+    }
+
+    /// The same with the first line of any kind of keeper.
+    pub(super) async fn start_keeper(&self, label: &ReplicaLabel, line: String) -> Result<RunningReplica, StartError> {
         let (mut stream, child) = activation::start_keeper(&self.program, &self.directory).await?;
         let answer = async move {
             // A keeper that has stopped instead sends no report either.
-            let _ = stream.write_all(spec.to_line().as_bytes()).await;
+            let _ = stream.write_all(line.as_bytes()).await;
             let (mut reports, orders) = split(stream);
             (reports.next().await, reports, orders)
         };
         match timeout(ANSWER_MAX, answer).await {
-            Ok((Some(Report::Running(record)), reports, orders)) => Ok(self.watch(record, reports, orders)),
+            Ok((Some(Report::Running(record)), reports, orders)) => Ok(self.watch(*record, reports, orders)),
             Ok((Some(Report::Gone(ReplicaEnd::NotStarted(error))), ..)) => Err(error),
             // It was told to stop before it had executed the program.
             Ok((Some(Report::Gone(_)), ..)) => Err(StartError::TooLate),
@@ -125,7 +138,7 @@ impl Replicas {
                 if let Some(mut child) = child {
                     child.kill().await?;
                 }
-                if let Some(record) = read_record(&self.directory.join(spec.label.record_file())) {
+                if let Some(record) = read_record(&self.directory.join(label.record_file())) {
                     end_remains(&record, &self.directory).await;
                 }
                 Err(StartError::NoKeeper { error: error.to_owned() })
@@ -159,13 +172,14 @@ impl Replicas {
         let socket = self.directory.join(record.label.socket_file());
         let answer = async {
             let (mut reports, orders) = split(connect(&socket).await.ok()?);
-            matches!(reports.next().await, Some(Report::Running(_))).then_some((reports, orders))
+            let Some(Report::Running(reported)) = reports.next().await else { return None };
+            Some(self.watch(*reported, reports, orders))
         };
-        let (reports, orders) = match timeout(ANSWER_MAX, answer).await {
-            Ok(Some(connection)) => connection,
-            // A connection without another end says that the keeper has stopped.
-            _ => split(UnixStream::pair()?.0),
-        };
+        if let Ok(Some(replica)) = timeout(ANSWER_MAX, answer).await {
+            return Ok(replica);
+        }
+        // A connection without another end says that the keeper has stopped.
+        let (reports, orders) = split(UnixStream::pair()?.0);
         Ok(self.watch(record, reports, orders))
     }
 
@@ -173,12 +187,13 @@ impl Replicas {
     fn watch(&self, record: KeeperRecord, mut reports: Incoming, orders: Outgoing) -> RunningReplica {
         let (ended, end) = watch::channel(None);
         let (answered, answers) = broadcast::channel(ANSWERS_MAX);
+        let (reported, containers) = watch::channel(record.containers.clone());
         let (directory, kept) = (self.directory.clone(), record.clone());
         tokio::spawn(async move {
             let end = loop {
                 match reports.next().await {
                     Some(Report::Gone(end)) => break end,
-                    Some(Report::Running(_)) => {}
+                    Some(Report::Running(record)) => drop(reported.send_replace(record.containers)),
                     Some(Report::Answer(answer)) => drop(answered.send(answer)),
                     Some(Report::Replaced) => return,
                     None => {
@@ -189,7 +204,7 @@ impl Replicas {
             };
             ended.send_replace(Some(end));
         });
-        RunningReplica { record, orders, answers, end }
+        RunningReplica { record, containers, orders, answers, end }
     }
 }
 
@@ -207,6 +222,11 @@ impl RunningReplica {
     /// Its cgroup, if it has one.
     pub(super) fn group(&self) -> Option<Cgroup> {
         self.record.group.clone().map(Cgroup::at)
+    }
+
+    /// Nothing for a program.
+    pub(super) fn containers(&self) -> Option<ContainerRecord> {
+        self.containers.borrow().clone()
     }
 
     /// Those of its limits that this host enforces.
@@ -238,7 +258,7 @@ impl RunningReplica {
         self.request(Action::Reload(signal), ANSWER_MAX).await
     }
 
-    async fn request(&self, action: Action, within: Duration) -> Result<(), String> {
+    pub(super) async fn request(&self, action: impl Serialize, within: Duration) -> Result<(), String> {
         static REQUESTS: AtomicU64 = AtomicU64::new(0);
         if !self.record.takes_requests {
             return Err("an earlier release has started the replica, so it must be restarted first".to_owned());
@@ -280,6 +300,7 @@ fn read_record(path: &Path) -> Option<KeeperRecord> {
 /// Kills what a dead keeper has left, however long it takes: what is not proved gone may still run.
 async fn end_remains(record: &KeeperRecord, directory: &Path) {
     let group = record.group.clone().map(Cgroup::at);
+    let enclosure = record.containers.as_ref().map(|containers| &containers.enclosure);
     // Nothing outlives a boot, and its numbers mean other processes now.
     while record.boot == boot() {
         let mut is_gone = record.keeper.kill() && record.first.kill();
@@ -287,7 +308,11 @@ async fn end_remains(record: &KeeperRecord, directory: &Path) {
             group.kill();
             is_gone &= group.remove();
         }
+        if let Some(enclosure) = enclosure {
+            is_gone &= enclosure.kill();
+        }
         if is_gone {
+            enclosure.into_iter().for_each(Enclosure::remove_gate);
             break;
         }
         sleep(KILL_AGAIN).await;

@@ -1,5 +1,6 @@
-//! A replica's secrets as files. They are on a ramfs, which is never swapped, in the replica's own mount namespace. So
-//! the host sees only an empty directory, and the kernel removes the files with the replica's last process.
+//! A replica's secrets as files. Those of a program are on a ramfs, which is never swapped, in the replica's own mount
+//! namespace. So the host sees only an empty directory, and the kernel removes the files with the replica's last
+//! process. Those of containers are in their gate, since the engine must find them.
 
 use std::{
     env,
@@ -9,6 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use postroad_actors::ports::replica::{ReplicaSecret, SecretPlace};
 use rustix::mount::{MountFlags, mount, mount_remount};
 
 use super::account::Identity;
@@ -26,18 +28,37 @@ pub(super) fn provide(files: &[(&str, &[u8])], owner: Option<&Identity>) -> io::
     mount("ramfs", &directory, "ramfs", flags, c"mode=0700")?;
     let hand_over = |path: &Path| owner.map_or(Ok(()), |owner| chown(path, Some(owner.user), Some(owner.group)));
     for (name, value) in files {
-        if Path::new(name).file_name().is_none_or(|plain| plain != *name) {
-            return Err(io::Error::other(format!("{name:?} is not a plain file name")));
-        }
-        let path = directory.join(name);
-        OpenOptions::new().write(true).create_new(true).mode(0o400).open(&path)?.write_all(value)?;
-        hand_over(&path)?;
+        hand_over(&write(&directory, name, value)?)?;
     }
     fs::set_permissions(&directory, Permissions::from_mode(0o500))?;
     hand_over(&directory)?;
     // A ramfs has no size limit, so the replica must not write to it.
     mount_remount(&directory, flags | MountFlags::BIND | MountFlags::RDONLY, "")?;
     Ok(directory)
+}
+
+/// Makes the gate of containers, with the files in it. Every user of a container may read them, and the directory around
+/// the gate keeps the host's users out.
+pub(super) fn provide_in_gate(gate: &Path, secrets: &[ReplicaSecret]) -> io::Result<()> {
+    let directory = gate.join("secrets");
+    fs::create_dir_all(&directory)?;
+    for secret in secrets {
+        if let SecretPlace::File(name) = &secret.place {
+            fs::set_permissions(write(&directory, name, &secret.value)?, Permissions::from_mode(0o444))?;
+        }
+    }
+    fs::set_permissions(directory, Permissions::from_mode(0o755))?;
+    fs::set_permissions(gate, Permissions::from_mode(0o755))
+}
+
+/// Makes one file, which only its owner can read, and returns its path.
+fn write(directory: &Path, name: &str, value: &[u8]) -> io::Result<PathBuf> {
+    if Path::new(name).file_name().is_none_or(|plain| plain != name) {
+        return Err(io::Error::other(format!("{name:?} is not a plain file name")));
+    }
+    let path = directory.join(name);
+    OpenOptions::new().write(true).create_new(true).mode(0o400).open(&path)?.write_all(value)?;
+    Ok(path)
 }
 
 /// The directory of replicas is closed to all but the node's user.

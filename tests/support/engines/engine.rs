@@ -159,10 +159,14 @@ impl Engine {
         self.path("docker.sock")
     }
 
+    /// A process that is in the host's namespaces for as long as the host has power.
+    pub(crate) fn host_pid(&self) -> String {
+        self.processes().host.as_ref().expect("the host has power").1.clone()
+    }
+
     /// How the test reaches a path that only the host has, such as one below `/run` or `/sys/fs/cgroup`.
     pub(crate) fn inside(&self, path: &str) -> PathBuf {
-        let pid = self.processes().host.as_ref().expect("the host has power").1.clone();
-        Path::new("/proc").join(pid).join("root").join(path.trim_start_matches('/'))
+        Path::new("/proc").join(self.host_pid()).join("root").join(path.trim_start_matches('/'))
     }
 
     pub(crate) fn log(&self) -> String {

@@ -1,0 +1,143 @@
+//! What every keeper does, whatever its replica consists of: it lets nodes find it, and carries out the decisions of
+//! [`Keeper`] in time.
+
+use std::{
+    fs::{self, Permissions},
+    io,
+    os::unix::fs::PermissionsExt,
+};
+
+use postroad_actors::ports::replica::StopKill;
+use postroad_cluster::workload::lease::keeper::{Deadline, Effect, Event, Keeper, Phase};
+use postroad_core::{
+    behavior::{Behavior, Turn},
+    time::{Clock, Timer},
+};
+use postroad_host::system::clock::BootClock;
+use tokio::net::{UnixListener, UnixStream};
+
+use super::{
+    connection::{Incoming, Outgoing, split},
+    kill_timer::KillTimer,
+    message::{KeeperRecord, ReplicaEnd, ReplicaLabel, Report, StartError, line},
+};
+
+/// The connection to the newest node that has connected.
+pub(super) struct Node {
+    pub(super) incoming: Incoming,
+    outgoing: Outgoing,
+}
+
+impl Node {
+    pub(super) fn new(stream: UnixStream) -> Self {
+        let (incoming, outgoing) = split(stream);
+        Self { incoming, outgoing }
+    }
+
+    /// A node that has stopped needs no report, and waits for no answer.
+    pub(super) fn tell(&self, report: &Report) {
+        let _ = self.outgoing.send(report);
+    }
+
+    pub(super) fn replace(&mut self, stream: UnixStream) {
+        // Otherwise a node that is just stopping would take the end of its connection for the keeper's.
+        self.tell(&Report::Replaced);
+        *self = Self::new(stream);
+    }
+}
+
+/// Lets later nodes find the keeper and its replica.
+pub(super) fn publish(record: &KeeperRecord) -> io::Result<UnixListener> {
+    let label = &record.label;
+    let listener = UnixListener::bind(label.socket_file())?;
+    fs::set_permissions(label.socket_file(), Permissions::from_mode(0o600))?;
+    let unfinished = label.record_file().with_extension("new");
+    fs::write(&unfinished, line(record))?;
+    fs::rename(unfinished, label.record_file())?;
+    Ok(listener)
+}
+
+/// Undoes [`publish`], as far as that has come.
+pub(super) fn withdraw(label: &ReplicaLabel) {
+    for file in [label.record_file(), label.socket_file()] {
+        let _ = fs::remove_file(file);
+    }
+}
+
+/// The processes of a replica, as a keeper stops them.
+pub(super) trait Subject {
+    /// Why the replica has stopped by itself, if it has.
+    fn own_end(&self) -> Option<ReplicaEnd>;
+
+    /// Whether a program still runs that a stop signal is meant for.
+    fn is_running(&self) -> bool;
+
+    /// Asks the replica to stop.
+    fn terminate(&mut self);
+
+    /// Kills what there is, and returns whether it is proved that nothing is left and that nothing can start.
+    fn kill_all(&mut self) -> bool;
+}
+
+/// A replica's deadline, with the timers that enforce it.
+pub(super) struct Countdown<'a> {
+    keeper: Keeper,
+    clock: BootClock,
+    kill_timer: &'a mut KillTimer,
+    /// When it completes, [`Event::Timer`] is due.
+    pub(super) timer: Timer,
+    /// Why the replica stops, once that is so.
+    pub(super) end: Option<ReplicaEnd>,
+}
+
+impl<'a> Countdown<'a> {
+    /// Fails unless there is a node that wants the replica, and the time to stop it. The caller publishes its record
+    /// first: a node that starts just now may have looked for replicas before it could find this one.
+    pub(super) fn start(deadline: Deadline, node: &Node, kill_timer: &'a mut KillTimer) -> Result<Self, StartError> {
+        if node.outgoing.is_closed() {
+            return Err(StartError::NoKeeper { error: "the node has stopped".to_owned() });
+        }
+        let clock = BootClock::start()?;
+        // Read at the last moment: preparing may have taken long, and the host may have slept.
+        let keeper = Keeper::new(clock.now(), deadline).ok_or(StartError::TooLate)?;
+        kill_timer.set(keeper.killed_at(clock.now()))?;
+        let timer = clock.sleep_until(deadline.ends_from());
+        Ok(Self { keeper, clock, kill_timer, timer, end: None })
+    }
+
+    pub(super) const fn phase(&self) -> Phase {
+        self.keeper.phase
+    }
+
+    /// Lets the behavior decide, and does what it says.
+    pub(super) fn on(&mut self, event: Event, subject: &mut impl Subject) {
+        let (before, now, mut effects) = (self.keeper.phase, self.clock.now(), Vec::new());
+        let end = match event {
+            Event::Stop => ReplicaEnd::Stopped,
+            Event::Kill => subject.own_end().unwrap_or(ReplicaEnd::Killed),
+            _ => ReplicaEnd::Expired,
+        };
+        self.keeper.on(Turn { now, ..Turn::default() }, event, &mut effects);
+        if before == Phase::Running && self.keeper.phase != Phase::Running {
+            self.end.get_or_insert(end);
+        }
+        if let Some(kill) = StopKill::of(before, self.keeper.phase, now)
+            && subject.is_running()
+        {
+            self.end = Some(ReplicaEnd::StoppedByKill(kill));
+        }
+        for effect in effects {
+            match effect {
+                Effect::Terminate => subject.terminate(),
+                Effect::Kill => {
+                    if subject.kill_all() {
+                        return self.on(Event::Emptied, subject);
+                    }
+                }
+                Effect::WakeAt { at } => self.timer = self.clock.sleep_until(at),
+            }
+        }
+        // If this fails, the earlier time holds, which is safe.
+        let _ = self.kill_timer.set(self.keeper.killed_at(now));
+    }
+}

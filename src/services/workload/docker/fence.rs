@@ -1,0 +1,227 @@
+//! The node's port to the keepers of containers. A keeper talks only to the kernel, so it needs no engine to stop a
+//! replica and to prove that it is gone.
+//!
+//! - `keeper`: the keeper's process, and what a node tells it
+//! - `held`: the first processes of containers, which the keeper watches and signals
+//! - `tie`: how the kernel kills a container when its keeper dies
+//! - `seal`: how an original that has stopped is kept from starting again
+//! - `housekeeping`: the limits and the removal of the cgroups around replicas
+//!
+//! Gates and cgroups are in `workload::enclosure`, since a node needs them for a replica whose keeper has died.
+
+mod held;
+mod housekeeping;
+pub(in crate::workload) mod keeper;
+mod seal;
+mod tie;
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use postroad_actors::ports::{
+    engine::{Gate, ReplicaId},
+    fence::{Fence, FenceHandle, FenceStart, FindFencesFuture, FirstProcess, FoundFence, OpenFuture},
+    replica::{self, EndFuture, HostUsage, OutcomeFuture},
+};
+use postroad_cluster::{
+    id::Name,
+    workload::{lease::keeper::Order, settings::ProcessSignal},
+};
+use postroad_host::output::errors::Failure;
+use rustix::process::geteuid;
+
+use self::{
+    keeper::{Action, FenceSpec},
+    seal::Originals,
+};
+use crate::workload::{
+    cgroup,
+    message::{ContainerRecord, ReplicaEnd, StartError},
+    process::OWN_PROGRAM,
+    replicas::{ANSWER_MAX, Replicas, RunningReplica},
+};
+
+/// Where the keepers of containers have their files, in the data directory. Earlier releases do not look there.
+const DIRECTORY: &str = "containers";
+
+/// The first Linux that has `cgroup.kill`.
+const KERNEL_MIN: (u32, u32) = (5, 14);
+
+/// Gives each replica of containers on this host a keeper.
+#[derive(Clone, Debug)]
+pub struct SystemFence {
+    replicas: Replicas,
+    originals: Originals,
+}
+
+impl SystemFence {
+    /// The keepers of the node with this data directory.
+    pub fn open(data: &Path) -> Result<Self, Failure> {
+        Self::with_program(data, OWN_PROGRAM)
+    }
+
+    /// The same for a caller that is not the program `postroad`, such as a test.
+    pub fn with_program(data: &Path, program: impl Into<PathBuf>) -> Result<Self, Failure> {
+        let directory = data.join(DIRECTORY);
+        let replicas = Replicas::open_in(&directory, program).map_err(|error| {
+            let message = format!("could not make the directory {}: {error}", directory.display());
+            Failure::failed("COPIES", message).hint("Check its owner and the disk")
+        })?;
+        Ok(Self { replicas, originals: Originals::within(&directory) })
+    }
+}
+
+/// Why a host cannot fence containers, and what to do about it.
+fn obstacle(is_root: bool, has_cgroups: bool, kernel: &str) -> Option<(String, &'static str)> {
+    let mut numbers = kernel.split(|letter: char| !letter.is_ascii_digit()).map(|part| part.parse().unwrap_or(0));
+    let version: (u32, u32) = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
+    if !is_root {
+        let hint = "Run the node as root: postroad service install --user root";
+        Some(("only root can stop containers without their engine".to_owned(), hint))
+    } else if !has_cgroups {
+        let hint = "Boot the host with systemd.unified_cgroup_hierarchy=1";
+        Some(("containers need cgroup v2, which is not mounted".to_owned(), hint))
+    } else if version < KERNEL_MIN {
+        let (major, minor) = KERNEL_MIN;
+        Some((format!("containers need Linux {major}.{minor}, and this host has {kernel}"), "Upgrade its kernel"))
+    } else {
+        None
+    }
+}
+
+fn own_obstacle() -> Option<(String, &'static str)> {
+    let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+    obstacle(geteuid().is_root(), cgroup::root().is_some(), kernel.trim())
+}
+
+impl Fence for SystemFence {
+    fn obstacle(&self) -> Option<String> {
+        own_obstacle().map(|(error, hint)| format!("{error}. {hint}"))
+    }
+
+    fn open(&self, start: FenceStart) -> OpenFuture {
+        let replicas = self.replicas.clone();
+        Box::pin(async move {
+            let spec = FenceSpec::from(start);
+            let started = match own_obstacle() {
+                Some((error, hint)) => Err(StartError::not_set_up(error, hint)),
+                None => replicas.start_keeper(&spec.label(), spec.to_line()).await,
+            };
+            let replica = started.map_err(|error| replica::ReplicaEnd::from(ReplicaEnd::NotStarted(error)))?;
+            Ok(Handle::follow(replica))
+        })
+    }
+
+    fn find(&self) -> FindFencesFuture {
+        let Self { replicas, originals } = self.clone();
+        Box::pin(async move {
+            originals.renew_seals();
+            let found = replicas.find().await.map_err(|error| error.to_string())?;
+            tokio::spawn(housekeeping::remove_left_over());
+            let describe = |replica: RunningReplica| {
+                let ContainerRecord { original, is_started, .. } = replica.containers()?;
+                let id = ReplicaId { workload: replica.label().policy.clone(), epoch: replica.label().epoch };
+                Some(FoundFence { replica: id, original, is_started, handle: Handle::follow(replica) })
+            };
+            Ok(found.into_iter().filter_map(describe).collect())
+        })
+    }
+
+    fn seal(&self, workload: &Name) -> OutcomeFuture {
+        let (originals, workload) = (self.originals.clone(), workload.clone());
+        Box::pin(async move { originals.seal(&workload) })
+    }
+
+    fn unseal(&self, workload: &Name) -> OutcomeFuture {
+        let (originals, workload) = (self.originals.clone(), workload.clone());
+        Box::pin(async move { originals.unseal(&workload) })
+    }
+
+    fn originals(&self) -> Vec<Name> {
+        self.originals.workloads()
+    }
+}
+
+#[derive(Debug)]
+struct Handle(Arc<RunningReplica>);
+
+impl Handle {
+    /// Also looks after the replica's cgroups, until some time after its end.
+    fn follow(replica: RunningReplica) -> Arc<dyn FenceHandle> {
+        let replica = Arc::new(replica);
+        tokio::spawn(housekeeping::accompany(Arc::clone(&replica)));
+        Arc::new(Self(replica))
+    }
+
+    fn request(&self, action: Action) -> OutcomeFuture {
+        let replica = Arc::clone(&self.0);
+        Box::pin(async move { replica.request(action, ANSWER_MAX).await })
+    }
+}
+
+impl FenceHandle for Handle {
+    fn gate(&self) -> Option<Gate> {
+        self.0.containers()?.enclosure.gate
+    }
+
+    fn hold(&self, process: FirstProcess) -> OutcomeFuture {
+        self.request(Action::Hold(process))
+    }
+
+    fn started(&self) -> OutcomeFuture {
+        self.request(Action::Started)
+    }
+
+    fn order(&self, order: Order) {
+        // A replica whose keeper is dead or hangs stops all the same.
+        let _ = self.0.order(order);
+    }
+
+    fn signal(&self, container: String, signal: ProcessSignal) -> OutcomeFuture {
+        self.request(Action::Signal { container, signal })
+    }
+
+    fn detach(&self) -> OutcomeFuture {
+        self.request(Action::Detach)
+    }
+
+    fn gap(&self) -> Option<String> {
+        let record = self.0.containers()?;
+        if let Some(why) = &record.untied {
+            Some(format!("{why}, so its containers run on if the node and the keeper are both killed"))
+        } else if !record.original.is_empty() && cgroup::is_hybrid() {
+            Some("this host also has cgroup v1, so the original can be started by hand after it has stopped".to_owned())
+        } else {
+            let gap = "some of its limits are not enforced: this host has no cgroups for them";
+            (!housekeeping::is_limited(&record)).then(|| gap.to_owned())
+        }
+    }
+
+    fn usage(&self) -> HostUsage {
+        self.0.containers().map(|record| record.enclosure.usage()).unwrap_or_default()
+    }
+
+    fn ended(&self) -> EndFuture {
+        let replica = Arc::clone(&self.0);
+        Box::pin(async move { replica.ended().await.into() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_that_cannot_fence_is_told_why() {
+        let why = |is_root, has_cgroups, kernel| obstacle(is_root, has_cgroups, kernel).map(|(error, _)| error);
+        for kernel in ["5.14.0-427.el9.x86_64", "6.1.0-18-amd64", "10.0"] {
+            assert_eq!(why(true, true, kernel), None, "{kernel}");
+        }
+        assert_eq!(why(true, true, "5.4.0-1").unwrap(), "containers need Linux 5.14, and this host has 5.4.0-1");
+        assert!(why(true, false, "6.1").unwrap().contains("cgroup v2"));
+        assert!(why(false, true, "6.1").unwrap().contains("only root"));
+    }
+}

@@ -1,0 +1,293 @@
+//! The first processes of a replica's containers. A keeper holds each by a pidfd, so it never signals a stranger that
+//! has got the same pid.
+
+use std::{
+    future::poll_fn,
+    io,
+    os::fd::{AsRawFd as _, OwnedFd},
+    path::{Component, Path, PathBuf},
+    task::Poll,
+};
+
+use nix::libc;
+use postroad_actors::ports::fence::FirstProcess;
+use postroad_cluster::workload::record::Limits;
+use rustix::{
+    event::{PollFd, PollFlags, Timespec, poll},
+    process::{Pid, PidfdFlags, pidfd_open},
+};
+use tokio::io::{Interest, unix::AsyncFd};
+
+use super::tie::{Tie, TieEnd};
+use crate::workload::{
+    cgroup,
+    countdown::Subject,
+    enclosure::Enclosure,
+    message::{ContainerRecord, ReplicaEnd},
+    process::KILLED,
+};
+
+/// The digits of a container's full id. A shorter text could be part of the name of any cgroup.
+const ID_DIGITS: usize = 64;
+
+/// The real-time signals, as engines number them.
+const REAL_TIME_MIN: i32 = 34;
+const REAL_TIME_MAX: i32 = 64;
+
+struct Held {
+    container: String,
+    pid: Pid,
+    pidfd: AsyncFd<OwnedFd>,
+    /// The container's own cgroup, unless the runtime has made none in version 2.
+    group: Option<PathBuf>,
+    stop_signal: i32,
+    is_one_off: bool,
+    tie: Option<Tie>,
+    has_exited: bool,
+    /// Only the tie tells it, since the keeper is not the parent.
+    status: Option<u8>,
+}
+
+impl Held {
+    /// Fails unless the process runs in a cgroup that is named after its container.
+    fn open(process: &FirstProcess) -> Result<Self, String> {
+        let FirstProcess { container, stop_signal, is_one_off, .. } = process.clone();
+        if container.len() != ID_DIGITS || !container.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+            return Err(format!("{container:?} is not the full id of a container"));
+        }
+        let short = &container[..12];
+        let name = stop_signal.as_deref().filter(|name| !name.is_empty()).unwrap_or("TERM");
+        let stop_signal =
+            signal_number(name).ok_or_else(|| format!("the container {short} has the unknown stop signal {name:?}"))?;
+        let failed = |error: io::Error| format!("the container {short} has no process {}: {error}", process.pid);
+        let pid = i32::try_from(process.pid).ok().and_then(Pid::from_raw);
+        let pid = pid.ok_or_else(|| failed(io::ErrorKind::InvalidInput.into()))?;
+        let pidfd = pidfd_open(pid, PidfdFlags::empty()).map_err(|error| failed(error.into()))?;
+        // Read after the pidfd was opened and before its process has exited, so both are of the same process.
+        let groups = std::fs::read_to_string(format!("/proc/{}/cgroup", process.pid)).map_err(failed)?;
+        if has_exited(&pidfd) {
+            return Err(format!("the container {short} has exited"));
+        }
+        if !groups.contains(&container) {
+            return Err(format!("the process {} is not in a cgroup of the container {short}", process.pid));
+        }
+        let group = cgroup::root().and_then(|root| own_group(&root, &groups, &container));
+        #[allow(deprecated, reason = "safe for an OwnedFd, while the replacement needs an unsafe block")]
+        let pidfd = AsyncFd::with_interest(pidfd, Interest::READABLE).map_err(failed)?;
+        Ok(Self { container, pid, pidfd, group, stop_signal, is_one_off, tie: None, has_exited: false, status: None })
+    }
+
+    fn signal(&self, signal: i32) -> io::Result<()> {
+        let (pidfd, signal) = (libc::c_long::from(self.pidfd.as_raw_fd()), libc::c_long::from(signal));
+        // SAFETY: the null pointer has the kernel fill in the signal's details, so it touches no memory of ours. The
+        // borrow keeps the descriptor open.
+        #[allow(unsafe_code, reason = "no safe wrapper sends a real-time signal, which stops a container with systemd")]
+        let failed =
+            unsafe { libc::syscall(libc::SYS_pidfd_send_signal, pidfd, signal, std::ptr::null::<u8>(), 0_usize) };
+        if failed == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    }
+}
+
+fn has_exited(pidfd: &OwnedFd) -> bool {
+    poll(&mut [PollFd::new(pidfd, PollFlags::IN)], Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
+}
+
+/// The outermost cgroup that names the container, from a process's list. The process may be in one further inside.
+fn own_group(root: &Path, groups: &str, container: &str) -> Option<PathBuf> {
+    let mut path = root.to_owned();
+    for part in Path::new(cgroup::unified_path(groups)?).components() {
+        // A path with `..` leads out of the cgroups that this process sees.
+        let Component::Normal(name) = part else { return None };
+        path.push(name);
+        if name.to_string_lossy().contains(container) {
+            return Some(path);
+        }
+    }
+    None
+}
+
+/// A signal as engines write it: a number, or a name in any case, with or without `SIG`.
+fn signal_number(text: &str) -> Option<i32> {
+    let upper = text.to_ascii_uppercase();
+    let name = upper.strip_prefix("SIG").unwrap_or(&upper);
+    let from =
+        |base: i32, offset: &str| if offset.is_empty() { Some(base) } else { base.checked_add(offset.parse().ok()?) };
+    let number = if let Some(offset) = name.strip_prefix("RTMIN") {
+        from(REAL_TIME_MIN, offset)?
+    } else if let Some(offset) = name.strip_prefix("RTMAX") {
+        from(REAL_TIME_MAX, offset)?
+    } else {
+        let named = || format!("SIG{name}").parse::<nix::sys::signal::Signal>().ok().map(|signal| signal as i32);
+        name.parse().ok().or_else(named)?
+    };
+    (1..=REAL_TIME_MAX).contains(&number).then_some(number)
+}
+
+/// The containers of one replica.
+pub(super) struct Containers {
+    pub(super) record: ContainerRecord,
+    held: Vec<Held>,
+    wants_tie: bool,
+    /// Whether the containers have been asked to stop.
+    is_stopping: bool,
+}
+
+impl Containers {
+    pub(super) fn gated(enclosure: Enclosure, limits: Limits, wants_tie: bool) -> Self {
+        let untied = (!wants_tie).then(|| "the workload's tie is off".to_owned());
+        let record = ContainerRecord { enclosure, original: Vec::new(), limits, is_started: false, untied };
+        Self { record, held: Vec::new(), wants_tie, is_stopping: false }
+    }
+
+    /// Finds containers that run already, and does nothing to them yet.
+    pub(super) fn original(processes: &[FirstProcess], wants_tie: bool) -> Result<Self, String> {
+        let held = processes.iter().map(Held::open).collect::<Result<Vec<_>, _>>()?;
+        let groups: Option<Vec<PathBuf>> = held.iter().map(|process| process.group.clone()).collect();
+        let groups = groups.filter(|groups| !groups.is_empty()).ok_or("the original has no cgroup of version 2")?;
+        let mut containers = Self::gated(Enclosure { gate: None, groups }, Limits::default(), wants_tie);
+        containers.record.original = held.iter().map(|process| process.container.clone()).collect();
+        containers.record.is_started = true;
+        Ok(Self { held, ..containers })
+    }
+
+    /// Takes a container that has started behind the gate.
+    pub(super) fn hold(&mut self, process: &FirstProcess) -> Result<(), String> {
+        let is_same = |held: &Held| held.container == process.container && held.pid.as_raw_pid() as u32 == process.pid;
+        if self.held.iter().any(is_same) {
+            return Ok(());
+        }
+        let held = Held::open(process)?;
+        let is_inside = |group: &PathBuf| self.record.enclosure.groups.iter().any(|own| group.starts_with(own));
+        if !held.group.as_ref().is_some_and(is_inside) {
+            return Err("the engine has started a container outside the replica's cgroup of version 2".to_owned());
+        }
+        if self.is_stopping {
+            let _ = held.signal(held.stop_signal);
+        }
+        self.held.push(held);
+        self.tie(self.held.len() - 1);
+        Ok(())
+    }
+
+    pub(super) fn tie_all(&mut self) {
+        (0..self.held.len()).for_each(|index| self.tie(index));
+    }
+
+    /// A container that cannot be tied runs all the same, and the record says so.
+    fn tie(&mut self, index: usize) {
+        let held = &mut self.held[index];
+        match self.wants_tie.then(|| Tie::new(held.pid)) {
+            Some(Ok(tie)) => held.tie = Some(tie),
+            Some(Err(error)) if !has_exited(held.pidfd.get_ref()) => {
+                self.record.untied = Some(format!("the host has refused the tie (ptrace: {error})"));
+            }
+            _ => {}
+        }
+    }
+
+    /// Begins to untie all containers. [`Self::look`] completes that.
+    pub(super) fn untie_all(&mut self) {
+        self.held.iter_mut().filter_map(|held| held.tie.as_mut()).for_each(Tie::release);
+    }
+
+    pub(super) fn is_tied(&self) -> bool {
+        self.held.iter().any(|held| held.tie.is_some())
+    }
+
+    pub(super) fn signal(&self, container: &str, signal: i32) -> Result<(), String> {
+        let held = self.held.iter().find(|held| held.container == container && !held.has_exited);
+        let held = held.ok_or("the container does not run")?;
+        held.signal(signal).map_err(|error| format!("could not signal the container: {error}"))
+    }
+
+    /// Completes when a process has exited since the last time.
+    pub(super) async fn next_exit(&self) {
+        poll_fn(|context| {
+            for held in self.held.iter().filter(|held| !held.has_exited) {
+                if let Poll::Ready(Ok(mut ready)) = held.pidfd.poll_read_ready(context) {
+                    ready.clear_ready();
+                    return Poll::Ready(());
+                }
+            }
+            Poll::Pending
+        })
+        .await;
+    }
+
+    /// Passes on the signals that wait at a tie, and notes which processes have exited.
+    pub(super) fn look(&mut self) {
+        for held in self.held.iter_mut().filter(|held| !held.has_exited) {
+            // In this order, the tie has the status of every process that is found to have exited.
+            held.has_exited = has_exited(held.pidfd.get_ref());
+            let Some(end) = held.tie.as_ref().and_then(Tie::pass_on) else { continue };
+            held.tie = None;
+            match end {
+                TieEnd::Exited(status) => (held.has_exited, held.status) = (true, Some(status)),
+                TieEnd::Released => {}
+                TieEnd::Lost => self.record.untied = Some("a program has slipped its tie".to_owned()),
+            }
+        }
+    }
+}
+
+impl Subject for Containers {
+    fn own_end(&self) -> Option<ReplicaEnd> {
+        let exited = self.held.iter().find(|held| held.has_exited && !held.is_one_off)?;
+        let was_killed = exited.status.is_none_or(|status| status == KILLED);
+        if was_killed && self.record.enclosure.cgroups().any(|group| group.has_oom_kill()) {
+            return Some(ReplicaEnd::OutOfMemory);
+        }
+        Some(exited.status.map_or(ReplicaEnd::ContainerExited, |status| ReplicaEnd::Exited { status }))
+    }
+
+    fn is_running(&self) -> bool {
+        self.held.iter().any(|held| !held.has_exited)
+    }
+
+    fn terminate(&mut self) {
+        // If this fails, the kill tries again, and proves nothing until the gate is closed.
+        self.record.enclosure.close();
+        self.is_stopping = true;
+        for held in &self.held {
+            // It may have exited.
+            let _ = held.signal(held.stop_signal);
+        }
+    }
+
+    fn kill_all(&mut self) -> bool {
+        let is_empty = self.record.enclosure.kill();
+        for held in &self.held {
+            // A privileged program may have left its cgroup.
+            let _ = held.signal(libc::SIGKILL);
+        }
+        self.look();
+        is_empty && !self.is_running()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stop_signals_are_read_as_engines_write_them() {
+        let known = [("SIGTERM", 15), ("quit", 3), ("9", 9), ("SIGRTMIN+3", 37), ("RTMIN", 34), ("SIGRTMAX-1", 63)];
+        for (text, number) in known {
+            assert_eq!(signal_number(text), Some(number), "{text}");
+        }
+        for text in ["", "0", "65", "-1", "SIGNONE", "RTMAX+1", "RTMIN+x", "RTMIN+2147483647"] {
+            assert_eq!(signal_number(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_container_has_the_outermost_cgroup_with_its_id() {
+        let group = |groups: &str| own_group(Path::new("/groups"), groups, "abc").map(|it| it.display().to_string());
+        assert_eq!(group("0::/docker/abc\n").unwrap(), "/groups/docker/abc");
+        let nested = "4:memory:/\n0::/system.slice/docker-abc.scope/init.scope\n";
+        assert_eq!(group(nested).unwrap(), "/groups/system.slice/docker-abc.scope");
+        for elsewhere in ["0::/\n", "4:memory:/docker/abc\n0::/system.slice\n", "0::/../docker/abc\n", ""] {
+            assert_eq!(group(elsewhere), None, "{elsewhere}");
+        }
+    }
+}

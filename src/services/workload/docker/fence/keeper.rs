@@ -1,0 +1,281 @@
+//! The keeper of a replica that consists of containers. The node has the engine start them, and this process stops
+//! them by their deadline. Once the deadline counts, it waits for no engine, node or disk.
+
+use std::{io, path::Path};
+
+use postroad_actors::ports::{
+    engine::{CgroupDriver, ReplicaId},
+    fence::{FenceStart, FenceSubject, FirstProcess},
+    replica::{ReplicaSecret, SecretPlace},
+};
+use postroad_cluster::workload::{
+    lease::keeper::{Deadline, Event, Phase},
+    record::Limits,
+    settings::ProcessSignal,
+};
+use rustix::process::getpid;
+use serde::{Deserialize, Serialize};
+use tokio::{
+    net::UnixListener,
+    select,
+    signal::unix::{Signal as SignalStream, SignalKind, signal},
+};
+
+use super::{held::Containers, seal::Originals};
+use crate::workload::{
+    cgroup,
+    countdown::{Countdown, Node, Subject as _, publish, withdraw},
+    enclosure::Enclosure,
+    kill_timer::KillTimer,
+    message::{
+        Answer, ContainmentKind, FromNode, KeeperRecord, ReplicaEnd, ReplicaLabel, Report, Request, StartError, line,
+        read,
+    },
+    process::{ProcessIdentity, boot, forbid_core_dumps},
+    secret_files::provide_in_gate,
+    signals::system_signal,
+};
+
+const STOPPING: &str = "the replica is already stopping";
+
+/// The first line that the keeper gets. A keeper of an earlier release cannot read it, and starts nothing. Fields are
+/// only added, each with a default.
+#[derive(Serialize, Deserialize)]
+pub(super) struct FenceSpec {
+    replica: ReplicaId,
+    deadline: Deadline,
+    is_tied: bool,
+    containers: Subject,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Subject {
+    Gated { cgroup_driver: CgroupDriver, limits: Limits, secrets: Vec<ReplicaSecret> },
+    Original(Vec<FirstProcess>),
+}
+
+/// What a node asks of the keeper.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Action {
+    Hold(FirstProcess),
+    Started,
+    Signal { container: String, signal: ProcessSignal },
+    Detach,
+}
+
+impl From<FenceStart> for FenceSpec {
+    fn from(FenceStart { replica, deadline, is_tied, subject }: FenceStart) -> Self {
+        let containers = match subject {
+            FenceSubject::Gated { cgroup_driver, limits, mut secrets } => {
+                secrets.retain(|secret| matches!(secret.place, SecretPlace::File(_)));
+                Subject::Gated { cgroup_driver, limits, secrets }
+            }
+            FenceSubject::Original(processes) => Subject::Original(processes),
+        };
+        Self { replica, deadline, is_tied, containers }
+    }
+}
+
+impl FenceSpec {
+    pub(super) fn label(&self) -> ReplicaLabel {
+        ReplicaLabel { policy: self.replica.workload.clone(), epoch: self.replica.epoch }
+    }
+
+    pub(super) fn to_line(&self) -> String {
+        line(self)
+    }
+}
+
+/// Keeps the replica that the node's first line names, and says in the end what became of it.
+pub(in crate::workload) async fn serve(order: &str, mut node: Node) -> io::Result<()> {
+    forbid_core_dumps()?;
+    let spec: FenceSpec = read(order).ok_or(io::ErrorKind::InvalidData)?;
+    let mut kill_timer = KillTimer::new()?;
+    let end = keep(&spec, &mut node, &mut kill_timer).await.unwrap_or_else(ReplicaEnd::NotStarted);
+    node.tell(&Report::Gone(end));
+    withdraw(&spec.label());
+    Ok(())
+}
+
+/// After an error nothing is left of a gate, and an original is unharmed.
+async fn keep(spec: &FenceSpec, node: &mut Node, kill_timer: &mut KillTimer) -> Result<ReplicaEnd, StartError> {
+    let signals = (signal(SignalKind::child())?, signal(SignalKind::terminate())?);
+    let root = cgroup::root().ok_or_else(|| io::Error::other("cgroup v2 is not mounted"))?;
+    let mut containers = match &spec.containers {
+        Subject::Gated { cgroup_driver, limits, .. } => {
+            Containers::gated(Enclosure::gated(&spec.replica, *cgroup_driver, &root), *limits, spec.is_tied)
+        }
+        Subject::Original(processes) => Containers::original(processes, spec.is_tied).map_err(|error| {
+            StartError::not_set_up(error, "The engine must run as root on this host, and the container must be running")
+        })?,
+    };
+    let keeper = ProcessIdentity::of(getpid())?;
+    let record = KeeperRecord {
+        label: spec.label(),
+        boot: boot(),
+        keeper,
+        // The containers are found by their cgroups.
+        first: keeper,
+        containment: ContainmentKind::Cgroup,
+        group: None,
+        limits: Limits::default(),
+        takes_requests: true,
+        containers: Some(containers.record.clone()),
+    };
+    let enclosure = containers.record.enclosure.clone();
+    let end = match start(spec, &record, &enclosure, node, kill_timer) {
+        Ok((listener, countdown)) => {
+            containers.tie_all();
+            Ok(Watch { countdown, containers, record, node, detach: None }.run(listener, signals).await)
+        }
+        Err(error) => {
+            if enclosure.gate.is_none() {
+                leave_original(&record.label);
+            }
+            Err(error)
+        }
+    };
+    enclosure.remove_gate();
+    end
+}
+
+/// Records the replica, and then opens its gate.
+fn start<'a>(
+    spec: &FenceSpec,
+    record: &KeeperRecord,
+    enclosure: &Enclosure,
+    node: &Node,
+    kill_timer: &'a mut KillTimer,
+) -> Result<(UnixListener, Countdown<'a>), StartError> {
+    let listener = publish(record)?;
+    match &spec.containers {
+        Subject::Gated { limits, secrets, .. } => {
+            enclosure.open(|gate| provide_in_gate(gate, secrets), *limits).map_err(|error| {
+                let error = format!("could not make the replica's gate or its cgroup: {error}");
+                StartError::not_set_up(error, "Let the node write to /run and to /sys/fs/cgroup")
+            })?;
+        }
+        Subject::Original(_) => {
+            Originals::within(Path::new(".")).remember(&spec.replica.workload, &enclosure.groups)?
+        }
+    }
+    Ok((listener, Countdown::start(spec.deadline, node, kill_timer)?))
+}
+
+/// Keeps later nodes from killing and sealing an original that runs on without this keeper.
+fn leave_original(label: &ReplicaLabel) {
+    withdraw(label);
+    // If this fails, the node's own removal of the seal forgets the original.
+    let _ = Originals::within(Path::new(".")).forget(&label.policy);
+}
+
+/// A replica, until it is proved gone or detached.
+struct Watch<'a> {
+    countdown: Countdown<'a>,
+    containers: Containers,
+    /// As the node was last told.
+    record: KeeperRecord,
+    node: &'a mut Node,
+    /// The request that waits until all containers are untied.
+    detach: Option<u64>,
+}
+
+impl Watch<'_> {
+    async fn run(
+        mut self,
+        listener: UnixListener,
+        (mut traced, mut terminated): (SignalStream, SignalStream),
+    ) -> ReplicaEnd {
+        self.report();
+        while self.countdown.phase() != Phase::Gone {
+            // The containers come last, so that no flood of signals delays a renewal.
+            let event = select! {
+                biased;
+                () = &mut self.countdown.timer => Some(Event::Timer),
+                _ = terminated.recv() => Some(Event::Stop),
+                Ok((stream, _)) = listener.accept() => {
+                    self.node.replace(stream);
+                    self.report();
+                    None
+                }
+                Some(said) = self.node.incoming.next::<FromNode<Action>>() => match said {
+                    FromNode::Order(order) => Some(order.into()),
+                    FromNode::Request(request) => {
+                        self.on_request(request);
+                        None
+                    }
+                },
+                _ = traced.recv() => None,
+                () = self.containers.next_exit() => None,
+            };
+            self.advance(event);
+            if self.has_detached() {
+                return ReplicaEnd::Stopped;
+            }
+            self.report_changes();
+        }
+        self.countdown.end.unwrap_or(ReplicaEnd::Expired)
+    }
+
+    fn advance(&mut self, event: Option<Event>) {
+        self.containers.look();
+        if let Some(event) = event {
+            self.countdown.on(event, &mut self.containers);
+        }
+        let is_over = match self.countdown.phase() {
+            Phase::Running => self.containers.own_end().is_some(),
+            Phase::Stopping { .. } | Phase::Terminating => !self.containers.is_running(),
+            Phase::Killing | Phase::Gone => false,
+        };
+        if is_over {
+            self.countdown.on(Event::Kill, &mut self.containers);
+        }
+    }
+
+    fn on_request(&mut self, Request { request, action }: Request<Action>) {
+        let outcome = match action {
+            Action::Hold(process) => self.containers.hold(&process),
+            Action::Started => {
+                self.containers.record.is_started = true;
+                Ok(())
+            }
+            Action::Signal { container, signal } => self.containers.signal(&container, system_signal(signal).as_raw()),
+            Action::Detach if self.containers.record.original.is_empty() => {
+                Err("only an original can run without its keeper".to_owned())
+            }
+            Action::Detach if self.countdown.phase() != Phase::Running => Err(STOPPING.to_owned()),
+            Action::Detach => {
+                self.containers.untie_all();
+                self.detach = Some(request);
+                return;
+            }
+        };
+        // The node knows the new state by the time it has the answer.
+        self.report_changes();
+        self.node.tell(&Report::Answer(Answer { request, outcome }));
+    }
+
+    /// Answers a request to detach once its outcome is known. The deadline holds until then.
+    fn has_detached(&mut self) -> bool {
+        let is_running = self.countdown.phase() == Phase::Running;
+        let is_tied = self.containers.is_tied();
+        let Some(request) = self.detach.take_if(|_| !is_running || !is_tied) else { return false };
+        if is_running {
+            leave_original(&self.record.label);
+        }
+        let outcome = if is_running { Ok(()) } else { Err(STOPPING.to_owned()) };
+        self.node.tell(&Report::Answer(Answer { request, outcome }));
+        is_running
+    }
+
+    fn report_changes(&mut self) {
+        if self.record.containers.as_ref() != Some(&self.containers.record) {
+            self.report();
+        }
+    }
+
+    fn report(&mut self) {
+        self.record.containers = Some(self.containers.record.clone());
+        self.node.tell(&Report::Running(Box::new(self.record.clone())));
+    }
+}

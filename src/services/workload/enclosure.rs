@@ -1,0 +1,167 @@
+//! What surrounds the containers of a replica, so that they can be stopped without their engine: their cgroups, and the
+//! gate. The gate is a directory that each container mounts, so no container starts once it is gone.
+
+use std::{
+    fs::{self, DirBuilder},
+    io,
+    os::unix::fs::{DirBuilderExt as _, symlink},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use postroad_actors::ports::{
+    engine::{CgroupDriver, Gate, ReplicaId},
+    replica::HostUsage,
+};
+use postroad_cluster::workload::record::Limits;
+use serde::{Deserialize, Serialize};
+
+use super::cgroup::Cgroup;
+
+/// A reboot empties `/run`, and so closes every gate.
+const GATES: &str = "/run/postroad-gates";
+
+/// The cgroup around those of all replicas, for the drivers cgroupfs and systemd.
+pub(super) const PARENT: &str = "postroad";
+pub(super) const PARENT_SLICE: &str = "postroad.slice";
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Enclosure {
+    /// An original has none.
+    pub(super) gate: Option<Gate>,
+    /// One around all containers behind a gate, or one for each container of an original.
+    pub(super) groups: Vec<PathBuf>,
+}
+
+impl Enclosure {
+    /// Names a gate and a cgroup below `root` for this keeper, and makes nothing yet.
+    pub(super) fn gated(replica: &ReplicaId, driver: CgroupDriver, root: &Path) -> Self {
+        // A dash would nest slices. The keeper's pid tells the replicas of several nodes apart.
+        let workload = replica.workload.as_str().replace('-', "_");
+        let name = format!("{workload}_{}_{}", replica.epoch.0, std::process::id());
+        let (cgroup_parent, group) = match driver {
+            CgroupDriver::Cgroupfs => (format!("/{PARENT}/{name}"), root.join(PARENT).join(&name)),
+            CgroupDriver::Systemd => {
+                let slice = format!("{PARENT}-{name}.slice");
+                (slice.clone(), root.join(PARENT_SLICE).join(slice))
+            }
+        };
+        let (directory, cgroup) = (format!("{GATES}/{name}/gate"), group.display().to_string());
+        Self { gate: Some(Gate { directory, cgroup_parent, cgroup }), groups: vec![group] }
+    }
+
+    /// The directory that has the gate's files.
+    fn home(&self) -> Option<&Path> {
+        Path::new(&self.gate.as_ref()?.directory).parent()
+    }
+
+    /// The name of the slice, if systemd makes the cgroup.
+    pub(super) fn slice(&self) -> Option<&str> {
+        self.gate.as_ref().map(|gate| gate.cgroup_parent.as_str()).filter(|parent| !parent.starts_with('/'))
+    }
+
+    /// Opens the gate, once `fill` has made its directory. It makes the cgroup too, unless systemd does.
+    pub(super) fn open(&self, fill: impl FnOnce(&Path) -> io::Result<()>, limits: Limits) -> io::Result<()> {
+        let (Some(gate), Some(home)) = (&self.gate, self.home()) else { return Ok(()) };
+        DirBuilder::new().recursive(true).mode(0o700).create(home)?;
+        let open = home.join("open");
+        fill(&open)?;
+        // The way leads through this process's directory in /proc. So the gate also closes when the keeper dies, even
+        // if no node is left to close it.
+        symlink(format!("/proc/{}/../..{}", std::process::id(), open.display()), &gate.directory)?;
+        if self.slice().is_none() {
+            Cgroup::make(Path::new(&gate.cgroup))?.limit_nested(limits);
+        }
+        Ok(())
+    }
+
+    /// Returns whether the gate is closed now. Containers that run keep what they have mounted.
+    pub(super) fn close(&self) -> bool {
+        let Some(home) = self.home() else { return true };
+        fs::rename(home.join("open"), home.join("closed")).err().is_none_or(|it| it.kind() == io::ErrorKind::NotFound)
+    }
+
+    /// Kills all containers, and returns whether it is proved that none is left and none can start.
+    ///
+    /// The order is the proof. A runtime enters the cgroup before it mounts, so a start that is under way is either
+    /// killed or finds no gate.
+    pub(super) fn kill(&self) -> bool {
+        let is_closed = self.close();
+        self.cgroups().for_each(|group| group.kill());
+        is_closed && self.cgroups().all(|group| group.is_empty())
+    }
+
+    /// Removes the gate's files, after the proof. They would go at the next boot anyway.
+    pub(super) fn remove_gate(&self) {
+        if let Some(home) = self.home() {
+            let _ = fs::remove_dir_all(home);
+        }
+    }
+
+    pub(super) fn cgroups(&self) -> impl Iterator<Item = Cgroup> {
+        self.groups.iter().cloned().map(Cgroup::at)
+    }
+
+    pub(super) fn usage(&self) -> HostUsage {
+        let used: Vec<HostUsage> = self.cgroups().map(|group| group.usage()).collect();
+        HostUsage {
+            memory_bytes: used.iter().filter_map(|usage| usage.memory_bytes).reduce(u64::saturating_add),
+            cpu: used.iter().filter_map(|usage| usage.cpu).reduce(Duration::saturating_add),
+        }
+    }
+}
+
+/// Whether a keeper has given this name to a cgroup or a slice, and its replica has ended.
+pub(super) fn is_left_over(cgroup: &str) -> bool {
+    let in_slice = cgroup.strip_prefix(PARENT).and_then(|rest| rest.strip_prefix('-')?.strip_suffix(".slice"));
+    let name = in_slice.unwrap_or(cgroup);
+    let parts: Vec<&str> = name.rsplitn(3, '_').collect();
+    let is_ours = parts.len() == 3 && parts[..2].iter().all(|number| number.parse::<u64>().is_ok());
+    is_ours && matches!(Path::new(GATES).join(name).try_exists(), Ok(false))
+}
+
+#[cfg(test)]
+mod tests {
+    use postroad_cluster::workload::lease::Epoch;
+
+    use super::*;
+
+    #[test]
+    fn each_driver_gets_its_form_of_a_parent_and_only_such_names_are_cleaned_up() {
+        let replica = ReplicaId { workload: "my-shop".parse().unwrap(), epoch: Epoch(7) };
+        let name = format!("my_shop_7_{}", std::process::id());
+        let plain = Enclosure::gated(&replica, CgroupDriver::Cgroupfs, Path::new("/groups"));
+        assert_eq!(plain.gate.as_ref().unwrap().cgroup_parent, format!("/postroad/{name}"));
+        assert_eq!((plain.slice(), &plain.groups[0]), (None, &Path::new("/groups/postroad").join(&name)));
+
+        let slice = format!("postroad-{name}.slice");
+        let sliced = Enclosure::gated(&replica, CgroupDriver::Systemd, Path::new("/groups"));
+        assert_eq!(sliced.slice(), Some(slice.as_str()));
+        assert_eq!(sliced.groups, [Path::new("/groups/postroad.slice").join(&slice)]);
+
+        for stranger in ["shop", "shop_7", "shop_a_1", "postroad-mine.slice", "cgroup.procs"] {
+            assert!(!is_left_over(stranger), "{stranger}");
+        }
+        assert!(is_left_over(&name) && is_left_over(&slice));
+    }
+
+    #[test]
+    fn an_empty_cgroup_proves_nothing_while_the_gate_cannot_be_closed() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name: &str| directory.path().join(name);
+        let gate = Gate { directory: path("gate").display().to_string(), ..Gate::default() };
+        let enclosure = Enclosure { gate: Some(gate), groups: vec![path("group")] };
+        for name in ["open", "closed/in-the-way", "group"] {
+            fs::create_dir_all(path(name)).unwrap();
+        }
+        fs::write(path("group/cgroup.events"), "populated 0\nfrozen 0\n").unwrap();
+        assert!(!enclosure.kill());
+        assert_eq!(fs::read_to_string(path("group/cgroup.kill")).unwrap(), "1");
+
+        fs::remove_dir_all(path("closed")).unwrap();
+        fs::write(path("group/cgroup.events"), "populated 1\nfrozen 0\n").unwrap();
+        assert!(!enclosure.kill() && !path("open").exists());
+        fs::remove_dir_all(path("group")).unwrap();
+        assert!(enclosure.kill());
+    }
+}

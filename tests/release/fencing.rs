@@ -1,0 +1,106 @@
+//! Strict mode is as strict for containers as for programs.
+
+mod keeper;
+mod node;
+mod systemd;
+
+use std::{
+    cmp::Reverse,
+    fs,
+    sync::{Arc, Mutex},
+    thread::{self, sleep},
+    time::Duration,
+};
+
+use rustix::process::{Signal, kill_process};
+
+use crate::support::{
+    engines::{Bed, image::Image, node_name},
+    turn,
+    workloads::node_of,
+};
+
+/// A replica that was seen running.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Sighting {
+    epoch: u64,
+    pid: u32,
+}
+
+/// The process, if it runs the script. A process that has exited has no command line.
+fn sight(pid: u32, script: &str) -> Option<Sighting> {
+    let read = |file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).ok();
+    read("cmdline").filter(|line| *line == format!("sh\0-c\0{script}\0"))?;
+    let epoch = read("environ")?.split('\0').find_map(|it| it.strip_prefix("POSTROAD_EPOCH=")?.parse().ok())?;
+    Some(Sighting { epoch, pid })
+}
+
+/// A workload mounts no shared file, so the kernel's list of processes stands in for one. The replicas that run are
+/// noted in the order in which they are seen, until the result is dropped.
+fn watch(script: String) -> Arc<Mutex<Vec<Sighting>>> {
+    let seen = Arc::new(Mutex::new(Vec::new()));
+    let wanted = Arc::downgrade(&seen);
+    thread::spawn(move || {
+        while let Some(seen) = wanted.upgrade() {
+            let pids = fs::read_dir("/proc").unwrap().filter_map(|it| it.ok()?.file_name().to_str()?.parse().ok());
+            let mut found: Vec<Sighting> = pids.filter_map(|pid| sight(pid, &script)).collect();
+            // An older replica counts only if it still runs after the newer one was seen.
+            found.sort_by_key(|it| Reverse(it.epoch));
+            seen.lock().unwrap().extend(found.iter().filter_map(|it| sight(it.pid, &script)));
+            sleep(Duration::from_millis(50));
+        }
+    });
+    seen
+}
+
+/// Case A9. `POSTROAD_CUTS=100` has the same accidents again and again.
+// AV-51, AV-52
+#[test]
+fn a9_two_containers_never_run_while_engines_hang() {
+    let _turn = turn::shared();
+    let Some(mut bed) = Bed::fleet() else { return };
+    let cuts = std::env::var("POSTROAD_CUTS").map_or(3, |text| text.parse().expect("a number of cuts"));
+    // It ignores its stop signal. The comment tells it from the containers of other tests.
+    let script = format!("trap '' TERM; sleep 86400 & wait # {}", bed.hosts.networks().name("a9"));
+    bed.load(&Image::busybox("api:1").script(&script));
+    let seen = watch(script);
+    let newest = || seen.lock().unwrap().iter().copied().max_by_key(|it| it.epoch);
+    bed.hosts.say(0, "workload add api --image api:1 --on fra-1 --on par-1").done();
+
+    for cut in 0..cuts {
+        let mut holder = None;
+        bed.eventually("the cluster knows where the newest replica runs", || {
+            let shown = bed.hosts.say(0, "workload show api").json["data"].clone();
+            let epoch = shown["status"]["copies"][0]["epoch"].as_u64();
+            let is_newest = shown["status"]["state"] == "running" && epoch == newest().map(|it| it.epoch);
+            holder = epoch.filter(|_| is_newest).map(|epoch| (bed.host_of(node_of(&shown)), epoch));
+            holder.is_some()
+        });
+        let (host, epoch) = holder.unwrap();
+        let keeper = node::keeper_pid(bed.hosts.path(&format!("data-{host}/containers/api-{epoch}.json")));
+        bed.engine(host).hang();
+        // First the keeper acts alone. Then it stands still, so the kernel acts. Then the node lives on.
+        match cut % 3 {
+            0 => assert_eq!(bed.hosts.signal(host, Signal::KILL), None),
+            1 => {
+                kill_process(keeper, Signal::STOP).unwrap();
+                bed.hosts.signal(host, Signal::KILL);
+            }
+            _ => {}
+        }
+        bed.plug(host, false);
+        bed.eventually(&format!("the replica has left {}", node_name(host)), || newest().unwrap().epoch > epoch);
+        bed.plug(host, true);
+        bed.engine(host).resume();
+        if bed.hosts.nodes[host].is_none() {
+            bed.hosts.start(host);
+        }
+    }
+    bed.eventually("only one container is left", || {
+        (1..3).map(|it| bed.engine(it).containers().len()).sum::<usize>() == 1
+    });
+    let mut epochs: Vec<u64> = seen.lock().unwrap().iter().map(|it| it.epoch).collect();
+    epochs.dedup();
+    assert!(epochs.is_sorted(), "a replica ran after the next one had begun: {epochs:?}\n{}", bed.logs());
+    assert!(epochs.len() > cuts, "{epochs:?}");
+}

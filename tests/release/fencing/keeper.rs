@@ -1,0 +1,324 @@
+//! The keeper of containers beside a real engine, which hangs whenever the keeper has to act.
+
+use std::{
+    fs,
+    thread::sleep,
+    time::{Duration, Instant},
+};
+
+use postroad_actors::ports::{
+    engine::CgroupDriver,
+    fence::{Fence as _, FenceStart, FenceSubject, FirstProcess},
+    replica::ReplicaEnd,
+};
+use postroad_cluster::id::Name;
+use postroad_cluster::workload::{
+    lease::{claimant::Cause, keeper::Order},
+    record::Limits,
+    settings::ProcessSignal,
+};
+use postroad_core::time::MonotonicTime;
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
+
+use super::node::{IMAGE, Node, WORKLOAD, gated, is_alive, replica, status};
+use crate::support::{
+    engines::{
+        Bed,
+        engine::{Cgroups, Product, Setup},
+        image::Image,
+    },
+    hosts::PATIENCE,
+    turn,
+};
+
+/// It ignores its stop signal, and has a child in another session.
+const STUBBORN: &str = "trap '' TERM; setsid sleep 600 & while :; do sleep 1; done";
+
+/// Waits without using the processor, and still runs its traps at once.
+const IDLE: &str = "while :; do sleep 600 & wait $!; done";
+
+const STOPPED: ReplicaEnd = ReplicaEnd { cause: Cause::Kept, failure: None, kill: None };
+
+fn bed(product: Product) -> Option<Bed> {
+    let bed = Bed::with(&[Setup { product, ..Setup::default() }])?;
+    bed.load(&Image::busybox(IMAGE));
+    Some(bed)
+}
+
+fn signal(process: &FirstProcess, signal: Signal) {
+    kill_process(Pid::from_raw(process.pid.cast_signed()).unwrap(), signal).unwrap();
+}
+
+// AV-51
+#[test]
+fn containers_are_fenced_without_docker() {
+    let _turn = turn::shared();
+    let Some(bed) = bed(Product::Docker) else { return };
+    a_stop_closes_the_gate_and_then_signals_and_kills(&bed);
+    a_queued_start_runs_nothing(&bed);
+    containers_end_with_their_keeper(&bed);
+    the_next_node_kills_what_is_not_tied(&bed);
+    a_tied_program_behaves_as_usual(&bed);
+    a_crash_ends_a_tied_program(&bed);
+    nothing_runs_after_a_proof_in_the_middle_of_a_start(&bed);
+}
+
+// AV-51
+#[test]
+fn containers_are_fenced_without_podman() {
+    let _turn = turn::shared();
+    let Some(bed) = bed(Product::Podman) else { return };
+    a_stop_closes_the_gate_and_then_signals_and_kills(&bed);
+    a_queued_start_runs_nothing(&bed);
+    containers_end_with_their_keeper(&bed);
+}
+
+fn a_stop_closes_the_gate_and_then_signals_and_kills(bed: &Bed) {
+    let node = Node::start(bed.engine(0));
+    let keeper = node.open(&gated());
+    let gate = keeper.gate().unwrap();
+    let is_open = || node.engine.try_run(&format!("test -d {}", gate.directory)).is_ok();
+    let stubborn = node.run(&keeper, STUBBORN);
+    let never_held = node.launch(Some(&keeper), STUBBORN);
+    // 37 is SIGRTMIN+3. The secret is read after the gate has closed, by a user who does not own it.
+    let last_words = "su nobody -c \"cat /run/postroad/secrets/key\" >/shared/last; exit";
+    let polite = node.launch(Some(&keeper), &format!("trap '{last_words}' 37; echo yes >/shared/ready; {IDLE}"));
+    let polite = FirstProcess { stop_signal: Some("SIGRTMIN+3".to_owned()), ..polite };
+    for _ in 0..2 {
+        node.wait(keeper.hold(polite.clone())).unwrap();
+    }
+    let outsider = node.launch(None, IDLE);
+    assert!(node.wait(keeper.hold(outsider.clone())).unwrap_err().contains("outside the replica's cgroup"));
+    assert!(node.wait(keeper.detach()).unwrap_err().contains("only an original"));
+    assert_eq!((node.gap(&keeper), is_open()), (None, true));
+    bed.eventually("the polite container has set its trap", || !node.shared("ready").is_empty());
+
+    node.engine.hang();
+    keeper.order(Order::StopTimeout(PATIENCE * 10));
+    keeper.order(Order::Stop);
+    bed.eventually("the polite container has exited", || !is_alive(polite.pid));
+    assert_eq!((node.shared("last").as_str(), is_open(), is_alive(stubborn.pid)), ("sesame", false, true));
+    keeper.order(Order::Kill);
+    assert!(node.ended(&keeper).kill.is_some());
+    assert!(!is_alive(stubborn.pid) && is_alive(outsider.pid));
+    // It has left its cgroup by now, and is about to become a zombie.
+    assert_eq!(fs::read(format!("/proc/{}/cmdline", never_held.pid)).unwrap_or_default(), b"");
+    node.engine.resume();
+
+    assert_eq!(fs::read_dir(node.engine.inside("/run/postroad-gates")).unwrap().count(), 0);
+    bed.eventually("the replica's cgroup is removed", || !node.engine.inside(&gate.cgroup).exists());
+}
+
+fn a_queued_start_runs_nothing(bed: &Bed) {
+    let node = Node::start(bed.engine(0));
+    let keeper = node.open(&gated());
+    let container = node.create(Some(&keeper), "echo ran >/shared/late");
+    node.engine.hang();
+    let queued = node.engine.send("POST", &format!("/containers/{container}/start"), &[]).unwrap();
+    keeper.order(Order::Stop);
+    assert_eq!(node.ended(&keeper), STOPPED);
+    node.engine.resume();
+    let (code, answer) = queued.answer().unwrap();
+    assert!(code >= 400 && answer.to_string().contains("postroad-gates"), "{code} {answer}");
+    node.try_start(&container).unwrap_err();
+    assert_eq!(node.shared("late"), "");
+}
+
+/// Ends the node and then the replica's keeper, and returns the next node, which has not looked for replicas yet.
+fn kill_node_and_keeper<'a>(bed: &'a Bed, node: Node<'a>, start: &FenceStart) -> Node<'a> {
+    let keeper = node.keeper_pid(start);
+    drop(node);
+    kill_process(keeper, Signal::KILL).unwrap();
+    // The test is the keeper's parent, and does what the host's first process would.
+    bed.eventually("the keeper is gone", || waitpid(Some(keeper), WaitOptions::NOHANG).is_err());
+    Node::start(bed.engine(0))
+}
+
+#[track_caller]
+fn expect_lost_keeper(node: &Node) {
+    let found = node.wait(node.fence.find()).unwrap();
+    assert_eq!(found.len(), 1, "{found:?}");
+    assert!(node.ended(&found[0].handle).failure.unwrap().contains("its keeper"));
+}
+
+fn containers_end_with_their_keeper(bed: &Bed) {
+    let (node, start) = (Node::start(bed.engine(0)), gated());
+    let keeper = node.open(&start);
+    let running = node.run(&keeper, STUBBORN);
+    let waiting = node.create(Some(&keeper), IDLE);
+    node.engine.hang();
+    let node = kill_node_and_keeper(bed, node, &start);
+    bed.eventually("the kernel has killed the container", || !is_alive(running.pid));
+    node.engine.resume();
+    assert!(node.try_start(&waiting).unwrap_err().contains("postroad-gates"), "the gate has closed by itself");
+    expect_lost_keeper(&node);
+}
+
+fn the_next_node_kills_what_is_not_tied(bed: &Bed) {
+    let (node, start) = (Node::start(bed.engine(0)), FenceStart { is_tied: false, ..gated() });
+    let keeper = node.open(&start);
+    let running = node.run(&keeper, STUBBORN);
+    assert!(node.gap(&keeper).unwrap().contains("the workload's tie is off"));
+    assert_eq!(status(running.pid, "TracerPid"), "0");
+    node.engine.hang();
+    let node = kill_node_and_keeper(bed, node, &start);
+    assert!(is_alive(running.pid));
+    expect_lost_keeper(&node);
+    assert_eq!(fs::read(format!("/proc/{}/cmdline", running.pid)).unwrap_or_default(), b"");
+    node.engine.resume();
+
+    // Without the tie, the keeper still sees the exit.
+    let keeper = node.open(&FenceStart { is_tied: false, ..gated() });
+    signal(&node.run(&keeper, IDLE), Signal::KILL);
+    assert_eq!(node.ended(&keeper).failure.unwrap(), "its container has stopped");
+}
+
+fn a_tied_program_behaves_as_usual(bed: &Bed) {
+    let node = Node::start(bed.engine(0));
+    let keeper = node.open(&gated());
+    let main = node.run(&keeper, &format!("trap 'exit 7' HUP; echo yes >/shared/trapped; {IDLE}"));
+    let other = node.run(&keeper, STUBBORN);
+    let one_off = FirstProcess { is_one_off: true, ..node.launch(Some(&keeper), IDLE) };
+    node.wait(keeper.hold(one_off.clone())).unwrap();
+    node.wait(keeper.started()).unwrap();
+    bed.eventually("the program has set its trap", || !node.shared("trapped").is_empty());
+    signal(&one_off, Signal::KILL);
+    bed.eventually("the one-off container is gone", || status(one_off.pid, "State").is_empty());
+    // A signal that a process has sent is no crash, and the first process of a namespace ignores it.
+    signal(&main, Signal::SEGV);
+    signal(&main, Signal::STOP);
+    bed.eventually("the program has stopped", || status(main.pid, "State").to_lowercase().starts_with('t'));
+
+    // The node and the engine go, and only the node returns.
+    node.engine.kill();
+    drop(node);
+    let node = Node::start(bed.engine(0));
+    let found = node.wait(node.fence.find()).unwrap().remove(0);
+    assert!(found.is_started && found.original.is_empty() && found.handle.gate() == keeper.gate(), "{found:?}");
+    assert_ne!(status(main.pid, "TracerPid"), "0");
+    node.wait(found.handle.signal(main.container.clone(), ProcessSignal::Hup)).unwrap();
+    signal(&main, Signal::CONT);
+    let end = node.ended(&found.handle);
+    assert_eq!((end.cause, end.failure.unwrap().as_str()), (Cause::Exited, "its program stopped with exit status 7"));
+    assert!(!is_alive(other.pid));
+    node.engine.start();
+}
+
+/// The kernel shields the first process of a namespace from its own crash for as long as it is traced.
+fn a_crash_ends_a_tied_program(bed: &Bed) {
+    let node = Node::start(bed.engine(0));
+    let keeper = node.open(&gated());
+    let script = "ulimit -c 0; ulimit -s 512; until [ -e /shared/crash ]; do usleep 20000; done; f() { f; }; f";
+    let process = node.run(&keeper, script);
+    fs::write(node.engine.path("shared/crash"), "").unwrap();
+    assert_eq!(node.ended(&keeper).cause, Cause::Exited);
+    let state = || node.engine.inspect(&process.container)["State"].clone();
+    bed.eventually("the engine knows of the exit", || state()["Running"] == false);
+    assert_eq!(state()["ExitCode"], 128 + 11);
+}
+
+fn nothing_runs_after_a_proof_in_the_middle_of_a_start(bed: &Bed) {
+    const ROUNDS: u32 = 10;
+    let node = Node::start(bed.engine(0));
+    let mut whole = Duration::ZERO;
+    for round in 0..=ROUNDS {
+        let keeper = node.open(&gated());
+        let container = node.create(Some(&keeper), "while :; do echo >>/shared/beats; usleep 5000; done");
+        let began = Instant::now();
+        let mut starting = Some(node.engine.send("POST", &format!("/containers/{container}/start"), &[]).unwrap());
+        // The first round measures a start, and the others are spread over that time.
+        if round == 0 {
+            assert_eq!(starting.take().unwrap().answer().unwrap().0, 204);
+            whole = began.elapsed();
+            bed.eventually("the container writes", || !node.shared("beats").is_empty());
+        }
+        sleep(whole * round / ROUNDS);
+        keeper.order(Order::Kill);
+        assert_eq!(node.ended(&keeper), STOPPED);
+        let at_the_proof = node.shared("beats").len();
+        let answer = starting.map(|request| request.answer().unwrap());
+        bed.eventually("the container has stopped", || node.engine.inspect(&container)["State"]["Running"] == false);
+        assert_eq!(node.shared("beats").len(), at_the_proof, "round {round}: {answer:?}");
+    }
+}
+
+#[test]
+fn a_limit_that_is_not_in_force_is_reported() {
+    let _turn = turn::shared();
+    let Some(bed) = Bed::with(&[Setup { cgroups: Cgroups::Machine, ..Setup::default() }]) else { return };
+    bed.load(&Image::busybox(IMAGE));
+    let (node, limits) = (Node::start(bed.engine(0)), Limits { tasks: Some(20), ..Limits::default() });
+    let subject = FenceSubject::Gated { cgroup_driver: CgroupDriver::Cgroupfs, limits, secrets: Vec::new() };
+    let keeper = node.open(&replica(subject));
+    let process = node.run(&keeper, IDLE);
+    // Only version 2 can limit all containers together.
+    let is_hybrid = node.engine.inside("/sys/fs/cgroup/unified").exists();
+    assert_eq!(node.gap(&keeper).is_some_and(|gap| gap.contains("limits are not enforced")), is_hybrid);
+    node.engine.run(&format!("docker update --pids-limit 20 {}", process.container));
+    assert_eq!(node.gap(&keeper), None);
+
+    node.engine.hang();
+    keeper.order(Order::Kill);
+    assert_eq!(node.ended(&keeper), STOPPED);
+    node.engine.resume();
+    let left = || node.engine.run("find /sys/fs/cgroup -type d -name 'my_shop_*' 2>&1 || true");
+    bed.eventually("the replica's cgroups of both versions are removed", || left().is_empty());
+}
+
+// AV-51
+#[test]
+fn an_original_is_held_given_back_killed_and_sealed() {
+    let _turn = turn::shared();
+    let Some(mut bed) = bed(Product::Docker) else { return };
+    let (node, workload) = (Node::start(bed.engine(0)), WORKLOAD.parse::<Name>().unwrap());
+    let both = [node.launch(None, STUBBORN), node.launch(None, STUBBORN)];
+    let original = |processes: &[FirstProcess]| replica(FenceSubject::Original(processes.to_vec()));
+    let are_untouched = || both.iter().all(|it| is_alive(it.pid) && status(it.pid, "TracerPid") == "0");
+
+    let [first, second] = both.clone();
+    let mut too_late = original(&both);
+    too_late.deadline.until = MonotonicTime(1);
+    let refused = [
+        (original(&[first.clone(), FirstProcess { pid: first.pid, ..second.clone() }]), "is not in a cgroup"),
+        (original(&[FirstProcess { container: "docker".to_owned(), ..first.clone() }]), "is not the full id"),
+        (original(&[FirstProcess { stop_signal: Some("NONE".to_owned()), ..first.clone() }]), "unknown stop signal"),
+        (too_late, ""),
+    ];
+    for (start, why) in refused {
+        let end = node.wait(node.fence.open(start)).unwrap_err();
+        assert!(end.failure.clone().unwrap_or_default().contains(why), "{end:?}");
+        assert!(are_untouched() && node.fence.originals().is_empty(), "{why}");
+    }
+
+    let keeper = node.open(&original(&both));
+    assert_eq!((keeper.gate(), node.gap(&keeper)), (None, None));
+    assert_ne!(status(second.pid, "TracerPid"), "0");
+    assert!(node.wait(node.fence.seal(&workload)).unwrap_err().contains("it runs"));
+    node.wait(keeper.detach()).unwrap();
+    assert_eq!(node.ended(&keeper), STOPPED);
+    assert!(node.wait(node.fence.find()).unwrap().is_empty());
+    assert!(are_untouched() && node.fence.originals().is_empty());
+
+    let keeper = node.open(&original(&both));
+    node.engine.hang();
+    keeper.order(Order::Kill);
+    assert_eq!(node.ended(&keeper), STOPPED);
+    assert!(!is_alive(first.pid) && !is_alive(second.pid));
+    assert!(node.wait(node.fence.seal(&workload)).unwrap_err().contains("has not removed its cgroup"));
+    node.engine.resume();
+    bed.eventually("the original is sealed", || node.wait(node.fence.seal(&workload)).is_ok());
+    bed.eventually("the engine knows of the exits", || node.engine.running().is_empty());
+    for process in [&first, &second, &first] {
+        assert!(node.try_start(&process.container).unwrap_err().contains("frozen"));
+    }
+
+    drop(node);
+    bed.power_off(0);
+    bed.power_on(0);
+    let node = Node::start(bed.engine(0));
+    assert!(node.wait(node.fence.find()).unwrap().is_empty());
+    assert!(node.try_start(&first.container).unwrap_err().contains("frozen"));
+    assert_eq!(node.fence.originals(), std::slice::from_ref(&workload));
+    node.wait(node.fence.unseal(&workload)).unwrap();
+    assert!(is_alive(node.try_start(&first.container).unwrap().pid) && node.fence.originals().is_empty());
+}
