@@ -25,6 +25,10 @@ const LINK_PORT: u16 = 10_000;
 /// How long a node may take to answer after its start, and a new link to carry a connection.
 const READY_WITHIN: Duration = Duration::from_mins(1);
 
+/// The niceness of nodes that are no relays. In a real fleet a relay has a machine of its own. Here it would get the
+/// same share of the processor as each of the hundreds of nodes that it serves, and starve whenever they are all busy.
+const NODE_NICENESS: &str = "12";
+
 /// A node, by the order in which it joined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Node(usize);
@@ -66,7 +70,7 @@ impl Cluster {
         init.args(["init", "bench", "--name", &first.name(), "--advertise", &first.relay_address()]);
         let created = answer(init.arg("--authority").arg(authority).arg("--passphrase-file").arg(passphrase))?;
         cluster.fingerprint = text(&created, "fingerprint")?;
-        cluster.start(first)?;
+        cluster.start(first, true)?;
         until("the control node leads", || cluster.token("node").map(drop))?;
         Ok(cluster)
     }
@@ -112,7 +116,7 @@ impl Cluster {
         let mut join = self.command(node);
         join.args(["join", "--name", &node.name(), "--seed", &Node::LEADER.relay_address()]);
         answer(join.args(["--fingerprint", &self.fingerprint]).env("POSTROAD_JOIN_TOKEN", self.token(role)?))?;
-        self.start(node)?;
+        self.start(node, role == "relay")?;
         Ok(node)
     }
 
@@ -131,8 +135,11 @@ impl Cluster {
         write_private(&self.file(node, "toml"), &lines.join("\n")).map_err(|failure| said(&failure))
     }
 
-    fn start(&mut self, node: Node) -> Result<(), String> {
-        let started = Process::start(&node.name(), self.command(node).arg("node"), &self.file(node, "log"))?;
+    fn start(&mut self, node: Node, is_relay: bool) -> Result<(), String> {
+        let mut command = Command::new("nice");
+        command.args(["-n", if is_relay { "0" } else { NODE_NICENESS }, POSTROAD]);
+        command.args(self.command(node).get_args()).arg("node");
+        let started = Process::start(&node.name(), &mut command, &self.file(node, "log"))?;
         self.processes.push(started);
         Ok(())
     }

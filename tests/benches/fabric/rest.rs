@@ -31,10 +31,6 @@ const CONNECTIONS_PER_PEER: usize = 5;
 /// The fleet for which the CPU time of all processes has a goal.
 const GOAL_NODES: usize = 200;
 
-/// The pause after each new link. A new circuit probes its relays for a while, and hundreds that do so at once overload
-/// a machine that runs the whole fleet.
-const LINK_PAUSE: Duration = Duration::from_millis(300);
-
 /// How many links are timed at each size.
 const TIMED_LINKS: usize = 5;
 
@@ -112,7 +108,6 @@ impl Rest<'_> {
                 let connected = self.connect(cluster.link(nodes[place], nodes[place - 1], self.target)?, 1);
                 open.extend(connected.map_err(|reason| format!("{reason}; {}", cluster.log(nodes[place])))?);
                 added_ms.push(began.elapsed().as_secs_f64() * 1e3);
-                thread::sleep(LINK_PAUSE);
             }
             let link_add_ms = median(&added_ms[added_ms.len().saturating_sub(TIMED_LINKS)..]);
 
