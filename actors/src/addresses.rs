@@ -13,6 +13,7 @@ use postroad_cluster::{
         lease::{claimant::Claimant, voter::Voter},
         placement::Placement,
         planner::Planner,
+        preparer::Preparer,
         wire::LeaseResponse,
     },
 };
@@ -91,6 +92,11 @@ pub(crate) fn notifier(registry: &ActorRegistry) -> Option<Handle<Notifier>> {
 /// The actor that plans for workloads, on control nodes.
 pub(crate) fn planner(registry: &ActorRegistry) -> Option<Handle<Planner>> {
     registry.find("node/planner")
+}
+
+/// The actor that keeps the host ready for containers, on hosts that have an engine.
+pub(crate) fn preparer(registry: &ActorRegistry) -> Option<Handle<Preparer>> {
+    registry.find("node/preparer")
 }
 
 /// The configuration agent, on control nodes.

@@ -31,6 +31,11 @@ use tokio::runtime::Handle;
 use self::{alert::AlertSender, probe::ServerProbes, replica::ReplicaRunner};
 
 pub mod alert;
+pub mod driver;
+pub mod engine;
+pub mod fence;
+pub mod links;
+pub mod original;
 pub mod probe;
 pub mod replica;
 

@@ -1,36 +1,43 @@
 //! Workloads, as a capability of a node: it runs replicas, votes on who may, and on control nodes plans for them.
 //!
+//! - `reconcile`: which of the following actors a snapshot asks for
 //! - `claimant`: the actor that wants the lease of one workload, or holds it, and runs the replica
 //! - `placement`: the actor that runs one of several replicas
 //! - `lifecycle`: what both do with a replica
-//! - `checker`: the actor that checks the health of either kind of replica; `readiness`: how it asks a port
+//! - `checker`: the actor that checks the health of either kind of replica; `readiness`: how it asks a port;
+//!   `verdict`: how it reads an engine's answer
+//! - `preparer`: the actor that keeps the host ready to start containers
 //! - `voter`: the actor of a relay that votes on one workload
 //! - `planner`: the actor that has the cluster agree on who may run what, and who votes
 //! - `replicas`: the replicas of this node; `failures`: how they have failed; `secrets`: the values that they get
+//! - [`containers`]: the driver of replicas that consist of containers; [`kinds`]: how a driver is chosen
 //! - [`routing`]: which replica gets a connection
 //! - [`status`]: the workloads as people see them; `problems`: what of that needs attention
 
 mod checker;
 mod claimant;
+pub mod containers;
 mod failures;
+pub mod kinds;
 mod lifecycle;
 mod placement;
 mod planner;
+mod preparer;
 mod problems;
 mod readiness;
+mod reconcile;
 mod replicas;
 pub mod routing;
 mod secrets;
 pub mod status;
+mod verdict;
 mod voter;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     fmt,
-    sync::{
-        Arc, Mutex, Weak,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Mutex, atomic::AtomicBool},
+    time::Duration,
 };
 
 use postroad_cluster::{
@@ -40,36 +47,34 @@ use postroad_cluster::{
     report::FleetReport,
     snapshot::ActiveSnapshot,
     workload::{
-        checker::Checker,
         condition::ReplicaCondition,
-        lease::{LeasePolicy, VoterId, claimant as claim, keeper::Order, voter as vote},
+        lease::keeper::Order,
         limits::STOP_GRACE,
-        placement as placing,
         planner::{Event as PlannerEvent, Planner},
-        view::{
-            ClosedIngress, PlacementReport, PlacementView, ReplicaReport, ReplicaUsage, VoteReport, WorkloadItem,
-            WorkloadView,
-        },
+        preparer::Preparer,
+        view::{ClosedIngress, PlacementReport, PlacementView, ReplicaReport, ReplicaUsage, VoteReport, WorkloadItem},
         wire::{LeaseRequest, LeaseResponse},
     },
 };
 use postroad_core::{codec, supervision::Restart};
 use postroad_raft::Consensus;
-use postroad_runtime::{
-    locks::lock,
-    supervisor::{AddError, ChildSpec, SupervisorHandle},
-};
+use postroad_runtime::supervisor::ChildSpec;
 use tokio::sync::Notify;
 
 use self::{
-    checker::CheckerHandler, claimant::ClaimantHandler, failures::Failures, placement::PlacementHandler,
-    planner::PlannerHandler, replicas::Replicas, routing::Routing, status::WorkloadStatus, voter::VoterHandler,
+    failures::Failures,
+    planner::PlannerHandler,
+    preparer::PreparerHandler,
+    replicas::Replicas,
+    routing::{Routing, peers::Peers},
+    status::WorkloadStatus,
 };
 use crate::{
-    addresses::{self, CHECKERS, CLAIMANTS, PLACEMENTS, VOTERS},
+    addresses::{self, PLACEMENTS, VOTERS},
     component::{Component, StatusInput},
     context::NodeContext,
     ports::{
+        engine::{Engine, EngineFuture, ExecOutput},
         replica::{FoundReplica, OutputFuture, ReplicaRunner},
         sleep,
     },
@@ -91,12 +96,11 @@ pub struct Workloads {
     failures: Failures,
     /// Notified when the control nodes should hear of a replica before the next report is due.
     report_soon: Arc<Notify>,
-    /// The latest view, while an actor that it asks for is missing. No further snapshot may come for a minute, so each
-    /// report tries again. It is locked while actors are started, so that an older view never follows a newer one.
-    incomplete: Mutex<Option<WorkloadView>>,
-    /// Whether an actor could not be started since `incomplete` was locked.
+    /// How many snapshots have been applied. It is locked while actors are started, so that an older view never follows
+    /// a newer one.
+    round: Mutex<u64>,
+    /// Whether an actor could not be started since `round` was locked.
     has_skipped: AtomicBool,
-    this: Weak<Self>,
 }
 
 impl fmt::Debug for Workloads {
@@ -115,9 +119,11 @@ impl Workloads {
         found: Vec<FoundReplica>,
         report_soon: Arc<Notify>,
     ) -> Arc<Self> {
-        let replicas = Arc::new(Replicas::new(runner, found, &node));
-        let routing = Routing::new(Arc::clone(&node), relays.clone(), relays.clone(), Arc::clone(&replicas));
-        Arc::new_cyclic(|this| Self {
+        let carrier: Arc<dyn LinkCarrier> = relays.clone();
+        let peers = Peers::new(&node, &carrier);
+        let replicas = Arc::new(Replicas::new(runner, found, &node, peers.clone()));
+        let routing = Routing::new(Arc::clone(&node), relays.clone(), carrier, Arc::clone(&replicas), peers);
+        Arc::new(Self {
             node,
             consensus,
             relays,
@@ -125,9 +131,8 @@ impl Workloads {
             replicas,
             failures: Failures::default(),
             report_soon,
-            incomplete: Mutex::default(),
+            round: Mutex::default(),
             has_skipped: AtomicBool::default(),
-            this: Weak::clone(this),
         })
     }
 
@@ -144,12 +149,15 @@ impl Workloads {
     /// Stops all replicas of this host, whose node is no longer part of the cluster.
     pub async fn stop_replicas(&self) {
         self.replicas.stop_starting();
-        let running = self.replicas.running();
-        for workload in &running {
-            self.replicas.order(workload, Order::Stop);
+        let mut ends = Vec::new();
+        for workload in self.replicas.running() {
+            for replica in self.replicas.both(&workload) {
+                self.replicas.stop(&workload, &replica, Order::Stop);
+                ends.push(replica.handle.ended());
+            }
         }
         let ended = async {
-            for (_, end) in running.iter().filter_map(|workload| self.replicas.end_of(workload)) {
+            for end in ends {
                 end.await;
             }
         };
@@ -166,6 +174,22 @@ impl Workloads {
         self.replicas.output(workload, after)
     }
 
+    /// The container engine that this host's configuration names.
+    pub fn engine(&self) -> Option<Arc<dyn Engine>> {
+        self.replicas.driver().map(|driver| driver.engine())
+    }
+
+    /// Runs a command in a container of this node's replica: by default in the one that has the workload's port.
+    pub fn exec(
+        &self,
+        workload: &Name,
+        service: Option<String>,
+        command: Vec<String>,
+        timeout: Duration,
+    ) -> EngineFuture<ExecOutput> {
+        self.replicas.exec(workload, service, command, timeout)
+    }
+
     fn reports(&self) -> BTreeMap<Name, ReplicaReport> {
         let accepted = self.node.snapshot();
         accepted.map(|accepted| self.replicas.reports(&accepted.content.workloads)).unwrap_or_default()
@@ -180,182 +204,6 @@ impl Workloads {
     fn placement(&self, workload: &Name) -> Option<PlacementView> {
         let accepted = self.node.snapshot()?;
         accepted.content.workloads.placements.get(workload).cloned()
-    }
-
-    /// Starts, informs and stops actors until they fit what the node sees.
-    fn reconcile(self: &Arc<Self>, view: &WorkloadView, version: u64) {
-        let (me, mut incomplete) = (VoterId::of(self.node.me), lock(&self.incomplete));
-        // Before any stop, which the same change may cause.
-        for (workload, replica) in view.replicas() {
-            self.replicas.set_stop_timeout(workload, replica.stop_timeout());
-        }
-        self.reconcile_checkers(view);
-        self.follow_leases(view);
-        for workload in addresses::workloads(&self.node.registry, CLAIMANTS) {
-            if view.placements.get(&workload).is_some_and(|view| view.is_wanted) {
-                // It goes on as one of several.
-                self.replicas.order(&workload, Order::Extend(placement::deadline(self.node.now())));
-                self.remove(CLAIMANTS, &workload);
-            } else if view.workloads.get(&workload).is_none_or(|item| item.replica.is_none()) {
-                self.withdraw(&workload, view.workloads.get(&workload), version);
-            }
-        }
-        for workload in addresses::workloads(&self.node.registry, VOTERS) {
-            if view.workloads.get(&workload).is_none_or(|item| !item.lease.voters.contains(&me)) {
-                self.remove(VOTERS, &workload);
-                voter::forget(&self.node, &workload);
-            }
-        }
-        self.follow_placements(view);
-        for workload in addresses::workloads(&self.node.registry, PLACEMENTS) {
-            if !view.placements.contains_key(&workload) {
-                self.vacate(&workload);
-            }
-        }
-        // Replicas of workloads that this node may no longer run, found when it started.
-        for workload in self.replicas.running() {
-            let registry = &self.node.registry;
-            if addresses::claimant(registry, &workload).is_none() && addresses::placement(registry, &workload).is_none()
-            {
-                self.replicas.order(&workload, Order::Stop);
-            }
-        }
-        *incomplete = self.has_skipped.swap(false, Ordering::Relaxed).then(|| view.clone());
-    }
-
-    /// Starts the actors that could not be started when the latest snapshot came. It stops no replica.
-    fn complete(self: &Arc<Self>) {
-        let mut incomplete = lock(&self.incomplete);
-        let Some(view) = incomplete.take() else { return };
-        self.reconcile_checkers(&view);
-        self.follow_leases(&view);
-        self.follow_placements(&view);
-        *incomplete = self.has_skipped.swap(false, Ordering::Relaxed).then_some(view);
-    }
-
-    fn follow_leases(self: &Arc<Self>, view: &WorkloadView) {
-        let me = VoterId::of(self.node.me);
-        for (workload, item) in &view.workloads {
-            if item.replica.is_some() && self.replicas.is_host() {
-                self.claim(workload, &item.lease);
-            }
-            if item.lease.voters.contains(&me) {
-                self.vote(workload, &item.lease);
-            }
-        }
-    }
-
-    fn follow_placements(self: &Arc<Self>, view: &WorkloadView) {
-        for (workload, view) in view.placements.iter().filter(|_| self.replicas.is_host()) {
-            self.place(workload, view);
-        }
-    }
-
-    /// Gives each workload that this node may run a checker, and tells it what has changed for its replica.
-    fn reconcile_checkers(self: &Arc<Self>, view: &WorkloadView) {
-        let wanted: BTreeSet<&Name> =
-            view.replicas().map(|(name, _)| name).filter(|_| self.replicas.is_host()).collect();
-        for workload in wanted.iter().filter(|name| addresses::checker(&self.node.registry, name).is_none()) {
-            let (workloads, name) = (Arc::clone(self), (*workload).clone());
-            self.add(CHECKERS, workload, |supervisor, id| {
-                let begin = move |_: &_| Ok((Checker::default(), CheckerHandler::new(&workloads, &name)));
-                supervisor.add_actor(id, Restart::Permanent, begin).map(|_| ())
-            });
-        }
-        for workload in addresses::workloads(&self.node.registry, CHECKERS) {
-            if self.replicas.runs(&workload) {
-                self.replicas.inform_checker(&workload);
-            } else if !wanted.contains(&workload) {
-                self.remove(CHECKERS, &workload);
-            }
-        }
-    }
-
-    fn claim(self: &Arc<Self>, workload: &Name, policy: &LeasePolicy) {
-        if let Some(claimant) = addresses::claimant(&self.node.registry, workload) {
-            let _ = claimant.send(claim::Event::PolicyChanged { policy: Box::new(policy.clone()) });
-            return;
-        }
-        let (workloads, name, first) = (Arc::clone(self), workload.clone(), policy.clone());
-        self.add(CLAIMANTS, workload, |supervisor, id| {
-            supervisor
-                .add_actor(id, Restart::Permanent, move |_| ClaimantHandler::begin(&workloads, &name, &first))
-                .map(|_| ())
-        });
-    }
-
-    fn place(self: &Arc<Self>, workload: &Name, view: &PlacementView) {
-        if let Some(placement) = addresses::placement(&self.node.registry, workload) {
-            let _ = placement.send(placing::Event::Changed { view: Box::new(view.clone()) });
-            return;
-        }
-        let (workloads, name, first) = (Arc::clone(self), workload.clone(), view.clone());
-        self.add(PLACEMENTS, workload, |supervisor, id| {
-            supervisor
-                .add_actor(id, Restart::Permanent, move |_| PlacementHandler::begin(&workloads, &name, &first))
-                .map(|_| ())
-        });
-    }
-
-    fn vote(self: &Arc<Self>, workload: &Name, policy: &LeasePolicy) {
-        if let Some(voter) = addresses::voter(&self.node.registry, workload) {
-            let _ = voter.send(vote::Event::PolicyChanged { policy: Box::new(policy.clone()) });
-            return;
-        }
-        let (node, name, first) = (Arc::clone(&self.node), workload.clone(), policy.clone());
-        self.add(VOTERS, workload, |supervisor, id| {
-            supervisor.add_actor(id, Restart::Permanent, move |_| VoterHandler::begin(&node, &name, &first)).map(|_| ())
-        });
-    }
-
-    fn add(
-        &self,
-        supervisor: &str,
-        workload: &Name,
-        add: impl FnOnce(&SupervisorHandle, &str) -> Result<(), AddError>,
-    ) {
-        // Each of these actors begins from the disk. The first report after the store has recovered starts it.
-        if self.node.store.failure().is_some() {
-            return self.has_skipped.store(true, Ordering::Relaxed);
-        }
-        let Some(supervisor) = SupervisorHandle::find(&self.node.registry, supervisor) else { return };
-        match add(&supervisor, workload.as_str()) {
-            Ok(()) => {}
-            // One that is stopping keeps its id for a moment; the next snapshot or report starts it again.
-            Err(AddError::Taken { .. }) => self.has_skipped.store(true, Ordering::Relaxed),
-            Err(error) => tracing::error!(%workload, %error, "actor of the workload not started"),
-        }
-    }
-
-    /// Stops a replica that this node may no longer run, and then the actor. A node that votes on the workload or
-    /// connects to it still has an `item`.
-    fn withdraw(&self, workload: &Name, item: Option<&WorkloadItem>, version: u64) {
-        let Some(claimant) = addresses::claimant(&self.node.registry, workload) else { return };
-        if !self.replicas.runs(workload) {
-            return self.remove(CLAIMANTS, workload);
-        }
-        if let Some(item) = item {
-            let _ = claimant.send(claim::Event::PolicyChanged { policy: Box::new(item.lease.clone()) });
-        }
-        let _ = claimant.send(claim::Event::Withdrawn { version });
-    }
-
-    /// Stops a replica that the cluster has forgotten, and then the actor.
-    fn vacate(&self, workload: &Name) {
-        let Some(placement) = addresses::placement(&self.node.registry, workload) else { return };
-        if !self.replicas.runs(workload) {
-            return self.remove(PLACEMENTS, workload);
-        }
-        if let Some((state, _)) = placement.published() {
-            let view = PlacementView { is_wanted: false, ..state.view.clone() };
-            let _ = placement.send(placing::Event::Changed { view: Box::new(view) });
-        }
-    }
-
-    fn remove(&self, supervisor: &str, workload: &Name) {
-        if let Some(supervisor) = SupervisorHandle::find(&self.node.registry, supervisor) {
-            let _ = supervisor.remove(workload.as_str());
-        }
     }
 
     /// Why this node accepts nothing for workloads that it should pass something on to.
@@ -421,6 +269,11 @@ impl Component for Workloads {
             ["voters", "checkers", "claimants", "placements"]
                 .map(|id| ChildSpec::supervisor(id, Restart::Permanent, |_| Vec::new())),
         );
+        if let Some(driver) = self.replicas.driver() {
+            let handler = PreparerHandler { workloads: Arc::clone(self), driver };
+            let begin = move |_: &_| Ok((Preparer::default(), handler.clone()));
+            children.push(ChildSpec::actor("preparer", Restart::Permanent, begin));
+        }
         children
     }
 
@@ -431,9 +284,6 @@ impl Component for Workloads {
     }
 
     fn report(&self, report: &mut FleetReport) {
-        if let Some(this) = self.this.upgrade() {
-            this.complete();
-        }
         report.workloads.is_host = self.replicas.is_host();
         report.workloads.replicas = self.reports();
         report.workloads.votes = self.votes().collect();
@@ -447,6 +297,11 @@ impl Component for Workloads {
         report.workloads.closed = self.closed();
         report.workloads.unready = self.replicas.running().into_iter().filter(|name| self.is_unready(name)).collect();
         report.workloads.conditions = self.conditions(&report.workloads.placements);
+        report.workloads.unlinked = self.routing.unlinked();
+        let findings = self.replicas.findings();
+        report.workloads.engine = self.replicas.driver().map(|_| findings.engine.clone());
+        report.workloads.preparations.clone_from(&findings.preparations);
+        report.workloads.originals.clone_from(&findings.originals);
     }
 
     fn heard(&self, from: NodeId, report: &FleetReport) {

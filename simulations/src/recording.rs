@@ -17,6 +17,7 @@ use postroad_cluster::{
         lease::{claimant::Claimant, voter::Voter},
         placement::Placement,
         planner::Planner,
+        preparer::Preparer,
     },
 };
 use postroad_core::{
@@ -77,6 +78,7 @@ pub fn play(file: &RecordingFile) -> Result<ReplayReport, String> {
         (Peer::NAME, _) => turns::<Peer>(codec::decode(bytes)),
         (Placement::NAME, _) => turns::<Placement>(codec::decode(bytes)),
         (Planner::NAME, _) => turns::<Planner>(codec::decode(bytes)),
+        (Preparer::NAME, _) => turns::<Preparer>(codec::decode(bytes)),
         (Prober::NAME, _) => turns::<Prober>(codec::decode(bytes)),
         (Relay::NAME, _) => turns::<Relay>(codec::decode(bytes)),
         (Session::NAME, _) => turns::<Session>(codec::decode(bytes)),

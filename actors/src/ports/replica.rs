@@ -1,7 +1,13 @@
 //! The port through which replicas of workloads run on this host. Each has a keeper, a process of its own that stops it
 //! by its deadline, whether or not this node still runs.
 
-use std::{fmt, future::Future, pin::Pin, sync::Arc, time::Duration};
+use std::{
+    fmt,
+    future::{Future, ready},
+    pin::Pin,
+    sync::Arc,
+    time::Duration,
+};
 
 use postroad_cluster::{
     id::Name,
@@ -19,6 +25,8 @@ use postroad_cluster::{
 use postroad_core::time::MonotonicTime;
 use serde::{Deserialize, Serialize};
 
+use super::driver::{ContainerDriver, ContainerHandle, ContainerSetup};
+
 /// Runs replicas on this host.
 pub trait ReplicaRunner: Send + Sync + fmt::Debug + 'static {
     /// Whether this host runs workloads. One that does no longer may still have replicas, which are to stop.
@@ -32,6 +40,11 @@ pub trait ReplicaRunner: Send + Sync + fmt::Debug + 'static {
 
     /// What the replicas of a workload have written on this host after a position, or the newest part of it.
     fn output(&self, workload: &Name, after: Option<u64>) -> OutputFuture;
+
+    /// The driver of containers, if the host's configuration names an engine.
+    fn containers(&self) -> Option<Arc<dyn ContainerDriver>> {
+        None
+    }
 }
 
 /// Output that is being read; nothing if no replica has run here, and an error if the system says one.
@@ -59,6 +72,7 @@ pub struct ReplicaStart {
     pub deadline: Deadline,
     /// The values of the secrets that the program names.
     pub secrets: Vec<ReplicaSecret>,
+    pub setup: ContainerSetup,
 }
 
 /// A secret in the clear, on its way to a replica.
@@ -83,7 +97,7 @@ pub enum SecretPlace {
     Variable(String),
 }
 
-/// A replica that runs since an earlier run of the node.
+/// A replica that runs since an earlier run of the node. A deployment may have two.
 #[derive(Clone, Debug)]
 pub struct FoundReplica {
     pub workload: Name,
@@ -108,10 +122,19 @@ pub trait ReplicaHandle: Send + Sync + fmt::Debug {
 
     /// Runs a health check's command inside the replica, with its user, directory and environment. The check passes if
     /// the command exits with status 0 within the timeout. Nothing that the command has started is left afterwards.
-    fn check(&self, command: Vec<String>, timeout: Duration) -> OutcomeFuture;
+    ///
+    /// Containers are checked through [`ContainerHandle::exec`], which tells a silent engine from a failed command.
+    fn check(&self, _command: Vec<String>, _timeout: Duration) -> OutcomeFuture {
+        Box::pin(ready(Err("the replica has no process to run the command in".to_owned())))
+    }
 
     /// Sends a signal to the replica's program, and not to the processes that the program has started.
     fn reload(&self, signal: ProcessSignal) -> OutcomeFuture;
+
+    /// Its containers; nothing for a process.
+    fn containers(&self) -> Option<&dyn ContainerHandle> {
+        None
+    }
 }
 
 /// Whether a request to a replica has succeeded, or else a sentence that says why not. It completes within a bounded

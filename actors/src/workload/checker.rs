@@ -8,15 +8,23 @@ use postroad_cluster::{
     workload::{
         check::Probe,
         checker::{Checker, Effect, Event, Remedy},
-        lease::{Epoch, keeper::Order},
+        lease::Epoch,
         limits::END_BYTES_MAX,
         placement,
     },
 };
 use postroad_runtime::{actor::EffectHandler, handle::Handle};
 
-use super::{Workloads, readiness, replicas::RunningReplica};
-use crate::addresses;
+use super::{
+    Workloads, readiness,
+    replicas::RunningReplica,
+    verdict::{self, Miss},
+};
+use crate::{
+    addresses,
+    context::NodeContext,
+    ports::{driver::ContainerHandle, sleep},
+};
 
 type Me = Handle<Checker>;
 
@@ -25,6 +33,37 @@ type Me = Handle<Checker>;
 pub(super) struct CheckerHandler {
     workloads: Arc<Workloads>,
     workload: Name,
+}
+
+/// What the checker is told of a check. Nothing counts against a replica that the engine has not started.
+fn ended(replica: &RunningReplica, result: Result<(), Miss>) -> Event {
+    let (epoch, delay) = (replica.epoch, replica.handle.containers().and_then(ContainerHandle::delay));
+    let unanswered =
+        |why: String, is_started| Event::Unanswered { epoch, reason: cleaned(&why, END_BYTES_MAX), is_started };
+    match (result, delay) {
+        (Ok(()), _) => Event::Checked { epoch, failure: None },
+        (Err(_), Some(delay)) => unanswered(format!("its start is delayed: {delay}"), false),
+        (Err(Miss::Unanswered(why)), None) => unanswered(format!("it could not be checked: {why}"), true),
+        (Err(Miss::Failed(why)), None) => Event::Checked { epoch, failure: Some(cleaned(&why, END_BYTES_MAX)) },
+    }
+}
+
+async fn run(replica: &RunningReplica, command: Vec<String>, timeout: Duration) -> Result<(), Miss> {
+    match replica.handle.containers() {
+        Some(containers) => verdict::of_command(&containers.exec(None, command, timeout).await?, timeout),
+        None => replica.handle.check(command, timeout).await.map_err(Miss::Failed),
+    }
+}
+
+async fn ask_engine(node: &NodeContext, replica: &RunningReplica, timeout: Duration) -> Result<(), Miss> {
+    let containers = replica.handle.containers().ok_or_else(|| Miss::Failed("it has no containers".to_owned()))?;
+    tokio::select! {
+        biased;
+        inspected = containers.inspect() => verdict::of_containers(&inspected?),
+        () = sleep(&*node.clock, timeout) => {
+            Err(Miss::Unanswered(format!("the engine gave no answer within {} s", timeout.as_secs())))
+        }
+    }
 }
 
 impl CheckerHandler {
@@ -40,14 +79,23 @@ impl CheckerHandler {
     fn check(&self, epoch: Epoch, probe: Probe, timeout: Duration, me: &Me) {
         let Some(replica) = self.replica(epoch) else { return };
         let (node, back) = (Arc::clone(&self.workloads.node), me.clone());
-        let tell = move |result: Result<(), String>| {
-            let _ = back.send(Event::Checked { epoch, failure: result.err().map(|why| cleaned(&why, END_BYTES_MAX)) });
-        };
         me.spawn(async move {
+            let tell = |result: Result<(), Miss>| _ = back.send(ended(&replica, result));
+            let tell_port = |result: Result<(), String>| tell(result.map_err(Miss::Failed));
             match probe {
-                Probe::Http(http) => readiness::check(&node, http.port, Some(&http), timeout, tell).await,
-                Probe::Tcp { port } => readiness::check(&node, port, None, timeout, tell).await,
-                Probe::Command(command) => tell(replica.handle.check(command, timeout).await),
+                Probe::Http(http) => {
+                    readiness::check(&node, &replica, http.port, Some(&http), timeout, tell_port).await
+                }
+                Probe::Tcp { port } => readiness::check(&node, &replica, port, None, timeout, tell_port).await,
+                Probe::Command(command) => tell(run(&replica, command, timeout).await),
+                Probe::Engine { port } => match (ask_engine(&node, &replica, timeout).await, port) {
+                    (verdict @ Err(Miss::Failed(_)), _) | (verdict, None) => tell(verdict),
+                    // A port that refuses is a failure also while the engine is silent.
+                    (verdict, Some(port)) => {
+                        let tell_both = |result: Result<(), String>| tell(result.map_err(Miss::Failed).and(verdict));
+                        readiness::check(&node, &replica, port, None, timeout, tell_both).await;
+                    }
+                },
             }
         });
     }
@@ -95,7 +143,13 @@ impl EffectHandler<Checker> for CheckerHandler {
             Effect::Fail { epoch, reason, remedy } => self.fail(epoch, reason, remedy, me),
             Effect::Stop { epoch } => {
                 if let Some(replica) = self.replica(epoch) {
-                    self.workloads.replicas.stop(&self.workload, &replica, Order::Stop);
+                    self.workloads.replicas.stop_when_quiet(&self.workload, &replica);
+                }
+            }
+            Effect::GiveWay { epoch, reason } => {
+                if let Some(replica) = self.replica(epoch) {
+                    tracing::warn!(workload = %self.workload, epoch = epoch.0, reason, "giving way to another node");
+                    self.workloads.replicas.stop_unhealthy(&self.workload, &replica, &reason, Remedy::Move);
                 }
             }
             Effect::Reload { epoch, order } => self.reload(epoch, order, me),

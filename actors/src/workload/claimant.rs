@@ -35,9 +35,13 @@ impl ClaimantHandler {
         first: &LeasePolicy,
     ) -> Result<(Claimant, Self), String> {
         let node = &workloads.node;
-        let policy = workloads.item(workload).map_or_else(|| first.clone(), |item| item.lease);
+        let item = workloads.item(workload);
+        // Containers wait for the preparer's word.
+        let is_unprepared =
+            item.as_ref().and_then(|it| it.replica.as_ref()).is_some_and(|it| it.program.kind().is_some());
+        let policy = item.map_or_else(|| first.clone(), |item| item.lease);
         let asked = Asked::load(&node.store, workload)?.epoch;
-        let claimant = Claimant::new(node.me, policy, asked, node.entropy.next_u64());
+        let claimant = Claimant { is_unprepared, ..Claimant::new(node.me, policy, asked, node.entropy.next_u64()) };
         Ok((claimant, Self { workloads: Arc::clone(workloads), workload: workload.clone() }))
     }
 
@@ -96,7 +100,11 @@ impl EffectHandler<Claimant> for ClaimantHandler {
             Effect::Ask { to, ask } => self.tell(to, LeaseRequestKind::Ask(ask), me),
             Effect::Start { epoch, deadline } => self.start(epoch, deadline, me),
             Effect::Extend { deadline } => self.order(Order::Extend(deadline)),
-            Effect::Stop => self.order(Order::Stop),
+            Effect::Stop => {
+                if let Some(replica) = self.workloads.replicas.get(&self.workload) {
+                    self.workloads.replicas.stop_when_quiet(&self.workload, &replica);
+                }
+            }
             Effect::Kill => self.order(Order::Kill),
             Effect::SayEnded { epoch } => {
                 let ended = Ended { node: self.workloads.node.me, epoch };
@@ -112,6 +120,7 @@ impl EffectHandler<Claimant> for ClaimantHandler {
     }
 
     fn on_start(&mut self, me: &Me) -> Option<Event> {
+        self.workloads.replicas.inform_starter(&self.workload);
         // The replica may be of an earlier incarnation of this actor, or of the node.
         Some(self.watch(me).map_or(Event::Timer { number: 0 }, |epoch| Event::Found { epoch }))
     }

@@ -84,6 +84,10 @@ impl Failures {
         let output = hidden.map(|hidden| last.iter().map(|line| blank(line, &hidden)).collect()).unwrap_or_default();
         let mut all = lock(&self.0);
         let known = all.entry(workload.clone()).or_default();
+        // A deployment's old slot may fail after its successor has.
+        if known.latest.as_ref().is_some_and(|latest| latest.version > version) {
+            return;
+        }
         let before = known.latest.as_ref().filter(|latest| latest.version == version).map_or(0, |latest| latest.count);
         known.latest = Some(ReplicaFailure { version, at, reason, output, count: before.saturating_add(1) }.bounded());
         if before == 0 {

@@ -7,6 +7,7 @@ use postroad_cluster::{
     workload::{
         checker::Remedy,
         lease::{Epoch, claimant::Cause},
+        preparer,
         restart::{RestartBackoff, STEADY_AFTER},
     },
 };
@@ -15,6 +16,7 @@ use postroad_runtime::handle::Handle;
 use postroad_store::StoreError;
 
 use super::{Workloads, replicas::RunningReplica};
+use crate::addresses;
 
 /// How a replica has ended.
 pub(super) enum Ending {
@@ -59,24 +61,44 @@ impl Workloads {
         me: &Handle<B>,
         gone: fn(Epoch, Ending) -> B::Event,
     ) -> Option<Epoch> {
-        let (epoch, ended) = self.replicas.end_of(workload)?;
-        let (workloads, workload, back) = (Arc::clone(self), workload.clone(), me.clone());
-        workloads.replicas.inform_checker(&workload);
-        workloads.report_soon.notify_waiters();
-        me.spawn(async move {
-            let end = ended.await;
-            let replica = workloads.replicas.release(&workload, epoch);
-            if let Some(replica) = replica.as_ref().filter(|replica| end.cause == Cause::Exited && !replica.is_ending) {
-                let reason = end.failure.clone().unwrap_or_else(|| "it exited".to_owned());
-                workloads.note_failure(&workload, replica, reason).await;
-            }
-            let cause = end.cause;
-            workloads.replicas.note_end(&workload, epoch, end);
-            workloads.report_soon.notify_waiters();
-            let ending = replica.map_or(Ending::Stopped(cause), |replica| workloads.ending(&workload, &replica, cause));
-            let _ = back.send(gone(epoch, ending));
-        });
+        let replica = self.replicas.get(workload)?;
+        let epoch = replica.epoch;
+        self.replicas.inform_checker(workload);
+        self.report_soon.notify_waiters();
+        self.watch_replica(workload, replica, me, gone);
         Some(epoch)
+    }
+
+    /// Tells the actor when nothing of a replica is left.
+    pub(super) fn watch_replica<B: Behavior>(
+        self: &Arc<Self>,
+        workload: &Name,
+        replica: RunningReplica,
+        me: &Handle<B>,
+        gone: fn(Epoch, Ending) -> B::Event,
+    ) {
+        let (workloads, workload, back) = (Arc::clone(self), workload.clone(), me.clone());
+        me.spawn(async move {
+            let ending = workloads.follow_to_end(&workload, &replica).await;
+            let _ = back.send(gone(replica.epoch, ending));
+        });
+    }
+
+    /// Waits until nothing of a replica is left, and takes note of how it has ended.
+    pub(super) async fn follow_to_end(&self, workload: &Name, watched: &RunningReplica) -> Ending {
+        let end = watched.handle.ended().await;
+        let replica = self.replicas.release(workload, watched.epoch);
+        if let Some(replica) = replica.as_ref().filter(|replica| end.cause == Cause::Exited && !replica.is_ending) {
+            let reason = end.failure.clone().unwrap_or_else(|| "it exited".to_owned());
+            self.note_failure(workload, replica, reason).await;
+        }
+        let cause = end.cause;
+        self.replicas.note_end(workload, watched.epoch, end);
+        self.report_soon.notify_waiters();
+        if let (Some(preparer), Some(_)) = (addresses::preparer(&self.node.registry), watched.handle.containers()) {
+            let _ = preparer.send(preparer::Event::ReplicaEnded { workload: workload.clone() });
+        }
+        replica.map_or(Ending::Stopped(cause), |replica| self.ending(workload, &replica, cause))
     }
 
     /// Records a failure of the program with its last output, and has both reported at once.

@@ -7,7 +7,7 @@ use postroad_cluster::{
     workload::{
         lease::keeper::{Deadline, Order},
         limits::{OUTLIVES_INTERVAL, OUTLIVES_NODE, STOP_GRACE},
-        placement::{Effect, Event, Placement},
+        placement::{Effect, Event, Former, Placement},
         view::PlacementView,
     },
 };
@@ -42,7 +42,12 @@ impl PlacementHandler {
     ) -> Result<(Placement, Self), String> {
         let view = workloads.placement(workload).unwrap_or_else(|| first.clone());
         let last = Asked::load(&workloads.node.store, workload)?.epoch;
-        Ok((Placement::new(view, last), Self { workloads: Arc::clone(workloads), workload: workload.clone() }))
+        let former = workloads.replicas.former(workload);
+        let former = former.map(|it| Former { epoch: it.epoch, version: it.version, stands_by: !it.is_ending });
+        Ok((
+            Placement { former, ..Placement::new(view, last) },
+            Self { workloads: Arc::clone(workloads), workload: workload.clone() },
+        ))
     }
 
     /// Tells the replica's keeper again and again that the node is there.
@@ -74,12 +79,28 @@ impl EffectHandler<Placement> for PlacementHandler {
             Effect::Stop => workloads.replicas.order(workload, Order::Stop),
             Effect::Report => workloads.report_soon.notify_waiters(),
             Effect::TimerAfter { number, after } => me.set_timer_after(after, 0, Event::Timer { number }),
+            Effect::SetAside { epoch } => workloads.replicas.set_aside(workload, epoch),
+            Effect::Close { epoch } => _ = workloads.replicas.release(workload, epoch),
+            Effect::DrainedAfter { epoch, after } => me.set_timer_after(after, 1, Event::Drained { epoch }),
+            Effect::StopFormer => {
+                if let Some(former) = workloads.replicas.former(workload) {
+                    workloads.replicas.stop(workload, &former, Order::Stop);
+                }
+            }
         }
     }
 
     fn on_start(&mut self, me: &Me) -> Option<Event> {
         self.prolong(me);
         let Self { workloads, workload } = self;
+        workloads.replicas.inform_starter(workload);
+        if let Some(former) = workloads.replicas.former(workload) {
+            // The timer of its drain has ended with an earlier incarnation of this actor.
+            if former.is_ending {
+                workloads.replicas.stop(workload, &former, Order::Stop);
+            }
+            workloads.watch_replica(workload, former, me, |epoch, _| Event::Gone { epoch });
+        }
         // The replica may be of an earlier incarnation of this actor, or of the node.
         match workloads.watch(workload, me, |epoch, _| Event::Gone { epoch }) {
             Some(epoch) => Some(Event::Found { epoch, version: workloads.replicas.version(workload) }),

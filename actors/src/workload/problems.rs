@@ -8,7 +8,8 @@ use crate::problem::{Kind, ProblemCollector, Severity, at_once, lasting};
 
 pub(super) fn find(workloads: &[WorkloadStatus], now: WallTime, collector: &mut ProblemCollector<'_>) {
     for workload in workloads {
-        for (kind, message, hint) in [problem(workload, now), failed_rollout(workload)].into_iter().flatten() {
+        let found = [problem(workload, now), failed_rollout(workload), original(workload), unprepared(workload)];
+        for (kind, message, hint) in found.into_iter().flatten() {
             collector.add(kind, format!("workload {}", workload.name), message, hint);
         }
     }
@@ -27,6 +28,33 @@ fn failed_rollout(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let hint = format!("See the failed replica's output: postroad workload history {name}; then {end}");
     let began = rollout.rollback_began.filter(|_| !rollout.is_manual_rollback).unwrap_or(rollout.since);
     Some((at_once(Severity::Degraded, "WORKLOAD_ROLLOUT_FAILED").since(began), message, hint))
+}
+
+/// An original that is lost, that somebody has started again, or that its node cannot take over or give back.
+fn original(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
+    let (name, original) = (&workload.name, workload.original.as_ref()?);
+    let (node, problem) = (&original.node, original.problem.as_ref()?);
+    let message = format!("the original of workload {name}, {} on {node}, needs attention: {problem}", original.name);
+    let hint = format!("See its state: postroad workload show {name}");
+    Some((lasting(Severity::AtRisk, "WORKLOAD_ORIGINAL"), message, hint))
+}
+
+/// A host that has an engine and could not start the containers. A pull that is merely under way is no problem.
+fn unprepared(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
+    let hosts = workload
+        .candidates
+        .iter()
+        .filter(|host| host.is_stuck)
+        .map(|host| format!("{}: {}", host.node, host.obstacle.as_deref().unwrap_or_default()));
+    let (name, hosts): (_, Vec<String>) = (&workload.name, hosts.collect());
+    if hosts.is_empty() || !workload.is_wanted() {
+        return None;
+    }
+    let message = format!("workload {name} could not start on some of its hosts; {}", some(hosts));
+    let hint = format!(
+        "Mend that on the host, which then tries again by itself; see all hosts: postroad workload show {name}"
+    );
+    Some((lasting(Severity::AtRisk, "WORKLOAD_UNPREPARED"), message, hint))
 }
 
 /// The worst other problem of a workload, with what was found and what to do.
@@ -50,9 +78,16 @@ fn problem(workload: &WorkloadStatus, now: WallTime) -> Option<(Kind, String, St
             let hint = "On that host, see what is wrong: postroad status".to_owned();
             (lasting(Severity::Degraded, "WORKLOAD_CLOSED"), message, hint)
         }
+        _ if !workload.unlinked.is_empty() => {
+            let unlinked = workload.unlinked.iter().map(|(node, reason)| format!("{node}: {reason}"));
+            let message = format!("workload {name} cannot reach all of its links; {}", some(unlinked));
+            let hint = format!("Give the link another port: postroad workload set {name} --link NAME:PORT");
+            (lasting(Severity::Degraded, "WORKLOAD_LINK_CLOSED"), message, hint)
+        }
         WorkloadState::Running if moves && workload.spares().next().is_none() => {
             let message = format!("workload {name} would stop if its node failed: no other node can take it over");
             let hint = match workload.candidates.iter().find(|it| it.is_drained) {
+                None if workload.candidates.iter().any(|it| it.is_reporting && it.obstacle.is_some()) => look,
                 Some(drained) => format!("Let a drained node run it again: postroad node resume {}", drained.node),
                 None => format!(
                     "Bring its other nodes back, or let one more run it: postroad workload set {name} --on NODE"

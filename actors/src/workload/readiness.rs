@@ -3,13 +3,13 @@
 use std::{
     future::poll_fn,
     io::{self, IoSlice},
-    net::Ipv4Addr,
     time::Duration,
 };
 
 use postroad_cluster::workload::readiness::HealthCheck;
 use postroad_transport::network::TcpStream;
 
+use super::replicas::RunningReplica;
 use crate::{context::NodeContext, ports::sleep};
 
 /// How long a replica has to close the connection of a check.
@@ -19,6 +19,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// ended.
 pub(super) async fn check(
     node: &NodeContext,
+    replica: &RunningReplica,
     port: u16,
     http: Option<&HealthCheck>,
     timeout: Duration,
@@ -26,7 +27,7 @@ pub(super) async fn check(
 ) {
     let what = http.map_or_else(|| format!("port {port}"), |http| format!("GET {}", http.path));
     let asking = async {
-        let connected = node.network.tcp_connect((Ipv4Addr::LOCALHOST, port).into()).await;
+        let connected = replica.connect(node, port).await;
         let mut tcp =
             connected.map_err(|error| format!("127.0.0.1:{port} accepts no connection ({})", error.kind()))?;
         let Some(http) = http else { return Ok((tcp, Ok(()))) };

@@ -23,32 +23,31 @@ use postroad_cluster::{
             keeper::{Deadline, Order},
         },
         limits::{END_BYTES_MAX, KILL_REPORTED_FOR},
+        preparer::Findings,
         view::{ReplicaReport, ReplicaUsage, ReplicaView, RunningReport, WorkloadView},
     },
 };
-use postroad_core::{
-    codec::{self, Message},
-    time::{MonotonicTime, WallTime},
-};
+use postroad_core::time::{MonotonicTime, WallTime};
 use postroad_runtime::locks::lock;
-use postroad_store::{Done, KeyWrite, NodeStore, Table};
-use serde::{Deserialize, Serialize};
+use postroad_store::Done;
 
-pub(super) use self::running::RunningReplica;
-use self::unstarted::Unstarted;
-use super::secrets;
+pub(super) use self::{asked::Asked, running::RunningReplica};
+use self::{running::wanted, slots::Slots, unstarted::Unstarted};
+use super::{routing::peers::Peers, secrets};
 use crate::{
     addresses,
     context::NodeContext,
     ports::{
-        replica::{
-            EndFuture, FoundReplica, OutputFuture, OutputPart, ReplicaEnd, ReplicaRunner, ReplicaStart, StopKill,
-        },
+        replica::{FoundReplica, OutputFuture, OutputPart, ReplicaEnd, ReplicaRunner, ReplicaStart, StopKill},
         sleep,
     },
 };
 
+mod asked;
+mod containers;
+mod open;
 mod running;
+mod slots;
 mod unstarted;
 
 /// The replicas of this node.
@@ -56,8 +55,11 @@ pub(super) struct Replicas {
     node: Arc<NodeContext>,
     /// Nothing if this host has never run workloads.
     runner: Option<Arc<dyn ReplicaRunner>>,
-    running: Mutex<BTreeMap<Name, RunningReplica>>,
-    /// Held while a checker is told of its replica.
+    peers: Peers,
+    /// What the preparer has found.
+    findings: Mutex<Arc<Findings>>,
+    running: Mutex<Slots>,
+    /// Held while an actor is told of a replica or of the findings.
     informing: Mutex<()>,
     /// Whether the node stops. Its replicas go on, and none is started any more.
     is_stopping: AtomicBool,
@@ -83,32 +85,6 @@ struct KnownUsage {
     cpu_percent: Option<u32>,
 }
 
-/// What a node writes down before it asks for an epoch. It never asks for a lower one, and after a restart it knows what
-/// its replica runs.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Asked {
-    pub(super) epoch: Epoch,
-    /// The version of what the replica will run.
-    version: Version,
-    at: WallTime,
-}
-
-impl Message for Asked {
-    const NAME: &'static str = "asked epoch";
-}
-
-fn key(workload: &Name) -> Vec<u8> {
-    format!("asked/{workload}").into_bytes()
-}
-
-impl Asked {
-    /// What is on disk, if this node has ever asked.
-    pub(super) fn load(store: &NodeStore, workload: &Name) -> Result<Self, String> {
-        let stored = store.get(Table::Promise, &key(workload)).map_err(|error| error.to_string())?;
-        stored.map_or(Ok(Self::default()), |bytes| codec::decode(&bytes).map_err(|error| error.to_string()))
-    }
-}
-
 impl KnownUsage {
     fn measure(&mut self, epoch: Epoch, now: MonotonicTime, cpu: Option<Duration>) {
         let Some(cpu) = cpu else { return };
@@ -126,22 +102,31 @@ impl KnownUsage {
 impl Replicas {
     pub(super) fn new(
         runner: Option<Arc<dyn ReplicaRunner>>,
-        found: Vec<FoundReplica>,
+        mut found: Vec<FoundReplica>,
         node: &Arc<NodeContext>,
+        peers: Peers,
     ) -> Self {
-        let adopt = |FoundReplica { workload, epoch, handle }| {
-            // A replica of which nothing is known is replaced.
-            let asked =
-                Asked::load(&node.store, &workload).ok().filter(|asked| asked.epoch == epoch).unwrap_or_default();
-            let replica = RunningReplica::found(node, &workload, epoch, asked.version, asked.at, handle);
-            (workload, replica)
-        };
-        let running = Mutex::new(found.into_iter().map(adopt).collect());
+        let mut slots = Slots::default();
+        found.sort_by_key(|replica| replica.epoch);
+        for FoundReplica { workload, epoch, handle } in found {
+            let asked = Asked::of_found(&node.store, &workload, epoch);
+            let mut replica = RunningReplica::found(node, &workload, epoch, asked.version, asked.at, handle);
+            if let Some(former) = slots.present.remove(&workload) {
+                // The newer of two may never have been ready, so it has to pass a check first.
+                (replica.is_found, replica.serves) = (false, false);
+                if let Some(third) = slots.former.insert(workload.clone(), former) {
+                    third.handle.order(Order::Stop);
+                }
+            }
+            slots.present.insert(workload, replica);
+        }
         let is_stopping = AtomicBool::default();
         Self {
             node: Arc::clone(node),
             runner,
-            running,
+            peers,
+            findings: Mutex::default(),
+            running: Mutex::new(slots),
             informing: Mutex::default(),
             is_stopping,
             usage: Mutex::default(),
@@ -165,38 +150,49 @@ impl Replicas {
     }
 
     pub(super) fn output(&self, workload: &Name, after: Option<u64>) -> OutputFuture {
-        self.runner.as_ref().map_or_else(|| Box::pin(ready(Ok(None))) as _, |runner| runner.output(workload, after))
+        // A process of the same name may have left output behind.
+        let snapshot = self.node.snapshot();
+        let has_containers = snapshot.is_some_and(|known| known.content.workloads.preparations.contains_key(workload));
+        match (self.driver().filter(|_| has_containers), &self.runner) {
+            (Some(driver), _) => driver.output(workload, after),
+            (None, Some(runner)) => runner.output(workload, after),
+            (None, None) => Box::pin(ready(Ok(None))),
+        }
     }
 
     /// Writes down that an epoch will be asked for.
     pub(super) fn write(&self, workload: &Name, epoch: Epoch, version: Version, done: Done) {
-        let value = Some(codec::encode(&Asked { epoch, version, at: self.node.wall() }));
-        let write = KeyWrite { table: Table::Promise, key: key(workload), value };
+        let former = self.former(workload).map(|it| Asked { epoch: it.epoch, version: it.version, at: it.since });
+        let writes = Asked { epoch, version, at: self.node.wall() }.writes(workload, former);
         // An error is also told to `done`.
-        let _ = self.node.store.write_when_possible(vec![write], done);
+        let _ = self.node.store.write_when_possible(writes, done);
     }
 
     pub(super) fn start(&self, workload: &Name, epoch: Epoch, replica: ReplicaView, deadline: Deadline) {
         let Some(runner) = self.runner.as_ref().filter(|_| !self.is_stopping.load(Ordering::Relaxed)) else { return };
         let stop_timeout = replica.stop_timeout();
         tracing::info!(%workload, epoch = epoch.0, "starting a replica of the workload");
-        let handle = match secrets::open(&self.node, &replica.program) {
-            Ok(secrets) => {
+        let handle = match (secrets::open(&self.node, &replica.program), self.start_setup(workload, &replica)) {
+            (Ok(secrets), Ok(setup)) => {
                 let program = replica.program.clone();
-                runner.start(ReplicaStart { workload: workload.clone(), epoch, program, deadline, secrets })
+                runner.start(ReplicaStart { workload: workload.clone(), epoch, program, deadline, secrets, setup })
             }
-            Err(reason) => Arc::new(Unstarted(reason)),
+            (Err(reason), _) | (_, Err(reason)) => Arc::new(Unstarted(reason)),
         };
         let running = RunningReplica::new(&self.node, workload, epoch, replica, self.node.wall(), handle);
         lock(&self.usage).entry(workload.clone()).or_default().starts += 1;
-        lock(&self.running).insert(workload.clone(), running);
+        lock(&self.running).present.insert(workload.clone(), running);
         self.set_stop_timeout(workload, stop_timeout);
+        // A snapshot may have changed the links since the start was decided.
+        if let Some(wanted) = self.node.snapshot().as_ref().and_then(|it| wanted(&it.content.workloads, workload)) {
+            self.set_links(workload, &wanted.links);
+        }
     }
 
     /// Tells the keeper ahead of a stop: by then the node may not see the workload any more.
     pub(super) fn set_stop_timeout(&self, workload: &Name, timeout: Duration) {
         let mut running = lock(&self.running);
-        if let Some(replica) = running.get_mut(workload).filter(|replica| replica.stop_timeout != Some(timeout)) {
+        if let Some(replica) = running.present.get_mut(workload).filter(|it| it.stop_timeout != Some(timeout)) {
             replica.stop_timeout = Some(timeout);
             replica.handle.order(Order::StopTimeout(timeout));
         }
@@ -206,37 +202,60 @@ impl Replicas {
         self.is_stopping.store(true, Ordering::Relaxed);
     }
 
+    /// The present replica, which is the newest.
     pub(super) fn get(&self, workload: &Name) -> Option<RunningReplica> {
-        lock(&self.running).get(workload).cloned()
+        lock(&self.running).present.get(workload).cloned()
+    }
+
+    /// The replica in a deployment's other slot.
+    pub(super) fn former(&self, workload: &Name) -> Option<RunningReplica> {
+        lock(&self.running).former.get(workload).cloned()
+    }
+
+    pub(super) fn both(&self, workload: &Name) -> Vec<RunningReplica> {
+        lock(&self.running).both(workload).cloned().collect()
+    }
+
+    fn shown(&self, workload: &Name) -> Option<RunningReplica> {
+        lock(&self.running).shown(workload).cloned()
+    }
+
+    /// Makes room for a successor beside the present replica, whose checks end.
+    pub(super) fn set_aside(&self, workload: &Name, epoch: Epoch) {
+        lock(&self.running).set_aside(workload, epoch);
+        self.inform_checker(workload);
     }
 
     /// The workloads of which a replica runs.
     pub(super) fn running(&self) -> Vec<Name> {
-        lock(&self.running).keys().cloned().collect()
+        lock(&self.running).workloads().into_iter().cloned().collect()
     }
 
     pub(super) fn runs(&self, workload: &Name) -> bool {
-        lock(&self.running).contains_key(workload)
+        lock(&self.running).both(workload).next().is_some()
     }
 
+    /// A stop is for the present replica, and any other order for both slots.
     pub(super) fn order(&self, workload: &Name, order: Order) {
-        let Some(replica) = self.get(workload) else { return };
-        match order {
-            Order::Stop | Order::Kill => self.stop(workload, &replica, order),
-            _ => replica.handle.order(order),
+        if !matches!(order, Order::Stop | Order::Kill) {
+            for replica in self.both(workload) {
+                replica.handle.order(order);
+            }
+        } else if let Some(replica) = self.get(workload) {
+            self.stop(workload, &replica, order);
         }
     }
 
-    /// Changes the replica of this epoch, if it is the present one.
+    /// Changes the replica of this epoch, if it still runs.
     pub(super) fn update(&self, workload: &Name, epoch: Epoch, change: impl FnOnce(&mut RunningReplica)) {
-        if let Some(replica) = lock(&self.running).get_mut(workload).filter(|replica| replica.epoch == epoch) {
+        if let Some(replica) = lock(&self.running).both_mut(workload).find(|replica| replica.epoch == epoch) {
             change(replica);
         }
     }
 
-    /// Whether the present replica's health lets it get new work.
+    /// Whether the health of a replica lets it get new work.
     pub(super) fn serves(&self, workload: &Name) -> bool {
-        lock(&self.running).get(workload).is_some_and(|replica| replica.serves && !replica.is_ending)
+        lock(&self.running).serving(workload).is_some()
     }
 
     /// The health of the present replica, unless that is ending.
@@ -262,10 +281,10 @@ impl Replicas {
 
     /// The present replica as its checker sees it, unless it is ending.
     pub(super) fn watched(&self, workload: &Name) -> Option<Box<Watched>> {
-        let accepted = self.node.snapshot()?;
+        let (accepted, findings) = (self.node.snapshot()?, self.findings());
         let mut running = lock(&self.running);
-        let replica = running.get_mut(workload).filter(|replica| !replica.is_ending)?;
-        Some(Box::new(replica.follow(self.node.me, workload, &accepted.content.workloads)))
+        let replica = running.present.get_mut(workload).filter(|replica| !replica.is_ending)?;
+        Some(Box::new(replica.follow(self.node.me, workload, &accepted.content.workloads, &findings)))
     }
 
     /// Takes all work from a replica that is ending, and ends its checks. Returns the replica as it was before.
@@ -297,27 +316,16 @@ impl Replicas {
         self.get(workload).map(|replica| replica.version).unwrap_or_default()
     }
 
-    /// The present replica and its end.
-    pub(super) fn end_of(&self, workload: &Name) -> Option<(Epoch, EndFuture)> {
-        let replica = self.get(workload)?;
-        Some((replica.epoch, replica.handle.ended()))
-    }
-
     /// Takes note of the end of a replica.
     pub(super) fn note_end(&self, workload: &Name, epoch: Epoch, end: ReplicaEnd) {
         // First, so that no report shows the replica gone without its kill.
         self.note_kill(workload, epoch, end.kill);
-        let ended = {
-            let mut running = lock(&self.running);
-            running
-                .get(workload)
-                .is_some_and(|replica| replica.epoch == epoch)
-                .then(|| running.remove(workload))
-                .flatten()
-        };
+        let was_former = self.former(workload).is_some_and(|former| former.epoch == epoch);
+        let ended = lock(&self.running).remove(workload, epoch);
         let why = end.failure.as_deref().unwrap_or("it was told to");
         tracing::info!(%workload, epoch = epoch.0, why, "a replica of the workload has stopped");
-        if let Some(failure) = end.failure {
+        // That of the other slot would hide a failure of the newer version.
+        if let Some(failure) = end.failure.filter(|_| !was_former) {
             let version = ended.as_ref().map(|replica| replica.version).unwrap_or_default();
             let failure = (version, self.node.wall(), cleaned(&failure, END_BYTES_MAX));
             lock(&self.failures).insert(workload.clone(), failure);
@@ -329,7 +337,7 @@ impl Replicas {
             tracing::warn!(%workload, epoch = epoch.0, "a replica of the workload did not stop by itself: {kill}");
         }
         // Of one that hung, the failed check says more.
-        let is_unhealthy = self.get(workload).is_some_and(|replica| replica.remedy.is_some());
+        let is_unhealthy = self.both(workload).iter().any(|replica| replica.epoch == epoch && replica.remedy.is_some());
         match kill.filter(|_| !is_unhealthy) {
             Some(kill) => lock(&self.kills).insert(workload.clone(), (self.node.wall(), kill.to_string())),
             None => lock(&self.kills).remove(workload),
@@ -338,7 +346,8 @@ impl Replicas {
 
     /// What the replicas of this node use.
     pub(super) fn usage(&self) -> BTreeMap<Name, ReplicaUsage> {
-        let (now, running) = (self.node.now(), lock(&self.running).clone());
+        let shown = |workload: Name| self.shown(&workload).map(|replica| (workload, replica));
+        let (now, running): (_, Vec<_>) = (self.node.now(), self.running().into_iter().filter_map(shown).collect());
         let mut known = lock(&self.usage);
         let usage = running.into_iter().map(|(workload, replica)| {
             let (used, known) = (replica.handle.usage(), known.entry(workload.clone()).or_default());
@@ -353,7 +362,7 @@ impl Replicas {
     /// What this node reports of the workloads that it may run.
     pub(super) fn reports(&self, view: &WorkloadView) -> BTreeMap<Name, ReplicaReport> {
         let running = |workload: &Name| {
-            let replica = self.get(workload)?;
+            let replica = self.shown(workload)?;
             let gap = replica.handle.gap().map(|gap| cleaned(&gap, REASON_BYTES_MAX));
             Some(RunningReport { epoch: replica.epoch, since: replica.since, gap })
         };

@@ -6,22 +6,25 @@ use postroad_cluster::{
     id::{Name, NodeId},
     printable::cleaned,
     workload::{
+        container::ContainerKind,
         lease::{VoterId, Wanted},
         limits::END_BYTES_MAX,
         planner::{Agreed, Planner},
         record::{FailoverSpeed, WorkloadRecord},
-        view::{ReplicaReport, VoteReport},
+        view::{ReplicaReport, VoteReport, WorkloadReport},
     },
 };
 use postroad_core::time::WallTime;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
+    containers::OriginalStatus,
     replica::ReplicaStatus,
     rollout::{RolloutError, RolloutStatus},
 };
 use crate::component::StatusInput;
 
+mod containers;
 mod loss;
 mod reason;
 mod replica;
@@ -83,6 +86,17 @@ pub struct WorkloadStatus {
     /// Whether a restart waits for the end of that rollout.
     #[serde(default)]
     pub is_restart_queued: bool,
+    /// The kind of its containers; nothing for a process.
+    #[serde(default)]
+    pub kind: Option<ContainerKind>,
+    /// The hosts that do not have the images for an update or a move yet, each with the reason.
+    #[serde(default)]
+    pub preparing: Vec<(String, String)>,
+    /// The nodes whose containers cannot reach one of their links, each with the reason.
+    #[serde(default)]
+    pub unlinked: Vec<(String, String)>,
+    #[serde(default)]
+    pub original: Option<OriginalStatus>,
 }
 
 /// A replica that was told to stop, and had to be killed.
@@ -129,6 +143,7 @@ impl WorkloadState {
 
 /// A node that may run a workload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "scripts read these facts as fields")]
 pub struct CandidateStatus {
     /// Its name.
     pub node: String,
@@ -139,6 +154,18 @@ pub struct CandidateStatus {
     pub is_drained: bool,
     /// When its last replica stopped by itself, and why.
     pub failure: Option<(WallTime, String)>,
+    /// Whether the obstacle is one that may pass by itself, such as a pull or an engine that restarts.
+    #[serde(default)]
+    pub is_preparing: bool,
+    /// Whether the obstacle is an error of its engine or of a pull.
+    #[serde(default)]
+    pub is_stuck: bool,
+    /// Whether it runs workloads and says what runs on it, whatever its obstacle.
+    #[serde(default)]
+    pub is_reporting: bool,
+    /// The product and version of its container engine, for a workload of containers.
+    #[serde(default)]
+    pub engine: Option<String>,
 }
 
 /// A relay that votes on a workload.
@@ -182,7 +209,7 @@ impl View<'_> {
             available_mode: record.spec.policy.available_mode,
             failover: record.spec.failover,
             next: self.planner.next_node(name).map(|node| self.input.name(node)),
-            candidates: self.candidates(record).into_iter().map(|node| self.candidate(name, node)).collect(),
+            candidates: self.candidates(record).into_iter().map(|node| self.candidate(name, record, node)).collect(),
             voters: record.lease.voters.iter().map(|voter| self.voter(name, *voter)).collect(),
             closed: self.closed(name, record),
             killed: self.killed(name, record),
@@ -192,6 +219,10 @@ impl View<'_> {
             revision: Some(history.current),
             rollout: history.rollout().map(|rollout| RolloutStatus::of(rollout, &|node| self.input.name(node))),
             is_restart_queued: history.is_restart_queued,
+            kind: record.spec.program.kind(),
+            preparing: self.preparing(name, record),
+            unlinked: self.unlinked(name, record),
+            original: self.original(name, record),
         };
         if status.replicas.is_empty() {
             status.ran_last = self.ran_last(name, record);
@@ -286,8 +317,9 @@ impl View<'_> {
         placed.map(|(node, _)| node).filter(starts).map(|node| self.input.name(*node)).collect()
     }
 
-    fn candidate(&self, name: &Name, node: NodeId) -> CandidateStatus {
-        let is_host = self.input.reports.get(&node).map(|report| report.workloads.is_host);
+    fn candidate(&self, name: &Name, record: &WorkloadRecord, node: NodeId) -> CandidateStatus {
+        let report = self.input.reports.get(&node).map(|report| &report.workloads);
+        let is_host = report.map(|report| report.is_host);
         let is_drained = is_host == Some(true) && self.planner.is_drained(node);
         let obstacle = match is_host {
             None if !self.planner.agreed.nodes.contains_key(&node) => Some(REMOVED),
@@ -295,9 +327,20 @@ impl View<'_> {
             Some(false) => Some("it runs no workloads: set run = \"on\" in [workload] of its postroad.toml"),
             Some(true) => is_drained.then_some("it is drained"),
         };
+        // A node that is not among the standbys gets the images once it is chosen.
+        let prepares = |report: &&WorkloadReport| {
+            record.hosts().any(|host| host == node) || report.obstacle(&record.spec.program).is_some()
+        };
+        let unprepared = report.filter(|_| obstacle.is_none()).filter(prepares);
+        let unprepared = unprepared.and_then(|it| containers::unprepared(it, name, record, record.revision_on(node)));
+        let engine = report.and_then(|report| report.engine.as_ref()).filter(|_| record.has_containers());
         CandidateStatus {
             node: self.input.name(node),
-            obstacle: obstacle.map(str::to_owned),
+            is_preparing: unprepared.as_ref().is_some_and(|unprepared| unprepared.is_preparing),
+            is_stuck: unprepared.as_ref().is_some_and(|unprepared| unprepared.is_stuck),
+            is_reporting: report.is_some_and(|report| report.is_host),
+            engine: engine.map(|engine| containers::quoted(&engine.version)).filter(|version| !version.is_empty()),
+            obstacle: obstacle.map(str::to_owned).or_else(|| Some(unprepared?.reason)),
             is_drained,
             failure: self.report(name, node).and_then(ReplicaReport::fault).cloned(),
         }
@@ -385,6 +428,7 @@ impl WorkloadStatus {
             && self.voters.is_empty()
             && self.next.is_none()
             && self.starting.is_empty()
+            && !self.others().any(|candidate| candidate.is_preparing)
             && self.replicas.iter().all(|replica| replica.obstacle.is_none() && !replica.is_old)
             && (self.replicas.len() as u32) < self.wanted
     }

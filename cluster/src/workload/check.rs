@@ -55,8 +55,14 @@ pub struct CheckSpec {
 #[serde(rename_all = "kebab-case")]
 pub enum Probe {
     Http(HealthCheck),
-    Tcp { port: u16 },
+    Tcp {
+        port: u16,
+    },
     Command(Vec<String>),
+    /// Every container runs and passes its own health check, if it has one, and the port accepts a connection.
+    Engine {
+        port: Option<u16>,
+    },
 }
 
 /// How a node checks a replica.
@@ -76,12 +82,24 @@ impl CheckSpec {
     /// # Errors
     /// What is wrong, and how to set it instead.
     pub fn check(&self, name: &Name, port: Option<u16>, path: Option<&str>) -> Result<(), Refusal> {
+        self.check_with(name, port, path, self.command.is_none())
+    }
+
+    /// The same for containers. They are always checked, so the timing of their check needs no port.
+    ///
+    /// # Errors
+    /// What is wrong, and how to set it instead.
+    pub fn check_for_containers(&self, name: &Name, port: Option<u16>, path: Option<&str>) -> Result<(), Refusal> {
+        self.check_with(name, port, path, self.tcp || path.is_some())
+    }
+
+    fn check_with(&self, name: &Name, port: Option<u16>, path: Option<&str>, needs_port: bool) -> Result<(), Refusal> {
         let invalid = |what: String, hint: &str| Err(Refusal::new(code::WORKLOAD_INVALID, what, hint));
         if [path.is_some(), self.tcp, self.command.is_some()].into_iter().filter(|is_set| *is_set).count() > 1 {
             let hint = "Choose one of --health PATH, --health-tcp and --health-command COMMAND";
             return invalid(format!("{name} has more than one health check"), hint);
         }
-        if self.command.is_none() && port.is_none() {
+        if needs_port && port.is_none() {
             let hint = "Say on which port the program accepts connections: --port PORT";
             return invalid(format!("{name} has a health check and no port"), hint);
         }
@@ -118,20 +136,31 @@ impl CheckPlan {
     /// connections (AV-30). A workload without a port and without a command has no check.
     #[must_use]
     pub fn of(port: Option<u16>, path: Option<&str>, spec: Option<&CheckSpec>) -> Option<Self> {
-        let spec = spec.cloned().unwrap_or_default();
-        let probe = match (spec.command, path) {
+        let probe = match (spec.and_then(|spec| spec.command.clone()), path) {
             (Some(command), _) => Probe::Command(command),
             (None, Some(path)) => Probe::Http(HealthCheck { port: port?, path: path.to_owned() }),
             (None, None) => Probe::Tcp { port: port? },
         };
+        Some(Self::timed(probe, spec))
+    }
+
+    /// The same for containers. Unless the operator has chosen a check, their engine is asked too (AV-30).
+    #[must_use]
+    pub fn of_containers(port: Option<u16>, path: Option<&str>, spec: Option<&CheckSpec>) -> Self {
+        let is_chosen = path.is_some() || spec.is_some_and(|spec| spec.tcp || spec.command.is_some());
+        Self::of(port, path, spec).filter(|_| is_chosen).unwrap_or_else(|| Self::timed(Probe::Engine { port }, spec))
+    }
+
+    fn timed(probe: Probe, spec: Option<&CheckSpec>) -> Self {
+        let spec = spec.cloned().unwrap_or_default();
         let seconds = |seconds: u32| Duration::from_secs(seconds.into());
-        Some(Self {
+        Self {
             probe,
             interval: seconds(spec.interval_seconds.unwrap_or(INTERVAL_SECONDS)),
             timeout: seconds(spec.timeout_seconds.unwrap_or(TIMEOUT_SECONDS)),
             threshold: spec.threshold.unwrap_or(THRESHOLD),
             start_period: spec.start_period_seconds.map(seconds),
-        })
+        }
     }
 }
 
@@ -176,5 +205,18 @@ mod tests {
         assert!(matches!(CheckPlan::of(Some(80), Some("/up"), None).unwrap().probe, Probe::Http(_)));
         assert!(matches!(CheckPlan::of(None, None, Some(&command(&["/bin/true"]))).unwrap().probe, Probe::Command(_)));
         assert_eq!(CheckPlan::of(None, None, None), None);
+    }
+
+    // AV-30
+    #[test]
+    fn av30_the_engine_is_asked_about_containers_unless_a_check_was_chosen() {
+        let (tcp, none) = (CheckSpec { tcp: true, ..CheckSpec::default() }, CheckSpec::default());
+        assert_eq!(CheckPlan::of_containers(Some(80), None, None).probe, Probe::Engine { port: Some(80) });
+        assert_eq!(CheckPlan::of_containers(Some(80), None, Some(&tcp)).probe, Probe::Tcp { port: 80 });
+        let (name, often) = ("api".parse().unwrap(), CheckSpec { interval_seconds: Some(5), ..none });
+        let plan = CheckPlan::of_containers(None, None, Some(&often));
+        assert_eq!((plan.probe, plan.interval.as_secs()), (Probe::Engine { port: None }, 5));
+        assert!(often.check_for_containers(&name, None, None).is_ok());
+        assert!(tcp.check_for_containers(&name, None, None).is_err());
     }
 }

@@ -37,6 +37,12 @@ const PASSES_TO_RETURN: u32 = 2;
 /// answered. It is short because no other replica serves meanwhile.
 const STRICT_DRAIN: Duration = Duration::from_millis(500);
 
+/// How long a strict replica waits for the engine to start it while another node could. Most engines restart in less.
+const ENGINE_START_WAIT: Duration = Duration::from_secs(20);
+
+/// The time between two checks of a replica that is not healthy yet, while the engine does not answer.
+const UNANSWERED_INTERVAL: Duration = Duration::from_secs(1);
+
 /// What a node knows of the health of its replicas of one workload.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Checker {
@@ -73,6 +79,8 @@ pub struct Watch {
     pub is_checking: bool,
     /// The latest order to reload that was passed on.
     pub reload_sent: Version,
+    /// Since when the engine has delayed the replica's start.
+    pub delayed_since: Option<MonotonicTime>,
 }
 
 /// How far a replica has come.
@@ -164,8 +172,16 @@ impl Checker {
             self.earlier = Earlier { version: replica.version, ..Earlier::default() };
         }
         let (stage, reload_sent) = (if replica.is_found { Stage::Found } else { Stage::Starting }, replica.reloaded);
-        self.watch =
-            Some(Watch { replica, stage, since: now, streak: 0, failed_check: None, is_checking: false, reload_sent });
+        self.watch = Some(Watch {
+            replica,
+            stage,
+            since: now,
+            streak: 0,
+            failed_check: None,
+            is_checking: false,
+            reload_sent,
+            delayed_since: None,
+        });
     }
 
     fn check(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
@@ -265,6 +281,30 @@ impl Checker {
         }
     }
 
+    /// A silent engine says nothing about the program, so the replica neither fails nor proves itself (AV-33).
+    fn unanswered(&mut self, turn: Turn, epoch: Epoch, reason: String, is_started: bool, effects: &mut Vec<Effect>) {
+        let Some(watch) = self.watch.as_mut().filter(|watch| watch.replica.epoch == epoch) else { return };
+        watch.is_checking = false;
+        match watch.stage {
+            Stage::Draining | Stage::Ending => return,
+            Stage::Found if is_started => return self.passed(turn, effects),
+            Stage::Healthy { .. } => {
+                watch.failed_check = Some(reason);
+                return self.plan_next(turn.now, effects);
+            }
+            Stage::Found | Stage::Starting => (watch.stage, watch.since) = (Stage::Starting, turn.now),
+            Stage::Late => {}
+        }
+        watch.delayed_since = (!is_started).then(|| watch.delayed_since.unwrap_or(turn.now));
+        let has_waited = watch.delayed_since.is_some_and(|since| turn.now.duration_since(since) >= ENGINE_START_WAIT);
+        if has_waited && watch.replica.may_move {
+            watch.stage = Stage::Ending;
+            return effects.push(Effect::GiveWay { epoch, reason });
+        }
+        watch.failed_check = Some(reason);
+        self.wake_after(UNANSWERED_INTERVAL, effects);
+    }
+
     fn wake(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
         let Some(watch) = &mut self.watch else { return };
         match watch.stage {
@@ -304,6 +344,9 @@ impl Behavior for Checker {
             Event::Checked { epoch, failure } => self.checked(turn, epoch, failure, effects),
             Event::Timer { number } if number == self.timer => self.wake(turn, effects),
             Event::Timer { .. } => {}
+            Event::Unanswered { epoch, reason, is_started } => {
+                self.unanswered(turn, epoch, reason, is_started, effects)
+            }
         }
         self.reload(effects);
         let verdict = self.verdict();

@@ -6,16 +6,20 @@ use core::time::Duration;
 
 use postroad_core::{
     behavior::{Behavior, DeliveryClass, Turn},
+    codec::Since,
     time::MonotonicTime,
 };
 use serde::{Deserialize, Serialize};
 
+pub use self::slots::Former;
 use super::{
     lease::Epoch,
     restart::STEADY_AFTER,
     view::{PlacementReport, PlacementView, ReplicaView},
 };
 use crate::id::Version;
+
+mod slots;
 
 /// The state of a node towards one workload.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -30,6 +34,12 @@ pub struct Placement {
     pub failures: u32,
     /// The number of the newest timer. Earlier timers are ignored.
     pub timer: u64,
+    /// The version whose containers the host could start now.
+    #[serde(default, with = "Since::<2>")]
+    pub prepared: Option<Version>,
+    /// The replica in a deployment's other slot.
+    #[serde(default, with = "Since::<2>")]
+    pub former: Option<Former>,
 }
 
 /// What a node does for a workload.
@@ -101,6 +111,10 @@ pub enum Event {
         /// The replica.
         epoch: Epoch,
     },
+    /// The host could start containers of this version now, or of none.
+    Prepared { version: Option<Version> },
+    /// The drain of the former replica is over.
+    Drained { epoch: Epoch },
 }
 
 /// What the actor is to do.
@@ -127,6 +141,14 @@ pub enum Effect {
     Report,
     /// Send [`Event::Timer`] later.
     TimerAfter { number: u64, after: Duration },
+    /// Move the replica to the other slot, where it gets the connections while its successor does not.
+    SetAside { epoch: Epoch },
+    /// Give the replica in one of two slots no new connections.
+    Close { epoch: Epoch },
+    /// Send [`Event::Drained`] later.
+    DrainedAfter { epoch: Epoch, after: Duration },
+    /// Stop the former replica.
+    StopFormer,
 }
 
 impl postroad_core::behavior::Event for Event {
@@ -138,12 +160,15 @@ impl postroad_core::behavior::Event for Event {
             Self::Found { .. } => "found",
             Self::Checked { .. } => "checked",
             Self::Gone { .. } => "gone",
+            Self::Prepared { .. } => "prepared",
+            Self::Drained { .. } => "drained",
         }
     }
 
     fn class(&self) -> DeliveryClass {
         match self {
             Self::Changed { .. } => DeliveryClass::Latest { key: 0 },
+            Self::Prepared { .. } => DeliveryClass::Latest { key: 1 },
             _ => DeliveryClass::Internal,
         }
     }
@@ -153,29 +178,39 @@ impl Placement {
     /// A node on which nothing runs yet. `last` is the epoch on its disk.
     #[must_use]
     pub const fn new(view: PlacementView, last: Epoch) -> Self {
-        Self { view, phase: Phase::Idle, last, failures: 0, timer: 0 }
+        Self { view, phase: Phase::Idle, last, failures: 0, timer: 0, prepared: None, former: None }
     }
 
-    /// Whether its replica gets connections.
+    /// Whether one of its replicas gets connections.
     #[must_use]
     pub const fn serves(&self) -> bool {
         matches!(self.phase, Phase::Running(running) if running.serves)
+            || matches!(self.former, Some(former) if former.stands_by)
     }
 
-    /// What the node reports of it.
+    /// What the node reports of it. Of two replicas, it describes the one that gets the connections.
     #[must_use]
     pub const fn report(&self) -> PlacementReport {
-        let version = match self.phase {
-            Phase::Running(running) => running.version,
+        let version = match (self.phase, self.former) {
+            (Phase::Running(running), _) if running.serves => running.version,
+            (_, Some(former)) if former.stands_by => former.version,
+            (Phase::Running(running), _) => running.version,
             _ => Version(0),
         };
+        let is_vacated = matches!(self.phase, Phase::Idle | Phase::Waiting) && !self.view.is_wanted;
         PlacementReport {
             revision: self.view.revision,
             version,
             serves: self.serves(),
-            drains: matches!(self.phase, Phase::Draining { .. } | Phase::Ending { .. }),
-            is_empty: matches!(self.phase, Phase::Idle | Phase::Waiting) && !self.view.is_wanted,
+            drains: matches!(self.phase, Phase::Draining { .. } | Phase::Ending { .. })
+                || is_vacated && self.former.is_some(),
+            is_empty: is_vacated && self.former.is_none(),
         }
+    }
+
+    /// Whether a replica of the view could start now. A process always can.
+    fn is_prepared(&self) -> bool {
+        self.view.replica.program.containers.is_none() || self.prepared == Some(self.view.replica.version)
     }
 
     fn wake_after(&mut self, after: Duration, effects: &mut Vec<Effect>) {
@@ -186,13 +221,14 @@ impl Placement {
     /// Starts or stops the replica so that it matches what the cluster wants.
     fn follow(&mut self, effects: &mut Vec<Effect>) {
         match self.phase {
-            Phase::Idle if self.view.is_wanted => self.begin(effects),
+            Phase::Idle if self.view.is_wanted && self.is_prepared() => self.begin(effects),
             Phase::Idle | Phase::Waiting if !self.view.is_wanted => {
                 (self.phase, self.failures) = (Phase::Idle, 0);
                 effects.push(Effect::Report);
             }
-            Phase::Running(running) if !self.view.is_wanted || running.version < self.view.oldest => {
-                self.drain(running, effects);
+            Phase::Running(running) if !self.view.is_wanted => self.drain(running, effects),
+            Phase::Running(running) if running.version < self.view.oldest && self.is_prepared() => {
+                self.replace(running, effects);
             }
             _ => {}
         }
@@ -214,7 +250,7 @@ impl Placement {
             return;
         }
         // The program may have changed meanwhile, and the disk must record the program that the replica runs.
-        if !self.view.is_wanted || version != self.view.replica.version {
+        if !self.view.is_wanted || version != self.view.replica.version || !self.is_prepared() {
             self.phase = Phase::Idle;
             return self.follow(effects);
         }
@@ -233,11 +269,18 @@ impl Placement {
         if running.epoch == epoch && running.serves != serves {
             running.serves = serves;
             effects.push(Effect::Report);
+            // An outdated replica may have been waiting for the other slot, and now has nothing to wait for.
+            if self.former.is_some() {
+                self.follow(effects);
+            }
         }
     }
 
     /// Lets open connections go on for a while, without new ones.
     fn drain(&mut self, running: Running, effects: &mut Vec<Effect>) {
+        if self.former.is_some() {
+            effects.push(Effect::Close { epoch: running.epoch });
+        }
         if !running.serves || self.view.port.is_none() || self.view.drain_seconds == 0 {
             return self.end(running.epoch, effects);
         }
@@ -252,6 +295,10 @@ impl Placement {
     }
 
     fn gone(&mut self, now: MonotonicTime, epoch: Epoch, effects: &mut Vec<Effect>) {
+        if self.former.take_if(|former| former.epoch == epoch).is_some() {
+            effects.push(Effect::Report);
+            return self.follow(effects);
+        }
         self.phase = match self.phase {
             Phase::Running(running) if running.epoch == epoch => {
                 let was_steady = now.duration_since(running.since) >= STEADY_AFTER;
@@ -308,13 +355,23 @@ impl Behavior for Placement {
             Event::Written { epoch } => self.written(turn.now, epoch, effects),
             Event::Found { epoch, version } => {
                 self.last = self.last.max(epoch);
-                // The replica is assumed to have served until now.
-                self.run(turn.now, epoch, version, true, effects);
+                // The replica is assumed to have served until now, unless another one may have.
+                self.run(turn.now, epoch, version, self.former.is_none(), effects);
                 self.follow(effects);
             }
             Event::Checked { epoch, accepts } => self.checked(epoch, accepts, effects),
             Event::Gone { epoch } => self.gone(turn.now, epoch, effects),
+            Event::Prepared { version } => {
+                if core::mem::replace(&mut self.prepared, version) != version {
+                    self.follow(effects);
+                }
+            }
+            Event::Drained { epoch } if self.former.is_some_and(|former| former.epoch == epoch) => {
+                effects.push(Effect::StopFormer);
+            }
+            Event::Drained { .. } => {}
         }
+        self.retire_former(effects);
     }
 }
 

@@ -55,7 +55,11 @@ impl Template {
     /// How a node checks a replica.
     #[must_use]
     pub fn check_plan(&self) -> Option<CheckPlan> {
-        CheckPlan::of(self.port, self.health.as_deref(), self.check.as_ref())
+        let (path, spec) = (self.health.as_deref(), self.check.as_ref());
+        match self.program.containers {
+            Some(_) => Some(CheckPlan::of_containers(self.port, path, spec)),
+            None => CheckPlan::of(self.port, path, spec),
+        }
     }
 
     /// Whether a change to `other` replaces the replicas. The stop timeout and the restart backoff change in place, and

@@ -35,6 +35,7 @@ use crate::{
 };
 
 mod adoption;
+mod stops;
 
 /// The hosts after the three relays: the client's, and those with engines.
 const EDGE: usize = 3;

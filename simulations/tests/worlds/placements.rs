@@ -72,17 +72,37 @@ fn av35_a_lost_replica_gets_another_node() {
     });
 }
 
-// No snapshot comes when the disk has room again, so the node has to remember what it could not start.
+// No snapshot comes when the disk has room again, and no control node is left to ask for a report, so the node has to
+// remember what it could not start.
 #[test]
 fn a_replica_that_met_a_full_disk_starts_soon_after_there_is_room() {
     run(|| async {
-        let world = running(79, &[WEB, DB, PAR], TWO).await;
+        let mut world = running(79, &[WEB, DB, PAR], TWO).await;
         world.hosts[PAR].disk.fail(Some(Failure::FullToTheLastBlock));
         set(&world, |spec| spec.policy.replicas = 3).await;
         tokio::time::sleep(seconds(4)).await;
         assert_eq!((record(&world).placements.len(), places(&world).len()), (3, 2));
+        world.crash(AMS);
+        tokio::time::sleep(seconds(30)).await;
         world.hosts[PAR].disk.fail(None);
         until("the third replica runs", seconds(12), || places(&world).len() == 3).await;
+    });
+}
+
+#[test]
+fn a_found_replica_of_a_removed_workload_is_stopped_and_then_no_longer_reported() {
+    run(|| async {
+        let mut world = running(80, &[WEB, DB], TWO).await;
+        world.replicas.set_ends_after(seconds(20));
+        change(&world, WorkloadAction::Remove { name: api(), is_vouched: true }).await;
+        tokio::time::sleep(seconds(2)).await;
+        // The next process finds the replica, and has no actor for it.
+        world.kill(DB);
+        world.start(DB).await.unwrap();
+        let own = || world.hosts[DB].node.as_ref().unwrap().components().workload.own();
+        assert!(own()[&api()].is_some());
+        until("the replicas stop", seconds(40), || places(&world).is_empty()).await;
+        until("the node knows that", seconds(2), || own().values().all(Option::is_none)).await;
     });
 }
 

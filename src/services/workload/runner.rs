@@ -1,6 +1,6 @@
 //! The node's port for replicas, over the keepers of this host.
 
-use std::{io, path::Path, sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use postroad_actors::ports::replica::{
     self, EndFuture, FindFuture, FoundReplica, HostUsage, OutcomeFuture, OutputFuture, ReplicaHandle, ReplicaRunner,
@@ -150,6 +150,7 @@ impl From<ReplicaEnd> for replica::ReplicaEnd {
             ReplicaEnd::NotStarted(StartError::TooLate) | ReplicaEnd::Stopped | ReplicaEnd::Killed => kept(None),
             ReplicaEnd::NotStarted(error) => exited(format!("{error}. {}", error.hint())),
             ReplicaEnd::Exited { status } => exited(format!("its program stopped with exit status {status}")),
+            ReplicaEnd::ContainerExited => exited("its container has stopped".to_owned()),
             ReplicaEnd::OutOfMemory => exited("it ran out of memory, and the kernel killed it".to_owned()),
             ReplicaEnd::Expired => kept(Some("its node reached no majority of the relays that vote on it")),
             ReplicaEnd::KeeperLost => {
@@ -223,14 +224,6 @@ impl ReplicaRunner for SystemReplicaRunner {
     }
 
     fn output(&self, workload: &Name, after: Option<u64>) -> OutputFuture {
-        let path = self.replicas.output_file(workload);
-        Box::pin(async move {
-            let read = tokio::task::spawn_blocking(move || output_log::read(&path, after)).await;
-            match read.map_err(|error| error.to_string())? {
-                Ok(part) => Ok(Some(part)),
-                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-                Err(error) => Err(error.to_string()),
-            }
-        })
+        output_log::read_soon(self.replicas.output_file(workload), after)
     }
 }

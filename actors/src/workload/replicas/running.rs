@@ -1,6 +1,6 @@
 //! A replica that runs on this node, and what its checker needs to know of it.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc, time::Duration};
 
 use postroad_cluster::{
     id::{Name, NodeId, Version},
@@ -9,12 +9,15 @@ use postroad_cluster::{
         checker::{Remedy, Watched},
         condition::ReplicaHealth,
         lease::Epoch,
+        preparer::Findings,
         record::ProgramSpec,
         view::{ReplicaView, WorkloadView},
     },
 };
 use postroad_core::time::WallTime;
+use postroad_transport::network::{Pending, TcpStream};
 
+use super::open::OpenConnections;
 use crate::{context::NodeContext, ports::replica::ReplicaHandle};
 
 #[derive(Clone)]
@@ -26,8 +29,14 @@ pub(crate) struct RunningReplica {
     pub(crate) program: Arc<ProgramSpec>,
     /// The health check of its own version.
     pub(super) check: Option<CheckPlan>,
-    /// Whether it was running before the node's process started.
-    is_found: bool,
+    /// The port of its own version, if it has no lease. The two slots of a deployment may differ in that.
+    pub(super) port: Option<u16>,
+    /// The links that this process has given its containers.
+    pub(super) links: Option<BTreeMap<Name, u16>>,
+    /// The connections that this process has routed to its containers.
+    pub(super) open: Arc<OpenConnections>,
+    /// Whether it was serving before the node's process started, as far as the node can tell.
+    pub(super) is_found: bool,
     /// Whether it was told to stop, or has exited.
     pub(crate) is_ending: bool,
     /// The checker's verdict, and what the checker has found.
@@ -43,7 +52,7 @@ pub(crate) struct RunningReplica {
 }
 
 /// What the node is to run of a workload.
-fn wanted<'a>(view: &'a WorkloadView, workload: &Name) -> Option<&'a ReplicaView> {
+pub(super) fn wanted<'a>(view: &'a WorkloadView, workload: &Name) -> Option<&'a ReplicaView> {
     let placed = view.placements.get(workload).map(|placement| &placement.replica);
     placed.or_else(|| view.workloads.get(workload)?.replica.as_ref())
 }
@@ -70,6 +79,9 @@ impl RunningReplica {
             version: replica.version,
             since,
             check: node.snapshot().and_then(|accepted| check_of(&replica, &accepted.content.workloads, workload)),
+            port: None,
+            links: Some(replica.links),
+            open: Arc::default(),
             program: Arc::new(replica.program),
             is_found: false,
             is_ending: false,
@@ -93,16 +105,29 @@ impl RunningReplica {
     ) -> Self {
         let stored = node.snapshot().and_then(|accepted| wanted(&accepted.content.workloads, workload).cloned());
         let replica = ReplicaView { version, ..stored.unwrap_or_default() };
-        Self { is_found: true, serves: true, ..Self::new(node, workload, epoch, replica, since, handle) }
+        if let Some(containers) = handle.containers() {
+            containers.set_program(&replica.program);
+        }
+        Self { is_found: true, serves: true, links: None, ..Self::new(node, workload, epoch, replica, since, handle) }
+    }
+
+    /// Connects to one of its ports. Those of a process are ports of the host.
+    pub(crate) fn connect(&self, node: &NodeContext, port: u16) -> Pending<TcpStream> {
+        match self.handle.containers() {
+            Some(containers) => containers.connect(port),
+            None => node.network.tcp_connect((Ipv4Addr::LOCALHOST, port).into()),
+        }
     }
 
     /// Takes over what has changed for its own version, and returns what its checker needs to know.
-    pub(super) fn follow(&mut self, me: NodeId, workload: &Name, view: &WorkloadView) -> Watched {
+    pub(super) fn follow(&mut self, me: NodeId, workload: &Name, view: &WorkloadView, findings: &Findings) -> Watched {
         let wanted = wanted(view, workload);
         let own = wanted.filter(|wanted| wanted.version == self.version);
         if let Some(own) = own {
             self.check = check_of(own, view, workload);
+            self.port = view.placements.get(workload).and_then(|placement| placement.port);
         }
+        let newer = wanted.filter(|wanted| wanted.version > self.version);
         let strict = view.workloads.get(workload).filter(|item| item.replica.is_some());
         let lease = strict.filter(|_| !view.placements.contains_key(workload)).map(|item| &item.lease);
         Watched {
@@ -113,7 +138,7 @@ impl RunningReplica {
             is_found: self.is_found,
             has_lease: lease.is_some(),
             may_move: lease.is_some_and(|lease| lease.candidates.iter().any(|node| *node != me && lease.admits(*node))),
-            is_outdated: lease.is_some() && wanted.is_some_and(|wanted| wanted.version > self.version),
+            is_outdated: lease.is_some() && newer.is_some_and(|newer| findings.may_start(view, workload, newer)),
             reload: wanted.map(|wanted| wanted.reloaded).unwrap_or_default(),
             reloaded: self.reloaded,
         }

@@ -1,6 +1,6 @@
 //! A replica that could not be handed to the host, and so has failed before it began.
 
-use std::{future::ready, time::Duration};
+use std::future::ready;
 
 use postroad_cluster::workload::{
     lease::{claimant::Cause, keeper::Order},
@@ -26,10 +26,6 @@ impl ReplicaHandle for Unstarted {
 
     fn ended(&self) -> EndFuture {
         Box::pin(ready(ReplicaEnd { cause: Cause::Exited, failure: Some(self.0.clone()), kill: None }))
-    }
-
-    fn check(&self, _command: Vec<String>, _timeout: Duration) -> OutcomeFuture {
-        Box::pin(ready(Err(self.0.clone())))
     }
 
     fn reload(&self, _signal: ProcessSignal) -> OutcomeFuture {

@@ -1,6 +1,6 @@
 //! Sentences that say why a workload is not in its desired state, and what would happen if a node failed.
 
-use postroad_cluster::printable::some;
+use postroad_cluster::{printable::some, workload::container::original::AdoptionState};
 use postroad_core::time::WallTime;
 
 use super::{CandidateStatus, REPLACED_WITHIN, WorkloadState, WorkloadStatus};
@@ -54,12 +54,23 @@ impl WorkloadStatus {
 
     /// The nodes that do not say what runs on them, each with the reason.
     fn unseen(&self) -> impl Iterator<Item = (&String, &String)> {
-        let undrained = self.candidates.iter().filter(|candidate| !candidate.is_drained);
-        undrained.filter_map(|candidate| Some((&candidate.node, candidate.obstacle.as_ref()?)))
+        let silent = self.candidates.iter().filter(|candidate| !candidate.is_drained && !candidate.is_reporting);
+        silent.filter_map(|candidate| Some((&candidate.node, candidate.obstacle.as_ref()?)))
     }
 
     pub(super) fn why(&self, now: WallTime) -> Option<String> {
+        if let Some(adoption) = self.why_adopting().filter(|_| self.state != WorkloadState::Unknown) {
+            return Some(adoption);
+        }
+        let slots = self.replicas.iter().filter_map(|it| Some(format!("on {} {}", it.node, it.next_slot.as_ref()?)));
         match self.state {
+            WorkloadState::Running if !self.preparing.is_empty() => {
+                let hosts = self.preparing.iter().map(|(node, why)| format!("{node}: {why}"));
+                return Some(format!("its change waits until the hosts have the images; {}", some(hosts)));
+            }
+            WorkloadState::Running if slots.clone().next().is_some() => {
+                return Some(format!("the old slot serves until the new one is healthy; {}", some(slots)));
+            }
             WorkloadState::Running if self.replicas.iter().any(|replica| replica.is_old) => {
                 let old = self.replicas.iter().filter(|replica| replica.is_old).map(|replica| &replica.node);
                 let failure = self.newest_failure(now).map_or_else(String::new, |failure| format!("; {failure}"));
@@ -97,6 +108,27 @@ impl WorkloadStatus {
         })
     }
 
+    /// What is being done with its original, while that is taken over or given back.
+    fn why_adopting(&self) -> Option<String> {
+        let original = self.original.as_ref()?;
+        let (name, node) = (&original.name, &original.node);
+        let host = self.candidates.iter().find(|candidate| candidate.node == *node);
+        let what = match original.state {
+            AdoptionState::Adopted => return None,
+            AdoptionState::Adopting => format!("{node} is taking over {name}"),
+            AdoptionState::Closing | AdoptionState::GivingBack => format!("{node} is giving {name} back"),
+        };
+        let obstacle = host.and_then(|host| host.obstacle.as_ref());
+        let failure = host.and_then(|host| host.failure.as_ref()).map(|(_, failure)| failure);
+        let failure = failure.filter(|_| original.state == AdoptionState::Adopting);
+        let votes = (!self.voters.is_empty() && self.voting() < self.majority())
+            .then(|| format!("{} of the {} relays that are needed vote on it", self.voting(), self.majority()));
+        Some(match original.problem.as_ref().or(obstacle).or(failure).or(votes.as_ref()) {
+            Some(why) => format!("{what}; {why}"),
+            None => what,
+        })
+    }
+
     fn why_stopping(&self) -> String {
         if !self.replicas.is_empty() {
             return format!("it is stopping on {}", some(self.replicas.iter().map(|replica| &replica.node)));
@@ -118,7 +150,7 @@ impl WorkloadStatus {
     }
 
     /// The nodes whose replicas do not serve.
-    fn others(&self) -> impl Iterator<Item = &CandidateStatus> {
+    pub(super) fn others(&self) -> impl Iterator<Item = &CandidateStatus> {
         self.candidates.iter().filter(|candidate| self.serving().all(|replica| replica.node != candidate.node))
     }
 
@@ -144,6 +176,12 @@ impl WorkloadStatus {
             self.replicas.iter().find_map(|replica| Some((replica, replica.obstacle.as_ref()?)))
         {
             return format!("on {} {obstacle}", replica.node);
+        }
+        let unprepared = self.candidates.iter().filter(|candidate| self.starting.contains(&candidate.node));
+        let mut unprepared =
+            unprepared.filter_map(|it| Some(format!("{}: {}", it.node, it.obstacle.as_ref()?))).peekable();
+        if self.kind.is_some() && unprepared.peek().is_some() {
+            return format!("it cannot start yet; {}", some(unprepared));
         }
         if !self.starting.is_empty() {
             return format!("about to start it: {}", some(&self.starting));

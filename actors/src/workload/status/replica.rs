@@ -42,6 +42,9 @@ pub struct ReplicaStatus {
     /// The index of the log entry of the latest reload that needs nothing more from this replica.
     #[serde(default)]
     pub reloaded: u64,
+    /// How far its successor in a deployment's other slot has come, while this replica still gets the connections.
+    #[serde(default)]
+    pub next_slot: Option<String>,
 }
 
 impl ReplicaStatus {
@@ -83,7 +86,13 @@ impl View<'_> {
         // Without that report the node has not heard yet that its only replica is one of several now.
         let Some(report) = self.input.reports[&node].workloads.placements.get(name) else { return Some(replica) };
         let is_leaving = record.placements[&node].is_leaving;
-        let health = self.condition(name, node).map(|condition| condition.running.as_ref());
+        let mut health = self.condition(name, node).map(|condition| condition.running.as_ref());
+        // The health is that of the newest replica, and the report is about the one that serves.
+        if let Some(next) = health.flatten().filter(|health| report.serves && health.version > report.version) {
+            let is_healthy = next.healthy_since.is_some();
+            replica.next_slot = (!is_healthy).then(|| why_unhealthy(record, node, &replica));
+            (health, replica.failed_check) = (None, None);
+        }
         replica.obstacle = match health {
             _ if report.serves && health.flatten().is_none_or(|health| health.healthy_since.is_some()) => None,
             _ if report.drains || is_leaving => Some(ABOUT_TO_STOP.to_owned()),
@@ -115,6 +124,7 @@ impl View<'_> {
             revision: health.and_then(|health| revision(record, node, health.version)),
             failed_check: health.and_then(|health| Some(cleaned(health.failed_check.as_ref()?, END_BYTES_MAX))),
             reloaded: health.map_or(0, |health| health.reloaded.0),
+            next_slot: None,
         }
     }
 }
@@ -132,6 +142,10 @@ fn why_unhealthy(record: &WorkloadRecord, node: NodeId, replica: &ReplicaStatus)
     let check = match (command, template.health_check(), template.port) {
         (Some(program), ..) => format!("the command {program}"),
         (None, Some(check), _) => format!("a GET of {} on port {}", check.path, check.port),
+        (None, None, _) if template.program.containers.is_some() => {
+            let why = replica.failed_check.as_deref().unwrap_or("its containers are starting");
+            return format!("it is not healthy yet: {why}");
+        }
         (None, None, Some(port)) => return format!("it accepts no connections on port {port} yet"),
         (None, None, None) => return "it is about to start".to_owned(),
     };

@@ -121,6 +121,7 @@ impl ReplicaStatus {
         match (&self.obstacle, &self.failed_check) {
             _ if self.is_stopping() => format!("{revision} is stopping"),
             (Some(_), _) => format!("{revision} has started and is not healthy yet"),
+            _ if self.next_slot.is_some() => format!("{revision} serves until its successor is healthy"),
             (None, Some(why)) => format!("{revision} has failed a health check: {why}"),
             (None, None) => format!("{revision} is healthy"),
         }
@@ -136,7 +137,7 @@ impl WorkloadStatus {
         let unreached = unreached.map(|(node, why)| (node.clone(), format!("the node gets no changes: {why}")));
         let starting = self.starting.iter().map(|node| (node.clone(), "a replica is about to start".to_owned()));
         let running = self.replicas.iter().map(|replica| (replica.node.clone(), replica.progress()));
-        unreached.chain(starting).chain(running).collect()
+        unreached.chain(starting).chain(running).chain(self.preparing.iter().cloned()).collect()
     }
 
     /// The latest rollout, if it has failed and nobody has accepted that.

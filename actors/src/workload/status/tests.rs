@@ -24,6 +24,8 @@ use postroad_core::level::Level;
 use super::*;
 use crate::problem::ProblemAges;
 
+mod containers;
+
 fn api() -> Name {
     "api".parse().expect("it is a name")
 }
@@ -51,6 +53,9 @@ fn agreed(wanted: Wanted) -> ClusterState {
         stopped: None,
         placements: BTreeMap::new(),
         history: History::default(),
+        standbys: Vec::new(),
+        moves_to: None,
+        adoption: None,
         reloaded: Version(0),
     };
     let mut state = ClusterState::default();

@@ -120,7 +120,7 @@ shape! { struct Claimant for claimant::Claimant {
     failures: VecDeque<MonotonicTime>,
     waits_until: MonotonicTime,
     timer: u64 [ready: Option<Epoch>],
-} without gave_way }
+} without gave_way without is_unprepared }
 
 shape! { enum Phase for claimant::Phase {
     Looking,
@@ -157,6 +157,7 @@ shape! { enum ClaimantEvent for claimant::Event {
     // Only recordings hold events, and no recording of this level has the following ones.
     Withdrawn { version: u64 },
     Failed { epoch: Epoch, wait: Duration, moves: bool },
+    Prepared { is_prepared: bool },
 } }
 
 shape! { enum ClaimantEffect for claimant::Effect {

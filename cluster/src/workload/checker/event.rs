@@ -62,6 +62,13 @@ pub enum Event {
     },
     /// A timer has run out.
     Timer { number: u64 },
+    /// A check has ended without a result, because the container engine is away or does not answer.
+    Unanswered {
+        epoch: Epoch,
+        reason: String,
+        /// Whether the engine has started the replica, as far as the node knows.
+        is_started: bool,
+    },
 }
 
 /// What the actor is to do.
@@ -86,6 +93,8 @@ pub enum Effect {
     },
     /// Send [`Event::Timer`] later.
     TimerAfter { number: u64, after: Duration },
+    /// Stop a strict replica that the engine has not started, so that another node tries. That is no failure.
+    GiveWay { epoch: Epoch, reason: String },
 }
 
 impl postroad_core::behavior::Event for Event {
@@ -94,13 +103,14 @@ impl postroad_core::behavior::Event for Event {
             Self::Changed { .. } => "changed",
             Self::Checked { .. } => "checked",
             Self::Timer { .. } => "timer",
+            Self::Unanswered { .. } => "unanswered",
         }
     }
 
     fn class(&self) -> DeliveryClass {
         match self {
             Self::Changed { .. } => DeliveryClass::Latest { key: 0 },
-            Self::Checked { .. } | Self::Timer { .. } => DeliveryClass::Internal,
+            Self::Checked { .. } | Self::Timer { .. } | Self::Unanswered { .. } => DeliveryClass::Internal,
         }
     }
 }

@@ -15,6 +15,8 @@ struct Bench {
     failures: Vec<(u64, Remedy)>,
     /// Stops and reloads.
     others: Vec<(u64, Effect)>,
+    /// While the engine answers no check: whether it has started the replica.
+    silence: Option<bool>,
 }
 
 impl Bench {
@@ -25,14 +27,18 @@ impl Bench {
             match effect {
                 Effect::Check { epoch, .. } => {
                     self.checks.push(now);
-                    self.on(Event::Checked { epoch, failure: (!is_well(now)).then(|| "ill".to_owned()) }, is_well);
+                    let result = match self.silence {
+                        Some(is_started) => Event::Unanswered { epoch, reason: "silent".to_owned(), is_started },
+                        None => Event::Checked { epoch, failure: (!is_well(now)).then(|| "ill".to_owned()) },
+                    };
+                    self.on(result, is_well);
                 }
                 Effect::Tell { serves, .. } if self.told.last().is_some_and(|(_, last)| *last) != serves => {
                     self.told.push((now, serves));
                 }
                 Effect::Fail { remedy, .. } => self.failures.push((now, remedy)),
                 Effect::TimerAfter { number, after } => self.due = Some((now + after.as_millis() as u64, number)),
-                Effect::Stop { .. } | Effect::Reload { .. } => self.others.push((now, effect)),
+                Effect::Stop { .. } | Effect::Reload { .. } | Effect::GiveWay { .. } => self.others.push((now, effect)),
                 Effect::Tell { .. } | Effect::Report { .. } => {}
             }
         }
@@ -158,4 +164,47 @@ fn a_reload_is_passed_on_once_and_only_to_a_healthy_replica() {
     assert_eq!(bench.others, [(1_000, Effect::Reload { epoch: Epoch(0), order: Version(9) })]);
     bench.run(&Watched { epoch: Epoch(1), reloaded: Version(9), ..ordered }, 200_000, |_| true);
     assert_eq!(bench.others.len(), 1, "a replica that starts after the order needs no signal");
+}
+
+fn containers() -> Watched {
+    Watched { check: Some(CheckPlan::of_containers(Some(80), None, None)), has_lease: true, ..Watched::default() }
+}
+
+// AV-30
+#[test]
+fn av30_containers_get_no_work_before_their_own_check_has_passed() {
+    let mut bench = Bench::default();
+    bench.run(&containers(), 5_000, |at| at >= 1_000);
+    assert_eq!(bench.told, [(1_000, true)]);
+}
+
+// AV-33
+#[test]
+fn av33_a_silent_engine_neither_fails_nor_proves_a_replica() {
+    let mut bench = Bench::default();
+    let replica = on_trial(Watched { may_move: true, ..containers() });
+    bench.run(&replica, 10_000, |_| true).silence = Some(true);
+    assert!(!bench.run(&replica, 500_000, |_| true).has_proved());
+    assert_eq!(bench.checker.health().unwrap().failed_check.as_deref(), Some("silent"));
+    bench.silence = None;
+    assert!(bench.run(&replica, 501_000, |_| true).has_proved());
+    assert_eq!((bench.told, bench.failures, bench.others), (vec![(0, true)], vec![], vec![]));
+
+    let mut bench = Bench { silence: Some(true), ..Bench::default() };
+    bench.run(&Watched { is_found: true, ..replica }, 500_000, |_| true);
+    assert!(bench.checker.health().unwrap().healthy_since.is_some(), "a found replica goes on serving");
+}
+
+// AV-33
+#[test]
+fn av33_a_start_that_the_engine_delays_is_no_failure() {
+    let gave_way = vec![(20_000, Effect::GiveWay { epoch: Epoch(0), reason: "silent".to_owned() })];
+    for (is_started, may_move, others) in [(false, true, gave_way), (false, false, vec![]), (true, true, vec![])] {
+        let mut bench = Bench { silence: Some(is_started), ..Bench::default() };
+        let replica = Watched { may_move, ..containers() };
+        bench.run(&replica, 500_000, |_| false).silence = None;
+        bench.run(&replica, 600_000, |at| at > 590_000);
+        assert_eq!(bench.told.is_empty(), !others.is_empty(), "its start period begins when the engine is back");
+        assert_eq!((bench.others, bench.failures), (others, vec![]));
+    }
 }

@@ -70,6 +70,8 @@ pub struct Claimant {
     pub timer: u64,
     /// When it gave way lately because its replica never became healthy.
     pub gave_way: VecDeque<MonotonicTime>,
+    /// Whether its host could not start the workload's containers now. It then keeps a lease, and asks for no new one.
+    pub is_unprepared: bool,
 }
 
 /// What a node does for a workload.
@@ -108,6 +110,7 @@ impl Claimant {
             waits_until: MonotonicTime::ZERO,
             timer: 0,
             gave_way: VecDeque::new(),
+            is_unprepared: false,
         }
     }
 
@@ -115,6 +118,10 @@ impl Claimant {
     #[must_use]
     pub fn may_serve(&self, now: MonotonicTime) -> bool {
         matches!(self.phase, Phase::Holding { .. }) && now.saturating_add(self.terms.ending()) < self.until
+    }
+
+    fn may_start(&self) -> bool {
+        self.policy.admits(self.me) && !self.is_unprepared
     }
 
     fn wake_after(&mut self, after: Duration, effects: &mut Vec<Effect>) {
@@ -137,7 +144,7 @@ impl Claimant {
     /// Asks for the lease once a majority is free. Asking earlier would keep taking votes from a healthy holder.
     fn look(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
         let rank = self.policy.candidates.iter().position(|node| *node == self.me).unwrap_or(0) as u32;
-        let free_at = self.promises.free_at(&self.policy, now).filter(|_| self.policy.admits(self.me));
+        let free_at = self.promises.free_at(&self.policy, now).filter(|_| self.may_start());
         self.gave_way.retain(|at| now.duration_since(*at) < FAILED_FOR);
         let delay = RANK_DELAY * rank + GAVE_WAY_DELAY * self.gave_way.len() as u32;
         let may_ask = free_at.map(|at| at.saturating_add(delay).max(self.waits_until));
@@ -165,7 +172,7 @@ impl Claimant {
         if self.phase != (Phase::Writing { epoch }) {
             return;
         }
-        if !self.policy.admits(self.me) {
+        if !self.may_start() {
             return self.leave(now, epoch, Duration::ZERO, effects);
         }
         self.phase = Phase::Asking { epoch };
@@ -313,7 +320,7 @@ impl Claimant {
             Phase::Ending { epoch: own, next } if own == epoch => next,
             _ => return,
         };
-        let was_wanted = matches!(self.phase, Phase::Holding { .. });
+        let was_wanted = matches!(self.phase, Phase::Holding { .. }) && !self.is_unprepared;
         let starts_again = was_wanted
             && self.policy.admits(self.me)
             && match cause {
@@ -396,6 +403,12 @@ impl Behavior for Claimant {
                     self.give_away(effects);
                 }
                 self.wake_after(Duration::ZERO, effects);
+            }
+            Event::Prepared { is_prepared } => {
+                let was_unprepared = core::mem::replace(&mut self.is_unprepared, !is_prepared);
+                if was_unprepared && is_prepared && self.phase == Phase::Looking {
+                    self.wake_after(Duration::ZERO, effects);
+                }
             }
             Event::Failed { epoch, wait, moves } => self.failed(turn, epoch, wait, moves, effects),
             Event::Gone { epoch, cause } => self.gone(turn, epoch, cause, effects),

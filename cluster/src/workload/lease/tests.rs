@@ -381,3 +381,25 @@ fn only_a_majority_says_who_holds_the_lease() {
         assert_eq!(policy().holder(&shown), holder, "{shown:?}");
     }
 }
+
+// AV-5
+#[test]
+fn av5_a_node_without_the_images_keeps_its_lease_and_asks_for_no_new_one() {
+    let (mut node, epoch) = holding();
+    assert_eq!(on(&mut node, 1_200, claimant::Event::Prepared { is_prepared: false }), []);
+    assert!(node.may_serve(at(1_200)));
+    let effects = on(&mut node, 1_300, claimant::Event::Gone { epoch, cause: Cause::Exited });
+    assert_eq!(effects[0], claimant::Effect::SayEnded { epoch }, "another node may start at once");
+
+    let look = |node: &mut Claimant, ms: u64| {
+        let view = VoterView { revision: 1, holder: None, left: Duration::ZERO, highest: epoch };
+        for voter in VOTERS {
+            on(node, ms, claimant::Event::Viewed { from: voter, view: view.clone() });
+        }
+        let number = node.timer;
+        on(node, ms + 500, claimant::Event::Timer { number }).contains(&claimant::Effect::Write { epoch: epoch.next() })
+    };
+    assert!(!look(&mut node, 2_000));
+    on(&mut node, 3_000, claimant::Event::Prepared { is_prepared: true });
+    assert!(look(&mut node, 3_000));
+}

@@ -3,7 +3,7 @@
 use postroad_core::time::MonotonicTime;
 
 use super::*;
-use crate::workload::{restart::RestartBackoff, view::ReplicaView};
+use crate::workload::{container::ContainerSpec, restart::RestartBackoff, view::ReplicaView};
 
 const PORT: u16 = 8_080;
 
@@ -16,6 +16,7 @@ fn view(version: u64) -> PlacementView {
         is_wanted: true,
         port: Some(PORT),
         drain_seconds: 5,
+        has_two_slots: false,
     }
 }
 
@@ -135,4 +136,96 @@ fn a_found_replica_goes_on() {
     let mut node = Placement::new(view(7), Epoch(0));
     on(&mut node, 0, Event::Found { epoch, version: Version(6) });
     assert_eq!(node.phase, Phase::Draining { epoch });
+}
+
+fn deployment(version: u64, is_on_trial: bool) -> PlacementView {
+    let mut view = PlacementView { has_two_slots: true, ..view(version) };
+    view.replica.program.containers = Some(ContainerSpec::default());
+    view.replica.prove_after_seconds = is_on_trial.then_some(60);
+    view
+}
+
+const fn prepared(version: u64) -> Event {
+    Event::Prepared { version: Some(Version(version)) }
+}
+
+/// A deployment whose version 8 has started beside version 7, with the epochs of both.
+fn overlapping() -> (Placement, Epoch, Epoch) {
+    let ((mut node, old), new) = (serving(), Epoch((8 << 32) + 1));
+    assert_eq!(on(&mut node, 10, changed(deployment(8, true))), [], "nothing happens before the image is there");
+    assert_eq!(on(&mut node, 11, prepared(8)), [Effect::SetAside { epoch: old }, write(new, 8)]);
+    assert!(node.serves());
+    on(&mut node, 11, Event::Written { epoch: new });
+    assert_eq!((node.report().serves, node.report().version), (true, Version(7)));
+    (node, old, new)
+}
+
+const fn drained_after(epoch: Epoch) -> Effect {
+    Effect::DrainedAfter { epoch, after: Duration::from_secs(5) }
+}
+
+// AV-5
+#[test]
+fn av5_containers_start_only_when_their_version_is_prepared() {
+    let mut node = Placement::new(deployment(7, false), Epoch(0));
+    assert_eq!(on(&mut node, 0, changed(deployment(7, false))), []);
+    assert_eq!(on(&mut node, 0, prepared(6)), []);
+    assert_eq!(on(&mut node, 1, prepared(7)), [write(Epoch((7 << 32) + 1), 7)]);
+    on(&mut node, 1, Event::Prepared { version: None });
+    assert_eq!(on(&mut node, 1, Event::Written { epoch: Epoch((7 << 32) + 1) }), []);
+}
+
+// AV-15, AV-16
+#[test]
+fn av16_a_deployment_switches_when_ready_and_stops_its_old_slot_after_the_proof() {
+    let (mut node, old, new) = overlapping();
+    assert_eq!(on(&mut node, 12, Event::Checked { epoch: new, accepts: true }), [Effect::Report]);
+    assert_eq!(node.report().version, Version(8));
+    assert_eq!(on(&mut node, 72, changed(deployment(8, false))), [Effect::Close { epoch: old }, drained_after(old)]);
+    assert_eq!(on(&mut node, 77, Event::Drained { epoch: old }), [Effect::StopFormer]);
+
+    on(&mut node, 77, changed(deployment(9, true)));
+    assert_eq!(on(&mut node, 77, prepared(9)), [], "both slots are taken");
+    let next = write(Epoch((9 << 32) + 1), 9);
+    assert_eq!(on(&mut node, 78, Event::Gone { epoch: old }), [Effect::Report, Effect::SetAside { epoch: new }, next]);
+}
+
+// AV-12, AV-24
+#[test]
+fn av24_the_old_slot_serves_through_a_failed_update_and_its_rollback() {
+    for was_healthy in [false, true] {
+        let (mut node, old, new) = overlapping();
+        on(&mut node, 12, Event::Checked { epoch: new, accepts: was_healthy });
+        on(&mut node, 20, changed(deployment(9, false)));
+        let effects = on(&mut node, 20, prepared(9));
+        assert_eq!(effects[0], Effect::Close { epoch: new });
+        assert_eq!((node.report().serves, node.report().version), (true, Version(7)));
+        let back = Epoch((9 << 32) + 1);
+        assert_eq!(on(&mut node, 26, Event::Gone { epoch: new }), [write(back, 9)]);
+        on(&mut node, 26, Event::Written { epoch: back });
+        assert!(node.serves());
+        let effects = on(&mut node, 27, Event::Checked { epoch: back, accepts: true });
+        assert_eq!(effects, [Effect::Report, Effect::Close { epoch: old }, drained_after(old)]);
+    }
+}
+
+// AV-60
+#[test]
+fn av60_a_deployment_is_empty_only_when_both_slots_are() {
+    let (mut node, old, new) = overlapping();
+    let effects = on(&mut node, 20, changed(PlacementView { is_wanted: false, ..deployment(8, true) }));
+    assert!(effects.contains(&Effect::Stop) && effects.contains(&drained_after(old)), "{effects:?}");
+    on(&mut node, 21, Event::Gone { epoch: new });
+    assert!(!node.serves() && !node.report().is_empty && node.report().drains);
+    on(&mut node, 26, Event::Gone { epoch: old });
+    assert!(node.report().is_empty);
+}
+
+#[test]
+fn a_restarted_node_lets_the_old_slot_serve_until_the_new_one_has_passed_a_check() {
+    let former = Former { epoch: Epoch(1), version: Version(7), stands_by: true };
+    let mut node = Placement { former: Some(former), ..Placement::new(deployment(8, false), Epoch(2)) };
+    assert_eq!(on(&mut node, 0, Event::Found { epoch: Epoch(2), version: Version(8) }), [Effect::Report]);
+    assert_eq!((node.report().serves, node.report().version), (true, Version(7)));
+    assert!(on(&mut node, 1, Event::Checked { epoch: Epoch(2), accepts: true }).contains(&drained_after(Epoch(1))));
 }

@@ -45,7 +45,10 @@ pub(super) fn check(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo)
     check_uses(name, &spec.program.secrets, &spec.program.environment)?;
     spec.restart.check(name)?;
     if let Some(check) = &spec.check {
-        check.check(name, spec.port, spec.health.as_deref())?;
+        match spec.program.containers {
+            Some(_) => check.check_for_containers(name, spec.port, spec.health.as_deref())?,
+            None => check.check(name, spec.port, spec.health.as_deref())?,
+        }
     }
     if let Some(seconds) = spec.prove_after_seconds.filter(|seconds| *seconds > PROVE_AFTER_SECONDS_MAX) {
         let hint = format!("Choose at most {PROVE_AFTER_SECONDS_MAX} seconds: --prove-after 120");

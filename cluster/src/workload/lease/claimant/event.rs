@@ -60,6 +60,8 @@ pub enum Event {
         /// Whether it never became healthy, so that another node should try.
         moves: bool,
     },
+    /// Whether the host could start the workload's containers now.
+    Prepared { is_prepared: bool },
 }
 
 /// What the actor is to do.
@@ -116,12 +118,14 @@ impl postroad_core::behavior::Event for Event {
             Self::Gone { .. } => "gone",
             Self::Withdrawn { .. } => "withdrawn",
             Self::Failed { .. } => "failed",
+            Self::Prepared { .. } => "prepared",
         }
     }
 
     fn class(&self) -> DeliveryClass {
         match self {
             Self::PolicyChanged { .. } => DeliveryClass::Latest { key: 0 },
+            Self::Prepared { .. } => DeliveryClass::Latest { key: 1 },
             _ => DeliveryClass::Internal,
         }
     }

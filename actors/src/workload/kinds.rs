@@ -1,0 +1,54 @@
+//! The runner of a host that has a container engine. It picks the driver by the kind of the program.
+
+use std::sync::Arc;
+
+use postroad_cluster::id::Name;
+
+use crate::ports::{
+    driver::ContainerDriver,
+    replica::{FindFuture, OutputFuture, ReplicaHandle, ReplicaRunner, ReplicaStart},
+};
+
+/// Runs both processes and containers.
+#[derive(Debug)]
+pub struct KindRunner {
+    pub processes: Arc<dyn ReplicaRunner>,
+    pub containers: Arc<dyn ContainerDriver>,
+}
+
+impl ReplicaRunner for KindRunner {
+    fn is_host(&self) -> bool {
+        self.processes.is_host()
+    }
+
+    fn start(&self, replica: ReplicaStart) -> Arc<dyn ReplicaHandle> {
+        if replica.program.containers.is_some() {
+            self.containers.start(replica)
+        } else {
+            self.processes.start(replica)
+        }
+    }
+
+    fn find(&self) -> FindFuture {
+        let (processes, containers) = (self.processes.find(), self.containers.find());
+        Box::pin(async move {
+            let mut found = processes.await?;
+            found.extend(containers.await?);
+            Ok(found)
+        })
+    }
+
+    fn output(&self, workload: &Name, after: Option<u64>) -> OutputFuture {
+        let (processes, containers) = (self.processes.output(workload, after), self.containers.output(workload, after));
+        Box::pin(async move {
+            match processes.await? {
+                Some(part) => Ok(Some(part)),
+                None => containers.await,
+            }
+        })
+    }
+
+    fn containers(&self) -> Option<Arc<dyn ContainerDriver>> {
+        Some(Arc::clone(&self.containers))
+    }
+}

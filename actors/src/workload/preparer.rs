@@ -1,0 +1,161 @@
+//! The actor that keeps this host ready to start containers. Only a host that has an engine has one.
+
+use std::{pin::Pin, sync::Arc, time::Duration};
+
+use postroad_cluster::{
+    id::{Name, Version},
+    limits::REASON_BYTES_MAX,
+    printable::cleaned,
+    workload::{
+        container::{
+            EngineReport,
+            original::{OriginalOrder, OriginalReport},
+        },
+        preparer::{Duties, Effect, Event, Job, Outcome, Preparer},
+        view::WorkloadView,
+    },
+};
+use postroad_runtime::{actor::EffectHandler, handle::Handle};
+
+use super::Workloads;
+use crate::ports::{
+    driver::ContainerDriver,
+    engine::{EngineError, EngineErrorKind},
+    sleep,
+};
+
+type Me = Handle<Preparer>;
+
+/// The least time between two reactions to the engine's events, of which a busy host has many.
+const EVENTS_PAUSE: Duration = Duration::from_secs(1);
+
+/// Carries out the effects of the preparer.
+#[derive(Clone)]
+pub(super) struct PreparerHandler {
+    pub(super) workloads: Arc<Workloads>,
+    pub(super) driver: Arc<dyn ContainerDriver>,
+}
+
+fn short(text: &str) -> String {
+    cleaned(text, REASON_BYTES_MAX)
+}
+
+/// The job is of an earlier snapshot, and the preparer is about to hear of the present one.
+fn outdated() -> EngineError {
+    EngineError::unavailable("the workload has just changed")
+}
+
+impl PreparerHandler {
+    async fn run(&self, job: &Job, may_pull: bool) -> Result<Outcome, EngineError> {
+        let accepted = self.workloads.node.snapshot().ok_or_else(outdated)?;
+        let view = &accepted.content.workloads;
+        // A pull may take minutes, and must not keep a whole snapshot alive.
+        let work: Pin<Box<dyn Future<Output = _> + Send + '_>> = match job {
+            Job::Engine => Box::pin(self.ask_engine()),
+            Job::Original { workload, added } => Box::pin(self.tend(view, workload, *added)?),
+            Job::Revision { workload, added, number } => {
+                let known = view.preparations.get(workload).filter(|known| known.added == *added);
+                let program = known.and_then(|known| known.revisions.get(number)).ok_or_else(outdated)?;
+                let preparation = self.workloads.replicas.preparation(view, workload, program, may_pull);
+                let preparing = self.driver.prepare(preparation.map_err(EngineError::unavailable)?);
+                Box::pin(async move {
+                    match preparing.await {
+                        Err(error) if error.kind == EngineErrorKind::Missing && !may_pull => Ok(Outcome::Lacking),
+                        result => result.map(|()| Outcome::Done),
+                    }
+                })
+            }
+            Job::CleanUp => {
+                let images = view.preparations.values().flat_map(|known| known.images.iter().cloned()).collect();
+                // The original of a removed workload is let go only when it has stopped.
+                let originals = view.originals.keys().cloned().chain(self.workloads.replicas.running()).collect();
+                let cleaning = self.driver.clean_up(images, originals);
+                Box::pin(async move { cleaning.await.map(|()| Outcome::Done) })
+            }
+        };
+        drop(accepted);
+        work.await
+    }
+
+    async fn ask_engine(&self) -> Result<Outcome, EngineError> {
+        let asking = self.driver.engine().info();
+        let info = asking.await?;
+        let problem = self.driver.obstacle().map(|obstacle| short(&obstacle));
+        Ok(Outcome::Engine(EngineReport { version: short(&info.version), platform: short(&info.platform), problem }))
+    }
+
+    fn tend(
+        &self,
+        view: &WorkloadView,
+        workload: &Name,
+        added: Version,
+    ) -> Result<impl Future<Output = Result<Outcome, EngineError>> + Send + use<>, EngineError> {
+        let original = view.originals.get(workload).filter(|original| original.added == added).ok_or_else(outdated)?;
+        if matches!(original.order, OriginalOrder::GiveBack { .. }) && self.workloads.replicas.stop_clones(workload) {
+            return Err(EngineError::unavailable("its clone is stopping"));
+        }
+        let tending = self.driver.tend(workload, original.clone());
+        Ok(async move {
+            let report = tending.await?;
+            Ok(Outcome::Original(OriginalReport { problem: report.problem.as_deref().map(short), ..report }))
+        })
+    }
+
+    fn begin(&self, job: Job, may_pull: bool, me: &Me) {
+        let (handler, back) = (self.clone(), me.clone());
+        me.spawn(async move {
+            let outcome = handler.run(&job, may_pull).await.unwrap_or_else(|error| {
+                // The reports have the errors of the other jobs.
+                if job == Job::CleanUp && !error.is_transient() {
+                    tracing::warn!(%error, "containers or images that are no longer needed were not removed");
+                }
+                tracing::debug!(?job, %error, "a job of the preparer has not succeeded");
+                let reason = short(&error.message);
+                if error.is_transient() { Outcome::Delayed { reason } } else { Outcome::Failed { reason } }
+            });
+            let _ = back.send(Event::Ended { job, outcome });
+        });
+    }
+
+    fn watch_engine(&self, me: &Me) {
+        let (engine, node, back) = (self.driver.engine(), Arc::clone(&self.workloads.node), me.clone());
+        me.spawn(async move {
+            let mut changed = engine.changed();
+            loop {
+                changed.await;
+                // Before the look that this event causes, so that no later change is missed.
+                changed = engine.changed();
+                let _ = back.send(Event::EngineChanged);
+                sleep(&*node.clock, EVENTS_PAUSE).await;
+            }
+        });
+    }
+}
+
+impl EffectHandler<Preparer> for PreparerHandler {
+    type Reply = ();
+
+    fn handle_effect(&mut self, effect: Effect, me: &Me) {
+        match effect {
+            Effect::Begin { job, may_pull } => self.begin(job, may_pull, me),
+            Effect::Report { findings } => {
+                let (had, has) = (self.workloads.replicas.findings(), &findings.engine.problem);
+                match has {
+                    _ if *has == had.engine.problem => {}
+                    Some(problem) => tracing::warn!(problem, "no container can start on this host"),
+                    None => tracing::info!("containers can start on this host again"),
+                }
+                self.workloads.replicas.set_findings(*findings);
+                self.workloads.report_soon.notify_waiters();
+            }
+            Effect::WakeAt { at } => me.set_timer(at, 0, Event::Timer),
+        }
+    }
+
+    fn on_start(&mut self, me: &Me) -> Option<Event> {
+        self.watch_engine(me);
+        let accepted = self.workloads.node.snapshot()?;
+        let duties = Duties::of(&accepted.content.workloads, self.workloads.replicas.is_host());
+        Some(Event::Changed { duties: Box::new(duties) })
+    }
+}

@@ -1,0 +1,260 @@
+//! Starts, informs and stops the actors of workloads, so that they fit the node's snapshot.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use postroad_cluster::{
+    id::Name,
+    workload::{
+        checker::Checker,
+        lease::{LeasePolicy, VoterId, claimant as claim, keeper::Order, voter as vote},
+        placement as placing,
+        preparer::{Duties, Event as PreparerEvent},
+        view::{PlacementView, WorkloadItem, WorkloadView},
+    },
+};
+use postroad_core::supervision::Restart;
+use postroad_runtime::{
+    locks::lock,
+    supervisor::{AddError, SupervisorHandle},
+};
+
+use super::{
+    Workloads,
+    checker::CheckerHandler,
+    claimant::ClaimantHandler,
+    placement::{self, PlacementHandler},
+    voter::{self, VoterHandler},
+};
+use crate::{
+    addresses::{self, CHECKERS, CLAIMANTS, PLACEMENTS, VOTERS},
+    ports::sleep,
+};
+
+/// How often actors that could not be started are tried again. The next snapshot may be a minute away, or never come.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+impl Workloads {
+    /// Starts, informs and stops actors until they fit what the node sees.
+    pub(super) fn reconcile(self: &Arc<Self>, view: &WorkloadView, version: u64) {
+        let (me, mut round) = (VoterId::of(self.node.me), lock(&self.round));
+        *round += 1;
+        // Before any stop, which the same change may cause.
+        for (workload, replica) in view.replicas() {
+            self.replicas.set_stop_timeout(workload, replica.stop_timeout());
+            self.replicas.set_links(workload, &replica.links);
+        }
+        if let Some(preparer) = addresses::preparer(&self.node.registry) {
+            let duties = Box::new(Duties::of(view, self.replicas.is_host()));
+            let _ = preparer.send(PreparerEvent::Changed { duties });
+        }
+        self.reconcile_checkers(view);
+        self.follow_leases(view);
+        for workload in addresses::workloads(&self.node.registry, CLAIMANTS) {
+            if view.placements.get(&workload).is_some_and(|view| view.is_wanted) {
+                // It goes on as one of several.
+                self.replicas.order(&workload, Order::Extend(placement::deadline(self.node.now())));
+                self.remove(CLAIMANTS, &workload);
+            } else if view.workloads.get(&workload).is_none_or(|item| item.replica.is_none()) {
+                self.withdraw(&workload, view.workloads.get(&workload), version);
+            }
+        }
+        for workload in addresses::workloads(&self.node.registry, VOTERS) {
+            if view.workloads.get(&workload).is_none_or(|item| !item.lease.voters.contains(&me)) {
+                self.remove(VOTERS, &workload);
+                voter::forget(&self.node, &workload);
+            }
+        }
+        self.follow_placements(view);
+        for workload in addresses::workloads(&self.node.registry, PLACEMENTS) {
+            if !view.placements.contains_key(&workload) {
+                self.vacate(&workload);
+            }
+        }
+        // Replicas of workloads that this node may no longer run, found when it started.
+        for workload in self.replicas.running() {
+            let registry = &self.node.registry;
+            if addresses::claimant(registry, &workload).is_none() && addresses::placement(registry, &workload).is_none()
+            {
+                self.abandon(&workload);
+            }
+        }
+        if self.has_skipped.swap(false, Ordering::Relaxed) {
+            self.retry(view.clone(), *round);
+        }
+    }
+
+    /// Tries the actors that could not be started again and again, until they run or a later snapshot takes over.
+    fn retry(self: &Arc<Self>, view: WorkloadView, round: u64) {
+        let workloads = Arc::clone(self);
+        self.beside_node(async move {
+            loop {
+                sleep(&*workloads.node.clock, RETRY_INTERVAL).await;
+                if workloads.complete(&view, round) {
+                    return;
+                }
+            }
+        });
+    }
+
+    /// Starts the actors that are missing, and returns whether nothing is left to try. It stops no replica.
+    fn complete(self: &Arc<Self>, view: &WorkloadView, round: u64) -> bool {
+        let latest = lock(&self.round);
+        if *latest != round {
+            return true;
+        }
+        if self.node.store.failure().is_some() {
+            return false;
+        }
+        self.reconcile_checkers(view);
+        self.follow_leases(view);
+        self.follow_placements(view);
+        !self.has_skipped.swap(false, Ordering::Relaxed)
+    }
+
+    /// Stops the replicas of a workload that has no actor here, and takes note of their end in that actor's place.
+    fn abandon(self: &Arc<Self>, workload: &Name) {
+        for replica in self.replicas.both(workload).into_iter().filter(|replica| !replica.is_ending) {
+            self.replicas.stop(workload, &replica, Order::Stop);
+            let (workloads, workload) = (Arc::clone(self), workload.clone());
+            self.beside_node(async move {
+                workloads.follow_to_end(&workload, &replica).await;
+            });
+        }
+    }
+
+    /// Runs work beside the node's own actor, which applies the snapshots. If that restarts, it applies the latest again.
+    fn beside_node(&self, work: impl Future<Output = ()> + Send + 'static) {
+        if let Some(node) = addresses::node(&self.node.registry) {
+            node.spawn(work);
+        }
+    }
+
+    fn follow_leases(self: &Arc<Self>, view: &WorkloadView) {
+        let me = VoterId::of(self.node.me);
+        for (workload, item) in &view.workloads {
+            if item.replica.is_some() && self.replicas.is_host() {
+                self.claim(workload, &item.lease);
+            }
+            if item.lease.voters.contains(&me) {
+                self.vote(workload, &item.lease);
+            }
+        }
+    }
+
+    fn follow_placements(self: &Arc<Self>, view: &WorkloadView) {
+        for (workload, view) in view.placements.iter().filter(|_| self.replicas.is_host()) {
+            self.place(workload, view);
+        }
+    }
+
+    /// Gives each workload that this node may run a checker, and tells it what has changed for its replica.
+    fn reconcile_checkers(self: &Arc<Self>, view: &WorkloadView) {
+        let wanted: BTreeSet<&Name> =
+            view.replicas().map(|(name, _)| name).filter(|_| self.replicas.is_host()).collect();
+        for workload in wanted.iter().filter(|name| addresses::checker(&self.node.registry, name).is_none()) {
+            let (workloads, name) = (Arc::clone(self), (*workload).clone());
+            self.add(CHECKERS, workload, |supervisor, id| {
+                let begin = move |_: &_| Ok((Checker::default(), CheckerHandler::new(&workloads, &name)));
+                supervisor.add_actor(id, Restart::Permanent, begin).map(|_| ())
+            });
+        }
+        for workload in addresses::workloads(&self.node.registry, CHECKERS) {
+            if self.replicas.runs(&workload) {
+                self.replicas.inform_checker(&workload);
+            } else if !wanted.contains(&workload) {
+                self.remove(CHECKERS, &workload);
+            }
+        }
+    }
+
+    fn claim(self: &Arc<Self>, workload: &Name, policy: &LeasePolicy) {
+        if let Some(claimant) = addresses::claimant(&self.node.registry, workload) {
+            let _ = claimant.send(claim::Event::PolicyChanged { policy: Box::new(policy.clone()) });
+            return self.replicas.inform_starter(workload);
+        }
+        let (workloads, name, first) = (Arc::clone(self), workload.clone(), policy.clone());
+        self.add(CLAIMANTS, workload, |supervisor, id| {
+            supervisor
+                .add_actor(id, Restart::Permanent, move |_| ClaimantHandler::begin(&workloads, &name, &first))
+                .map(|_| ())
+        });
+    }
+
+    fn place(self: &Arc<Self>, workload: &Name, view: &PlacementView) {
+        if let Some(placement) = addresses::placement(&self.node.registry, workload) {
+            let _ = placement.send(placing::Event::Changed { view: Box::new(view.clone()) });
+            return self.replicas.inform_starter(workload);
+        }
+        let (workloads, name, first) = (Arc::clone(self), workload.clone(), view.clone());
+        self.add(PLACEMENTS, workload, |supervisor, id| {
+            supervisor
+                .add_actor(id, Restart::Permanent, move |_| PlacementHandler::begin(&workloads, &name, &first))
+                .map(|_| ())
+        });
+    }
+
+    fn vote(self: &Arc<Self>, workload: &Name, policy: &LeasePolicy) {
+        if let Some(voter) = addresses::voter(&self.node.registry, workload) {
+            let _ = voter.send(vote::Event::PolicyChanged { policy: Box::new(policy.clone()) });
+            return;
+        }
+        let (node, name, first) = (Arc::clone(&self.node), workload.clone(), policy.clone());
+        self.add(VOTERS, workload, |supervisor, id| {
+            supervisor.add_actor(id, Restart::Permanent, move |_| VoterHandler::begin(&node, &name, &first)).map(|_| ())
+        });
+    }
+
+    fn add(
+        &self,
+        supervisor: &str,
+        workload: &Name,
+        add: impl FnOnce(&SupervisorHandle, &str) -> Result<(), AddError>,
+    ) {
+        // Each of these actors begins from the disk.
+        if self.node.store.failure().is_some() {
+            return self.has_skipped.store(true, Ordering::Relaxed);
+        }
+        let Some(supervisor) = SupervisorHandle::find(&self.node.registry, supervisor) else { return };
+        match add(&supervisor, workload.as_str()) {
+            Ok(()) => {}
+            // One that is stopping keeps its id for a moment.
+            Err(AddError::Taken { .. }) => self.has_skipped.store(true, Ordering::Relaxed),
+            Err(error) => tracing::error!(%workload, %error, "actor of the workload not started"),
+        }
+    }
+
+    /// Stops a replica that this node may no longer run, and then the actor. A node that votes on the workload or
+    /// connects to it still has an `item`.
+    fn withdraw(&self, workload: &Name, item: Option<&WorkloadItem>, version: u64) {
+        let Some(claimant) = addresses::claimant(&self.node.registry, workload) else { return };
+        if !self.replicas.runs(workload) {
+            return self.remove(CLAIMANTS, workload);
+        }
+        if let Some(item) = item {
+            let _ = claimant.send(claim::Event::PolicyChanged { policy: Box::new(item.lease.clone()) });
+        }
+        let _ = claimant.send(claim::Event::Withdrawn { version });
+    }
+
+    /// Stops a replica that the cluster has forgotten, and then the actor.
+    fn vacate(&self, workload: &Name) {
+        let Some(placement) = addresses::placement(&self.node.registry, workload) else { return };
+        if !self.replicas.runs(workload) {
+            return self.remove(PLACEMENTS, workload);
+        }
+        if let Some((state, _)) = placement.published() {
+            let view = PlacementView { is_wanted: false, ..state.view.clone() };
+            let _ = placement.send(placing::Event::Changed { view: Box::new(view) });
+        }
+    }
+
+    fn remove(&self, supervisor: &str, workload: &Name) {
+        if let Some(supervisor) = SupervisorHandle::find(&self.node.registry, supervisor) {
+            let _ = supervisor.remove(workload.as_str());
+        }
+    }
+}

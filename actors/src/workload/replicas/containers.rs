@@ -1,0 +1,177 @@
+//! What a node does with its replicas because they may consist of containers.
+
+use std::{collections::BTreeMap, future::ready, io, sync::Arc, time::Duration};
+
+use postroad_cluster::{
+    id::Name,
+    workload::{
+        container::original::OriginalOrder,
+        lease::{claimant, keeper::Order},
+        placement,
+        preparer::Findings,
+        record::ProgramSpec,
+        view::{ReplicaView, WorkloadView},
+    },
+};
+use postroad_runtime::locks::lock;
+use postroad_transport::network::{Pending, TcpStream};
+
+use super::{Replicas, RunningReplica, running::wanted};
+use crate::{
+    addresses,
+    ports::{
+        driver::{ContainerDriver, ContainerSetup, Preparation},
+        engine::{EngineError, EngineErrorKind, EngineFuture, ExecOutput},
+        links::PeerStream,
+        sleep,
+    },
+    workload::secrets,
+};
+
+/// How long the stop signal of containers waits for their open connections. Many images exit at once at that signal.
+/// In strict mode nobody serves meanwhile, and a pool's connections never close, so the wait is short.
+const CONNECTIONS_WAIT: Duration = Duration::from_secs(3);
+
+impl Replicas {
+    /// The driver of containers, if this host has an engine.
+    pub(in crate::workload) fn driver(&self) -> Option<Arc<dyn ContainerDriver>> {
+        self.runner.as_ref()?.containers()
+    }
+
+    pub(in crate::workload) fn findings(&self) -> Arc<Findings> {
+        Arc::clone(&lock(&self.findings))
+    }
+
+    /// Takes over what the preparer has found, and tells the actors that wait for it.
+    pub(in crate::workload) fn set_findings(&self, findings: Findings) {
+        *lock(&self.findings) = Arc::new(findings);
+        let Some(accepted) = self.node.snapshot() else { return };
+        for workload in accepted.content.workloads.preparations.keys() {
+            self.inform_starter(workload);
+            self.inform_checker(workload);
+        }
+    }
+
+    /// Tells the claimant or the placement of a workload of containers whether it may start a replica.
+    pub(in crate::workload) fn inform_starter(&self, workload: &Name) {
+        let _in_order = lock(&self.informing);
+        let Some(accepted) = self.node.snapshot() else { return };
+        let view = &accepted.content.workloads;
+        let Some(replica) = wanted(view, workload).filter(|it| it.program.containers.is_some()) else { return };
+        let is_prepared = self.findings().may_start(view, workload, replica);
+        if let Some(claimant) = addresses::claimant(&self.node.registry, workload) {
+            let _ = claimant.send(claimant::Event::Prepared { is_prepared });
+        }
+        if let Some(placed) = addresses::placement(&self.node.registry, workload) {
+            let _ = placed.send(placement::Event::Prepared { version: is_prepared.then_some(replica.version) });
+        }
+    }
+
+    fn setup(&self, view: &WorkloadView, workload: &Name, program: &ProgramSpec) -> Result<ContainerSetup, String> {
+        let (definition, original) = (secrets::definition(&self.node, program)?, view.originals.get(workload).cloned());
+        Ok(ContainerSetup { definition, original, ..ContainerSetup::default() })
+    }
+
+    /// What the driver needs to prepare a program, or why this node cannot say.
+    pub(in crate::workload) fn preparation(
+        &self,
+        view: &WorkloadView,
+        workload: &Name,
+        program: &ProgramSpec,
+        may_pull: bool,
+    ) -> Result<Preparation, String> {
+        let (setup, peers) = (self.setup(view, workload, program)?, may_pull.then(|| self.peers.images(workload)));
+        Ok(Preparation { workload: workload.clone(), program: program.clone(), setup, peers })
+    }
+
+    /// What the driver needs to start a replica, or why none may start.
+    pub(super) fn start_setup(&self, workload: &Name, replica: &ReplicaView) -> Result<ContainerSetup, String> {
+        let accepted = self.node.snapshot().filter(|_| replica.program.containers.is_some());
+        let Some(accepted) = accepted else { return Ok(ContainerSetup::default()) };
+        if self.driver().is_none() {
+            return Err("this host's configuration names no container engine".to_owned());
+        }
+        let setup = self.setup(&accepted.content.workloads, workload, &replica.program)?;
+        if setup.original.as_ref().is_some_and(|it| matches!(it.order, OriginalOrder::GiveBack { .. })) {
+            return Err("the workload is being disabled".to_owned());
+        }
+        Ok(ContainerSetup { links: self.peers.links(workload, replica.links.clone()), ..setup })
+    }
+
+    /// Gives running containers other links, without a restart (AV-17).
+    pub(in crate::workload) fn set_links(&self, workload: &Name, ports: &BTreeMap<Name, u16>) {
+        for replica in lock(&self.running).both_mut(workload).filter(|it| it.links.as_ref() != Some(ports)) {
+            let Some(containers) = replica.handle.containers() else { continue };
+            containers.set_links(self.peers.links(workload, ports.clone()));
+            replica.links = Some(ports.clone());
+        }
+    }
+
+    /// Connects to the replica that serves. `port` is the workload's by the snapshot.
+    pub(in crate::workload) fn connect(&self, workload: &Name, port: u16) -> Pending<TcpStream> {
+        // The connection is counted under the lock, so a stop either waits for it or keeps it from being made.
+        let serving = lock(&self.running).serving(workload).map(|replica| (replica.clone(), replica.open.count()));
+        let Some((replica, open)) = serving else {
+            return Box::pin(ready(Err(io::ErrorKind::ConnectionRefused.into())));
+        };
+        if replica.handle.containers().is_none() {
+            return replica.connect(&self.node, port);
+        }
+        let connecting = replica.connect(&self.node, replica.port.unwrap_or(port));
+        Box::pin(async move { Ok(open.attach(connecting.await?)) })
+    }
+
+    /// Closes the route to a replica, and stops the replica once the requests under way have been answered.
+    pub(in crate::workload) fn stop_when_quiet(&self, workload: &Name, replica: &RunningReplica) {
+        self.release(workload, replica.epoch);
+        if replica.open.is_empty() {
+            return replica.handle.order(Order::Stop);
+        }
+        let (replica, timeout) = (replica.clone(), sleep(&*self.node.clock, CONNECTIONS_WAIT));
+        // Beside no actor, because a replica that has lost its work must stop also if that actor restarts.
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                () = replica.open.closed() => {}
+                () = timeout => {}
+            }
+            replica.handle.order(Order::Stop);
+        });
+    }
+
+    /// Stops the replicas that are not the workload's original, and returns whether there are any.
+    pub(in crate::workload) fn stop_clones(&self, workload: &Name) -> bool {
+        let mut clones = self.both(workload);
+        clones.retain(|replica| replica.handle.containers().is_none_or(|containers| !containers.is_original()));
+        for replica in clones.iter().filter(|replica| !replica.is_ending) {
+            self.stop_when_quiet(workload, replica);
+        }
+        !clones.is_empty()
+    }
+
+    /// Runs a command in the replica that serves, or else in the newest.
+    pub(in crate::workload) fn exec(
+        &self,
+        workload: &Name,
+        service: Option<String>,
+        command: Vec<String>,
+        timeout: Duration,
+    ) -> EngineFuture<ExecOutput> {
+        let replica = self.shown(workload);
+        if let Some(containers) = replica.as_ref().and_then(|replica| replica.handle.containers()) {
+            return containers.exec(service, command, timeout);
+        }
+        let message = format!("no container of {workload} runs on this node");
+        Box::pin(ready(Err(EngineError::new(EngineErrorKind::Missing, message))))
+    }
+
+    /// Lets another host of a workload fetch that workload's images, and no others.
+    pub(in crate::workload) async fn serve_images(&self, workload: &Name, stream: Box<dyn PeerStream>) {
+        let allowed = self.node.snapshot().and_then(|accepted| {
+            Some(accepted.content.workloads.preparations.get(workload)?.images.iter().cloned().collect())
+        });
+        let (Some(driver), Some(allowed)) = (self.driver(), allowed) else { return };
+        let serving = driver.engine().serve_images(stream, allowed);
+        serving.await;
+    }
+}

@@ -1,0 +1,119 @@
+//! What people see of a workload's containers: the engines and images of its hosts, and its original.
+
+use postroad_cluster::{
+    id::{Name, NodeId},
+    limits::REASON_BYTES_MAX,
+    printable::cleaned,
+    workload::{
+        container::{
+            original::{AdoptionState, OriginalState},
+            preparation::Prepared,
+        },
+        record::WorkloadRecord,
+        view::WorkloadReport,
+    },
+};
+use serde::{Deserialize, Serialize};
+
+use super::View;
+
+/// The container or Compose project that a workload has adopted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OriginalStatus {
+    /// The name of its node.
+    pub node: String,
+    /// The name of the container, or of the project.
+    pub name: String,
+    pub state: AdoptionState,
+    /// What its node has found; nothing while that node is unreachable or has not looked yet.
+    pub found: Option<OriginalState>,
+    /// What needs attention, as a sentence without a full stop.
+    pub problem: Option<String>,
+}
+
+/// Why a host could not start a revision now.
+pub(super) struct Unprepared {
+    pub(super) reason: String,
+    /// Whether waiting may help.
+    pub(super) is_preparing: bool,
+    /// Whether the host has met an error.
+    pub(super) is_stuck: bool,
+}
+
+/// The text of another node, which may be compromised.
+pub(super) fn quoted(text: &str) -> String {
+    cleaned(text, REASON_BYTES_MAX)
+}
+
+/// Why a host that runs workloads could not start a revision now; nothing if it could.
+pub(super) fn unprepared(
+    report: &WorkloadReport,
+    name: &Name,
+    record: &WorkloadRecord,
+    revision: u32,
+) -> Option<Unprepared> {
+    if !record.has_containers() {
+        return None;
+    }
+    let program = record.history.revision(revision).map_or(&record.spec.program, |it| &it.template.program);
+    let (reason, is_preparing) = match (report.obstacle(program), report.engine_problem()) {
+        (Some(_), _) if report.engine.is_none() => {
+            ("it has no container engine: set engine in [workload] of its postroad.toml".to_owned(), false)
+        }
+        (Some(obstacle), _) => (obstacle.to_owned(), false),
+        (None, Some(problem)) => (quoted(problem), true),
+        (None, None) => match report.prepared(name, record, revision) {
+            Some(Prepared::Ready) => return None,
+            None | Some(Prepared::Working) => ("it is getting the images".to_owned(), true),
+            Some(Prepared::Delayed { reason }) => (format!("it is still preparing: {}", quoted(reason)), true),
+            Some(Prepared::Failed { reason }) => (format!("it could not prepare: {}", quoted(reason)), false),
+        },
+    };
+    let error = report.engine_problem().or_else(|| report.prepared(name, record, revision)?.reason());
+    Some(Unprepared { reason, is_preparing, is_stuck: error.is_some() && report.obstacle(program).is_none() })
+}
+
+impl View<'_> {
+    /// The hosts for which an update or a move may be waiting, each with what it is doing.
+    pub(super) fn preparing(&self, name: &Name, record: &WorkloadRecord) -> Vec<(String, String)> {
+        let mut nodes: Vec<NodeId> = record.moves_to.into_iter().collect();
+        if record.history.held.is_some() {
+            nodes.extend(record.hosts());
+        }
+        nodes.sort_unstable();
+        nodes.dedup();
+        let why = |node: NodeId| {
+            let report = self.input.reports.get(&node).map(|report| &report.workloads);
+            let report = report.filter(|report| report.obstacle(&record.spec.program).is_none())?;
+            Some((self.input.name(node), unprepared(report, name, record, record.history.current.max(1))?.reason))
+        };
+        nodes.into_iter().filter_map(why).collect()
+    }
+
+    pub(super) fn original(&self, name: &Name, record: &WorkloadRecord) -> Option<OriginalStatus> {
+        let adoption = record.adoption.as_ref()?;
+        let node = adoption.original.node;
+        let report = self.input.reports.get(&node).and_then(|report| report.workloads.original(name, record));
+        let found = report.map(|report| report.state);
+        let lost = (found == Some(OriginalState::Lost)).then(|| {
+            "its engine no longer has the original, so it cannot be given back; clones run in its place".to_owned()
+        });
+        Some(OriginalStatus {
+            node: self.input.name(node),
+            name: adoption.original.name.clone(),
+            state: adoption.state,
+            found,
+            problem: report.and_then(|report| report.problem.as_deref()).map(quoted).or(lost),
+        })
+    }
+
+    /// Only a node that runs a replica is believed.
+    pub(super) fn unlinked(&self, name: &Name, record: &WorkloadRecord) -> Vec<(String, String)> {
+        let unlinked = |(node, report): (&NodeId, &WorkloadReport)| {
+            let reason = report.unlinked.get(name).filter(|_| record.targets().any(|target| target == *node))?;
+            report.replicas.get(name)?.running.as_ref()?;
+            Some((self.input.name(*node), quoted(reason)))
+        };
+        self.input.reports.iter().map(|(node, report)| (node, &report.workloads)).filter_map(unlinked).collect()
+    }
+}

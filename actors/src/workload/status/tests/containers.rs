@@ -1,0 +1,100 @@
+//! Tests of what is shown of containers.
+
+use postroad_cluster::workload::container::{
+    ContainerSpec, EngineReport,
+    original::{Adoption, AdoptionState, Original, OriginalReport, OriginalState},
+    preparation::{PreparationReport, Prepared},
+};
+
+use super::*;
+
+fn containers(change: impl FnOnce(&mut WorkloadRecord)) -> ClusterState {
+    let mut state = agreed(Wanted::Running);
+    let record = state.workloads.workloads.get_mut(&api()).expect("it was added");
+    record.spec.program.containers = Some(ContainerSpec::default());
+    change(record);
+    state
+}
+
+/// A host with an engine, and with these revisions from 1 on.
+fn host(running: Option<u64>, revisions: &[Prepared], problem: Option<&str>) -> FleetReport {
+    let mut report = report(running, None);
+    let problem = problem.map(str::to_owned);
+    report.workloads.engine = Some(EngineReport { version: "Docker".to_owned(), platform: String::new(), problem });
+    let revisions = (1..).zip(revisions.iter().cloned()).collect();
+    report.workloads.preparations.insert(api(), PreparationReport { added: Version(1), revisions });
+    report
+}
+
+fn with(state: ClusterState, first: FleetReport, second: FleetReport) -> WorkloadStatus {
+    show(state, [(NodeId(1), first), (NodeId(2), second), (NodeId(3), report(None, None))].into())
+}
+
+// AV-5, AV-33, AV-36
+#[test]
+fn av36_a_standby_that_could_not_start_says_why_and_is_no_spare() {
+    let denied = [Prepared::Failed { reason: "access\ndenied".to_owned() }];
+    for (standby, obstacle, is_preparing, is_stuck) in [
+        (host(None, &[Prepared::Ready], None), "", false, false),
+        (host(None, &[Prepared::Working], None), "it is getting the images", true, false),
+        (host(None, &denied, None), "it could not prepare: access·denied", false, true),
+        (host(None, &[Prepared::Ready], Some("the engine hangs")), "the engine hangs", true, true),
+        (report(None, None), "it has no container engine: set engine in [workload] of its postroad.toml", false, false),
+    ] {
+        let found = with(containers(|_| {}), host(Some(7), &[Prepared::Ready], None), standby);
+        let standby = &found.candidates[1];
+        assert_eq!(standby.obstacle.as_deref().unwrap_or_default(), obstacle);
+        assert_eq!((standby.is_preparing, standby.is_stuck), (is_preparing, is_stuck), "{obstacle}");
+        assert_eq!((found.state, found.next.is_some()), (WorkloadState::Running, obstacle.is_empty()));
+    }
+}
+
+// AV-36
+#[test]
+fn av36_an_update_names_the_hosts_that_it_waits_for() {
+    let state = containers(|record| (record.history.current, record.history.held) = (2, Some(1)));
+    let first = host(Some(7), &[Prepared::Ready, Prepared::Ready], None);
+    let found = with(state, first, host(None, &[Prepared::Ready, Prepared::Working], None));
+    let reason = "its change waits until the hosts have the images; n2: it is getting the images";
+    assert_eq!((found.reason.as_deref(), found.next.as_deref()), (Some(reason), Some("n2")));
+}
+
+// AV-16
+#[test]
+fn av16_a_deployment_runs_while_its_new_slot_is_not_healthy() {
+    let state = containers(|record| {
+        (record.spec.policy.available_mode, record.lease.voters) = (true, BTreeSet::new());
+        let placement = PlacementRecord { replica_version: Version(9), ..PlacementRecord::default() };
+        record.placements = [(NodeId(1), placement)].into();
+    });
+    let mut first = host(Some(7), &[Prepared::Ready], None);
+    let placement = PlacementReport { serves: true, version: Version(1), ..PlacementReport::default() };
+    first.workloads.placements.insert(api(), placement);
+    let new = ReplicaHealth { version: Version(9), failed_check: Some("ill".to_owned()), ..ReplicaHealth::default() };
+    first.workloads.conditions.insert(api(), ReplicaCondition { running: Some(new), failure: None });
+    let found = with(state, first, host(None, &[], None));
+    let reason = "the old slot serves until the new one is healthy; on n1 it is not healthy yet: ill";
+    assert_eq!((found.state, found.reason.as_deref()), (WorkloadState::Running, Some(reason)));
+    assert_eq!(found.replicas[0].failed_check, None);
+}
+
+// AV-10, AV-60
+#[test]
+fn an_original_is_shown_as_its_own_node_sees_it() {
+    let found = |adoption: AdoptionState, state: OriginalState, problem: Option<&str>| {
+        let original = Original { node: NodeId(1), name: "shop".to_owned(), containers: Vec::new() };
+        let agreed =
+            containers(|record| record.adoption = Some(Adoption { original, state: adoption, is_stop_queued: false }));
+        let [mut first, mut second] = [(); 2].map(|()| host(None, &[Prepared::Ready], None));
+        let report = OriginalReport { added: Version(1), state, problem: problem.map(str::to_owned) };
+        let lie = OriginalReport { problem: Some("a lie".to_owned()), ..report.clone() };
+        first.workloads.originals.insert(api(), report);
+        second.workloads.originals.insert(api(), lie);
+        with(agreed, first, second)
+    };
+    let paused = found(AdoptionState::Adopting, OriginalState::Waiting, Some("it is paused"));
+    assert_eq!(paused.reason.as_deref(), Some("n1 is taking over shop; it is paused"));
+    let problem = |state| found(AdoptionState::Adopted, state, None).original.and_then(|original| original.problem);
+    assert_eq!(problem(OriginalState::Stopped), None);
+    assert!(problem(OriginalState::Lost).is_some_and(|problem| problem.contains("no longer has the original")));
+}

@@ -1,0 +1,102 @@
+//! Turns what an engine says of containers into the result of a health check (AV-30, AV-31).
+
+use std::time::Duration;
+
+use crate::ports::engine::{Container, ContainerState, EngineError, ExecOutput};
+
+/// Why a check has not passed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Miss {
+    /// The replica is not healthy.
+    Failed(String),
+    /// The engine has not said, which is not the replica's fault.
+    Unanswered(String),
+}
+
+impl From<EngineError> for Miss {
+    fn from(error: EngineError) -> Self {
+        if error.is_transient() { Self::Unanswered(error.message) } else { Self::Failed(error.message) }
+    }
+}
+
+/// Passes if every container runs and has lately passed its own check. What that check has written is left out, because
+/// it may hold passwords that the node cannot blank.
+pub(super) fn of_containers(containers: &[Container]) -> Result<(), Miss> {
+    if containers.is_empty() {
+        return Err(Miss::Failed("its containers have not all started".to_owned()));
+    }
+    let fault = containers.iter().filter(|container| !container.is_one_off).find_map(fault);
+    fault.map_or(Ok(()), |fault| Err(Miss::Failed(fault)))
+}
+
+fn fault(container: &Container) -> Option<String> {
+    let which = match container.service.as_str() {
+        "" => "the container".to_owned(),
+        service => format!("the service {service}"),
+    };
+    match &container.state {
+        ContainerState::Running { .. } => {}
+        ContainerState::Created => return Some(format!("{which} has not started")),
+        ContainerState::Exited { status, .. } => return Some(format!("{which} has exited with status {status}")),
+        ContainerState::Other(state) => return Some(format!("{which} is {state}")),
+    }
+    let health = container.health.as_ref()?;
+    match health.is_healthy {
+        // After a live restore, Docker 20.10 checks no more and goes on saying "healthy".
+        _ if health.age > health.age_max => {
+            Some(format!("the engine's last health check of {which} is {} s old", health.age.as_secs()))
+        }
+        Some(true) => None,
+        Some(false) => Some(format!("{which} is unhealthy; on its host, see why: docker inspect {}", container.name)),
+        None => Some(format!("{which} has not passed its own health check yet")),
+    }
+}
+
+/// Passes if a check's command has exited with status 0.
+pub(super) fn of_command(output: &ExecOutput, timeout: Duration) -> Result<(), Miss> {
+    match output.exit_code {
+        Some(0) => Ok(()),
+        Some(status) => Err(Miss::Failed(format!("the command exited with status {status}"))),
+        None => Err(Miss::Failed(format!("the command did not finish within {} s", timeout.as_secs()))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ports::engine::ContainerHealth;
+
+    fn running(health: Option<(Option<bool>, u64)>) -> Container {
+        let health = health.map(|(is_healthy, age)| ContainerHealth {
+            is_healthy,
+            output: "password".to_owned(),
+            age: Duration::from_secs(age),
+            age_max: Duration::from_mins(1),
+        });
+        Container { name: "web".to_owned(), state: ContainerState::Running { pid: 7 }, health, ..Container::default() }
+    }
+
+    // AV-30, AV-31
+    #[test]
+    fn av30_containers_are_healthy_if_all_run_and_no_verdict_is_bad_or_old() {
+        let state = ContainerState::Exited { status: 0, is_out_of_memory: false };
+        let exited = Container { service: "migrate".to_owned(), state, ..Container::default() };
+        let paused = Container { state: ContainerState::Other("paused".to_owned()), ..Container::default() };
+        for (containers, expected) in [
+            (vec![running(None), running(Some((Some(true), 60)))], ""),
+            (vec![running(None), Container { is_one_off: true, ..exited.clone() }], ""),
+            (vec![running(None), exited], "the service migrate has exited with status 0"),
+            (vec![paused], "the container is paused"),
+            (vec![], "its containers have not all started"),
+            (vec![running(Some((None, 1)))], "the container has not passed its own health check yet"),
+            (vec![running(Some((Some(true), 95)))], "the engine's last health check of the container is 95 s old"),
+            (
+                vec![running(Some((Some(false), 1)))],
+                "the container is unhealthy; on its host, see why: docker inspect web",
+            ),
+        ] {
+            let expected = if expected.is_empty() { Ok(()) } else { Err(Miss::Failed(expected.to_owned())) };
+            assert_eq!(of_containers(&containers), expected);
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! The second slot of a deployment. An outdated replica goes on serving there until its successor is ready, and stands
+//! by until that has proved itself (AV-15, AV-16).
+
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Effect, Phase, Placement, Running};
+use crate::{id::Version, workload::lease::Epoch};
+
+/// The replica that served before the present one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Former {
+    pub epoch: Epoch,
+    /// Log index of the program that this replica runs.
+    pub version: Version,
+    /// Whether it gets the connections while the present replica does not. Otherwise it drains or stops.
+    pub stands_by: bool,
+}
+
+impl Placement {
+    pub(super) fn standby(&self) -> Option<Former> {
+        self.former.filter(|former| former.stands_by)
+    }
+
+    /// Replaces an outdated replica: beside it if there is a slot for that, and otherwise after it.
+    pub(super) fn replace(&mut self, running: Running, effects: &mut Vec<Effect>) {
+        // A replica that has a standby has not proved itself, so the standby is the one to keep.
+        if !self.view.has_two_slots || !running.serves || self.standby().is_some() {
+            return self.drain(running, effects);
+        }
+        // A third replica never runs.
+        if self.former.is_none() {
+            self.former = Some(Former { epoch: running.epoch, version: running.version, stands_by: true });
+            effects.push(Effect::SetAside { epoch: running.epoch });
+            self.begin(effects);
+        }
+    }
+
+    /// Lets the former replica drain once it is no longer needed.
+    pub(super) fn retire_former(&mut self, effects: &mut Vec<Effect>) {
+        let Some(former) = self.standby() else { return };
+        let has_successor = matches!(self.phase, Phase::Running(it) if it.serves && it.version >= self.view.oldest);
+        if self.view.is_wanted && (!has_successor || self.view.replica.prove_after_seconds.is_some()) {
+            return;
+        }
+        self.former = Some(Former { stands_by: false, ..former });
+        let after = Duration::from_secs(self.view.port.map_or(0, |_| self.view.drain_seconds).into());
+        effects.extend([Effect::Close { epoch: former.epoch }, Effect::DrainedAfter { epoch: former.epoch, after }]);
+    }
+}

@@ -1,0 +1,296 @@
+//! Keeps a host ready to start containers: its engine answers, it has the images, and its originals are as ordered.
+//!
+//! Nothing that was found stays true. People prune images, restart engines and start containers by hand, so every job is
+//! done again and again. An error only delays the job (AV-5, AV-29, AV-33).
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use postroad_core::{
+    behavior::{Behavior, Turn},
+    time::MonotonicTime,
+};
+use serde::{Deserialize, Serialize};
+
+pub use self::event::{Duties, Duty, Effect, Event, Job, Outcome};
+use super::{
+    container::{
+        EngineReport,
+        original::{OriginalOrder, OriginalReport, OriginalState},
+        preparation::{PreparationReport, Prepared},
+    },
+    view::{ReplicaView, WorkloadView},
+};
+use crate::id::Name;
+
+mod event;
+
+/// The time between two looks at something that was as it should be. Health checks have the same default.
+const LOOK_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The same for an original that is being taken over. The operator's command waits for that.
+const TAKEOVER_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The time between two clean-ups that no change has caused.
+const CLEAN_UP_INTERVAL: Duration = Duration::from_mins(10);
+
+/// The wait after a job's first error. It doubles with each further error.
+const RETRY_FIRST: Duration = Duration::from_secs(1);
+
+/// The longest wait for an engine that is away. Asking it is cheap, and nothing starts before it has answered.
+const RETRY_ENGINE_MAX: Duration = Duration::from_secs(8);
+
+/// The longest wait after a refusal. Registries limit how often they may be asked.
+const RETRY_REFUSED_MAX: Duration = Duration::from_mins(5);
+
+/// The most jobs of workloads that run at once without pulling, so that a node's start does not flood its engine.
+const LOOKS_MAX: usize = 4;
+
+/// The most pulls at once. More would only share the same network and disk.
+const PULLS_MAX: usize = 2;
+
+/// The state of a host that has a container engine.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Preparer {
+    pub duties: Duties,
+    pub findings: Findings,
+    /// The jobs that the duties ask for. There are none before the first snapshot, so nothing is cleaned up blindly.
+    pub schedule: Vec<Scheduled>,
+    /// The jobs that have begun and not ended, each with whether it may pull. Some may no longer be scheduled.
+    pub under_way: Vec<(Job, bool)>,
+    /// When the timer runs out, if it is set.
+    pub wakes_at: Option<MonotonicTime>,
+}
+
+/// A job and when it is done next.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Scheduled {
+    pub job: Job,
+    pub due: MonotonicTime,
+    /// Whether its last attempt has found that an image must be pulled.
+    pub must_pull: bool,
+    /// How many attempts in a row have met an error.
+    pub errors: u32,
+}
+
+/// What a host has found out.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Findings {
+    pub engine: EngineReport,
+    pub preparations: BTreeMap<Name, PreparationReport>,
+    pub originals: BTreeMap<Name, OriginalReport>,
+    /// The workloads whose originals are known not to restart by themselves.
+    pub tended: BTreeSet<Name>,
+}
+
+impl Findings {
+    const fn has_engine(&self) -> bool {
+        !self.engine.version.is_empty() && self.engine.problem.is_none()
+    }
+
+    /// Whether the node may start this replica now, or stop an older one for it. A process needs no preparation.
+    #[must_use]
+    pub fn may_start(&self, view: &WorkloadView, workload: &Name, replica: &ReplicaView) -> bool {
+        if replica.program.containers.is_none() {
+            return true;
+        }
+        let added = view.preparations.get(workload).map(|preparation| preparation.added);
+        let report = self.preparations.get(workload).filter(|report| Some(report.added) == added);
+        let is_settled = view.originals.get(workload).is_none_or(|original| {
+            !matches!(original.order, OriginalOrder::GiveBack { .. }) && self.tended.contains(workload)
+        });
+        self.has_engine()
+            && is_settled
+            && report.is_some_and(|report| report.revisions.get(&replica.revision) == Some(&Prepared::Ready))
+    }
+
+    /// Forgets what the duties no longer ask for, and lists their new revisions.
+    fn follow(&mut self, duties: &Duties) {
+        let duty = |name: &Name, added| duties.workloads.get(name).filter(|duty| duty.added == added);
+        self.preparations.retain(|name, report| duty(name, report.added).is_some());
+        self.originals.retain(|name, report| duty(name, report.added).is_some_and(|duty| duty.order.is_some()));
+        self.tended.retain(|name| self.originals.contains_key(name));
+        for (name, duty) in &duties.workloads {
+            let report = self.preparations.entry(name.clone()).or_default();
+            let known = |number: &u32| (*number, report.revisions.get(number).cloned().unwrap_or_default());
+            *report = PreparationReport { added: duty.added, revisions: duty.revisions.iter().map(known).collect() };
+        }
+    }
+
+    fn note(&mut self, job: &Job, outcome: Outcome) {
+        match (job, outcome) {
+            (Job::Engine, Outcome::Engine(engine)) => self.engine = engine,
+            (Job::Engine, Outcome::Delayed { reason } | Outcome::Failed { reason }) => {
+                self.engine.problem = Some(reason);
+            }
+            (Job::Original { workload, .. }, Outcome::Original(report)) => {
+                self.originals.insert(workload.clone(), report);
+                self.tended.insert(workload.clone());
+            }
+            (Job::Original { workload, added }, Outcome::Delayed { reason } | Outcome::Failed { reason }) => {
+                let state = self.originals.get(workload).map_or(OriginalState::Waiting, |report| report.state);
+                self.originals.insert(workload.clone(), OriginalReport { added: *added, state, problem: Some(reason) });
+            }
+            (Job::Revision { workload, number, .. }, outcome) => {
+                let known = self.preparations.get_mut(workload).and_then(|report| report.revisions.get_mut(number));
+                let Some(prepared) = known else { return };
+                match outcome {
+                    Outcome::Done => *prepared = Prepared::Ready,
+                    Outcome::Delayed { reason } => *prepared = Prepared::Delayed { reason },
+                    Outcome::Failed { reason } => *prepared = Prepared::Failed { reason },
+                    // The reason of an earlier error stays while the job is tried again.
+                    Outcome::Lacking if *prepared == Prepared::Ready => *prepared = Prepared::Working,
+                    Outcome::Lacking | Outcome::Engine(_) | Outcome::Original(_) => {}
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+impl Scheduled {
+    /// Plans the next attempt. A reason to look again that has come during this one still counts.
+    fn plan(&mut self, now: MonotonicTime, outcome: &Outcome, order: Option<OriginalOrder>) {
+        let longest = match outcome {
+            Outcome::Delayed { .. } | Outcome::Failed { .. } if self.job == Job::Engine => Some(RETRY_ENGINE_MAX),
+            Outcome::Failed { .. } => Some(RETRY_REFUSED_MAX),
+            Outcome::Delayed { .. } | Outcome::Original(OriginalReport { problem: Some(_), .. }) => Some(LOOK_INTERVAL),
+            _ => None,
+        };
+        self.must_pull = *outcome == Outcome::Lacking;
+        let after = match longest {
+            _ if self.must_pull => Duration::ZERO,
+            Some(longest) => RETRY_FIRST.saturating_mul(2_u32.saturating_pow(self.errors)).min(longest),
+            None if self.job == Job::CleanUp => CLEAN_UP_INTERVAL,
+            None if matches!(self.job, Job::Original { .. }) && order != Some(OriginalOrder::Keep) => TAKEOVER_INTERVAL,
+            None => LOOK_INTERVAL,
+        };
+        if !self.must_pull {
+            self.errors = longest.map_or(0, |_| self.errors.saturating_add(1));
+        }
+        self.due = self.due.min(now.saturating_add(after));
+    }
+}
+
+impl Preparer {
+    fn order(&self, job: &Job) -> Option<OriginalOrder> {
+        self.duties.workloads.get(job.workload()?)?.order
+    }
+
+    fn hasten(&mut self, now: MonotonicTime, is_meant: impl Fn(&Job) -> bool) {
+        for scheduled in self.schedule.iter_mut().filter(|scheduled| is_meant(&scheduled.job)) {
+            scheduled.due = scheduled.due.min(now);
+        }
+    }
+
+    fn follow(&mut self, now: MonotonicTime, duties: Duties) {
+        let mut known: BTreeMap<Job, Scheduled> = self.schedule.drain(..).map(|it| (it.job.clone(), it)).collect();
+        let plan = |job: Job| known.remove(&job).unwrap_or(Scheduled { job, due: now, must_pull: false, errors: 0 });
+        self.schedule = duties.jobs().map(plan).collect();
+        self.findings.follow(&duties);
+        let (had, has) = (core::mem::replace(&mut self.duties, duties.clone()), duties);
+        let order = |duties: &Duties, name: &Name| duties.workloads.get(name).and_then(|duty| duty.order);
+        self.hasten(now, |job| match job {
+            Job::Original { workload, .. } => order(&had, workload) != order(&has, workload),
+            Job::CleanUp => !had.images.is_subset(&has.images) || had.originals().ne(has.originals()),
+            Job::Engine | Job::Revision { .. } => false,
+        });
+    }
+
+    fn ended(&mut self, now: MonotonicTime, job: &Job, outcome: Outcome) {
+        self.under_way.retain(|(other, _)| other != job);
+        let (order, had_engine) = (self.order(job), self.findings.has_engine());
+        let Some(scheduled) = self.schedule.iter_mut().find(|scheduled| scheduled.job == *job) else { return };
+        scheduled.plan(now, &outcome, order);
+        let doubts_engine = had_engine && *job != Job::Engine && matches!(outcome, Outcome::Delayed { .. });
+        self.findings.note(job, outcome);
+        if doubts_engine {
+            self.hasten(now, |job| *job == Job::Engine);
+        } else if !had_engine && self.findings.has_engine() {
+            self.hasten(now, |job| *job != Job::Engine);
+        }
+    }
+
+    /// Whether a job may begin once it is due. Only an event changes that, and never the time alone.
+    fn may_begin(&self, scheduled: &Scheduled) -> bool {
+        let is_same = |other: &Job| match (other, &scheduled.job) {
+            // Also of an earlier workload of that name, since both may mean the same container.
+            (Job::Original { workload: one, .. }, Job::Original { workload: other, .. }) => one == other,
+            (one, other) => one == other,
+        };
+        if self.under_way.iter().any(|(other, _)| is_same(other)) {
+            return false;
+        }
+        let of_workloads = self.under_way.iter().filter(|(job, _)| job.workload().is_some());
+        let alike = of_workloads.filter(|(_, pulls)| *pulls == scheduled.must_pull).count();
+        let has_engine = self.findings.has_engine();
+        match &scheduled.job {
+            Job::Engine => true,
+            Job::CleanUp => has_engine,
+            // A clean-up that began before this image was wanted would remove it.
+            Job::Revision { .. } if scheduled.must_pull => {
+                has_engine && alike < PULLS_MAX && self.under_way.iter().all(|(job, _)| *job != Job::CleanUp)
+            }
+            Job::Revision { .. } => has_engine && alike < LOOKS_MAX,
+            Job::Original { workload, .. } => alike < LOOKS_MAX && self.may_tend(workload, self.order(&scheduled.job)),
+        }
+    }
+
+    fn may_tend(&self, workload: &Name, order: Option<OriginalOrder>) -> bool {
+        let Findings { preparations, originals, .. } = &self.findings;
+        if order == Some(OriginalOrder::TakeOver) {
+            // The original keeps its restart policy until this host could replace it.
+            let revisions = || preparations.get(workload).into_iter().flat_map(|report| report.revisions.values());
+            let is_ready = revisions().next().is_some() && revisions().all(|it| *it == Prepared::Ready);
+            return is_ready && self.findings.has_engine();
+        }
+        // What its owner does with it from then on is no concern of this node.
+        originals.get(workload).is_none_or(|report| report.state != OriginalState::GivenBack)
+    }
+
+    /// Begins the jobs that are due, those that have waited longest first, and sets the timer for the others.
+    fn advance(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
+        loop {
+            let possible = self.schedule.iter().enumerate().filter(|(_, scheduled)| self.may_begin(scheduled));
+            let Some((due, next)) = possible.map(|(index, scheduled)| (scheduled.due, index)).min() else { return };
+            if due > now {
+                if self.wakes_at.replace(due) != Some(due) {
+                    effects.push(Effect::WakeAt { at: due });
+                }
+                return;
+            }
+            let scheduled = &mut self.schedule[next];
+            scheduled.due = MonotonicTime::NEVER;
+            self.under_way.push((scheduled.job.clone(), scheduled.must_pull));
+            effects.push(Effect::Begin { job: scheduled.job.clone(), may_pull: scheduled.must_pull });
+        }
+    }
+}
+
+impl Behavior for Preparer {
+    const NAME: &'static str = "preparer";
+    type Event = Event;
+    type Effect = Effect;
+
+    fn on(&mut self, turn: Turn, event: Event, effects: &mut Vec<Effect>) {
+        let (now, before) = (turn.now, self.findings.clone());
+        match event {
+            Event::Changed { duties } => self.follow(now, *duties),
+            Event::EngineChanged => self.hasten(now, |job| matches!(job, Job::Engine | Job::Original { .. })),
+            Event::ReplicaEnded { workload } if self.duties.workloads.contains_key(&workload) => {
+                self.hasten(now, |job| job.workload() == Some(&workload));
+            }
+            // It has kept the images and the seal of a removed workload in use.
+            Event::ReplicaEnded { .. } => self.hasten(now, |job| *job == Job::CleanUp),
+            Event::Ended { job, outcome } => self.ended(now, &job, outcome),
+            Event::Timer => self.wakes_at = None,
+        }
+        if self.findings != before {
+            effects.push(Effect::Report { findings: Box::new(self.findings.clone()) });
+        }
+        self.advance(now, effects);
+    }
+}
+
+#[cfg(test)]
+mod tests;

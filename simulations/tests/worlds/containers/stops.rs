@@ -1,0 +1,54 @@
+//! When a node stops containers, and when it leaves them alone.
+
+use std::net::SocketAddr;
+
+use postroad_cluster::workload::lease::claimant::{Claimant, Phase};
+use postroad_transport::network::Network as _;
+
+use super::*;
+
+const CLAIMANT: &str = "node/claimants/api";
+
+// AV-20: the route closes first, and the stop signal waits for the requests under way, though not for ever.
+#[test]
+fn av20_strict_containers_get_their_stop_signal_when_their_connections_have_closed() {
+    for closes in [true, false] {
+        run(move || async move {
+            let world = running(20, ContainerKind::Container, Policy::STRICT).await;
+            let address = SocketAddr::new(host(EDGE).ip(), INGRESS);
+            let mut slow = world.hosts[EDGE].applications.tcp_connect(address).await.unwrap();
+            sleep(ms(500)).await;
+            order(&world, ReplicaOrder::MoveTo(world.hosts[B].id.unwrap())).await;
+            let is_closed = || {
+                let claimant = world.hosts[A].node.as_ref().unwrap().registry().find::<Claimant, ()>(CLAIMANT);
+                matches!(claimant.unwrap().published().unwrap().0.phase, Phase::Ending { .. })
+            };
+            expect(&world, "the holder gives the workload away", 30, is_closed).await;
+            sleep(ms(1_500)).await;
+            assert_eq!(replicas(&world), [(host(A), "v1".to_owned())], "it waits for the request");
+            if closes {
+                slow.write.reset();
+                drop(slow);
+            }
+            let has_left = || replicas(&world).iter().all(|(on, _)| *on != host(A));
+            let took = expect(&world, "the replica stops", 5, has_left).await;
+            assert_eq!(took < seconds(1), closes, "{took:?}");
+            runs_only(&world, B, "v1", 10).await;
+        });
+    }
+}
+
+// AV-33
+#[test]
+fn av33_a_holder_whose_engine_starts_nothing_gives_way_and_has_not_failed() {
+    run(|| async {
+        let world = running(34, ContainerKind::Container, Policy::STRICT).await;
+        world.engines.fail(host(A), Some(EngineFault::Hang));
+        world.engines.exit(&api(), host(A));
+        runs_only(&world, B, "v1", 60).await;
+        world.engines.fail(host(A), None);
+        expect(&world, "the late containers are removed", 60, || containers(&world, A).is_empty()).await;
+        assert_eq!((replicas(&world), record(&world).history.current), (vec![(host(B), "v1".to_owned())], 1));
+        assert_sound(&world);
+    });
+}
