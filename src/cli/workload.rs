@@ -233,7 +233,7 @@ enum Verb {
     Disable {
         /// The workload's name
         workload: Name,
-        /// The node that keeps the workload [default: the first node that runs it]
+        /// The node that keeps the workload [default: a node that runs it, and preferably its original's]
         #[arg(long, value_name = "NODE")]
         on: Option<String>,
         /// Do not ask for confirmation

@@ -38,13 +38,13 @@ fn av10_each_kind_is_adopted_fails_over_is_rolled_back_and_is_given_back() {
 fn is_adopted_as_it_runs(bed: &Bed, site: Site) {
     site.run_original(bed);
     let before = site.original(bed);
-    let has_engines = || site.say(bed, "check", "").exit == 0;
-    bed.eventually("the check of the adoption passes", has_engines);
+    site.say(bed, "check", "").done();
     site.say(bed, "adopt", &site.placement()).failed(3, "NOT_CONFIRMED");
     site.say(bed, "adopt", &format!("{} --memory 64M --yes", site.placement())).failed(2, "USAGE");
     assert_eq!(site.original(bed)["HostConfig"], before["HostConfig"], "a refused adoption has changed it");
 
-    let adopted = site.say(bed, "adopt", &format!("{} --yes", site.placement())).done();
+    // The longer lease outlasts the stalls of a busy machine, and the deployment's failover takes as long.
+    let adopted = site.say(bed, "adopt", &format!("{} --failover normal --yes", site.placement())).done();
     assert_eq!(adopted["status"]["original"]["state"], "adopted", "{adopted}");
     assert_eq!(adopted["spec"]["policy"]["available_mode"], site.kind == Kind::Deployment);
     site.serves(bed, "one");

@@ -33,14 +33,8 @@ fn fleet() -> Option<Bed> {
 }
 
 fn add(bed: &Bed, site: Site, image: &str, flags: &str) {
-    let line = format!("{} {} {flags}", site.source(bed, image), site.placement());
-    // The hosts report their engines a moment after their nodes have started.
-    let mut added = None;
-    bed.eventually("the hosts have engines", || {
-        let said = added.insert(site.say(bed, "add", &line));
-        !["NO_ENGINE", "ENGINE_FAILED"].iter().any(|code| said.json["error"]["code"] == *code)
-    });
-    added.unwrap().done();
+    let line = format!("{} {} --failover normal {flags}", site.source(bed, image), site.placement());
+    site.say(bed, "add", &line).done();
     site.say(bed, "wait", "--timeout 120").done();
     site.settled(bed);
 }
@@ -55,8 +49,9 @@ fn running(bed: &Bed, site: Site, host: usize) -> Vec<String> {
 fn updates_and_health_checks_keep_containers_serving() {
     let _turn = turn::shared();
     let Some(bed) = fleet() else { return };
-    let cases: [fn(&Bed); 4] = [
+    let cases: [fn(&Bed); 5] = [
         a_deployment_drains_its_old_slot_and_loses_no_request,
+        an_original_is_replaced_without_a_gap_and_missed_when_it_is_removed,
         a_project_is_updated_without_a_gap,
         a_version_that_turns_unhealthy_is_rolled_back_and_a_proven_one_restarted,
         a_file_is_applied_once_and_again,
@@ -64,7 +59,7 @@ fn updates_and_health_checks_keep_containers_serving() {
     side_by_side(&cases, |case| case(&bed));
 }
 
-// AV-16, AV-20
+// AV-20
 fn a_deployment_drains_its_old_slot_and_loses_no_request(bed: &Bed) {
     let site = SITES[1];
     add(bed, site, "web:1", "--drain 10");
@@ -89,9 +84,30 @@ fn a_deployment_drains_its_old_slot_and_loses_no_request(bed: &Bed) {
     bed.eventually("the log has the stop signal", has_own_signal);
 }
 
+// AV-11, AV-16, AV-60
+fn an_original_is_replaced_without_a_gap_and_missed_when_it_is_removed(bed: &Bed) {
+    let site = Site { name: "wiki", kind: Kind::Deployment, port: 8006 };
+    site.run_original(bed);
+    site.say(bed, "adopt", &format!("{} --drain 3 --yes", site.placement())).done();
+    site.serves(bed, "one");
+    let (requests, lost) = site.under_load(bed, || {
+        site.say(bed, "set", "--image web:2 --timeout 120").done();
+        bed.eventually("the original has stopped, and is kept", || site.original(bed)["State"]["Running"] == false);
+    });
+    assert!(requests > 0 && lost.is_empty(), "of {requests} requests, these were lost: {lost:?}");
+    bed.engine(PRIMARY).run("docker rm wiki");
+    site.until(bed, "misses its original", |status| status["original"]["found"] == "lost");
+    let found = site.say(bed, "check", "").json["data"]["found"].to_string();
+    assert!(found.contains("AVAILABILITY_ORIGINAL"), "{found}");
+    let clone = running(bed, site, PRIMARY);
+    site.say(bed, "disable", "--on fra-1 --yes").done();
+    site.serves(bed, "two");
+    assert_eq!(running(bed, site, PRIMARY), clone);
+}
+
 fn a_project_is_updated_without_a_gap(bed: &Bed) {
     let site = SITES[2];
-    add(bed, site, "web:1", "--mode available --drain 1");
+    add(bed, site, "web:1", "--mode available --drain 3");
     site.serves(bed, "one");
     let everywhere = || [PRIMARY, BACKUP].map(|host| running(bed, site, host));
     let before = everywhere();
@@ -138,7 +154,6 @@ fn a_file_is_applied_once_and_again(bed: &Bed) {
     std::fs::write(&path, text).unwrap();
     let apply = |flags: &str| bed.hosts.say(FRONT, &format!("workload apply {} {flags}", path.display()));
     site.source(bed, "web:1");
-    bed.eventually("the host has an engine", || apply("").json["error"]["code"] == "NOT_CONFIRMED");
     apply("--yes").done();
     // Without a change there is nothing to confirm.
     apply("").done();

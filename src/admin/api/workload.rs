@@ -238,8 +238,11 @@ impl ApiState {
     async fn check_candidate(&self, name: &Name, node: &str) -> Result<(), Failure> {
         let status = self.workload_status(name).await;
         let known = status.and_then(|status| status.candidates.into_iter().find(|candidate| candidate.node == node));
-        // The rules refuse a drained one, and say how that ends.
-        match known.filter(|candidate| !candidate.is_drained).and_then(|candidate| candidate.obstacle) {
+        // The rules refuse a drained one, and say how that ends. A move waits for a node that is getting images.
+        match known
+            .filter(|candidate| !candidate.is_drained && !candidate.is_preparing)
+            .and_then(|candidate| candidate.obstacle)
+        {
             None => Ok(()),
             Some(obstacle) => {
                 Err(Failure::refused("AVAILABILITY_NODE_UNFIT", format!("{node} cannot run {name} now: {obstacle}"))

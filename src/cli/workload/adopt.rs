@@ -105,7 +105,9 @@ impl Which {
                 "ORIGINAL_UNKNOWN",
                 message.chain(hosts.warnings).collect::<Vec<_>>().join("; "),
             )
-            .hint("Give its name with --container or --project, as docker ps or docker compose ls shows it"));
+            .hint(
+                "Name it with --container or --project, as docker ps or docker compose ls does; and its node with --on",
+            ));
         };
         // The definition is read here, since a compromised host could leave these out of its own findings.
         let privileges = description.definition.as_ref().map_or(Ok(Vec::new()), privileges).unwrap_or_else(|reason| {

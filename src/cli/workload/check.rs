@@ -88,7 +88,8 @@ fn notes(workload: &Workload) -> Vec<Obstacle> {
         let nodes = some(podman.iter().map(|candidate| &candidate.node));
         let message =
             format!("the engine on {nodes} is Podman, which runs a container's own health check only under systemd");
-        let hint = format!("Have Postroad check the replicas: postroad workload set {name} --port PORT --health PATH");
+        let hint =
+            format!("Have Postroad check the replicas: postroad workload set {name} --port 80 --health /healthz");
         notes.push(finding("AVAILABILITY_PODMAN", message, hint));
     }
     notes
@@ -159,7 +160,12 @@ fn findings(workload: &Workload, status: &WorkloadStatus) -> Vec<Obstacle> {
         }
     }
     if status.next.is_none() && status.state != WorkloadState::Stopped && !workload.spec.is_unmoved() {
-        let hint = if workload.spec.on.is_empty() {
+        let hint = if status.candidates.iter().any(|candidate| candidate.is_preparing) {
+            format!("Wait until another node has the images: postroad workload show {name}")
+        } else if workload.spec.on.is_empty() && workload.spec.containers.is_some() {
+            "Let another host run containers: set run = \"on\" and engine under [workload] in its postroad.toml"
+                .to_owned()
+        } else if workload.spec.on.is_empty() {
             "Let another host run workloads: set run = \"on\" under [workload] in its postroad.toml".to_owned()
         } else {
             format!(
@@ -187,6 +193,9 @@ fn findings(workload: &Workload, status: &WorkloadStatus) -> Vec<Obstacle> {
         if let Some(gap) = &replica.gap {
             let hint = if is_untied {
                 format!("Turn the tie on: postroad workload set {name} --tie on")
+            } else if workload.spec.containers.is_some() {
+                "Run its node as root, on a host with only cgroup v2 and with kernel.yama.ptrace_scope below 3"
+                    .to_owned()
             } else {
                 "Run its node as root, on a host with cgroup v2".to_owned()
             };

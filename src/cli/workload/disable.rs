@@ -8,7 +8,10 @@ use std::{
 use axum::http::Method;
 use postroad_actors::workload::status::{OriginalStatus, WorkloadStatus};
 use postroad_admin::api::types::{Workload, WorkloadSpec};
-use postroad_cluster::{id::Name, workload::policy::Policy};
+use postroad_cluster::{
+    id::Name,
+    workload::{container::original::OriginalState, policy::Policy},
+};
 use postroad_host::output::{errors::Failure, result::Output};
 
 use super::{
@@ -30,6 +33,8 @@ pub(super) fn disable(context: &Context, name: &Name, on: Option<&str>, yes: boo
     let replicas = before.status.iter().flat_map(WorkloadStatus::serving);
     let running: Vec<&str> = replicas.map(|replica| replica.node.as_str()).collect();
     let original = before.status.as_ref().and_then(|status| status.original.as_ref());
+    // Giving back an original that is lost would leave nothing running, so its node keeps a clone as any other would.
+    let original = original.filter(|it| it.found != Some(OriginalState::Lost) || it.state.is_ending());
     // A command that is repeated keeps the survivor of the first.
     let is_home =
         |it: &&OriginalStatus| it.state.is_ending() || running.is_empty() || running.contains(&it.node.as_str());

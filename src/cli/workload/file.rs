@@ -115,19 +115,21 @@ struct Reader<'a> {
 impl Reader<'_> {
     fn containers(&mut self) -> ContainerFlags {
         let directory = self.path.parent().unwrap_or(self.path);
-        let files = |text: &str| Ok(text::split(text)?.0.iter().map(|file| directory.join(file)).collect());
+        let files = |text: &str| match &text::split(text)?.0[..] {
+            [] => Err("name at least one file".to_owned()),
+            files => Ok(files.iter().map(|file| directory.join(file.trim_end_matches(','))).collect()),
+        };
         let links = |text: &str| {
             let words = text.split(|letter: char| letter == ',' || letter.is_whitespace());
             words.filter(|word| !word.is_empty()).map(containers::link).collect()
         };
-        let [service, host] = ["service", "host"].map(|name| self.parsed(name, |text| Ok(text.trim().to_owned())));
         ContainerFlags {
             image: self.parsed("image", containers::image),
             compose: self.parsed("compose", files).unwrap_or_default(),
             kind: self.parsed("kind", |text| Ok(containers::kind(text))),
-            service,
+            service: self.parsed("service", |text| Ok(text.trim().to_owned())),
             link: self.parsed("link", links).unwrap_or_default(),
-            host,
+            host: self.parsed("host", |text| Ok(text.trim().to_ascii_lowercase())),
             tie: self.content.values.get(&("workload", "tie")).map(|(value, _)| matches!(value, Value::Flag(true))),
         }
     }
@@ -225,6 +227,10 @@ mod tests {
         let (_, spec) =
             parsed(&format!("{head}image = \"a:1\"\nkind = \"deployment\"\nrun = \"httpd\"\ntie = false\n")).unwrap();
         assert!(spec.policy.available_mode && spec.containers.unwrap().is_untied);
+        let (_, flags) = parse(Path::new("a.toml"), &format!("{head}compose = \"a, b\"\nhost = \"AMS-1\"\n")).unwrap();
+        assert_eq!(flags.containers.compose, ["a", "b"].map(Path::new));
+        assert_eq!(flags.containers.host.as_deref(), Some("ams-1"));
+        assert!(parsed(&format!("{head}compose = []\n")).unwrap_err().contains("name at least one file"));
         assert!(parsed(&format!("{head}image = \"a b\"\n")).unwrap_err().contains("api.toml:4:9"));
     }
 

@@ -85,8 +85,8 @@ struct Watch {
     /// The lines that were printed last: that of the rollout, and that of each node.
     headline: String,
     placements: BTreeMap<String, String>,
-    /// The hosts whose images the rollout waited for, each with the reason.
-    preparing: Vec<(String, String)>,
+    /// The nodes whose last line was about their images.
+    preparing: Vec<String>,
 }
 
 impl<'a> Follower<'a> {
@@ -284,19 +284,17 @@ impl Watch {
         let Some(status) = self.workload.status.as_ref().filter(|it| it.state != WorkloadState::Unknown) else {
             return;
         };
-        for (node, why) in status.preparing.iter().filter(|host| !self.preparing.contains(host)) {
-            progress.line(printable(&format!("  {node}: {why}")));
-        }
-        self.preparing.clone_from(&status.preparing);
         let mut now = status.placements();
         let rollout = status.rollout.as_ref();
         now.extend(status.replicas.iter().filter_map(|it| Some((it.node.clone(), in_transition(it, rollout)?))));
-        for node in self.placements.keys() {
+        // A standby has no replica to report.
+        for node in self.placements.keys().filter(|node| !self.preparing.contains(node)) {
             now.entry(node.clone()).or_insert_with(|| "no replica is reported".to_owned());
         }
         for (node, line) in now.iter().filter(|(node, line)| self.placements.get(*node) != Some(*line)) {
             progress.line(printable(&format!("  {node}: {line}")));
         }
         self.placements = now;
+        self.preparing = status.preparing.iter().map(|(node, _)| node.clone()).collect();
     }
 }

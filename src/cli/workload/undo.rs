@@ -5,7 +5,8 @@ use postroad_admin::api::types::{Workload, WorkloadSpec};
 use postroad_cluster::id::Name;
 
 use super::{
-    Command, Verb, containers,
+    containers,
+    flags::{Flags, Removals},
     settings::{CHECK_KINDS, TCP},
     text,
 };
@@ -77,9 +78,9 @@ fn flags(before: &WorkloadSpec, after: &WorkloadSpec) -> Vec<(String, String)> {
 
 /// Does to the workload what this command line would.
 fn apply(flags: impl Iterator<Item = String>, name: &Name, spec: &mut WorkloadSpec) -> Option<()> {
-    let line = ["workload", "set", name.as_str()].map(str::to_owned).into_iter().chain(flags);
-    let parsed = Command::augment_args(clap::Command::new("workload")).try_get_matches_from(line).ok()?;
-    let Verb::Set { flags, removals, .. } = Command::from_arg_matches(&parsed).ok()?.verb else { return None };
+    let parser = Removals::augment_args(Flags::augment_args(clap::Command::new("set"))).no_binary_name(true);
+    let parsed = parser.try_get_matches_from(flags).ok()?;
+    let (flags, removals) = (Flags::from_arg_matches(&parsed).ok()?, Removals::from_arg_matches(&parsed).ok()?);
     removals.apply_with(&flags, name, spec).ok()
 }
 

@@ -29,8 +29,6 @@ pub(crate) fn run(rounds: usize) {
     bed.load(&image);
     bed.load(&image.renamed("web:2").layer(&[("/www/index.html", "two")]));
     let [web, api, _] = SITES;
-    // Its hosts report their engines a moment after their nodes have started.
-    bed.eventually("a host has an engine", || web.say(&bed, "check", "--host fra-1").text.contains("ORIGINAL_UNKNOWN"));
     for site in [web, api] {
         site.say(&bed, "add", &format!("--image web:1 {}", site.placement())).done();
         site.say(&bed, "wait", "").done();

@@ -30,7 +30,7 @@ type Outcome = Result<Value, Failure>;
 pub(super) type Work = Pin<Box<dyn Future<Output = Outcome> + Send>>;
 
 #[derive(Default)]
-pub(in crate::api) struct Jobs(Arc<Mutex<Table>>);
+pub(crate) struct Jobs(Arc<Mutex<Table>>);
 
 #[derive(Default)]
 struct Table {

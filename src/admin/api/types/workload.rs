@@ -1,6 +1,9 @@
 //! The JSON of workloads.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use postroad_actors::workload::status::{RolloutStatus, WorkloadStatus};
 use postroad_cluster::{
@@ -108,7 +111,8 @@ impl WorkloadSpec {
     #[must_use]
     pub fn summary(&self) -> String {
         let images = self.containers.iter().flat_map(|containers| containers.images.values());
-        let words = images.map(|image| &image.reference).chain(&self.program.command);
+        let references: BTreeSet<&String> = images.map(|image| &image.reference).collect();
+        let words = references.into_iter().chain(&self.program.command);
         words.map(String::as_str).collect::<Vec<_>>().join(" ")
     }
 
