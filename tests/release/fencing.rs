@@ -73,11 +73,14 @@ fn a9_two_containers_never_run_while_engines_hang() {
             let shown = bed.hosts.say(0, "workload show api").json["data"].clone();
             let epoch = shown["status"]["copies"][0]["epoch"].as_u64();
             let is_newest = shown["status"]["state"] == "running" && epoch == newest().map(|it| it.epoch);
-            holder = epoch.filter(|_| is_newest).map(|epoch| (bed.host_of(node_of(&shown)), epoch));
+            holder = epoch.filter(|_| is_newest).and_then(|epoch| {
+                let host = bed.host_of(node_of(&shown));
+                let keeper = node::keeper_pid(bed.hosts.path(&format!("data-{host}/containers/api-{epoch}.json")))?;
+                Some((host, epoch, keeper))
+            });
             holder.is_some()
         });
-        let (host, epoch) = holder.unwrap();
-        let keeper = node::keeper_pid(bed.hosts.path(&format!("data-{host}/containers/api-{epoch}.json")));
+        let (host, epoch, keeper) = holder.unwrap();
         bed.engine(host).hang();
         // First the keeper acts alone. Then it stands still, so the kernel acts. Then the node lives on.
         match cut % 3 {

@@ -23,7 +23,7 @@ use super::{
 };
 
 /// The connection to the newest node that has connected.
-pub(super) struct Node {
+pub(crate) struct Node {
     pub(super) incoming: Incoming,
     outgoing: Outgoing,
 }

@@ -72,9 +72,9 @@ pub(super) fn is_alive(pid: u32) -> bool {
 }
 
 /// The pid in the file that a keeper has left for its node.
-pub(super) fn keeper_pid(record: PathBuf) -> Pid {
-    let record: Value = serde_json::from_slice(&fs::read(record).unwrap()).unwrap();
-    Pid::from_raw(record["keeper"]["pid"].as_i64().unwrap() as i32).unwrap()
+pub(super) fn keeper_pid(record: PathBuf) -> Option<Pid> {
+    let record: Value = serde_json::from_slice(&fs::read(record).ok()?).unwrap();
+    Pid::from_raw(record["keeper"]["pid"].as_i64().unwrap() as i32)
 }
 
 impl<'a> Node<'a> {
@@ -121,7 +121,7 @@ impl<'a> Node<'a> {
     }
 
     pub(super) fn keeper_pid(&self, start: &FenceStart) -> Pid {
-        keeper_pid(self.engine.path(&format!("containers/{WORKLOAD}-{}.json", start.replica.epoch.0)))
+        keeper_pid(self.engine.path(&format!("containers/{WORKLOAD}-{}.json", start.replica.epoch.0))).unwrap()
     }
 
     /// Creates a container behind the keeper's gate, or an original, and returns its id. It has the test's directory

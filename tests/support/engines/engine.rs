@@ -34,9 +34,10 @@ disabled_plugins = ["io.containerd.grpc.v1.cri", "io.containerd.internal.v1.opt"
 "#;
 const CONTAINERD_SOCKET: &str = "/run/containerd/containerd.sock";
 
-/// Podman's default limits are higher than those that a test machine may give.
+/// Podman's default limits need rights and controllers that a test machine may lack.
 const PODMAN: &str = r#"[containers]
 default_ulimits = ["nofile=1024:1024", "nproc=1024:1024"]
+pids_limit = 0
 [engine]
 cgroup_manager = "cgroupfs"
 events_logger = "file"

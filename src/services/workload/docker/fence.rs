@@ -11,7 +11,7 @@
 
 mod held;
 mod housekeeping;
-pub(in crate::workload) mod keeper;
+pub(crate) mod keeper;
 mod seal;
 mod tie;
 

@@ -6,6 +6,7 @@ use std::{
     io,
     os::fd::{AsRawFd as _, OwnedFd},
     path::{Component, Path, PathBuf},
+    ptr::null,
     task::Poll,
 };
 
@@ -82,8 +83,7 @@ impl Held {
         // SAFETY: the null pointer has the kernel fill in the signal's details, so it touches no memory of ours. The
         // borrow keeps the descriptor open.
         #[allow(unsafe_code, reason = "no safe wrapper sends a real-time signal, which stops a container with systemd")]
-        let failed =
-            unsafe { libc::syscall(libc::SYS_pidfd_send_signal, pidfd, signal, std::ptr::null::<u8>(), 0_usize) };
+        let failed = unsafe { libc::syscall(libc::SYS_pidfd_send_signal, pidfd, signal, null::<u8>(), 0_usize) };
         if failed == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
     }
 }

@@ -87,7 +87,7 @@ impl FenceSpec {
 }
 
 /// Keeps the replica that the node's first line names, and says in the end what became of it.
-pub(in crate::workload) async fn serve(order: &str, mut node: Node) -> io::Result<()> {
+pub(crate) async fn serve(order: &str, mut node: Node) -> io::Result<()> {
     forbid_core_dumps()?;
     let spec: FenceSpec = read(order).ok_or(io::ErrorKind::InvalidData)?;
     let mut kill_timer = KillTimer::new()?;
