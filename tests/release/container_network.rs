@@ -10,7 +10,7 @@ use crate::support::{
 };
 
 /// Its very first action is a request to the link `db`. It has a second port, 7000.
-const WEB: &str = "trap 'exit 0' TERM; wget -q -T 20 -O /www/first http://db:5432/ || echo failed >/www/first; \
+const WEB: &str = "trap 'exit 0' TERM; timeout 20 wget -q -O /www/first http://db:5432/ || echo failed >/www/first; \
                    httpd -p 7000 -h /www; httpd -f -p 80 -h /www & wait $!";
 
 /// It listens only on the address of its host name, as some frameworks do.
@@ -21,7 +21,7 @@ const STARTS_MAX: usize = 6;
 
 const DB: &str = "http://db:5432/";
 
-const WGET: &str = "busybox wget -q -T 20 -O -";
+const WGET: &str = "busybox timeout 20 busybox wget -q -O -";
 
 /// Asks from inside a container's network and with its `/etc/hosts`, without the engine.
 fn from_inside(bed: &Bed, host: usize, pid: &Value, url: &str) -> Result<String, String> {
@@ -87,7 +87,7 @@ fn adopt_and_link(bed: &Bed) -> Value {
     let before = network();
     let adopt = "workload adopt web --yes --on fra-1 --on ams-1 --port 80 --from par-1=127.0.0.1:9000 --link db";
     bed.hosts.say(0, adopt).done();
-    let refused = bed.hosts.say(0, "workload set web --link api").failed(1, "WORKLOAD_INVALID");
+    let refused = bed.hosts.say(0, "workload set web --link api").failed(3, "WORKLOAD_INVALID");
     assert!(refused.contains("--link api:81"), "{refused}");
     bed.hosts.say(0, "workload set web --link api:81").done();
     reaches(bed, 1, &before.0, DB, "rows");
@@ -114,7 +114,7 @@ fn a_link_that_cannot_open_is_reported(bed: &Bed, original: &Value) {
     let unlinked = |web: &Value| web["status"]["unlinked"].to_string();
     bed.hosts.say(0, "workload set web --link db:7000").done();
     bed.hosts.until(0, "workload show web", |web| unlinked(web).contains("the link db needs port 7000"));
-    bed.hosts.say(0, "link remove db").failed(1, "LINK_IN_USE");
+    bed.hosts.say(0, "link remove db").failed(3, "LINK_IN_USE");
     bed.hosts.say(0, "workload set web --link db:5432 --no-link api").done();
     bed.hosts.until(0, "workload show web", |web| !unlinked(web).contains("the link db"));
     reaches(bed, 1, original, DB, "rows");
