@@ -164,7 +164,7 @@ fn only_our_own_is_cleaned_up(bed: &Bed, from: &Host<'_>, host: &Host<'_>) {
     let all = [&kept, &unused, &in_use, &tagged, &built];
     let ids = all.map(|pinned| host.id(pinned));
     let images = || ids.each_ref().map(|id| !host.inspect(id).is_null());
-    let tags = || all.map(|pinned| host.ensure(pinned, None).is_ok());
+    let tags = || all.map(|pinned| !host.inspect(&local_name(pinned)).is_null());
     let on_host = format!("on host {}", host.number);
 
     host.clean_up(&[]);
@@ -212,6 +212,7 @@ fn an_image_built_on_one_host_reaches_the_standbys_and_leaves_with_its_workload(
         assert!(bytes < NEW_LAYER_BYTES + OVERHEAD_BYTES, "{line}");
     }
 
+    bed.hosts.say(0, "workload stop web").done();
     bed.hosts.say(0, "workload remove web --yes").done();
     bed.eventually("the tags are gone", || hosts.iter().all(|host| pinned(host) == 0));
     assert_eq!(Vec::from_iter(hosts[0].listing()), [""; 0]);

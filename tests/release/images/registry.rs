@@ -117,6 +117,12 @@ fn images_come_from_a_private_registry_by_digest() {
     for standby in standbys {
         assert_eq!(standby.ensure(&first, Some(vec![])), Ok(0));
         assert_eq!(standby.page(&first) + &standby.page(&second), "onetwo");
+        // The containerd store has left this image incomplete, since it had the first layer uncompressed.
+        let again = standby.pin(first.upstream.as_ref().unwrap(), None).unwrap();
+        assert_eq!((&again.upstream, &again.platform), (&first.upstream, &first.platform));
+        assert!(again.digest == first.digest || first.upstream.as_ref().unwrap().ends_with(&again.digest), "{again:?}");
+        assert_eq!(builder.ensure(&again, Some(vec![])), Ok(0));
+        standby.clean_up(&[&first, &second, &again]);
     }
 
     // An image that was pinned for another platform comes from the registry, if that has this platform too.

@@ -37,9 +37,11 @@ use tokio::sync::{Mutex as Turn, OwnedMutexGuard};
 
 pub use self::credentials::Credentials;
 use self::{
+    archive::Archive,
     manifest::Digest,
+    records::Content,
     reference::Reference,
-    spool::{Spools, Wanted, WholeImage},
+    spool::Spools,
     store::Store,
     tags::{Arrival, Tags},
     transfer::Sender,
@@ -143,12 +145,12 @@ impl Images {
         self.0.tags.clean_up(&named).await
     }
 
-    async fn spool(&self, digest: Digest, allowed: &[PinnedImage]) -> Result<WholeImage, EngineError> {
+    async fn spool(&self, digest: Digest, allowed: &[PinnedImage]) -> Result<Arc<Archive>, EngineError> {
         let is_wanted = |pinned: &&PinnedImage| Digest::parse(&pinned.digest) == Some(digest);
         let tags: BTreeSet<String> = allowed.iter().filter(is_wanted).map(local_name).collect();
         for tag in tags {
             let Some(image) = self.0.store.find(&tag).await? else { continue };
-            let whole = self.0.spools.image(&image.id, Wanted::Bytes).await?;
+            let whole = self.0.spools.spool(&image.id).await?;
             if whole.manifest.digest() == digest {
                 return Ok(whole);
             }
@@ -196,7 +198,8 @@ impl Images {
             match receiving.await {
                 Ok((arrival, bytes)) => {
                     tracing::info!(image = image.reference, from = %name, bytes, "received an image from another host");
-                    return self.0.tags.keep(&arrival, tag, None).await;
+                    let content = Content { digest, size: image.size, is_from_docker_hub: false };
+                    return self.0.tags.keep(&arrival, tag, Some(content)).await;
                 }
                 Err(error) => reasons.push(format!("from {name}: {error}")),
             }
@@ -225,7 +228,7 @@ impl Images {
                 pulled => pulled?,
             },
         };
-        if !is_same_platform(&arrival.image.platform, &info.platform) {
+        if arrival.image.platform.as_ref().is_some_and(|platform| !is_same_platform(platform, &info.platform)) {
             self.0.tags.discard(&arrival).await;
             return Ok(false);
         }

@@ -12,7 +12,7 @@ use flate2::read::MultiGzDecoder;
 use postroad_trust::Sha256;
 use serde_json::Value;
 
-use super::manifest::{Blob, Digest};
+use super::manifest::{Blob, Digest, Manifest};
 
 /// What is read, hashed, written or sent at a time.
 pub(super) const CHUNK_BYTES: usize = 256 << 10;
@@ -31,10 +31,7 @@ const FROM_DOCKER_HUB: &str = "containerd.io/distribution.source.docker.io";
 
 #[derive(Debug)]
 pub(super) struct Archive {
-    pub(super) config: Blob,
-    /// An error is the digest of a layer that the engine has left out. The containerd image store does that to a layer
-    /// that it had already unpacked for another image when it pulled this one.
-    pub(super) layers: Vec<Result<Blob, Digest>>,
+    pub(super) manifest: Manifest,
     pub(super) is_from_docker_hub: bool,
     /// Each file's place in the spool.
     files: BTreeMap<Digest, (Blob, u64)>,
@@ -42,8 +39,8 @@ pub(super) struct Archive {
 }
 
 impl Archive {
-    /// Without a spool, it only learns digests and sizes.
-    pub(super) fn read(tar: impl Read, spool: Option<File>) -> io::Result<Self> {
+    /// Without a spool, it only learns digests and sizes. Nothing if the archive lacks a part of the image.
+    pub(super) fn read(tar: impl Read, spool: Option<File>) -> io::Result<Option<Self>> {
         let mut contents = Contents { spool, ..Contents::default() };
         for entry in tar::Archive::new(tar).entries()? {
             let entry = entry?;
@@ -52,11 +49,7 @@ impl Archive {
                 contents.add(path, entry)?;
             }
         }
-        contents.finish().ok_or_else(|| io::Error::other("the engine's archive has no image with a configuration"))
-    }
-
-    pub(super) fn blob(&self, digest: Digest) -> Option<Blob> {
-        self.files.get(&digest).map(|(blob, _)| *blob)
+        Ok(contents.finish())
     }
 
     /// The next bytes of a file, from a position within it.
@@ -135,14 +128,13 @@ impl Contents {
         let layer = |(index, digest): (usize, &Value)| {
             let digest = Digest::parse(digest.as_str()?)?;
             let packed = || self.paths.get(images[0]["Layers"][index].as_str()?).filter(|blob| blob.is_zstd);
-            Some(self.files.get(&digest).map(|(blob, _)| blob).or_else(packed).copied().ok_or(digest))
+            self.files.get(&digest).map(|(blob, _)| blob).or_else(packed).copied()
         };
         let digests = config["rootfs"]["diff_ids"].as_array().map_or(&[][..], Vec::as_slice);
         let layers = digests.iter().enumerate().map(layer).collect::<Option<_>>()?;
         let index = self.parsed("index.json").unwrap_or_default();
         Some(Archive {
-            config: *self.paths.get(config_path)?,
-            layers,
+            manifest: Manifest { config: *self.paths.get(config_path)?, layers },
             is_from_docker_hub: index["manifests"][0]["annotations"][FROM_DOCKER_HUB].is_string(),
             files: self.files,
             spool: self.spool,
@@ -183,25 +175,27 @@ pub(super) mod tests {
         packed.write_all(&layer).unwrap();
         let config = config(&[&layer, &layer]);
         for stored in [layer.clone(), packed.finish().unwrap()] {
-            let archive = Archive::read(&saved(&config, &[&stored])[..], Some(tempfile::tempfile().unwrap())).unwrap();
-            assert_eq!((archive.config, &archive.layers), (blob(&config), &vec![Ok(blob(&layer)); 2]));
+            let spool = Some(tempfile::tempfile().unwrap());
+            let archive = Archive::read(&saved(&config, &[&stored])[..], spool).unwrap().unwrap();
+            assert_eq!(archive.manifest, Manifest { config: blob(&config), layers: vec![blob(&layer); 2] });
             assert_eq!(archive.chunk(Digest::of(&layer), CHUNK_BYTES as u64).unwrap(), [7; 5]);
-            assert_eq!(archive.chunk(archive.config.digest, 0).unwrap(), config);
+            assert_eq!(archive.chunk(Digest::of(&config), 0).unwrap(), config);
         }
     }
 
     #[test]
-    fn a_zstd_layer_stays_as_it_is_and_a_missing_one_is_named() {
+    fn a_zstd_layer_stays_as_it_is() {
         let packed = [ZSTD_MAGIC, b"frame"].concat();
-        let archive = Archive::read(&saved(&config(&[b"first", b"second"]), &[&packed])[..], None).unwrap();
-        assert_eq!(archive.layers, [Ok(Blob { is_zstd: true, ..blob(&packed) }), Err(Digest::of(b"second"))]);
+        let archive = Archive::read(&saved(&config(&[b"layer"]), &[&packed])[..], None).unwrap().unwrap();
+        assert_eq!(archive.manifest.layers, [Blob { is_zstd: true, ..blob(&packed) }]);
     }
 
     #[test]
-    fn an_archive_that_is_cut_off_is_an_error() {
+    fn an_archive_that_lacks_a_layer_or_is_cut_off_has_no_image() {
+        assert!(Archive::read(&saved(&config(&[b"first", b"second"]), &[b"first"])[..], None).unwrap().is_none());
         let whole = saved(&config(&[b"layer"]), &[b"layer"]);
         for length in [0, 100, 515, 1024, 2048] {
-            assert!(Archive::read(&whole[..length], None).is_err(), "{length}");
+            assert!(!matches!(Archive::read(&whole[..length], None), Ok(Some(_))), "{length}");
         }
     }
 }

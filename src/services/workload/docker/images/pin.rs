@@ -1,13 +1,12 @@
 //! Turns an image's name into a digest that means the same on every host (AV-5).
 
-use postroad_actors::ports::engine::{EngineError, EngineErrorKind};
+use postroad_actors::ports::engine::{EngineError, EngineErrorKind, EngineInfo};
 use postroad_cluster::{printable::cleaned, workload::container::PinnedImage};
 
 use super::{
     Images, OWN_REGISTRY, local_name,
     records::Content,
     reference::{DOCKER_HUB, Reference, is_id},
-    spool::Wanted,
     store::LocalImage,
     tags::Arrival,
 };
@@ -38,7 +37,7 @@ impl Images {
     async fn pin_now(&self, reference: &str, id: Option<&str>) -> Result<PinnedImage, EngineError> {
         let name = engine_name(reference)?;
         let parsed = Reference::parse(reference);
-        let is_podman = self.0.store.client.info().await?.is_podman;
+        let EngineInfo { platform, is_podman, .. } = self.0.store.client.info().await?;
         let _turn = self.turn(&name).await;
         let pullable = parsed.as_ref().filter(|parsed| id.is_none() && parsed.registry != OWN_REGISTRY);
         let arrival = match (self.0.store.find(id.unwrap_or(&name)).await?, pullable) {
@@ -53,22 +52,27 @@ impl Images {
                 return Err(EngineError::new(EngineErrorKind::Missing, message));
             }
         };
-        let content = match self.content(&arrival.image).await {
-            Ok(content) => content,
-            Err(error) => {
+        let (image, content) = (&arrival.image, self.content(&arrival.image).await);
+        let was_pulled = arrival.pulled_as.is_some()
+            || image.platform.is_none()
+            || content.as_ref().is_ok_and(|content| content.is_from_docker_hub);
+        let upstream = parsed.and_then(|parsed| upstream(&parsed, image, was_pulled, is_podman));
+        let (digest, size) = match (&content, upstream.as_ref().and_then(|upstream| upstream.split_once('@'))) {
+            (Ok(content), _) => (content.digest.to_string(), content.size),
+            (Err(error), Some((_, digest))) if !error.is_transient() => {
+                tracing::warn!(reference, %error, "pinned an image by its registry's digest; every host has to pull it");
+                (digest.to_owned(), 0)
+            }
+            (Err(error), _) => {
                 self.0.tags.discard(&arrival).await;
-                return Err(error);
+                let message =
+                    format!("the image {name} cannot be pinned: {error}. Check that `docker save` can write it");
+                return Err(EngineError::new(error.kind, message));
             }
         };
-        let was_pulled = arrival.pulled_as.is_some() || content.is_from_docker_hub;
-        let pinned = PinnedImage {
-            reference: reference.to_owned(),
-            digest: content.digest.to_string(),
-            upstream: parsed.and_then(|parsed| upstream(&parsed, &arrival.image, was_pulled, is_podman)),
-            platform: arrival.image.platform.clone(),
-            size: content.size,
-        };
-        self.0.tags.keep(&arrival, &local_name(&pinned), Some(content)).await?;
+        let platform = image.platform.clone().unwrap_or(platform);
+        let pinned = PinnedImage { reference: reference.to_owned(), digest, upstream, platform, size };
+        self.0.tags.keep(&arrival, &local_name(&pinned), content.ok()).await?;
         Ok(pinned)
     }
 
@@ -76,9 +80,9 @@ impl Images {
         if let Some(known) = self.0.tags.content(&image.id).await {
             return Ok(known);
         }
-        let whole = self.0.spools.image(&image.id, Wanted::Digests).await?;
-        let is_from_docker_hub = whole.archives.first().is_some_and(|archive| archive.is_from_docker_hub);
-        Ok(Content { digest: whole.manifest.digest(), size: whole.manifest.size(), is_from_docker_hub })
+        let archive = self.0.spools.survey(&image.id).await?;
+        let (digest, size) = (archive.manifest.digest(), archive.manifest.size());
+        Ok(Content { digest, size, is_from_docker_hub: archive.is_from_docker_hub })
     }
 }
 

@@ -11,7 +11,7 @@ use super::{
     archive::{Archive, CHUNK_BYTES},
     endpoint::{Demand, Endpoint},
     manifest::{Blob, Digest},
-    spool::{Spools, Wanted, chunk},
+    spool::{Spools, chunk},
     store::{LocalImage, Store},
     tags::Arrival,
     transfer::Receiver,
@@ -94,7 +94,7 @@ impl Feed<'_> {
     /// A spool of this host that has the layer. Docker's classic store recognizes only a layer that it has pulled under
     /// the same digest, and so asks for those that it has built, loaded, or pulled compressed.
     async fn lender(&mut self, blob: Blob) -> Option<Arc<Archive>> {
-        let has_it = |archive: &Arc<Archive>| archive.blob(blob.digest) == Some(blob);
+        let has_it = |archive: &Arc<Archive>| archive.manifest.blob(blob.digest) == Some(blob);
         if blob.size >= LENT_BYTES_MIN
             && !self.lent.iter().any(has_it)
             && let Err(error) = self.spool_holder(blob.digest).await
@@ -112,7 +112,7 @@ impl Feed<'_> {
         let holder = holders.iter().position(|image| image.layers.contains(&layer)).map(|index| holders.remove(index));
         self.holders = Some(holders);
         if let Some(holder) = holder {
-            self.lent.push(self.spools.archive(&holder.id, Wanted::Bytes).await?);
+            self.lent.push(self.spools.spool(&holder.id).await?);
         }
         Ok(())
     }

@@ -23,7 +23,7 @@ pub(super) struct Record {
     pub(super) id: String,
     /// Whether the engine lacked the image until this node pulled it. Any other image outlives its tag.
     pub(super) is_ours: bool,
-    /// What pinning the image has found out, so that pinning it again need not read it.
+    /// Known once the image was pinned or received here, so that a further pin need not read it.
     pub(super) content: Option<Content>,
     /// When it was tagged, as long as no workload has named it.
     pub(super) unclaimed_since: Option<SystemTime>,

@@ -22,7 +22,7 @@ use tokio::{
 
 use super::{
     archive::Archive,
-    manifest::{Blob, Digest, Manifest},
+    manifest::Digest,
     store::{LocalImage, Store},
 };
 
@@ -35,9 +35,6 @@ const CHUNKS_WAITING_MAX: usize = 8;
 /// How many of the engine's images are searched for a layer. Each costs a call, and the engine lists the newest first.
 const SEARCHED_IMAGES_MAX: usize = 200;
 
-/// How many images are read for the layers that another image's archive lacks.
-const LENDERS_MAX: usize = 4;
-
 #[derive(Debug)]
 pub(super) struct Spools {
     store: Store,
@@ -46,57 +43,19 @@ pub(super) struct Spools {
     open: Mutex<BTreeMap<String, Weak<Archive>>>,
 }
 
-/// An image with all of its layers.
-#[derive(Debug)]
-pub(super) struct WholeImage {
-    pub(super) manifest: Manifest,
-    /// Its own comes first.
-    pub(super) archives: Vec<Arc<Archive>>,
-}
-
-/// What is wanted of an image.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Wanted {
-    /// This takes no room on the disk.
-    Digests,
-    Bytes,
-}
-
 impl Spools {
     pub(super) fn new(store: Store, directory: PathBuf) -> Self {
         Self { store, directory, open: Mutex::default() }
     }
 
-    pub(super) async fn image(&self, id: &str, wanted: Wanted) -> Result<WholeImage, EngineError> {
-        let own = self.archive(id, wanted).await?;
-        let lacking: Vec<Digest> = own.layers.iter().filter_map(|layer| layer.err()).collect();
-        let mut archives = vec![own.clone()];
-        let mut lenders = self.holders(&lacking).await?;
-        lenders.retain(|lender| lender.id != id);
-        let find = |archives: &[Arc<Archive>], digest| archives.iter().find_map(|archive| archive.blob(digest));
-        for lender in lenders {
-            let helps = lacking.iter().any(|layer| lender.layers.contains(layer) && find(&archives, *layer).is_none());
-            if helps && archives.len() <= LENDERS_MAX {
-                archives.push(self.archive(&lender.id, wanted).await?);
-            }
-        }
-        let layers: Result<Vec<Blob>, Digest> =
-            own.layers.iter().map(|layer| layer.or_else(|digest| find(&archives, digest).ok_or(digest))).collect();
-        let layers = layers.map_err(|digest| {
-            EngineError::refused(format!(
-                "the container engine cannot export the image's layer {digest}. Remove the image, and \
-                 pull or build it again"
-            ))
-        })?;
-        Ok(WholeImage { manifest: Manifest { config: own.config, layers }, archives })
+    /// Reads an image for its manifest alone, which takes no room on the disk.
+    pub(super) async fn survey(&self, id: &str) -> Result<Arc<Archive>, EngineError> {
+        self.read(id, None).await
     }
 
     /// The engine's images that have any of these layers. Those that have the most come first.
     pub(super) async fn holders(&self, layers: &[Digest]) -> Result<Vec<LocalImage>, EngineError> {
         let mut holders = Vec::new();
-        if layers.is_empty() {
-            return Ok(holders);
-        }
         let shared = |image: &LocalImage| layers.iter().filter(|layer| image.layers.contains(layer)).count();
         for id in self.store.ids().await?.iter().take(SEARCHED_IMAGES_MAX) {
             match self.store.find(id).await {
@@ -109,10 +68,7 @@ impl Spools {
         Ok(holders)
     }
 
-    pub(super) async fn archive(&self, id: &str, wanted: Wanted) -> Result<Arc<Archive>, EngineError> {
-        if wanted == Wanted::Digests {
-            return self.read(id, None).await;
-        }
+    pub(super) async fn spool(&self, id: &str) -> Result<Arc<Archive>, EngineError> {
         let mut open = self.open.lock().await;
         open.retain(|_, archive| archive.strong_count() > 0);
         if let Some(archive) = open.get(id).and_then(Weak::upgrade) {
@@ -141,10 +97,11 @@ impl Spools {
             }
         }
         drop(sender);
-        let archive = reader.await.unwrap_or_else(|lost| Err(lost.into()));
-        archive
-            .map(Arc::new)
-            .map_err(|error| EngineError::unavailable(format!("the image cannot be exported: {error}")))
+        match reader.await.unwrap_or_else(|lost| Err(lost.into())) {
+            Ok(Some(archive)) => Ok(Arc::new(archive)),
+            Ok(None) => Err(EngineError::refused("the container engine exports only a part of the image")),
+            Err(error) => Err(EngineError::unavailable(format!("the image cannot be exported: {error}"))),
+        }
     }
 }
 

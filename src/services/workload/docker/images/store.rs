@@ -32,7 +32,9 @@ pub(super) struct LocalImage {
     pub(super) tags: Vec<String>,
     /// Its names of the form `NAME@DIGEST`.
     pub(super) digests: Vec<Reference>,
-    pub(super) platform: String,
+    /// Nothing for an incomplete image. Docker 28's containerd store does not fetch a layer that it has already
+    /// unpacked from bytes with another compression. It runs such an image, but neither describes nor exports it.
+    pub(super) platform: Option<String>,
     /// The digests of its uncompressed layers.
     pub(super) layers: Vec<Digest>,
     /// A digest of its layers and settings, which is the same on every engine.
@@ -56,7 +58,7 @@ impl Store {
             id: text("Id").to_owned(),
             tags: texts(&image["RepoTags"]).map(str::to_owned).collect(),
             digests: texts(&image["RepoDigests"]).filter_map(Reference::parse).collect(),
-            platform: format!("{}/{}", text("Os"), text("Architecture")),
+            platform: (!text("Os").is_empty()).then(|| format!("{}/{}", text("Os"), text("Architecture"))),
             layers: texts(&image["RootFS"]["Layers"]).filter_map(Digest::parse).collect(),
             fingerprint: fingerprint(&image),
         }))
@@ -152,7 +154,9 @@ fn fingerprint(image: &Value) -> String {
         Value::String(text) if !text.is_empty() => json!(text),
         _ => Value::Null,
     });
-    Digest::of(json!([image["Architecture"], image["RootFS"]["Layers"], set]).to_string().as_bytes()).hex()
+    // An incomplete image has nothing but its id.
+    let layers = image["RootFS"].get("Layers").unwrap_or(&image["Id"]);
+    Digest::of(json!([image["Architecture"], layers, set]).to_string().as_bytes()).hex()
 }
 
 fn pull_path(image: &Reference) -> String {

@@ -52,7 +52,7 @@ impl Tags {
         Self { store, records: Mutex::new(Records::open(file)) }
     }
 
-    /// What an earlier pin has found out about the image with this id.
+    /// What an earlier pin or transfer has found out about the image with this id.
     pub(super) async fn content(&self, id: &str) -> Option<Content> {
         self.records.lock().await.by_tag.values().filter(|record| record.id == id).find_map(|record| record.content)
     }

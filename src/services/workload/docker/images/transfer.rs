@@ -4,7 +4,7 @@
 //! that it needs, and shuts the stream down at the end. An answer is [`CONTENT`] or [`REFUSAL`], a length of eight
 //! bytes, and that many bytes. The receiver checks every byte against the digest from the cluster's log.
 
-use std::{io, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use postroad_actors::ports::links::PeerStream;
@@ -16,9 +16,9 @@ use tokio::{
 };
 
 use super::{
-    archive::CHUNK_BYTES,
+    archive::{Archive, CHUNK_BYTES},
     manifest::{Blob, Digest, MANIFEST_BYTES_MAX, Manifest},
-    spool::{WholeImage, chunk},
+    spool::chunk,
 };
 
 const PROTOCOL: u8 = 1;
@@ -74,7 +74,7 @@ impl Sender {
     }
 
     /// Answers requests until the receiver has all that it needs. Returns how many bytes of blobs that were.
-    pub(super) async fn send(&mut self, image: &WholeImage) -> io::Result<u64> {
+    pub(super) async fn send(&mut self, image: &Arc<Archive>) -> io::Result<u64> {
         let manifest = image.manifest.encode();
         self.head(CONTENT, manifest.len() as u64).await?;
         self.write(&manifest).await?;
@@ -85,12 +85,10 @@ impl Sender {
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return self.close().await.map(|()| sent),
                 read => read?,
             };
-            // An archive may also hold the layers of another image, which the receiver has no right to.
-            let archive = image.archives.iter().find(|archive| archive.blob(digest).is_some());
-            let Some((blob, archive)) = image.manifest.blob(digest).zip(archive) else { break };
+            let Some(blob) = image.manifest.blob(digest) else { break };
             self.head(CONTENT, blob.size).await?;
             for position in (0..blob.size).step_by(CHUNK_BYTES) {
-                self.write(&chunk(archive, digest, position).await?).await?;
+                self.write(&chunk(image, digest, position).await?).await?;
             }
             sent += blob.size;
         }
@@ -210,16 +208,11 @@ fn broken(error: io::Error) -> io::Error {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use tokio::{io::duplex, task::JoinHandle};
 
     use super::{
         super::{
-            archive::{
-                Archive,
-                tests::{config, saved},
-            },
+            archive::tests::{config, saved},
             manifest::tests::blob,
         },
         *,
@@ -235,11 +228,10 @@ mod tests {
         Ok(Receiver::open(Box::new(stream), manifest().digest(), manifest().size()).await?.0)
     }
 
-    /// A real sender, whose archive also holds the layer `private` of another image.
+    /// A real sender, whose archive also holds a file `private` that is no part of the image.
     async fn honest() -> (Receiver, JoinHandle<io::Result<u64>>) {
         let tar = saved(&config(&[LAYER]), &[LAYER, b"private"]);
-        let archive = Archive::read(&tar[..], Some(tempfile::tempfile().unwrap())).unwrap();
-        let image = WholeImage { manifest: manifest(), archives: vec![Arc::new(archive)] };
+        let image = Arc::new(Archive::read(&tar[..], Some(tempfile::tempfile().unwrap())).unwrap().unwrap());
         let (near, far) = duplex(4096);
         let sending = tokio::spawn(async move {
             let mut sender = Sender(Box::new(far));
