@@ -86,6 +86,8 @@ impl Workloads {
 
     /// Waits until nothing of a replica is left, and takes note of how it has ended.
     pub(super) async fn follow_to_end(&self, workload: &Name, watched: &RunningReplica) -> Ending {
+        // A start that lacks a pruned image waits for the preparer, which must not wait for its next look.
+        self.inform_preparer(workload, watched);
         let end = watched.handle.ended().await;
         let replica = self.replicas.release(workload, watched.epoch);
         if let Some(replica) = replica.as_ref().filter(|replica| end.cause == Cause::Exited && !replica.is_ending) {
@@ -95,10 +97,14 @@ impl Workloads {
         let cause = end.cause;
         self.replicas.note_end(workload, watched.epoch, end);
         self.report_soon.notify_waiters();
-        if let (Some(preparer), Some(_)) = (addresses::preparer(&self.node.registry), watched.handle.containers()) {
-            let _ = preparer.send(preparer::Event::ReplicaEnded { workload: workload.clone() });
-        }
+        self.inform_preparer(workload, watched);
         replica.map_or(Ending::Stopped(cause), |replica| self.ending(workload, &replica, cause))
+    }
+
+    fn inform_preparer(&self, workload: &Name, replica: &RunningReplica) {
+        if let (Some(preparer), Some(_)) = (addresses::preparer(&self.node.registry), replica.handle.containers()) {
+            let _ = preparer.send(preparer::Event::ReplicaChanged { workload: workload.clone() });
+        }
     }
 
     /// Records a failure of the program with its last output, and has both reported at once.

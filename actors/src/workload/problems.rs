@@ -81,7 +81,8 @@ fn problem(workload: &WorkloadStatus, now: WallTime) -> Option<(Kind, String, St
         _ if !workload.unlinked.is_empty() => {
             let unlinked = workload.unlinked.iter().map(|(node, reason)| format!("{node}: {reason}"));
             let message = format!("workload {name} cannot reach all of its links; {}", some(unlinked));
-            let hint = format!("Give the link another port: postroad workload set {name} --link NAME:PORT");
+            let hint =
+                format!("Give the link another port, such as 8081: postroad workload set {name} --link NAME:8081");
             (lasting(Severity::Degraded, "WORKLOAD_LINK_CLOSED"), message, hint)
         }
         WorkloadState::Running if moves && workload.spares().next().is_none() => {

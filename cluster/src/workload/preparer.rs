@@ -277,11 +277,11 @@ impl Behavior for Preparer {
         match event {
             Event::Changed { duties } => self.follow(now, *duties),
             Event::EngineChanged => self.hasten(now, |job| matches!(job, Job::Engine | Job::Original { .. })),
-            Event::ReplicaEnded { workload } if self.duties.workloads.contains_key(&workload) => {
+            Event::ReplicaChanged { workload } if self.duties.workloads.contains_key(&workload) => {
                 self.hasten(now, |job| job.workload() == Some(&workload));
             }
             // It has kept the images and the seal of a removed workload in use.
-            Event::ReplicaEnded { .. } => self.hasten(now, |job| *job == Job::CleanUp),
+            Event::ReplicaChanged { .. } => self.hasten(now, |job| *job == Job::CleanUp),
             Event::Ended { job, outcome } => self.ended(now, &job, outcome),
             Event::Timer => self.wakes_at = None,
         }

@@ -18,8 +18,8 @@ const FORMER: &str = "former";
 /// What a node writes down before it asks for an epoch. It never asks for a lower one, and after a restart it knows what
 /// its replica runs.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(in crate::workload) struct Asked {
-    pub(in crate::workload) epoch: Epoch,
+pub(crate) struct Asked {
+    pub(crate) epoch: Epoch,
     /// The version of what the replica will run.
     pub(super) version: Version,
     pub(super) at: WallTime,
@@ -35,7 +35,7 @@ fn key(slot: &str, workload: &Name) -> Vec<u8> {
 
 impl Asked {
     /// What is on disk, if this node has ever asked.
-    pub(in crate::workload) fn load(store: &NodeStore, workload: &Name) -> Result<Self, String> {
+    pub(crate) fn load(store: &NodeStore, workload: &Name) -> Result<Self, String> {
         Self::read(store, NEWEST, workload)
     }
 

@@ -32,7 +32,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What it hands out holds the node only weakly, because a replica outlives its node.
 #[derive(Clone)]
-pub(in crate::workload) struct Peers {
+pub(crate) struct Peers {
     node: Weak<NodeContext>,
     carrier: Weak<dyn LinkCarrier>,
     runtime: Handle,
@@ -53,20 +53,20 @@ impl fmt::Debug for Entrance {
 }
 
 impl Peers {
-    pub(in crate::workload) fn new(node: &Arc<NodeContext>, carrier: &Arc<dyn LinkCarrier>) -> Self {
+    pub(crate) fn new(node: &Arc<NodeContext>, carrier: &Arc<dyn LinkCarrier>) -> Self {
         let (runtime, entrances) = (node.io_runtime.clone(), Arc::default());
         Self { node: Arc::downgrade(node), carrier: Arc::downgrade(carrier), runtime, entrances }
     }
 
     /// The links of one replica.
-    pub(in crate::workload) fn links(&self, workload: &Name, ports: BTreeMap<Name, u16>) -> ReplicaLinks {
+    pub(crate) fn links(&self, workload: &Name, ports: BTreeMap<Name, u16>) -> ReplicaLinks {
         let (entrance, mut entrances) = (self.entrance(workload), lock(&self.entrances));
         entrances.retain(|entrance| entrance.strong_count() > 0);
         entrances.push(Arc::downgrade(&entrance));
         ReplicaLinks { ports, entrance: Some(entrance) }
     }
 
-    pub(in crate::workload) fn images(&self, workload: &Name) -> Arc<dyn ImagePeers> {
+    pub(crate) fn images(&self, workload: &Name) -> Arc<dyn ImagePeers> {
         self.entrance(workload)
     }
 

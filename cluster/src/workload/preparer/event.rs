@@ -116,8 +116,8 @@ pub enum Event {
     Changed { duties: Box<Duties> },
     /// A container has started or stopped, or the engine has come or gone.
     EngineChanged,
-    /// Nothing is left of a replica that consisted of containers.
-    ReplicaEnded { workload: Name },
+    /// A replica that consists of containers is starting, or nothing is left of it.
+    ReplicaChanged { workload: Name },
     /// A job has ended.
     Ended { job: Job, outcome: Outcome },
     /// A job may be due.
@@ -140,7 +140,7 @@ impl postroad_core::behavior::Event for Event {
         match self {
             Self::Changed { .. } => "changed",
             Self::EngineChanged => "engine-changed",
-            Self::ReplicaEnded { .. } => "replica-ended",
+            Self::ReplicaChanged { .. } => "replica-changed",
             Self::Ended { .. } => "ended",
             Self::Timer => "timer",
         }
@@ -150,7 +150,7 @@ impl postroad_core::behavior::Event for Event {
         match self {
             Self::Changed { .. } => DeliveryClass::Latest { key: 0 },
             Self::EngineChanged => DeliveryClass::Latest { key: 1 },
-            Self::ReplicaEnded { .. } | Self::Ended { .. } | Self::Timer => DeliveryClass::Internal,
+            Self::ReplicaChanged { .. } | Self::Ended { .. } | Self::Timer => DeliveryClass::Internal,
         }
     }
 }

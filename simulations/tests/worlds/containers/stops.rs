@@ -1,4 +1,4 @@
-//! When a node stops containers, and when it leaves them alone.
+//! When a node stops containers, and what it does when their start is held up.
 
 use std::net::SocketAddr;
 
@@ -51,4 +51,19 @@ fn av33_a_holder_whose_engine_starts_nothing_gives_way_and_has_not_failed() {
         assert_eq!((replicas(&world), record(&world).history.current), (vec![(host(B), "v1".to_owned())], 1));
         assert_sound(&world);
     });
+}
+
+// AV-5
+#[test]
+fn av5_a_takeover_right_after_a_prune_pulls_at_once() {
+    // Standbys look every 30 s, so one of these prunes comes long before the next look.
+    for offset in [0, 10, 20] {
+        run(move || async move {
+            let mut world = running(6, ContainerKind::Container, Policy::STRICT).await;
+            sleep(seconds(offset)).await;
+            world.engines.prune(host(B));
+            world.crash(A);
+            runs_only(&world, B, "v1", 15).await;
+        });
+    }
 }
