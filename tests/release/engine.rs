@@ -22,7 +22,10 @@ use crate::support::{
     turn,
 };
 
-const ADD: &str = "workload add web --image web:1 --on ams-1 --port 80 --from ams-1=127.0.0.1:9000 --prove-after 1";
+/// Without a lease, one host is enough, and a busy machine costs no replica its epoch.
+const HERE: &str = "--on ams-1 --mode available --prove-after 1";
+
+const PORT: &str = "--port 80 --from ams-1=127.0.0.1:9000";
 
 /// A web server that also writes numbered lines, so that a line which is copied twice shows.
 const COUNTING: &str = "trap 'exit 0' TERM; echo \"$POSTROAD_EPOCH\" >/www/epoch; httpd -p 80 -h /www; \
@@ -34,6 +37,11 @@ fn host(setup: Setup) -> Option<Bed> {
     bed.load(&Image::web("web:1", "one").script(COUNTING));
     bed.start_fleet();
     Some(bed)
+}
+
+#[track_caller]
+fn add_web(bed: &Bed) {
+    bed.hosts.say(0, &format!("workload add web --image web:1 {HERE} {PORT}")).done();
 }
 
 /// The containers with a workload's label, in any state.
@@ -58,7 +66,7 @@ fn only_container(bed: &Bed, workload: &str, after: u64) -> (u64, Value) {
 
 #[track_caller]
 fn serves(bed: &Bed, epoch: u64) {
-    let page = || bed.engine(0).try_run("busybox wget -q -T 20 -O - http://127.0.0.1:9000/epoch");
+    let page = || bed.engine(0).try_run("timeout 20 busybox wget -q -O - http://127.0.0.1:9000/epoch");
     bed.eventually(&format!("epoch {epoch} answers"), || page().is_ok_and(|page| page == epoch.to_string()));
 }
 
@@ -124,9 +132,11 @@ fn av33_a_missing_or_hung_engine_and_lost_answers_only_delay_a_start() {
     bed.hosts.configure(0, &format!("[workload]\nrun = \"on\"\nengine = \"unix://{}\"\n", socket.display()));
     bed.load(&Image::web("web:1", "one"));
     bed.start_fleet();
-    bed.hosts.say(0, ADD).done();
+    add_web(&bed);
     let (first, container) = only_container(&bed, "web", 0);
     serves(&bed, first);
+
+    let starts = || bed.hosts.log(0).matches("starting a replica").count();
 
     // The next replica finds no socket, and then loses the answers to its creation and to its start.
     let away = socket.with_extension("away");
@@ -137,7 +147,7 @@ fn av33_a_missing_or_hung_engine_and_lost_answers_only_delay_a_start() {
     fs::rename(&away, &socket).unwrap();
     let (second, container) = only_container(&bed, "web", first);
     serves(&bed, second);
-    assert_eq!((second, losses.lock().unwrap().len()), (first + 1, 0), "{}", bed.logs());
+    assert_eq!((starts(), losses.lock().unwrap().len()), (2, 0), "{}", bed.logs());
 
     bed.engine(0).hang();
     serves(&bed, second);
@@ -146,7 +156,7 @@ fn av33_a_missing_or_hung_engine_and_lost_answers_only_delay_a_start() {
     bed.engine(0).resume();
     let (third, _) = only_container(&bed, "web", second);
     serves(&bed, third);
-    assert_eq!(third, second + 1, "{}", bed.logs());
+    assert_eq!(starts(), 3, "{}", bed.logs());
 }
 
 #[test]
@@ -157,8 +167,8 @@ fn a_replica_outlives_a_live_restore_and_its_node_and_an_old_verdict_does_not_co
     };
     let check = json!({ "Test": ["CMD", "true"], "Interval": 1_000_000_000_u64, "Timeout": 3_000_000_000_u64 });
     bed.load(&Image::web("checked:1", "one").set("Healthcheck", check));
-    bed.hosts.say(0, ADD).done();
-    bed.hosts.say(0, "workload add checked --image checked:1 --on ams-1 --health-interval 1 --prove-after 1").done();
+    add_web(&bed);
+    bed.hosts.say(0, &format!("workload add checked --image checked:1 {HERE} --health-interval 1")).done();
     let ((epoch, before), (_, checked)) = (only_container(&bed, "web", 0), only_container(&bed, "checked", 0));
     let mut line = logged(&bed, epoch, 0);
 
@@ -193,10 +203,12 @@ fn after_a_restart_or_a_reboot_our_stopped_containers_are_removed_and_no_others(
     bed.engine(0).run(&format!(
         "docker create --pull never --name web web:1; docker create --pull never --name old-1 {labels} web:1"
     ));
-    bed.hosts.say(0, ADD).done();
+    add_web(&bed);
     let (first, _) = only_container(&bed, "web", 0);
 
-    bed.engine(0).restart();
+    bed.engine(0).stop();
+    shows(&bed, "workload show web", "while the container engine was down");
+    bed.engine(0).start();
     let (second, container) = only_container(&bed, "web", first);
     serves(&bed, second);
 
@@ -223,10 +235,10 @@ fn a_container_gets_secrets_and_limits_runs_commands_and_has_its_failure_explain
         String::from_utf8(output.stdout).unwrap()
     };
     bed.engine(0).run("printf hunter2 | postroad secret set db");
-    let settings = "--user nobody --memory 64M --secret-env PASSWORD=db --secret-file db=key --prove-after 1";
+    let settings = "--user nobody --memory 64M --secret-env PASSWORD=db --secret-file db=key";
     let script = "trap 'exit 0' TERM; until [ -e /tmp/fail ]; do sleep 0.1; done; echo last words >&2; exit 7";
     bed.load(&Image::busybox("job:1").script(script));
-    bed.hosts.say(0, &format!("workload add web --image job:1 --on ams-1 {settings}")).done();
+    bed.hosts.say(0, &format!("workload add web --image job:1 {HERE} {settings}")).done();
     let (first, container) = only_container(&bed, "web", 0);
     assert_eq!(container["HostConfig"]["Memory"], 64 << 20);
     let usage = |shown: &Value| shown["status"]["copies"][0]["usage"]["cpu_ms"].as_u64();
@@ -248,7 +260,7 @@ fn a_container_gets_secrets_and_limits_runs_commands_and_has_its_failure_explain
     only_container(&bed, "web", first);
 
     bed.load(&Image::busybox("broken:1").set("Cmd", json!(["/no/such/program"])));
-    bed.hosts.say(0, "workload add broken --image broken:1 --on ams-1 --detach").done();
+    bed.hosts.say(0, &format!("workload add broken --image broken:1 {HERE} --detach")).done();
     shows(&bed, "workload show broken", "/no/such/program");
 }
 
@@ -258,7 +270,7 @@ fn a_container_that_comes_in_the_originals_place_is_stopped_and_kept() {
     let Some(bed) = host(Setup::default()) else { return };
     let run = "docker run --detach --pull never --name web --restart always web:1";
     let original = bed.engine(0).run(run);
-    bed.hosts.say(0, "workload adopt web --on ams-1 --port 80 --from ams-1=127.0.0.1:9000 --yes").done();
+    bed.hosts.say(0, &format!("workload adopt web {HERE} {PORT} --yes")).done();
     assert_eq!(bed.engine(0).inspect(&original)["HostConfig"]["RestartPolicy"]["Name"], "no");
 
     let newcomer = bed.engine(0).run(&format!("docker rm --force web >/dev/null; {run}"));
@@ -273,7 +285,7 @@ fn a_container_that_comes_in_the_originals_place_is_stopped_and_kept() {
 fn podman_runs_and_replaces_a_container() {
     let _turn = turn::shared();
     let Some(bed) = host(Setup { product: Product::Podman, ..Setup::default() }) else { return };
-    bed.hosts.say(0, ADD).done();
+    add_web(&bed);
     let (first, container) = only_container(&bed, "web", 0);
     serves(&bed, first);
     logged(&bed, first, 0);

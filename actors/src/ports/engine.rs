@@ -31,7 +31,7 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
     /// The container or project that the query names, with all that is needed to adopt it. It changes nothing.
     fn describe(&self, query: OriginalQuery) -> EngineFuture<Option<Description>>;
 
-    /// A text that tells the engine's image of this name from any other, and is equal on all hosts. No registry is asked.
+    /// A text that identifies the engine's image of this name, and is equal on all hosts. No registry is asked.
     fn find_image(&self, reference: String) -> EngineFuture<Option<String>>;
 
     /// Pins the image with this id, or else the one of this name. It is pulled if the engine lacks it.

@@ -18,7 +18,7 @@ use super::{
     replica::Replica,
 };
 use crate::ports::{
-    engine::{Container, ContainerPlan, ContainerState, EngineError, Selection},
+    engine::{Container, ContainerPlan, ContainerState, EngineError, EngineErrorKind, Selection},
     fence::{FenceHandle, FenceStart, FenceSubject, FoundFence},
     replica::{ReplicaEnd, ReplicaStart},
 };
@@ -208,20 +208,28 @@ async fn until_ended(keeper: &dyn FenceHandle, work: impl Future<Output = ()>) -
 /// Reports the keeper's end, with what the engine soon says about a failure.
 async fn conclude(host: &Host, replica: &Replica, mut observer: Observer<'_>, mut end: ReplicaEnd) {
     if end.cause == Cause::Exited {
-        let mut containers = replica.state().containers.clone();
+        let mut seen = Ok(Vec::new());
         let explaining = async {
             let mut pauses = host.pauses();
-            while let Ok(seen) = observer.look().await {
-                containers = seen;
-                if !containers.iter().any(original::may_run) {
-                    break;
-                }
+            seen = observer.look().await;
+            while seen.as_ref().is_ok_and(|containers| containers.iter().any(original::may_run)) {
                 pauses.pause().await;
+                seen = observer.look().await;
             }
-            observer.drained().await;
+            if seen.is_ok() {
+                observer.drained().await;
+            }
         };
         host.within(EXPLAIN_MAX, explaining).await;
-        end.failure = explain(&containers).or(end.failure);
+        match seen {
+            Ok(containers) => end.failure = explain(&containers).or(end.failure),
+            // An engine that shuts down stops its containers, which is no fault of the revision (AV-33).
+            Err(error) if error.kind == EngineErrorKind::Unavailable => {
+                end.cause = Cause::Kept;
+                end.failure = end.failure.map(|failure| format!("{failure} while the container engine was down"));
+            }
+            Err(_) => {}
+        }
     }
     finish(host, replica, end);
     tidy(host, replica, observer).await;

@@ -51,7 +51,7 @@ pub(super) const DOCKER_CONFIG: Key = Key {
     name: "docker_config",
     kind: Kind::Path,
     default: None,
-    example: "/root/.docker",
+    example: "/etc/postroad/docker",
     summary: "The directory with the config.json that docker login writes. If unset, it is $DOCKER_CONFIG, else \
               .docker in the home directory of the node's user.",
     reason: "an engine keeps no passwords, so the node must send them with each pull from a private registry",

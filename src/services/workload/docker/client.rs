@@ -334,7 +334,8 @@ impl Client {
         EngineError::unavailable(match error.kind() {
             io::ErrorKind::NotFound => {
                 format!(
-                    "the container engine's socket {socket} does not exist. Start the engine, or correct workload.engine"
+                    "the container engine's socket {socket} does not exist. Start the engine, or correct \
+                     workload.engine"
                 )
             }
             io::ErrorKind::PermissionDenied => {

@@ -85,8 +85,8 @@ impl fmt::Debug for SystemEngine {
     }
 }
 
-/// The node's mark on what it creates. It is random, so that a node that joins again does not take the containers of its
-/// earlier life for its own.
+/// The node's mark on what it creates. It is random, so that a node that joins again does not take the containers of
+/// its earlier life for its own.
 fn owner(directory: &Path) -> io::Result<String> {
     let path = directory.join("owner");
     match fs::read_to_string(&path) {

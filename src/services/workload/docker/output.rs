@@ -22,7 +22,7 @@ use crate::workload::{
     replicas::output_file,
 };
 
-/// The most lines that are fetched of what a container wrote while nobody listened. An original may have months of them.
+/// The most lines that are fetched of what a container wrote while nobody listened. An original may have millions.
 const BACKLOG_LINES_MAX: &str = "10000";
 
 /// The most messages that are written at once. Each has at most 16 KiB.
