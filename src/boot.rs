@@ -14,7 +14,7 @@ use postroad_actors::{
 use postroad_admin::{
     api::{
         self,
-        stop::{Departure, StopSignal, Stopping},
+        stop::{Departure, StopSignal},
     },
     console::{
         actions::ActionFiles,
@@ -272,7 +272,8 @@ pub(crate) async fn run_until_stopped(
     let node = Arc::new(node.map_err(|error| start_failure(&error, config))?);
     let context = node.context();
     tracing::info!(cluster = %context.cluster, node = %context.name, id = %context.me, "node started");
-    let (stop, stopping) = StopSignal::new();
+    let (stop, left) = StopSignal::new();
+    let departure = stop.departure(left, node.control().removed());
     let serving = match api::server::serve(
         &config.api.socket,
         Arc::clone(&node),
@@ -302,7 +303,7 @@ pub(crate) async fn run_until_stopped(
     let watchdog = tokio::spawn(report_to_systemd(Arc::clone(&node)));
     let why = tokio::select! {
         biased;
-        why = wait(&node, &mut signals, stopping) => why,
+        why = wait(&node, &mut signals, departure) => why,
         never = reloader.serve() => match never {},
     };
     admin.iter().for_each(tokio::task::JoinHandle::abort);
@@ -402,11 +403,11 @@ impl Why {
     }
 }
 
-async fn wait(node: &NodeHandle, signals: &mut Signals, stopping: Stopping) -> Why {
+async fn wait(node: &NodeHandle, signals: &mut Signals, departure: impl Future<Output = Departure>) -> Why {
     tokio::select! {
         biased;
         name = signals.next() => Why::Signal(name),
-        departure = stopping.departure(node.control().removed()) => match departure {
+        departure = departure => match departure {
             Departure::Left => Why::Left,
             Departure::Removed => Why::Removed,
         },

@@ -71,6 +71,7 @@ use postroad_raft::Consensus;
 use console::FleetCache;
 use lookup::node_of;
 pub use route::routes;
+pub use stop::StopSignal;
 
 /// How long a request may take: a promotion waits until its node has learned the log.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(45);
@@ -86,7 +87,7 @@ pub(crate) struct ApiState {
     waiting: tokio::sync::Semaphore,
     node: Arc<NodeHandle>,
     seen: ProblemAges,
-    stop: stop::StopSignal,
+    stop: StopSignal,
     /// Whether control nodes may restart this node's actors, for operators who act from their consoles.
     acts: bool,
     cache: FleetCache,

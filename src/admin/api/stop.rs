@@ -1,21 +1,17 @@
 //! How the API stops a node that has left its cluster.
 
-use tokio::sync::watch;
+use std::sync::Mutex;
 
-#[derive(Clone, Copy, Debug, Default)]
-struct Leaving {
-    /// Requests to leave that are under way.
-    requests: usize,
-    has_left: bool,
-}
+use postroad_runtime::locks::lock;
+use tokio::sync::{oneshot, watch};
 
 /// Lets the API stop the node, once it has left its cluster.
 #[derive(Debug)]
-pub struct StopSignal(watch::Sender<Leaving>);
-
-/// The end of a [`StopSignal`] on which the node waits.
-#[derive(Debug)]
-pub struct Stopping(watch::Receiver<Leaving>);
+pub struct StopSignal {
+    left: Mutex<Option<oneshot::Sender<()>>>,
+    /// The number of requests to leave that are under way.
+    requests: watch::Sender<usize>,
+}
 
 /// Why a node is no longer a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,43 +24,50 @@ pub enum Departure {
 pub(super) struct LeaveRequest<'a>(&'a StopSignal);
 
 impl StopSignal {
-    pub fn new() -> (Self, Stopping) {
-        let (sender, receiver) = watch::channel(Leaving::default());
-        (Self(sender), Stopping(receiver))
+    /// The channel to stop the node, and the end on which the node waits.
+    pub fn new() -> (Self, oneshot::Receiver<()>) {
+        let (sender, receiver) = oneshot::channel();
+        (Self { left: Mutex::new(Some(sender)), requests: watch::Sender::new(0) }, receiver)
+    }
+
+    /// Completes when the node has left, or when `removed` has completed. The news of a node's removal may overtake the
+    /// answer to its own request, so a request that is under way decides. The API's timeout bounds that wait.
+    pub fn departure<F: Future<Output = ()>>(
+        &self,
+        mut left: oneshot::Receiver<()>,
+        removed: F,
+    ) -> impl Future<Output = Departure> + use<F> {
+        let mut requests = self.requests.subscribe();
+        async move {
+            tokio::select! {
+                biased;
+                Ok(()) = &mut left => return Departure::Left,
+                () = removed => {}
+            }
+            // An API that has ended has no request under way either.
+            let _ = requests.wait_for(|requests| *requests == 0).await;
+            if left.try_recv().is_ok() { Departure::Left } else { Departure::Removed }
+        }
     }
 
     pub(super) fn request(&self) -> LeaveRequest<'_> {
-        self.0.send_modify(|leaving| leaving.requests += 1);
+        self.requests.send_modify(|requests| *requests += 1);
         LeaveRequest(self)
     }
 }
 
 impl LeaveRequest<'_> {
     pub(super) fn succeed(self) {
-        self.0.0.send_modify(|leaving| leaving.has_left = true);
+        if let Some(sender) = lock(&self.0.left).take() {
+            // A node that stops already need not be notified.
+            let _ = sender.send(());
+        }
     }
 }
 
 impl Drop for LeaveRequest<'_> {
     fn drop(&mut self) {
-        self.0.0.send_modify(|leaving| leaving.requests -= 1);
-    }
-}
-
-impl Stopping {
-    /// Completes when the node has left, or when `removed` has completed. The news of a node's removal may overtake the
-    /// answer to its own request, so a request that is under way decides. The API's timeout bounds that wait.
-    pub async fn departure(mut self, removed: impl Future<Output = ()>) -> Departure {
-        let left = async { self.0.wait_for(|leaving| leaving.has_left).await.is_ok() };
-        tokio::select! {
-            biased;
-            true = left => return Departure::Left,
-            () = removed => {}
-        }
-        match self.0.wait_for(|leaving| leaving.has_left || leaving.requests == 0).await {
-            Ok(leaving) if leaving.has_left => Departure::Left,
-            _ => Departure::Removed,
-        }
+        self.0.requests.send_modify(|requests| *requests -= 1);
     }
 }
 
@@ -77,7 +80,7 @@ mod tests {
     #[tokio::test]
     async fn a_node_that_hears_of_its_removal_before_the_answer_to_its_request_has_left() {
         for (succeeds, expected) in [(true, Departure::Left), (false, Departure::Removed)] {
-            let (stop, stopping) = StopSignal::new();
+            let (stop, left) = StopSignal::new();
             let request = stop.request();
             let answered = async move {
                 tokio::task::yield_now().await;
@@ -85,16 +88,16 @@ mod tests {
                     request.succeed();
                 }
             };
-            assert_eq!(tokio::join!(stopping.departure(ready(())), answered).0, expected);
+            assert_eq!(tokio::join!(stop.departure(left, ready(())), answered).0, expected);
         }
     }
 
     #[tokio::test]
     async fn either_event_alone_stops_the_node() {
-        let (stop, stopping) = StopSignal::new();
+        let (stop, left) = StopSignal::new();
         stop.request().succeed();
-        assert_eq!(stopping.departure(pending()).await, Departure::Left);
-        let (_stop, stopping) = StopSignal::new();
-        assert_eq!(stopping.departure(ready(())).await, Departure::Removed);
+        assert_eq!(stop.departure(left, pending()).await, Departure::Left);
+        let (stop, left) = StopSignal::new();
+        assert_eq!(stop.departure(left, ready(())).await, Departure::Removed);
     }
 }

@@ -22,7 +22,7 @@ const FORM_BYTES_MAX: usize = 16 << 10;
 impl Console {
     /// Runs the action of a form, writes it to the audit, and shows its result.
     pub(super) async fn act(&self, ours: bool, body: Body) -> Response {
-        let outcome = self.acted(ours, body).await;
+        let outcome = Box::pin(self.acted(ours, body)).await;
         let wrong = outcome.as_ref().is_err_and(|failure| failure.code == "TOKEN_WRONG");
         let outcome = if wrong { self.authenticator.wait().await.and(outcome) } else { outcome };
         match outcome {
