@@ -1,6 +1,6 @@
 //! Reads variables in the format of systemd's `EnvironmentFile=`. No message quotes the file, which may hold passwords.
 
-use std::{collections::BTreeMap, io, iter::Peekable, path::Path, str::Chars};
+use std::{collections::BTreeMap, io, iter::Peekable, mem, path::Path, str::Chars};
 
 use postroad_cluster::workload::settings::OPTIONAL;
 use postroad_host::input::read_text;
@@ -29,20 +29,31 @@ pub(super) fn read(setting: &str) -> Result<BTreeMap<String, String>, StartError
             return Err(failed(error.to_string(), hint));
         }
     };
-    let (variables, skipped) = parse(&text).map_err(|why| failed(why, "Correct the file"))?;
+    let Parsed { variables, skipped, commented } = parse(&text).map_err(|why| failed(why, "Correct the file"))?;
     for line in skipped {
         eprintln!("postroad: line {line} of {path} is ignored, because it is not of the form NAME=VALUE");
+    }
+    for line in commented {
+        eprintln!("postroad: the # in line {line} of {path} is part of the value. A comment needs a line of its own");
     }
     Ok(variables)
 }
 
-/// The variables, and the numbers of the lines that are neither an assignment nor a comment.
-fn parse(text: &str) -> Result<(BTreeMap<String, String>, Vec<usize>), String> {
+#[derive(Debug)]
+struct Parsed {
+    variables: BTreeMap<String, String>,
+    /// The lines that are neither an assignment nor a comment.
+    skipped: Vec<usize>,
+    /// The lines whose value ends in what a shell or Compose would take for a comment.
+    commented: Vec<usize>,
+}
+
+fn parse(text: &str) -> Result<Parsed, String> {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     if let Some((before, _)) = text.split_once('\0') {
         return Err(format!("line {} has a zero byte", before.split('\n').count()));
     }
-    let mut reader = Reader { rest: text.chars().peekable(), line: 1 };
+    let mut reader = Reader { rest: text.chars().peekable(), line: 1, is_after_blank: false, commented: Vec::new() };
     let (mut variables, mut skipped) = (BTreeMap::new(), Vec::new());
     while reader.rest.peek().is_some() {
         let line = reader.line;
@@ -59,7 +70,7 @@ fn parse(text: &str) -> Result<(BTreeMap<String, String>, Vec<usize>), String> {
             skipped.push(line);
         }
     }
-    Ok((variables, skipped))
+    Ok(Parsed { variables, skipped, commented: reader.commented })
 }
 
 /// Unlike systemd, this accepts `export` before the name, as in files that a shell reads too.
@@ -74,6 +85,8 @@ fn name(start: &str) -> Option<&str> {
 struct Reader<'a> {
     rest: Peekable<Chars<'a>>,
     line: usize,
+    is_after_blank: bool,
+    commented: Vec<usize>,
 }
 
 impl Reader<'_> {
@@ -84,7 +97,10 @@ impl Reader<'_> {
     }
 
     fn skip_blanks(&mut self) {
-        while self.rest.next_if(|letter| BLANKS.contains(letter)).is_some() {}
+        self.is_after_blank = false;
+        while self.rest.next_if(|letter| BLANKS.contains(letter)).is_some() {
+            self.is_after_blank = true;
+        }
     }
 
     /// The text before the first of these characters, and that character unless the file has ended.
@@ -134,7 +150,12 @@ impl Reader<'_> {
 
     fn unquoted(&mut self, value: &mut String) {
         loop {
+            let line = self.line;
             let (text, end) = self.until(&['\n', '\\']);
+            let is_first = mem::take(&mut self.is_after_blank) && text.starts_with('#');
+            if is_first || text.contains(" #") || text.contains("\t#") {
+                self.commented.push(line);
+            }
             if end != Some('\\') {
                 value.push_str(text.trim_end_matches(BLANKS));
                 return;
@@ -169,20 +190,27 @@ mod tests {
             ("# A=0\n ; it's A=0 \\\nA=1\n\n \n", "1"),
             ("export\tA=1", "1"),
         ] {
-            let (variables, skipped) = parse(text).unwrap();
+            let Parsed { variables, skipped, .. } = parse(text).unwrap();
             assert_eq!((variables["A"].as_str(), skipped), (expected, vec![]), "{text:?}");
         }
     }
 
     #[test]
     fn what_is_no_assignment_is_named_by_its_line() {
-        let (variables, skipped) = parse("A='1\n2'\nwords\n1B=x\n=x\nC D=x\nexport=1\nexported=2").unwrap();
+        let Parsed { variables, skipped, .. } =
+            parse("A='1\n2'\nwords\n1B=x\n=x\nC D=x\nexport=1\nexported=2").unwrap();
         assert_eq!(variables.keys().collect::<Vec<_>>(), ["A", "export", "exported"]);
         assert_eq!(skipped, [3, 4, 5, 6]);
         for text in ["A=1\nB='hush\nC=2", "A=1\nB=\"hush\\\"\n"] {
             assert_eq!(parse(text).unwrap_err(), "a quote that opens in line 2 is never closed");
         }
         assert_eq!(parse("A=1\nB=\0").unwrap_err(), "line 2 has a zero byte");
+    }
+
+    #[test]
+    fn a_comment_after_a_value_is_named_by_its_line() {
+        let text = "A=hush  # old\nB=#fff\nC='a #b'\nD=\"a\" # old\nE=a#b\n # old\nF=\t# old\n";
+        assert_eq!(parse(text).unwrap().commented, [1, 4, 7]);
     }
 
     #[test]
