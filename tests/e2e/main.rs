@@ -9,6 +9,8 @@ mod support {
     pub(crate) mod browser;
     pub(crate) mod codes;
     #[allow(dead_code, reason = "the release tests and the benchmark need the rest")]
+    pub(crate) mod containers;
+    #[allow(dead_code, reason = "the release tests and the benchmark need the rest")]
     pub(crate) mod deploys;
     pub(crate) mod echo;
     #[allow(dead_code, reason = "the release tests need the rest")]
@@ -50,6 +52,7 @@ mod blocked_server;
 mod commands;
 mod console;
 mod console_acting;
+mod containers;
 mod contract;
 mod control_names;
 mod demo;
