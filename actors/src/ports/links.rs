@@ -15,11 +15,11 @@ pub struct ReplicaLinks {
     /// The port of each link inside a container. Its address is [`postroad_cluster::workload::links::address`].
     pub ports: BTreeMap<Name, u16>,
     /// Absent until the node has started.
-    pub entrance: Option<Arc<dyn LinkEntrance>>,
+    pub gateway: Option<Arc<dyn LinkGateway>>,
 }
 
 /// Takes the connections that the containers of one workload make to its links.
-pub trait LinkEntrance: Send + Sync + fmt::Debug + 'static {
+pub trait LinkGateway: Send + Sync + fmt::Debug + 'static {
     /// The runtime on which listeners and their connections run.
     fn runtime(&self) -> Handle;
 

@@ -21,7 +21,7 @@ use tokio::runtime::Handle;
 use crate::{
     context::NodeContext,
     ports::{
-        links::{ImagePeers, LinkEntrance, PeerStream, ReplicaLinks},
+        links::{ImagePeers, LinkGateway, PeerStream, ReplicaLinks},
         sleep,
     },
     routed_link::{BoxFuture, LinkCarrier},
@@ -36,52 +36,52 @@ pub(crate) struct Peers {
     node: Weak<NodeContext>,
     carrier: Weak<dyn LinkCarrier>,
     runtime: Handle,
-    entrances: Arc<Mutex<Vec<Weak<Entrance>>>>,
+    gateways: Arc<Mutex<Vec<Weak<Gateway>>>>,
 }
 
 /// The connections of one workload.
-struct Entrance {
+struct Gateway {
     peers: Peers,
     workload: Name,
     failure: Mutex<Option<String>>,
 }
 
-impl fmt::Debug for Entrance {
+impl fmt::Debug for Gateway {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Entrance({})", self.workload)
+        write!(f, "Gateway({})", self.workload)
     }
 }
 
 impl Peers {
     pub(crate) fn new(node: &Arc<NodeContext>, carrier: &Arc<dyn LinkCarrier>) -> Self {
-        let (runtime, entrances) = (node.io_runtime.clone(), Arc::default());
-        Self { node: Arc::downgrade(node), carrier: Arc::downgrade(carrier), runtime, entrances }
+        let (runtime, gateways) = (node.io_runtime.clone(), Arc::default());
+        Self { node: Arc::downgrade(node), carrier: Arc::downgrade(carrier), runtime, gateways }
     }
 
     /// The links of one replica.
     pub(crate) fn links(&self, workload: &Name, ports: BTreeMap<Name, u16>) -> ReplicaLinks {
-        let (entrance, mut entrances) = (self.entrance(workload), lock(&self.entrances));
-        entrances.retain(|entrance| entrance.strong_count() > 0);
-        entrances.push(Arc::downgrade(&entrance));
-        ReplicaLinks { ports, entrance: Some(entrance) }
+        let (gateway, mut gateways) = (self.gateway(workload), lock(&self.gateways));
+        gateways.retain(|gateway| gateway.strong_count() > 0);
+        gateways.push(Arc::downgrade(&gateway));
+        ReplicaLinks { ports, gateway: Some(gateway) }
     }
 
     pub(crate) fn images(&self, workload: &Name) -> Arc<dyn ImagePeers> {
-        self.entrance(workload)
+        self.gateway(workload)
     }
 
-    fn entrance(&self, workload: &Name) -> Arc<Entrance> {
-        Arc::new(Entrance { peers: self.clone(), workload: workload.clone(), failure: Mutex::default() })
+    fn gateway(&self, workload: &Name) -> Arc<Gateway> {
+        Arc::new(Gateway { peers: self.clone(), workload: workload.clone(), failure: Mutex::default() })
     }
 
     /// The workloads whose containers cannot reach a link, each with the reason.
     pub(super) fn failures(&self) -> BTreeMap<Name, String> {
-        let entrances: Vec<Arc<Entrance>> = lock(&self.entrances).iter().filter_map(Weak::upgrade).collect();
-        entrances.iter().filter_map(|it| Some((it.workload.clone(), lock(&it.failure).clone()?))).collect()
+        let gateways: Vec<Arc<Gateway>> = lock(&self.gateways).iter().filter_map(Weak::upgrade).collect();
+        gateways.iter().filter_map(|it| Some((it.workload.clone(), lock(&it.failure).clone()?))).collect()
     }
 }
 
-impl LinkEntrance for Entrance {
+impl LinkGateway for Gateway {
     fn runtime(&self) -> Handle {
         self.peers.runtime.clone()
     }
@@ -103,7 +103,7 @@ impl LinkEntrance for Entrance {
     }
 }
 
-impl ImagePeers for Entrance {
+impl ImagePeers for Gateway {
     fn sources(&self) -> Vec<(NodeId, Name)> {
         let accepted = self.peers.node.upgrade().and_then(|node| node.snapshot());
         let (Some(accepted), Some(carrier)) = (accepted, self.peers.carrier.upgrade()) else { return Vec::new() };

@@ -112,7 +112,7 @@ fn target_port(link: &Name, workload: Option<&WorkloadSpec>, cluster: &dyn Clust
         (Some(port), None) | (None, Some(Some(port))) => Ok(port),
         (None, Some(None)) => invalid(
             format!("the workload {link} has no port, so no container can connect to it"),
-            format!("Say on which port it accepts connections: postroad workload set {link} --port PORT"),
+            format!("Give it its port, such as 8080: postroad workload set {link} --port 8080"),
         ),
         (Some(_), Some(_)) => invalid(
             format!("{link} is the name of both a link and a workload"),

@@ -92,11 +92,11 @@ impl ContainerNetwork {
         let before = wanted.links.clone();
         change(&mut wanted);
         let with_ports = [&wanted.links, &before].into_iter().find(|links| !links.ports.is_empty());
-        let Some(entrance) = with_ports.and_then(|links| links.entrance.clone()) else { return };
+        let Some(gateway) = with_ports.and_then(|links| links.gateway.clone()) else { return };
         drop(wanted);
         if !self.0.is_queued.swap(true, Ordering::AcqRel) {
             let shared = Arc::clone(&self.0);
-            entrance.runtime().spawn_blocking(move || shared.apply());
+            gateway.runtime().spawn_blocking(move || shared.apply());
         }
     }
 }
@@ -158,7 +158,7 @@ impl ReplicaNetwork for ContainerNetwork {
 
     fn close(&self) {
         self.change(|wanted| {
-            let links = ReplicaLinks { entrance: wanted.links.entrance.take(), ..ReplicaLinks::default() };
+            let links = ReplicaLinks { gateway: wanted.links.gateway.take(), ..ReplicaLinks::default() };
             *wanted = Wanted { links, watch: wanted.watch + 1, is_closed: true, ..Wanted::default() };
         });
     }
@@ -204,8 +204,8 @@ impl Shared {
         if !links.ports.is_empty() {
             failures.extend(running.iter().filter_map(|container| container.name_links(&links).err()));
         }
-        if let Some(entrance) = &links.entrance {
-            entrance.note_failure(failures.into_iter().next());
+        if let Some(gateway) = &links.gateway {
+            gateway.note_failure(failures.into_iter().next());
         }
     }
 }

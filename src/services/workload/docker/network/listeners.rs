@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use postroad_actors::ports::links::{LinkEntrance, ReplicaLinks};
+use postroad_actors::ports::links::{LinkGateway, ReplicaLinks};
 use postroad_cluster::{id::Name, workload::links};
 use postroad_host::system::net::NetworkNamespace;
 use postroad_runtime::locks::lock;
@@ -18,7 +18,7 @@ use tokio::task::AbortHandle;
 /// Without free descriptors, accept fails again at once: the pause avoids a busy loop.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(500);
 
-type Entrance = Arc<Mutex<Arc<dyn LinkEntrance>>>;
+type Gateway = Arc<Mutex<Arc<dyn LinkGateway>>>;
 
 /// By namespace, link and port.
 #[derive(Debug, Default)]
@@ -29,7 +29,7 @@ pub(super) struct Listeners(BTreeMap<(u64, Name, u16), Listener>);
 struct Listener {
     task: AbortHandle,
     /// A listener outlasts a change of the other links, so that it refuses no connection meanwhile.
-    entrance: Entrance,
+    gateway: Gateway,
 }
 
 impl Drop for Listener {
@@ -47,15 +47,15 @@ impl Listeners {
         links: &ReplicaLinks,
     ) -> Vec<String> {
         let (mut before, mut failures) = (mem::take(&mut self.0), Vec::new());
-        let Some(entrance) = &links.entrance else { return failures };
+        let Some(gateway) = &links.gateway else { return failures };
         // Services of a project may share a namespace.
         let namespaces: BTreeMap<u64, _> = namespaces.map(|namespace| (namespace.id(), namespace)).collect();
         for (id, namespace) in namespaces {
             for (link, port) in &links.ports {
                 let key = (id, link.clone(), *port);
-                match before.remove(&key).map_or_else(|| Listener::open(namespace, link, *port, entrance), Ok) {
+                match before.remove(&key).map_or_else(|| Listener::open(namespace, link, *port, gateway), Ok) {
                     Ok(listener) => {
-                        *lock(&listener.entrance) = Arc::clone(entrance);
+                        *lock(&listener.gateway) = Arc::clone(gateway);
                         self.0.insert(key, listener);
                     }
                     Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
@@ -71,26 +71,21 @@ impl Listeners {
 }
 
 impl Listener {
-    fn open(
-        namespace: &NetworkNamespace,
-        link: &Name,
-        port: u16,
-        entrance: &Arc<dyn LinkEntrance>,
-    ) -> io::Result<Self> {
-        let runtime = entrance.runtime();
+    fn open(namespace: &NetworkNamespace, link: &Name, port: u16, gateway: &Arc<dyn LinkGateway>) -> io::Result<Self> {
+        let runtime = gateway.runtime();
         let _entered = runtime.enter();
         let listener = namespace.listen(SocketAddrV4::new(links::address(link), port))?;
-        let entrance = Arc::new(Mutex::new(Arc::clone(entrance)));
-        let task = runtime.spawn(accept(listener, link.clone(), Arc::clone(&entrance))).abort_handle();
-        Ok(Self { task, entrance })
+        let gateway = Arc::new(Mutex::new(Arc::clone(gateway)));
+        let task = runtime.spawn(accept(listener, link.clone(), Arc::clone(&gateway))).abort_handle();
+        Ok(Self { task, gateway })
     }
 }
 
-async fn accept(listener: Arc<dyn TcpListener>, link: Name, entrance: Entrance) {
+async fn accept(listener: Arc<dyn TcpListener>, link: Name, gateway: Gateway) {
     loop {
         match listener.accept().await {
             Ok(tcp) => {
-                let carrying = lock(&entrance).carry(&link, tcp);
+                let carrying = lock(&gateway).carry(&link, tcp);
                 carrying.await;
             }
             Err(error) => {
