@@ -1,11 +1,12 @@
 //! How long the clients of a workload wait when the node that runs it dies, and when only the program does.
 //! It also measures what bad and good updates cost them.
 //!
-//! `cargo bench --bench workload` takes some twenty minutes. `-- quick` has a few kills and takes one minute, and
+//! `cargo bench --bench workload` takes some 25 minutes. `-- quick` has a few kills and takes one minute, and
 //! `-- deploys` has only the updates and takes four. Goals: 9 s and 1 s, and a rollback within 5 s of the failed check.
 //!
-//! `-- containers` has only containers, needs Docker, and takes five minutes; with `quick` it takes two. Goals: 10 s plus
-//! the container's start, and 2 s; no lost request in a switch; about the size of the new layers; and 5 MB a container.
+//! `-- containers` has only containers, needs Docker, and takes some ten minutes, or half with `quick`. Goals: 10 s
+//! plus the container's start, and 2 s; no lost request in a switch; about the size of the new layers; and 5 MB a
+//! container.
 
 #[path = "workload/containers.rs"]
 mod container_figures;

@@ -1,5 +1,5 @@
-//! The life of a container, a deployment and a Compose project on real engines: adoption, the death of their host, a bad
-//! update, and the return to their owner. The three kinds share one bed, and go through each step side by side.
+//! The life of a container, a deployment and a Compose project on real engines: adoption, the death of their host, a
+//! bad update, and the return to their owner. The three kinds share one bed, and go through each step side by side.
 
 use serde_json::json;
 

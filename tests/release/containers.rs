@@ -1,5 +1,5 @@
-//! What operators expect of updates, health checks and failover on real engines. The gate has the adoption of each kind,
-//! its failover in its default mode, and a rollback.
+//! What operators expect of updates, health checks and failover on real engines. The gate has the adoption of each
+//! kind, its failover in its default mode, and a rollback.
 
 use std::thread;
 

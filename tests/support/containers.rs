@@ -1,5 +1,5 @@
-//! Web servers of the three kinds on a bed of engines, as the tests and the benchmark use them. Commands and clients are
-//! on host 0, and replicas on the other two.
+//! Web servers of the three kinds on a bed of engines, as the tests and the benchmark use them. Commands and clients
+//! are on host 0, and replicas on the other two.
 
 use std::{fs, panic::resume_unwind, thread, time::Duration};
 

@@ -201,8 +201,12 @@ impl ControlService {
                 let call = RemoteCall::Page(path);
                 remote::respond(remote::call_from_control(&self.context, &self.inbound, node, call, control).await)
             }
-            ControlRequest::RemoteAction { node, path } if control => self.act_for_control(node, path, Vec::new()).await,
-            ControlRequest::RemoteRequest { node, path, body } if control => self.act_for_control(node, path, body).await,
+            ControlRequest::RemoteAction { node, path } if control => {
+                self.act_for_control(node, path, Vec::new()).await
+            }
+            ControlRequest::RemoteRequest { node, path, body } if control => {
+                self.act_for_control(node, path, body).await
+            }
             _ => refused(
                 code::ROLE_MISSING,
                 "only control nodes may ask this",

@@ -1,7 +1,7 @@
 //! The handlers of `/api/engines` and `/api/jobs`: what a control node has a host do with its container engine.
 //!
-//! A job can take longer than any request, and a request can reach its host once through each control node. So a job has
-//! an id, runs once, and is asked for again until it is done.
+//! A job can take longer than any request, and a request can reach its host once through each control node. So a job
+//! has an id, runs once, and is asked for again until it is done.
 
 mod table;
 

@@ -18,7 +18,8 @@ pub(super) const KINDS: [&str; 2] = [ContainerKind::Container.as_str(), Containe
 
 #[derive(Clone, Debug, Default, Args)]
 pub(super) struct ContainerFlags {
-    /// Run a container from this image. The image is pinned by its digest now, so a later change of the tag has no effect
+    /// Run a container from this image. The image is pinned by its digest now, so a later change of the tag has no
+    /// effect
     #[arg(long, value_name = "IMAGE", value_parser = image, conflicts_with = "compose")]
     pub(super) image: Option<String>,
     /// Run the Compose project in this file; repeat it for override files. The Compose tool on this host reads them
@@ -40,7 +41,12 @@ pub(super) struct ContainerFlags {
     pub(super) host: Option<String>,
     /// Whether the kernel ends the containers when their keeper is killed. `off` lets a debugger attach to them, and
     /// weakens strict mode [default: on]
-    #[arg(long, value_name = "on|off", hide_possible_values = true, value_parser = PossibleValuesParser::new(["on", "off"]).map(|text| text == "on"))]
+    #[arg(
+        long,
+        value_name = "on|off",
+        hide_possible_values = true,
+        value_parser = PossibleValuesParser::new(["on", "off"]).map(|text| text == "on")
+    )]
     pub(super) tie: Option<bool>,
 }
 

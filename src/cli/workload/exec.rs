@@ -23,7 +23,12 @@ pub(super) struct Exec {
     #[arg(long, value_name = "SERVICE")]
     service: Option<String>,
     /// Kill the command after this many seconds, with exit status 5
-    #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..=i64::from(Task::EXEC_SECONDS_MAX)))]
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        default_value_t = 60,
+        value_parser = clap::value_parser!(u32).range(1..=i64::from(Task::EXEC_SECONDS_MAX))
+    )]
     timeout: u32,
     /// The program and its arguments, after --
     #[arg(required = true, last = true, value_name = "COMMAND")]

@@ -64,8 +64,8 @@ impl Hosts {
         ))
     }
 
-    /// Gives all hosts the same task, and returns the answers in their order. A host that fails is left out from now on,
-    /// unless all do.
+    /// Gives all hosts the same task, and returns the answers in their order. A host that fails is left out from now
+    /// on, unless all do.
     pub(super) fn ask<T: DeserializeOwned>(
         &mut self,
         context: &Context,

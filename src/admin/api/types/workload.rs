@@ -75,7 +75,8 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 /// What a replica runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Program {
-    /// The path of the program, then its arguments. For a container, it replaces the image's command unless it is empty.
+    /// The path of the program, then its arguments. For a container, it replaces the image's command unless it is
+    /// empty.
     pub command: Vec<String>,
     pub environment: BTreeMap<String, String>,
     pub limits: Limits,
