@@ -199,13 +199,11 @@ pub(super) fn apply(context: &Context, path: &Path, yes: bool, following: &Follo
     let progress = ProgressOutput::new(context.style, context.global.json);
     progress.line(format!("workload {name} {what}:\n{changes}"));
     confirm(yes, &format!("workload {name} {what}"))?;
-    match before {
-        Some((before, _)) => set_to(context, &before, wanted, following, Subject::deploy),
-        None => {
-            wanted.warnings.extend(default_mode(&flags, &wanted.spec));
-            add_as(context, &name, wanted, None, following.detach).map(|output| with_undo(&name, output))
-        }
+    if let Some((before, _)) = before {
+        return set_to(context, &before, wanted, following, Subject::deploy);
     }
+    wanted.warnings.extend(default_mode(&flags, &wanted.spec));
+    add_as(context, &name, wanted, None, following.detach).map(|output| with_undo(&name, output))
 }
 
 pub(super) fn rollback(

@@ -223,7 +223,7 @@ mod tests {
         let text = format!("{head}compose = [\"compose.yaml\", \"/etc/a b.yaml\"]\nlink = [\"db\", \"api:81\"]\n");
         let (_, flags) = parse(Path::new("/srv/shop.toml"), &text).unwrap();
         assert_eq!(flags.containers.compose, ["/srv/compose.yaml", "/etc/a b.yaml"].map(Path::new));
-        assert_eq!(Vec::from_iter(flags.containers.link.iter().map(|(_, port)| *port)), [None, Some(81)]);
+        assert_eq!(flags.containers.link.iter().map(|(_, port)| *port).collect::<Vec<_>>(), [None, Some(81)]);
         let (_, spec) =
             parsed(&format!("{head}image = \"a:1\"\nkind = \"deployment\"\nrun = \"httpd\"\ntie = false\n")).unwrap();
         assert!(spec.policy.available_mode && spec.containers.unwrap().is_untied);

@@ -97,7 +97,7 @@ impl Wanted {
             self.spec.stop_timeout_seconds = (seconds != STOP_TIMEOUT_SECONDS).then_some(seconds);
         }
         let containers = self.spec.containers.get_or_insert_default();
-        if let (None, [only]) = (&flags.containers.service, &Vec::from_iter(description.images.keys())[..]) {
+        if let (None, [only]) = (&flags.containers.service, &description.images.keys().collect::<Vec<_>>()[..]) {
             containers.service.clone_from(only);
         }
         containers.uses_host_network = description.on_host_network.contains(&containers.service);
