@@ -84,7 +84,7 @@ impl CheckerHandler {
             let tell_port = |result: Result<(), String>| tell(result.map_err(Miss::Failed));
             match probe {
                 Probe::Http(http) => {
-                    readiness::check(&node, &replica, http.port, Some(&http), timeout, tell_port).await
+                    readiness::check(&node, &replica, http.port, Some(&http), timeout, tell_port).await;
                 }
                 Probe::Tcp { port } => readiness::check(&node, &replica, port, None, timeout, tell_port).await,
                 Probe::Command(command) => tell(run(&replica, command, timeout).await),

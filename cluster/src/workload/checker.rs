@@ -345,7 +345,7 @@ impl Behavior for Checker {
             Event::Timer { number } if number == self.timer => self.wake(turn, effects),
             Event::Timer { .. } => {}
             Event::Unanswered { epoch, reason, is_started } => {
-                self.unanswered(turn, epoch, reason, is_started, effects)
+                self.unanswered(turn, epoch, reason, is_started, effects);
             }
         }
         self.reload(effects);

@@ -351,7 +351,6 @@ impl Behavior for Placement {
                 }
             }
             Event::Timer { number } if number == self.timer => self.wake(effects),
-            Event::Timer { .. } => {}
             Event::Written { epoch } => self.written(turn.now, epoch, effects),
             Event::Found { epoch, version } => {
                 self.last = self.last.max(epoch);
@@ -369,7 +368,7 @@ impl Behavior for Placement {
             Event::Drained { epoch } if self.former.is_some_and(|former| former.epoch == epoch) => {
                 effects.push(Effect::StopFormer);
             }
-            Event::Drained { .. } => {}
+            Event::Timer { .. } | Event::Drained { .. } => {}
         }
         self.retire_former(effects);
     }
