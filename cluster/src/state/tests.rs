@@ -27,6 +27,7 @@ use crate::{
 };
 
 mod changes;
+mod container_links;
 mod links;
 mod secrets;
 

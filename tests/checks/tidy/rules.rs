@@ -285,8 +285,8 @@ pub(crate) const ORDER: &[Order] = &[
     Order {
         source: "actors/src/",
         layers: &[
-            "addresses identity keyring ports problem relay_call routed_link trace",
-            "component context",
+            "addresses identity keyring ports problem relay_call trace",
+            "component context routed_link",
             "agreement dial snapshot",
             "*",
             "components setup",

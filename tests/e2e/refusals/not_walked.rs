@@ -222,6 +222,11 @@ pub(crate) const NOT_WALKED: &[(&str, &[&str])] = &[
          simulations/tests/worlds/secrets.rs",
         &["SECRET_KEY_NOT_STORED"],
     ),
+    (
+        "av17_containers_reach_links_by_name_on_every_host_and_keep_their_network in \
+         tests/release/container_network.rs",
+        &["LINK_IN_USE"],
+    ),
     ("several_replicas_share_the_work in tests/e2e/workload.rs", &["AVAILABILITY_SEVERAL_COPIES"]),
     ("a_drained_relay_is_replaced_as_a_voter in simulations/tests/worlds/workload.rs", &["NODE_VOTES"]),
     ("a_node_with_links_stays in cluster/src/state/tests.rs", &["KEY_TAKEN"]),
