@@ -150,8 +150,8 @@ impl Capability for Workload {
             }
             WorkloadAction::Secret(action) => rules::secret::apply(records, entry, action, cluster),
             WorkloadAction::Define { name, spec, changed, definition, original } => {
-                let definition = rules::container::Definition { sealed: definition, original: original.map(|it| *it) };
-                rules::container::define(records, entry, name, *spec, changed, definition, cluster)
+                let definition = rules::definition::Definition { sealed: definition, original: original.map(|it| *it) };
+                rules::definition::define(records, entry, name, *spec, changed, definition, cluster)
             }
             WorkloadAction::GiveBack { name } => rules::adoption::give_back(records, entry, &name, cluster),
             WorkloadAction::Exec { name, node, command } => {

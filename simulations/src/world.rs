@@ -261,7 +261,8 @@ impl World {
     }
 
     /// A control node that runs.
-    fn control(&self) -> Option<&NodeHandle> {
+    #[must_use]
+    pub fn control(&self) -> Option<&NodeHandle> {
         let controls = self.hosts.iter().filter(|host| host.role == Role::Control);
         controls.filter_map(|host| host.node.as_ref()).find(|node| node.service().is_some())
     }

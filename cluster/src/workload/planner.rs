@@ -112,6 +112,7 @@ pub struct Progress {
 
 /// What happens.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[allow(clippy::large_enum_variant, reason = "nearly every event is a report")]
 pub enum Event {
     /// This node leads in a term, or does not lead.
     LeadershipChanged { term: Option<u64> },

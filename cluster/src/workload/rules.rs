@@ -1,9 +1,10 @@
-//! Workloads: added, changed, ordered to run or stop, and removed.
+//! Workloads: added, changed and removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_core::level::Level;
 
+use self::refusals::{check_at_rest, name_of, unknown};
 use super::{
     lease::{LeasePolicy, VoterId, Wanted},
     limits::{CANDIDATES_MAX, VOTERS_MAX, VOTERS_MIN, WORKLOADS_MAX},
@@ -21,10 +22,12 @@ use crate::{
 
 pub(super) mod adoption;
 pub(super) mod container;
+pub(super) mod definition;
 pub(super) mod drain;
 mod history;
 pub(super) mod order;
 pub(super) mod plan;
+mod refusals;
 pub(super) mod rollout;
 pub(super) mod secret;
 mod spec;
@@ -181,7 +184,7 @@ fn revise(
     cluster: &dyn ClusterInfo,
 ) -> Result<(), Refusal> {
     let (known, template) = (records.workloads.get(name).ok_or_else(|| unknown(name))?, Template::of(&spec));
-    adoption::check_at_rest(name, known)?;
+    check_at_rest(name, known)?;
     container::check_same_kind(name, &known.spec.program, &spec.program)?;
     spec::check(name, &spec, cluster)?;
     spec::check_beside(records, name, &spec, cluster)?;
@@ -300,10 +303,6 @@ pub(super) fn remove(records: &mut WorkloadRecords, name: &Name, is_vouched: boo
     Ok(Applied::audited(format!("workload {name} removed{vouched}")))
 }
 
-fn name_of(node: NodeId, cluster: &dyn ClusterInfo) -> String {
-    cluster.node_name(node).map_or_else(|| node.to_string(), ToString::to_string)
-}
-
 fn describe(spec: &WorkloadSpec, cluster: &dyn ClusterInfo) -> String {
     let command = || spec.program.command.first().cloned().unwrap_or_default();
     let program = spec.program.containers.as_ref().map_or_else(command, container::describe);
@@ -337,12 +336,4 @@ pub(super) fn check(records: &WorkloadRecords, cluster: &dyn ClusterInfo) -> Res
         history::check(name, record)?;
     }
     secret::check(records)
-}
-
-fn unknown(name: &Name) -> Refusal {
-    Refusal::new(
-        code::WORKLOAD_UNKNOWN,
-        format!("there is no workload {name}"),
-        "See all workloads: postroad workload list",
-    )
 }

@@ -1,6 +1,6 @@
 //! Containers on whole nodes, with the real driver on engines that hang, lose answers and start late.
 
-use std::{cell::RefCell, future::Future, time::Duration};
+use std::{future::Future, time::Duration};
 
 use postroad_actors::ports::engine::Container;
 use postroad_cluster::{
@@ -23,13 +23,10 @@ use postroad_simulations::{
     replicas::{Defect, EngineFault, SimProgram},
     world::{HostPlan, World, host},
 };
-use tokio::{
-    task::JoinSet,
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 
 use crate::{
-    rollouts::ask,
+    rollouts::unanswered,
     support::{ms, run, seconds, until},
     workload::{AMS, FRA, INGRESS, PAR, PORT, api, change, cut, order, record},
 };
@@ -133,24 +130,8 @@ async fn set(world: &World, mut program: ProgramSpec) {
     change(world, WorkloadAction::Put { name: api(), spec, changed: Some(known.changed) }).await;
 }
 
-/// The answers that were no success, of ten requests a second during the work.
 async fn lost_during(world: &World, work: impl Future<Output = ()>) -> Vec<Option<String>> {
-    let (network, requests) = (world.hosts[EDGE].applications.clone(), RefCell::new(JoinSet::new()));
-    let client = async {
-        loop {
-            let asking = timeout(seconds(10), ask(network.clone()));
-            requests.borrow_mut().spawn(async move { asking.await.ok().flatten() });
-            sleep(ms(100)).await;
-        }
-    };
-    tokio::select! {
-        biased;
-        () = work => {}
-        () = client => {}
-    }
-    let mut lost = requests.into_inner().join_all().await;
-    lost.retain(|answer| !answer.as_ref().is_some_and(|answer| answer.starts_with("HTTP/1.1 200")));
-    lost
+    unanswered(world.hosts[EDGE].applications.clone(), work).await
 }
 
 // AV-5, AV-50, AV-54: the standby has the images, so a takeover needs neither the registry nor a control node.
@@ -279,7 +260,7 @@ fn av16_a_deployment_switches_and_falls_back_on_its_host_without_losing_a_reques
             settles(&world, RolloutState::RolledBack, 3).await;
             runs_only(&world, A, "v2", 20).await;
         };
-        assert_eq!(lost_during(&world, updates).await, []);
+        assert_eq!(lost_during(&world, Box::pin(updates)).await, []);
         assert_eq!(containers(&world, B), []);
         assert_sound(&world);
     });

@@ -109,7 +109,7 @@ async fn set(world: &World, next: &SimProgram) {
 }
 
 /// The answer to one request, as far as it came.
-pub(crate) async fn ask(network: SimNetwork) -> Option<String> {
+async fn ask(network: SimNetwork) -> Option<String> {
     let mut tcp = network.tcp_connect(SocketAddr::new(host(EDGE).ip(), INGRESS)).await.ok()?;
     poll_fn(|waker| tcp.write.poll_write(waker, &[IoSlice::new(b"GET / HTTP/1.1\r\n\r\n")])).await.ok()?;
     let (mut answer, mut bytes) = (String::new(), [0; 256]);
@@ -122,6 +122,26 @@ pub(crate) async fn ask(network: SimNetwork) -> Option<String> {
             Err(_) => return None,
         }
     }
+}
+
+/// The answers that were no success, of ten requests a second during the work.
+pub(crate) async fn unanswered(network: SimNetwork, work: impl Future<Output = ()>) -> Vec<Option<String>> {
+    let requests = RefCell::new(JoinSet::new());
+    let client = async {
+        loop {
+            let asking = timeout(seconds(10), ask(network.clone()));
+            requests.borrow_mut().spawn(async move { asking.await.ok().flatten() });
+            sleep(ms(100)).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = work => {}
+        () = client => {}
+    }
+    let mut lost = requests.into_inner().join_all().await;
+    lost.retain(|answer| !answer.as_ref().is_some_and(|answer| answer.starts_with("HTTP/1.1 200")));
+    lost
 }
 
 /// What happened during an update.
@@ -140,14 +160,7 @@ struct Outcome {
 /// Updates the workload, and asks until the rollout has ended. With `kills`, the leader dies as the new program starts,
 /// and the next one as the rollout leaves its first state.
 async fn update(world: &mut World, next: &SimProgram, kills: bool) -> Outcome {
-    let (network, requests) = (world.hosts[EDGE].applications.clone(), RefCell::new(JoinSet::new()));
-    let client = async {
-        loop {
-            let asking = timeout(seconds(10), ask(network.clone()));
-            requests.borrow_mut().spawn(async move { asking.await.ok().flatten() });
-            sleep(ms(100)).await;
-        }
-    };
+    let network = world.hosts[EDGE].applications.clone();
     let (mut reached, mut fewest_well, mut proving) = (BTreeSet::new(), usize::MAX, None);
     let watching = async {
         let (began, started, mut dead) = (Instant::now(), world.replicas.started(), Vec::new());
@@ -174,13 +187,7 @@ async fn update(world: &mut World, next: &SimProgram, kills: bool) -> Outcome {
         assert!(!kills || dead.len() == 2, "{dead:?}");
         sleep(seconds(2)).await;
     };
-    tokio::select! {
-        biased;
-        () = watching => {}
-        () = client => {}
-    }
-    let mut lost = requests.into_inner().join_all().await;
-    lost.retain(|answer| !answer.as_ref().is_some_and(|answer| answer.starts_with("HTTP/1.1 200")));
+    let lost = unanswered(network, watching).await;
     assert_eq!(world.replicas.doubles(), Vec::<String>::new());
     Outcome { rollout: rollout(world), lost, reached, fewest_well, proving: proving.unwrap() }
 }

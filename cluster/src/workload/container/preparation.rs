@@ -69,7 +69,7 @@ impl WorkloadRecord {
         pinned.chain(self.adoption.as_ref().map(|adoption| adoption.original.node))
     }
 
-    pub(in crate::workload) fn preparation(&self, node: NodeId) -> Option<PreparationView> {
+    pub(crate) fn preparation(&self, node: NodeId) -> Option<PreparationView> {
         self.spec.program.containers.as_ref()?;
         let is_host = self.hosts().any(|host| host == node);
         if !is_host && !self.image_sources().any(|source| source == node) {

@@ -1,6 +1,11 @@
 //! How a workload takes over what runs already, and gives it back.
 
-use super::{add, drain, name_of, order::stop, rollout, unknown};
+use super::{
+    add, drain,
+    order::stop,
+    refusals::{name_of, unknown},
+    rollout,
+};
 use crate::{
     capability::{Applied, ClusterInfo, Entry},
     id::{Name, NodeId, Role},
@@ -123,18 +128,6 @@ pub(crate) fn give_back(
     }
     (known.moves_to, known.lease.revision) = (None, entry.version.0);
     Ok(Applied::audited(audit))
-}
-
-/// Refuses any change while the original is being taken over or given back (AV-62, AV-63).
-pub(super) fn check_at_rest(name: &Name, known: &WorkloadRecord) -> Result<(), Refusal> {
-    let Some(Adoption { original, state, .. }) = known.adoption_under_way() else { return Ok(()) };
-    let (code, what) = if state.is_ending() {
-        (code::AVAILABILITY_DISABLE_IN_PROGRESS, format!("is giving {} back", original.name))
-    } else {
-        (code::AVAILABILITY_ADOPTION_IN_PROGRESS, format!("has not taken {} over yet", original.name))
-    };
-    let hint = format!("See what it waits for: postroad workload show {name}");
-    Err(Refusal::new(code, format!("the workload {name} {what}"), hint))
 }
 
 /// Queues a stop behind the takeover, or takes that stop back (AV-61). Nothing can stop an original that has no keeper.

@@ -1,71 +1,20 @@
-//! What a workload of containers may be, and how its encrypted definition is stored and forgotten.
-
-use std::collections::BTreeSet;
+//! What a workload of containers may be, and what the audit says of it.
 
 use postroad_core::level::Level;
 
-use super::{add, adoption, name_of, secret, set, unknown};
+use super::refusals::{invalid, name_of, unknown};
 use crate::{
-    capability::{Applied, ClusterInfo, Entry},
-    id::{Name, NodeId, Version},
+    capability::{Applied, ClusterInfo},
+    id::{Name, NodeId},
     printable::{cleaned, printable},
     refusal::{Refusal, code},
     workload::{
-        container::{ContainerKind, ContainerSpec, ONLY_SERVICE, is_engine_name, original::Original},
+        container::{ContainerKind, ContainerSpec, ONLY_SERVICE, is_engine_name},
         limits::{EXEC_NOTE_BYTES_MAX, SERVICE_BYTES_MAX, SERVICES_MAX},
-        record::{ProgramSpec, WorkloadRecord, WorkloadRecords, WorkloadSpec},
-        secret::{
-            Sealed,
-            limits::{OVERHEAD_BYTES, VALUE_BYTES_MAX},
-        },
+        record::{ProgramSpec, WorkloadRecords, WorkloadSpec},
         settings::HOME,
     },
 };
-
-/// What comes with a specification in `WorkloadAction::Define`.
-pub(crate) struct Definition {
-    pub(crate) sealed: Sealed,
-    pub(crate) original: Option<Original>,
-}
-
-fn invalid<T>(found: String, hint: impl Into<String>) -> Result<T, Refusal> {
-    Err(Refusal::new(code::WORKLOAD_INVALID, found, hint.into()))
-}
-
-/// Stores a definition, and adds or changes its workload in the same entry. A refusal leaves no definition behind.
-pub(crate) fn define(
-    records: &mut WorkloadRecords,
-    entry: Entry,
-    name: Name,
-    mut spec: WorkloadSpec,
-    changed: Option<Version>,
-    Definition { sealed, original }: Definition,
-    cluster: &dyn ClusterInfo,
-) -> Result<Applied, Refusal> {
-    // A command that is sent again after a lost answer gets the same answer.
-    if records.sealed().any(|known| known.key == sealed.key) {
-        return Ok(Applied::Unchanged);
-    }
-    let Some(containers) = &mut spec.program.containers else {
-        return invalid(format!("{name} has a definition and no containers"), "Name what it runs: --compose FILE");
-    };
-    if sealed.ciphertext.0.len() > VALUE_BYTES_MAX + OVERHEAD_BYTES {
-        let found = format!("the definition of {name} has more than {} KiB, the limit", VALUE_BYTES_MAX >> 10);
-        return invalid(found, "Put large files into the image");
-    }
-    containers.definition = Some(entry.version);
-    let mut next = records.clone();
-    next.definitions.insert(entry.version, sealed);
-    let applied = match (changed, original) {
-        (None, None) => add(&mut next, entry, name, spec, cluster),
-        (None, Some(original)) => adoption::adopt(&mut next, entry, &name, spec, original, cluster),
-        (Some(changed), None) => set(&mut next, entry, &name, spec, changed, cluster),
-        (Some(_), Some(_)) => invalid(format!("{name} exists, and only a new workload can adopt"), "Use another name"),
-    }?;
-    secret::make_room(&mut next)?;
-    *records = next;
-    Ok(applied)
-}
 
 /// Refuses a program whose definition is not stored.
 pub(super) fn check_definition(records: &WorkloadRecords, name: &Name, program: &ProgramSpec) -> Result<(), Refusal> {
@@ -77,24 +26,6 @@ pub(super) fn check_definition(records: &WorkloadRecords, name: &Name, program: 
         format!("that definition of the containers of {name} is no longer kept"),
         format!("Choose a later revision, or go forward with a new one: postroad workload history {name}"),
     ))
-}
-
-/// The definitions with which a replica of the workload may start, now or in an automatic rollback.
-pub(super) fn definitions_in_use(record: &WorkloadRecord) -> impl Iterator<Item = Version> {
-    secret::programs_in_use(record).filter_map(ProgramSpec::definition)
-}
-
-/// Forgets the definitions that no revision names. Unless `keeps_history`, only those in use stay.
-pub(super) fn forget_definitions(records: &mut WorkloadRecords, keeps_history: bool) {
-    if records.definitions.is_empty() {
-        return;
-    }
-    let mut kept: BTreeSet<Version> = records.workloads.values().flat_map(definitions_in_use).collect();
-    if keeps_history {
-        let revisions = records.workloads.values().flat_map(|record| &record.history.revisions);
-        kept.extend(revisions.filter_map(|revision| revision.template.program.definition()));
-    }
-    records.definitions.retain(|at, _| kept.contains(at));
 }
 
 /// Refuses containers that no engine could run.

@@ -1,6 +1,6 @@
 //! Nodes that are taken out of service: drained of their replicas, or removed.
 
-use super::name_of;
+use super::refusals::name_of;
 use crate::{
     capability::{Applied, ClusterInfo, Entry},
     id::{Name, NodeId, Role},

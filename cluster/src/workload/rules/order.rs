@@ -1,6 +1,10 @@
 //! What operators order of a workload's replicas: to start, stop, move, restart or reload.
 
-use super::{adoption, drain, name_of, rollout, unknown, voters_version};
+use super::{
+    adoption, drain,
+    refusals::{check_at_rest, name_of, unknown},
+    rollout, voters_version,
+};
 use crate::{
     capability::{Applied, ClusterInfo, Entry},
     id::{Name, NodeId, Role},
@@ -24,7 +28,7 @@ pub(crate) fn apply(
     if let Some(queued) = adoption::queue(name, known, order) {
         return Ok(queued);
     }
-    adoption::check_at_rest(name, known)?;
+    check_at_rest(name, known)?;
     let what = match order {
         ReplicaOrder::Start if known.is_wanted() => return Ok(Applied::Unchanged),
         ReplicaOrder::Start => {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{adoption, begin_lease, end_lease, name_of, order, rollout, voters_version};
+use super::{adoption, begin_lease, end_lease, order, refusals::name_of, rollout, voters_version};
 use crate::{
     capability::{Applied, ClusterInfo, Entry},
     id::Name,

@@ -1,6 +1,10 @@
 //! How rollouts begin, go on, fail and are rolled back, and which revision each placement gets.
 
-use super::{adoption, container, history, name_of, spec, unknown};
+use super::{
+    container, history,
+    refusals::{check_at_rest, name_of, unknown},
+    spec,
+};
 use crate::{
     capability::{Applied, ClusterInfo, Entry},
     id::{Name, NodeId},
@@ -83,7 +87,7 @@ pub(crate) fn roll_back_to(
     cluster: &dyn ClusterInfo,
 ) -> Result<Applied, Refusal> {
     let known = records.workloads.get(name).ok_or_else(|| unknown(name))?;
-    adoption::check_at_rest(name, known)?;
+    check_at_rest(name, known)?;
     let history = known.history();
     let hint = format!("See which revisions are proven: postroad workload history {name}");
     let Some(revision) = history.revision(number) else {

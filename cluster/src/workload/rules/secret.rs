@@ -1,8 +1,8 @@
-//! Secrets: set, rolled out to the workloads that use them, and forgotten.
+//! Secrets: set, rolled out to the workloads that use them, and forgotten. Definitions are kept and forgotten alike.
 
 use std::collections::BTreeSet;
 
-use super::{container, revise};
+use super::revise;
 use crate::{
     capability::{Applied, ClusterInfo, Entry, holds},
     id::{Name, Version},
@@ -105,10 +105,28 @@ fn in_use(record: &WorkloadRecord) -> impl Iterator<Item = &SecretUse> {
 }
 
 /// The programs with which a replica of the workload may start, now or in an automatic rollback.
-pub(super) fn programs_in_use(record: &WorkloadRecord) -> impl Iterator<Item = &ProgramSpec> {
+fn programs_in_use(record: &WorkloadRecord) -> impl Iterator<Item = &ProgramSpec> {
     let numbers: BTreeSet<u32> = record.revisions_in_use().chain(record.history.last_proven()).collect();
     let revisions = record.history.revisions.iter().filter(move |revision| numbers.contains(&revision.number));
     revisions.map(|revision| &revision.template.program)
+}
+
+/// The definitions with which a replica of the workload may start, now or in an automatic rollback.
+fn definitions_in_use(record: &WorkloadRecord) -> impl Iterator<Item = Version> {
+    programs_in_use(record).filter_map(ProgramSpec::definition)
+}
+
+/// Forgets the definitions that no revision names. Unless `keeps_history`, only those in use stay.
+fn forget_definitions(records: &mut WorkloadRecords, keeps_history: bool) {
+    if records.definitions.is_empty() {
+        return;
+    }
+    let mut kept: BTreeSet<Version> = records.workloads.values().flat_map(definitions_in_use).collect();
+    if keeps_history {
+        let revisions = records.workloads.values().flat_map(|record| &record.history.revisions);
+        kept.extend(revisions.filter_map(|revision| revision.template.program.definition()));
+    }
+    records.definitions.retain(|at, _| kept.contains(at));
 }
 
 /// Forgets the earlier versions that nothing needs any more.
@@ -119,7 +137,7 @@ pub(crate) fn forget_unused(records: &mut WorkloadRecords) {
 /// Keeps the newest version of each secret, the versions in use, and those of its `for_history` newest that a revision
 /// in a history names.
 fn forget_beyond(records: &mut WorkloadRecords, for_history: usize) {
-    container::forget_definitions(records, for_history > 0);
+    forget_definitions(records, for_history > 0);
     if records.secrets.0.values().all(|versions| versions.len() == 1) {
         return;
     }
@@ -169,7 +187,7 @@ pub(super) fn check(records: &WorkloadRecords) -> Result<(), String> {
     for (name, record) in &records.workloads {
         let is_kept = in_use(record).all(|used| records.secrets.of(used).is_some());
         holds(is_kept, || format!("{name} uses a version of a secret that is not kept"))?;
-        let is_defined = container::definitions_in_use(record).all(|at| records.definitions.contains_key(&at));
+        let is_defined = definitions_in_use(record).all(|at| records.definitions.contains_key(&at));
         holds(is_defined, || format!("{name} uses a definition that is not kept"))?;
     }
     Ok(())

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use postroad_core::level::Level;
 
-use super::{container, name_of};
+use super::{container, refusals::name_of};
 use crate::{
     address::listener_free,
     capability::ClusterInfo,

@@ -33,6 +33,8 @@ struct Info {
     level: Level,
     nodes: u64,
     domain: FailureDomain,
+    /// The name of every node.
+    name: Name,
 }
 
 impl ClusterInfo for Info {
@@ -45,7 +47,7 @@ impl ClusterInfo for Info {
     }
 
     fn node_name(&self, _node: NodeId) -> Option<&Name> {
-        None
+        Some(&self.name)
     }
 
     fn check_role(&self, _node: NodeId, _role: Role) -> Result<(), Refusal> {
@@ -99,7 +101,13 @@ impl Cluster {
     fn empty(level: Level, nodes: u64) -> Self {
         Self {
             fleet: Fleet::new(0, 0, workload([])),
-            info: Info { version: Version(1), level, nodes, domain: FailureDomain::default() },
+            info: Info {
+                version: Version(1),
+                level,
+                nodes,
+                domain: FailureDomain::default(),
+                name: "node".parse().unwrap(),
+            },
             records: WorkloadRecords::default(),
             running: BTreeMap::new(),
             silent: BTreeSet::new(),
@@ -181,7 +189,8 @@ impl Cluster {
     fn follow(&mut self, node: u64) -> WorkloadReport {
         let (view, now) = (Workload::view(&self.records, NodeId(node), &self.info), self.fleet.now);
         let placed = view.placements.get(&api());
-        let leased = view.workloads.get(&api()).filter(|_| node == 1).and_then(|item| item.replica.as_ref());
+        let holds = node == 1 && !self.engines.refuse_everything();
+        let leased = view.workloads.get(&api()).filter(|_| holds).and_then(|item| item.replica.as_ref());
         let wanted = placed.filter(|placed| placed.is_wanted).map(|placed| (&placed.replica, placed.oldest));
         let wanted = wanted.or_else(|| leased.map(|replica| (replica, replica.version)));
         let mut condition = ReplicaCondition::default();

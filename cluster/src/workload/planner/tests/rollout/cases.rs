@@ -256,7 +256,8 @@ fn each_replica_keeps_its_port_until_it_is_replaced() {
     let generation = cluster.record().links_version;
     cluster.edit(|spec| spec.port = Some(81));
     cluster.pass(5);
-    let addresses: Vec<String> = links::to_replicas(&cluster.records).map(|link| link.address).collect();
+    let links = links::to_replicas(&cluster.records, &BTreeMap::new());
+    let addresses: Vec<String> = links.into_iter().map(|link| link.address).collect();
     assert_eq!(addresses, ["127.0.0.1:81", "127.0.0.1:80", "127.0.0.1:80"]);
     assert_eq!(cluster.record().links_version, generation);
     let spec = Box::new(WorkloadSpec { program: program("one"), port: Some(80), ..WorkloadSpec::default() });

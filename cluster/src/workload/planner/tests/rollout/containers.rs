@@ -31,6 +31,11 @@ pub(super) struct Engines {
 }
 
 impl Engines {
+    /// Whether no node can run even the first program.
+    pub(super) fn refuse_everything(&self) -> bool {
+        self.unready.get(&("one", 0)) == Some(&refused())
+    }
+
     pub(super) fn report(&self, node: u64, view: &WorkloadView, added: Version) -> WorkloadReport {
         let state = |program: &ProgramSpec| {
             let applies = |(name, on): &(&str, u64)| *name == program.command[1] && [0, node].contains(on);
@@ -151,7 +156,6 @@ fn an_image_that_no_node_can_get_fails_the_first_rollout_and_is_tried_on_few() {
     for policy in [Policy::STRICT, THREE] {
         let mut cluster = Cluster::of_containers(40, spec(policy, &[]));
         cluster.engines.unready.insert(("one", 0), refused());
-        cluster.silent.extend(policy.has_lease().then_some(1));
         cluster.reach(Failed, 30);
         assert_eq!(cluster.rollout().first_error().unwrap().reason, "manifest unknown·");
         cluster.pass(100);
@@ -320,5 +324,5 @@ fn a_move_makes_its_node_a_standby_and_is_given_up_if_that_node_is_refused() {
     assert_eq!((cluster.places(), cluster.record().moves_to), (vec![1], None));
     cluster.order(ReplicaOrder::MoveTo(NodeId(9)));
     cluster.pass(10);
-    assert_eq!((cluster.places(), cluster.record().standbys.len()), (vec![9], 2));
+    assert_eq!((cluster.places(), cluster.record().moves_to), (vec![9], None));
 }

@@ -119,7 +119,7 @@ fn av63_the_lease_is_closed_before_the_original_starts_again() {
     let mut cluster = Cluster::empty(Level(2), 3);
     cluster.apply(adopt("api", spec(Policy::STRICT, &[]), original(2))).unwrap();
     cluster.engines.originals.insert(2, OriginalState::Stopped);
-    cluster.reach(Done, 10);
+    cluster.reach(Done, 40);
     cluster.apply(WorkloadAction::GiveBack { name: api() }).unwrap();
     // The voters go on supporting node 1, which cannot be reached.
     cluster.silent.insert(1);

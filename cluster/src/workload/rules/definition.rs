@@ -1,0 +1,57 @@
+//! A workload that comes with an encrypted definition, and perhaps with an original.
+
+use super::{add, adoption, refusals::invalid, secret, set};
+use crate::{
+    capability::{Applied, ClusterInfo, Entry},
+    id::{Name, Version},
+    refusal::Refusal,
+    workload::{
+        container::original::Original,
+        record::{WorkloadRecords, WorkloadSpec},
+        secret::{
+            Sealed,
+            limits::{OVERHEAD_BYTES, VALUE_BYTES_MAX},
+        },
+    },
+};
+
+/// What comes with a specification in `WorkloadAction::Define`.
+pub(crate) struct Definition {
+    pub(crate) sealed: Sealed,
+    pub(crate) original: Option<Original>,
+}
+
+/// Stores a definition, and adds or changes its workload in the same entry. A refusal leaves no definition behind.
+pub(crate) fn define(
+    records: &mut WorkloadRecords,
+    entry: Entry,
+    name: Name,
+    mut spec: WorkloadSpec,
+    changed: Option<Version>,
+    Definition { sealed, original }: Definition,
+    cluster: &dyn ClusterInfo,
+) -> Result<Applied, Refusal> {
+    // A command that is sent again after a lost answer gets the same answer.
+    if records.sealed().any(|known| known.key == sealed.key) {
+        return Ok(Applied::Unchanged);
+    }
+    let Some(containers) = &mut spec.program.containers else {
+        return invalid(format!("{name} has a definition and no containers"), "Name what it runs: --compose FILE");
+    };
+    if sealed.ciphertext.0.len() > VALUE_BYTES_MAX + OVERHEAD_BYTES {
+        let found = format!("the definition of {name} has more than {} KiB, the limit", VALUE_BYTES_MAX >> 10);
+        return invalid(found, "Put large files into the image");
+    }
+    containers.definition = Some(entry.version);
+    let mut next = records.clone();
+    next.definitions.insert(entry.version, sealed);
+    let applied = match (changed, original) {
+        (None, None) => add(&mut next, entry, name, spec, cluster),
+        (None, Some(original)) => adoption::adopt(&mut next, entry, &name, spec, original, cluster),
+        (Some(changed), None) => set(&mut next, entry, &name, spec, changed, cluster),
+        (Some(_), Some(_)) => invalid(format!("{name} exists, and only a new workload can adopt"), "Use another name"),
+    }?;
+    secret::make_room(&mut next)?;
+    *records = next;
+    Ok(applied)
+}

@@ -1,0 +1,36 @@
+//! The refusals that several rules share, and how they name a node.
+
+use crate::{
+    capability::ClusterInfo,
+    id::{Name, NodeId},
+    refusal::{Refusal, code},
+    workload::{container::original::Adoption, record::WorkloadRecord},
+};
+
+pub(super) fn name_of(node: NodeId, cluster: &dyn ClusterInfo) -> String {
+    cluster.node_name(node).map_or_else(|| node.to_string(), ToString::to_string)
+}
+
+pub(super) fn unknown(name: &Name) -> Refusal {
+    Refusal::new(
+        code::WORKLOAD_UNKNOWN,
+        format!("there is no workload {name}"),
+        "See all workloads: postroad workload list",
+    )
+}
+
+pub(super) fn invalid<T>(found: String, hint: impl Into<String>) -> Result<T, Refusal> {
+    Err(Refusal::new(code::WORKLOAD_INVALID, found, hint.into()))
+}
+
+/// Refuses any change while the original is being taken over or given back (AV-62, AV-63).
+pub(super) fn check_at_rest(name: &Name, known: &WorkloadRecord) -> Result<(), Refusal> {
+    let Some(Adoption { original, state, .. }) = known.adoption_under_way() else { return Ok(()) };
+    let (code, what) = if state.is_ending() {
+        (code::AVAILABILITY_DISABLE_IN_PROGRESS, format!("is giving {} back", original.name))
+    } else {
+        (code::AVAILABILITY_ADOPTION_IN_PROGRESS, format!("has not taken {} over yet", original.name))
+    };
+    let hint = format!("See what it waits for: postroad workload show {name}");
+    Err(Refusal::new(code, format!("the workload {name} {what}"), hint))
+}
