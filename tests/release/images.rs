@@ -92,7 +92,7 @@ fn a_version_costs_its_new_layers(hosts: &[Host<'_>]) {
     assert_eq!(hosts[0].page(&third), "three");
     for host in hosts {
         let files = fs::read_dir(host.engine.path("images")).unwrap().map(|file| file.unwrap().file_name());
-        assert_eq!(Vec::from_iter(files), ["tags.json"], "a spool has no name");
+        assert_eq!(files.collect::<Vec<_>>(), ["tags.json"], "a spool has no name");
     }
 }
 
@@ -167,21 +167,28 @@ fn only_our_own_is_cleaned_up(bed: &Bed, from: &Host<'_>, host: &Host<'_>) {
     let tags = || all.map(|pinned| !host.inspect(&local_name(pinned)).is_null());
     let on_host = format!("on host {}", host.number);
 
-    host.clean_up(&[]);
-    assert_eq!(tags(), [true; 5], "a workload may be about to name them; {on_host}");
+    host.clean_up(&all[..4]);
+    assert_eq!(tags(), [true; 5], "a workload may be about to name what was just pinned; {on_host}");
     host.clean_up(&all);
     let before = host.listing();
     let restarted = Host::new(bed, host.number);
     restarted.clean_up(&[&kept]);
     assert_eq!((images(), tags()), ([true, false, true, true, true], [true, false, true, false, false]), "{on_host}");
-    assert!(host.listing().is_subset(&before), "{:?} {on_host}", host.listing());
+    // The containerd store derives a name by digest from whichever tag is left.
+    let added: Vec<String> = host.listing().difference(&before).filter(|name| !name.contains('@')).cloned().collect();
+    assert!(added.is_empty(), "{added:?} {on_host}");
     host.engine.api("DELETE", &format!("/containers/{container}"), &Value::Null);
     restarted.clean_up(&[&kept]);
     assert_eq!(images(), [true, false, false, true, true], "{on_host}");
 
     host.engine.run("docker image prune --force");
     assert_eq!(restarted.ensure(&kept, None), Ok(0), "{on_host}");
-    host.engine.run("docker image prune --all --force");
+    // Podman's Docker API cannot prune them all.
+    if host.engine.product() == Product::Podman {
+        host.engine.run(&format!("docker rmi {}", local_name(&kept)));
+    } else {
+        host.engine.run("docker image prune --all --force");
+    }
     assert_eq!(restarted.ensure(&kept, None).unwrap_err().kind, EngineErrorKind::Missing, "{on_host}");
     restarted.get(&kept, from);
     assert_eq!(restarted.page(&kept), format!("kept on {}", host.number));
@@ -214,7 +221,9 @@ fn an_image_built_on_one_host_reaches_the_standbys_and_leaves_with_its_workload(
 
     bed.hosts.say(0, "workload stop web").done();
     bed.hosts.say(0, "workload remove web --yes").done();
-    bed.eventually("the tags are gone", || hosts.iter().all(|host| pinned(host) == 0));
-    assert_eq!(Vec::from_iter(hosts[0].listing()), [""; 0]);
+    // A host keeps for an hour what it has pinned itself.
+    bed.eventually("what the hosts have received is gone", || {
+        hosts[0].listing().is_empty() && hosts.iter().all(|host| pinned(host) <= 1)
+    });
     assert!(!hosts[1].inspect("web:1").is_null() && !hosts[2].inspect("web:2").is_null());
 }

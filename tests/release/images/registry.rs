@@ -1,6 +1,6 @@
 //! A private registry, which runs on a host of the bed.
 
-use std::{fs, process::Child};
+use std::{collections::BTreeSet, fs, process::Child};
 
 use postroad_actors::ports::engine::EngineErrorKind;
 use serde_json::json;
@@ -96,7 +96,7 @@ fn images_come_from_a_private_registry_by_digest() {
         fs::write(standby.engine.path("client/config.json"), r#"{"credsStore": "bed"}"#).unwrap();
         let refusal = standby.ensure(&first, Some(vec![])).unwrap_err();
         assert!(refusal.message.contains("docker-credential-bed is not in the node's PATH"), "{refusal:?}");
-        assert_eq!(Vec::from_iter(standby.listing()), [""; 0], "a failed pull changes nothing");
+        assert_eq!(standby.listing(), BTreeSet::new(), "a failed pull changes nothing");
         standby.engine.install("docker-credential-bed", HELPER);
         // The tag has moved on, and the registry comes before any host.
         assert_eq!(standby.get(&first, builder), 0);
@@ -104,7 +104,7 @@ fn images_come_from_a_private_registry_by_digest() {
         assert_eq!(standby.pin(&name, None).as_ref(), Ok(&second), "on host {}", standby.number);
         standby.clean_up(&[&first, &second]);
         standby.clean_up(&[]);
-        assert_eq!(Vec::from_iter(standby.listing()), [""; 0], "on host {}", standby.number);
+        assert_eq!(standby.listing(), BTreeSet::new(), "on host {}", standby.number);
     }
 
     // While the registry is away a host waits for it, or gets the image from another host.
@@ -140,7 +140,6 @@ fn images_come_from_a_private_registry_by_digest() {
         let pinned = builder.pin(name, None).unwrap();
         assert!(pinned.platform == "linux/riscv64" && pinned.upstream.is_some(), "{pinned:?}");
         builder.engine.run(&format!("docker rmi {name}"));
-        builder.clean_up(&[&pinned]);
         for standby in standbys {
             standby.clean_up(&[&first, &second]);
             let before = standby.listing();
@@ -148,11 +147,10 @@ fn images_come_from_a_private_registry_by_digest() {
             if is_suited {
                 assert_eq!((ensured, standby.page(&pinned).as_str()), (Ok(0), "native"));
             } else {
-                let refusal = ensured.unwrap_err();
+                let refusal = ensured.expect_err(&format!("{name} on host {}", standby.number));
                 assert!(!refusal.is_transient() && refusal.message.contains("is for linux/riscv64"), "{refusal:?}");
                 assert_eq!(standby.listing(), before);
             }
-            standby.clean_up(&[&first, &second, &pinned]);
         }
     }
 }

@@ -199,7 +199,7 @@ impl Images {
                 Ok((arrival, bytes)) => {
                     tracing::info!(image = image.reference, from = %name, bytes, "received an image from another host");
                     let content = Content { digest, size: image.size, is_from_docker_hub: false };
-                    return self.0.tags.keep(&arrival, tag, Some(content)).await;
+                    return self.0.tags.keep(&arrival, tag, Some(content), None).await;
                 }
                 Err(error) => reasons.push(format!("from {name}: {error}")),
             }
@@ -228,11 +228,22 @@ impl Images {
                 pulled => pulled?,
             },
         };
-        if arrival.image.platform.as_ref().is_some_and(|platform| !is_same_platform(platform, &info.platform)) {
+        let platforms = match &arrival.image.platform {
+            Some(platform) => Ok(vec![platform.clone()]),
+            None if is_native => Ok(vec![info.platform.clone()]),
+            None => self.platforms(upstream).await,
+        };
+        if !platforms.iter().flatten().any(|platform| is_same_platform(platform, &info.platform)) {
             self.0.tags.discard(&arrival).await;
-            return Ok(false);
+            return platforms.map(|_| false);
         }
-        self.0.tags.keep(&arrival, tag, None).await.map(|()| true)
+        self.0.tags.keep(&arrival, tag, None, None).await.map(|()| true)
+    }
+
+    /// Asks a registry for which platforms it has an image.
+    async fn platforms(&self, name: &Reference) -> Result<Vec<String>, EngineError> {
+        let login = self.0.credentials.header(&name.registry).await.unwrap_or_default();
+        self.0.store.platforms(name, login).await
     }
 
     /// Pulls from a registry, with the operator's login.

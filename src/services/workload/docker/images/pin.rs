@@ -1,10 +1,13 @@
 //! Turns an image's name into a digest that means the same on every host (AV-5).
 
+use std::time::SystemTime;
+
 use postroad_actors::ports::engine::{EngineError, EngineErrorKind, EngineInfo};
 use postroad_cluster::{printable::cleaned, workload::container::PinnedImage};
 
 use super::{
     Images, OWN_REGISTRY, local_name,
+    manifest::Digest,
     records::Content,
     reference::{DOCKER_HUB, Reference, is_id},
     store::LocalImage,
@@ -53,17 +56,19 @@ impl Images {
             }
         };
         let (image, content) = (&arrival.image, self.content(&arrival.image).await);
-        let was_pulled = arrival.pulled_as.is_some()
-            || image.platform.is_none()
-            || content.as_ref().is_ok_and(|content| content.is_from_docker_hub);
+        // Only a pull leaves an image that the engine cannot export.
+        let is_incomplete = content.as_ref().is_err_and(|error| !error.is_transient());
+        let is_from_docker_hub = content.as_ref().is_ok_and(|content| content.is_from_docker_hub);
+        let was_pulled = arrival.pulled_as.is_some() || is_incomplete || is_from_docker_hub;
         let upstream = parsed.and_then(|parsed| upstream(&parsed, image, was_pulled, is_podman));
-        let (digest, size) = match (&content, upstream.as_ref().and_then(|upstream| upstream.split_once('@'))) {
+        let substitute = if is_incomplete { self.confirmed(upstream.as_deref()).await } else { None };
+        let (digest, size) = match (&content, substitute) {
             (Ok(content), _) => (content.digest.to_string(), content.size),
-            (Err(error), Some((_, digest))) if !error.is_transient() => {
-                tracing::warn!(reference, %error, "pinned an image by its registry's digest; every host has to pull it");
-                (digest.to_owned(), 0)
+            (Err(error), Some(digest)) => {
+                tracing::warn!(reference, %error, "pinned an image by its registry's digest; every host must pull it");
+                (digest.to_string(), 0)
             }
-            (Err(error), _) => {
+            (Err(error), None) => {
                 self.0.tags.discard(&arrival).await;
                 let message =
                     format!("the image {name} cannot be pinned: {error}. Check that `docker save` can write it");
@@ -72,8 +77,16 @@ impl Images {
         };
         let platform = image.platform.clone().unwrap_or(platform);
         let pinned = PinnedImage { reference: reference.to_owned(), digest, upstream, platform, size };
-        self.0.tags.keep(&arrival, &local_name(&pinned), content.ok()).await?;
+        self.0.tags.keep(&arrival, &local_name(&pinned), content.ok(), Some(SystemTime::now())).await?;
         Ok(pinned)
+    }
+
+    /// The digest of an upstream, if its registry has it now.
+    async fn confirmed(&self, upstream: Option<&str>) -> Option<Digest> {
+        let upstream = Reference::parse(upstream?)?;
+        let asked = self.platforms(&upstream).await;
+        asked.inspect_err(|error| tracing::warn!(%upstream, %error, "the registry does not confirm an image")).ok()?;
+        upstream.digest
     }
 
     async fn content(&self, image: &LocalImage) -> Result<Content, EngineError> {
@@ -113,7 +126,7 @@ fn upstream(name: &Reference, image: &LocalImage, was_pulled: bool, is_podman: b
 
 #[cfg(test)]
 mod tests {
-    use super::{super::manifest::Digest, *};
+    use super::*;
 
     /// AV-5
     #[test]

@@ -45,7 +45,7 @@ pub(super) async fn receive(
             pulled = store.pull_from_loopback(&endpoint.image, is_podman) => pulled,
         }
     };
-    let arrival = Arrival::by(store, &endpoint.image, pull).await?;
+    let arrival = Arrival::by(store, &endpoint.image, Box::pin(pull)).await?;
     let received = feed.receiver.received;
     tokio::spawn(feed.receiver.close());
     Ok((arrival, received))

@@ -13,7 +13,7 @@ use tokio::task::spawn_blocking;
 
 use super::manifest::Digest;
 
-/// How long a new image is kept although no workload names it. The command that has pinned it may still be pinning
+/// How long a pinned image is kept although no workload names it. The command that has pinned it may still be pinning
 /// others, or waiting for its operator's answer.
 const UNCLAIMED_TIME: Duration = Duration::from_hours(1);
 
@@ -25,7 +25,7 @@ pub(super) struct Record {
     pub(super) is_ours: bool,
     /// Known once the image was pinned or received here, so that a further pin need not read it.
     pub(super) content: Option<Content>,
-    /// When it was tagged, as long as no workload has named it.
+    /// When it was pinned here, until a clean-up has found that a workload names it.
     pub(super) unclaimed_since: Option<SystemTime>,
 }
 
@@ -113,7 +113,8 @@ mod tests {
         records.store().await;
 
         let mut restarted = Records::open(file.clone());
-        let mut unused = |now| Vec::from_iter(restarted.unused(&BTreeSet::new(), now).into_iter().map(|(tag, _)| tag));
+        let mut unused =
+            |now| restarted.unused(&BTreeSet::new(), now).into_iter().map(|(tag, _)| tag).collect::<Vec<_>>();
         assert_eq!(unused(start + UNCLAIMED_TIME / 2), ["claimed"]);
         assert_eq!(unused(start + UNCLAIMED_TIME), ["claimed", "unclaimed"]);
 

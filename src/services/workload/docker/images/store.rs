@@ -32,8 +32,9 @@ pub(super) struct LocalImage {
     pub(super) tags: Vec<String>,
     /// Its names of the form `NAME@DIGEST`.
     pub(super) digests: Vec<Reference>,
-    /// Nothing for an incomplete image. Docker 28's containerd store does not fetch a layer that it has already
-    /// unpacked from bytes with another compression. It runs such an image, but neither describes nor exports it.
+    /// It may be unknown for an incomplete image. The containerd store does not fetch a layer that it has already
+    /// unpacked from bytes with another compression. It runs such an image and cannot export it, and Docker 28 does not
+    /// describe it either.
     pub(super) platform: Option<String>,
     /// The digests of its uncompressed layers.
     pub(super) layers: Vec<Digest>,
@@ -110,8 +111,15 @@ impl Store {
         is_podman: bool,
     ) -> Result<(), EngineError> {
         let pause_max = if is_podman { WORK_PAUSE_MAX } else { PROGRESS_PAUSE_MAX };
-        let request = Request::post(pull_path(image)).timeout(pause_max);
-        self.follow(login.into_iter().fold(request, |request, login| request.header("x-registry-auth", login))).await
+        self.follow(with_login(Request::post(pull_path(image)).timeout(pause_max), login)).await
+    }
+
+    /// The platforms for which its registry has an image. Podman lacks this call.
+    pub(super) async fn platforms(&self, image: &Reference, login: Option<String>) -> Result<Vec<String>, EngineError> {
+        let request = Request::get(format!("/distribution/{}/json", escaped(&image.to_string())));
+        let answer = self.client.call(with_login(request.timeout(PROGRESS_PAUSE_MAX), login)).await?;
+        let name = |it: &Value| Some(format!("{}/{}", it["os"].as_str()?, it["architecture"].as_str()?));
+        Ok(answer["Platforms"].as_array().into_iter().flatten().filter_map(name).collect())
     }
 
     /// Pulls without TLS. Docker does that by itself on loopback, and Podman only through its own API.
@@ -157,6 +165,13 @@ fn fingerprint(image: &Value) -> String {
     // An incomplete image has nothing but its id.
     let layers = image["RootFS"].get("Layers").unwrap_or(&image["Id"]);
     Digest::of(json!([image["Architecture"], layers, set]).to_string().as_bytes()).hex()
+}
+
+fn with_login(request: Request, login: Option<String>) -> Request {
+    match login {
+        Some(login) => request.header("x-registry-auth", login),
+        None => request,
+    }
 }
 
 fn pull_path(image: &Reference) -> String {

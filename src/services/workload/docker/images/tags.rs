@@ -58,14 +58,20 @@ impl Tags {
     }
 
     /// Tags an image, so that it survives `docker image prune` and a new build under its old name.
-    pub(super) async fn keep(&self, arrival: &Arrival, tag: &str, content: Option<Content>) -> Result<(), EngineError> {
+    pub(super) async fn keep(
+        &self,
+        arrival: &Arrival,
+        tag: &str,
+        content: Option<Content>,
+        unclaimed_since: Option<SystemTime>,
+    ) -> Result<(), EngineError> {
         let image = &arrival.image;
         let mut records = self.records.lock().await;
         // A record whose tag is gone says nothing: the operator may have removed the image, and loaded it again.
         let was_ours =
             |tag: &String| records.by_tag.get(tag).is_some_and(|known| known.is_ours && known.id == image.id);
         let is_ours = arrival.is_new || image.tags.iter().any(was_ours);
-        let record = Record { id: image.id.clone(), is_ours, content, unclaimed_since: Some(SystemTime::now()) };
+        let record = Record { id: image.id.clone(), is_ours, content, unclaimed_since };
         records.by_tag.insert(tag.to_owned(), record);
         records.store().await;
         self.store.tag(&image.id, tag).await?;
@@ -86,7 +92,7 @@ impl Tags {
     pub(super) async fn restore(&self, tag: &str) -> Result<bool, EngineError> {
         let Some(record) = self.records.lock().await.by_tag.get(tag).cloned() else { return Ok(false) };
         let Some(image) = self.store.find(&record.id).await? else { return Ok(false) };
-        self.keep(&Arrival::found(image), tag, record.content).await.map(|()| true)
+        self.keep(&Arrival::found(image), tag, record.content, record.unclaimed_since).await.map(|()| true)
     }
 
     /// Removes an image that was pulled in vain.
