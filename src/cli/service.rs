@@ -21,7 +21,7 @@ use self::{
     installed::{Installed, PACKAGED, UNITS},
     paths::absolute,
     plan::Plan,
-    unit::{KEEPER_UNITS, Unit},
+    unit::{KEEPER_UNITS, SLICE_UNITS, Unit},
 };
 use super::{Context, confirm};
 
@@ -138,9 +138,9 @@ impl Target {
         self.packaged.as_ref().and_then(Installed::user).unwrap_or("root")
     }
 
-    /// The files of the keepers' units that are installed, which go with the node's.
+    /// The files of the keepers' and the slices' units that are installed, which go with the node's.
     fn keeper_files(&self) -> Vec<PathBuf> {
-        let paths = KEEPER_UNITS.into_iter().map(|name| self.units.join(name));
+        let paths = KEEPER_UNITS.into_iter().chain(SLICE_UNITS).map(|name| self.units.join(name));
         paths.filter(|path| self.balancer.is_none() && path.exists()).collect()
     }
 
@@ -184,7 +184,8 @@ fn install(context: &Context, place: &Place, target: &Target) -> Result<Output, 
     data["other_units"] = files[1..].iter().map(describe).collect();
     if place.print {
         let others = plan.unit.runs_workloads.then(|| {
-            format!("workloads also need {}: --json prints them, --units DIR writes them", KEEPER_UNITS.join(" and "))
+            let names: Vec<&str> = files[1..].iter().map(|(name, _)| *name).collect();
+            format!("workloads also need {}: --json prints them, --units DIR writes them", names.join(" and "))
         });
         return Ok(Output::new(data, files[0].1.clone()).warn(plan.warnings.clone()).warn(others));
     }
@@ -200,11 +201,15 @@ fn install(context: &Context, place: &Place, target: &Target) -> Result<Output, 
     let is_new = !target.path().exists();
     let mut lines = Vec::new();
     for (name, text) in &files {
-        lines.push(write(&target.units.join(name), text)?);
+        let path = target.units.join(name);
+        if let Some(drop_ins) = drop_in_directory(&path) {
+            fs::create_dir_all(drop_ins).map_err(|error| failed("make", drop_ins, &error))?;
+        }
+        lines.push(write(&path, text)?);
     }
-    if !plan.unit.runs_workloads {
-        lines.extend(remove_files(&target.keeper_files())?);
-    }
+    let mut unused = target.keeper_files();
+    unused.retain(|path| files.iter().all(|(name, _)| target.units.join(name) != *path));
+    lines.extend(remove_files(&unused)?);
     lines.extend(plan.make_directories()?.iter().map(|path| format!("made {}", path.display())));
     let balancer = target.balancer.as_ref().map(|config| config.display().to_string());
     let removal = target.command("remove", vec![("--database-balancer", balancer)])?;
@@ -283,9 +288,17 @@ fn remove(place: &Place, target: &Target, yes: bool) -> Result<Output, Failure> 
     Ok(Output::new(json!({ "path": path }), human))
 }
 
+fn drop_in_directory(file: &Path) -> Option<&Path> {
+    file.parent().filter(|_| file.extension().is_some_and(|extension| extension == "conf"))
+}
+
 fn remove_files(paths: &[PathBuf]) -> Result<Vec<String>, Failure> {
     let remove = |path: &PathBuf| {
         fs::remove_file(path).map_err(|error| failed("remove", path, &error))?;
+        if let Some(drop_ins) = drop_in_directory(path) {
+            // It stays if the administrator has files in it.
+            let _ = fs::remove_dir(drop_ins);
+        }
         Ok(format!("removed {}", path.display()))
     };
     paths.iter().map(remove).collect()

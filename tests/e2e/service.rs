@@ -77,6 +77,7 @@ fn a_service_is_installed_and_removed() {
         let said = hosts.say(0, &format!("{} --user {user}", line("install")));
         assert_eq!(said.json["warnings"].to_string().contains("add --user root"), is_warned, "{}", said.text);
         assert!(said.done()["other_units"][1]["text"].to_string().contains("remote-fs.target docker.service"));
+        assert!(units.join("postroad.slice").exists() && units.join("postroad-.slice.d/10-postroad.conf").exists());
     }
 
     // A directory that systemd has made for the unit exists by the next install, and is gone again after a boot.

@@ -194,7 +194,7 @@ impl Drop for Bed {
     fn drop(&mut self) {
         if let Ok(minutes) = env::var("POSTROAD_KEEP_BED") {
             match minutes.parse::<u32>() {
-                Ok(minutes) => self.keep(Duration::from_secs(60) * minutes),
+                Ok(minutes) => self.keep(Duration::from_mins(minutes.into())),
                 Err(_) => super::skip::note(format!("POSTROAD_KEEP_BED={minutes} is no number of minutes")),
             }
         }

@@ -23,6 +23,15 @@ const PACKAGED_PROGRAM: &str = "/usr/bin/postroad";
 /// The units that start a keeper for each replica.
 pub(super) const KEEPER_UNITS: [&str; 2] = ["postroad-keeper.socket", "postroad-keeper@.service"];
 
+/// The slice around all containers, and a drop-in for the slice of each replica.
+pub(super) const SLICE_UNITS: [&str; 2] = ["postroad.slice", "postroad-.slice.d/10-postroad.conf"];
+
+const SLICE: &str = "[Unit]
+Description=Postroad containers
+# Otherwise a shutdown would stop the containers at once, instead of leaving that to their keepers.
+DefaultDependencies=no
+";
+
 const KEEPER_SOCKET: &str = "/run/postroad-keeper.socket";
 
 /// What `ProtectHome=yes` hides, and what `PrivateTmp=yes` does.
@@ -105,6 +114,9 @@ impl Unit {
         let mut files = vec![(self.name.as_str(), self.text())];
         if self.runs_workloads {
             files.extend(KEEPER_UNITS.into_iter().zip([self.keeper_socket(), self.keeper_service()]));
+        }
+        if self.runs_containers {
+            files.extend(SLICE_UNITS.map(|name| (name, SLICE.to_owned())));
         }
         files
     }

@@ -308,6 +308,10 @@ fn an_original_is_held_given_back_killed_and_sealed() {
     assert!(!is_alive(first.pid) && !is_alive(second.pid));
     assert!(node.wait(node.fence.seal(&workload)).unwrap_err().contains("has not removed its cgroup"));
     node.engine.resume();
+    let group = node.engine.inside(&format!("/sys/fs/cgroup/docker/{}", first.container));
+    bed.eventually("the engine has removed the cgroup", || !group.exists());
+    node.wait(node.fence.find()).unwrap();
+    assert!(!group.exists(), "within one boot, a node seals only what the engine has reported as stopped");
     bed.eventually("the original is sealed", || node.wait(node.fence.seal(&workload)).is_ok());
     bed.eventually("the engine knows of the exits", || node.engine.running().is_empty());
     for process in [&first, &second, &first] {
@@ -321,6 +325,13 @@ fn an_original_is_held_given_back_killed_and_sealed() {
     assert!(node.wait(node.fence.find()).unwrap().is_empty());
     assert!(node.try_start(&first.container).unwrap_err().contains("frozen"));
     assert_eq!(node.fence.originals(), std::slice::from_ref(&workload));
+    // This process waits in a seal, as a start by crun does.
+    let seal = format!("/sys/fs/cgroup/docker/{}", second.container);
+    let mut waiting = node.engine.command("sh").args(["-c", &format!("echo $$ >{seal}/cgroup.procs")]).spawn().unwrap();
+    let events = node.engine.inside(&format!("{seal}/cgroup.events"));
+    bed.eventually("it is in the seal", || fs::read_to_string(&events).unwrap().contains("populated 1"));
     node.wait(node.fence.unseal(&workload)).unwrap();
+    bed.eventually("it has gone on", || waiting.try_wait().unwrap().is_some());
+    waiting.wait().unwrap();
     assert!(is_alive(node.try_start(&first.container).unwrap().pid) && node.fence.originals().is_empty());
 }

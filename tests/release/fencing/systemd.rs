@@ -42,6 +42,10 @@ fn a_replica_has_a_slice_and_an_original_is_sealed() {
     let slice = host.run(&format!("grep -oP '^0::/postroad.slice/\\K[^/]+' /proc/{pid}/cgroup"));
     assert!(slice.starts_with("postroad-my_api_"), "{slice}");
     host.until(&format!("systemctl show --value -p TasksMax {slice} | grep -x 50"));
+    // A shutdown leaves the containers to their keeper.
+    let units = format!("postroad.slice {slice} $(grep -oP '^0::.*/\\K.*' /proc/{pid}/cgroup)");
+    let conflicts = host.run(&format!("systemctl show -p Id,Conflicts {units}"));
+    assert!(conflicts.contains(".scope") && !conflicts.contains("shutdown.target"), "{conflicts}");
     let tracer = format!("$(awk '/^TracerPid/ {{ print $2 }}' /proc/{pid}/status)");
     host.run(&format!("grep /postroad-keeper@ /proc/{tracer}/cgroup; systemctl restart postroad"));
     host.until(&runs("my-api"));

@@ -156,7 +156,7 @@ fn start<'a>(
             })?;
         }
         Subject::Original(_) => {
-            Originals::within(Path::new(".")).remember(&spec.replica.workload, &enclosure.groups)?
+            Originals::within(Path::new(".")).remember(&spec.replica.workload, &enclosure.groups)?;
         }
     }
     Ok((listener, Countdown::start(spec.deadline, node, kill_timer)?))

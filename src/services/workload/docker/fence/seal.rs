@@ -1,5 +1,5 @@
 //! An original has no gate, since Postroad has not created it. Once it has stopped, its cgroups are made anew and
-//! frozen. That is the seal: a runtime refuses to start a container in a frozen cgroup.
+//! frozen. That is the seal: runc refuses to start a container in a frozen cgroup, and crun waits in it.
 
 use std::{
     fs::{self, File},
@@ -8,15 +8,32 @@ use std::{
 };
 
 use postroad_cluster::id::Name;
+use serde::{Deserialize, Serialize};
 
 use crate::workload::{
     cgroup::{self, Cgroup},
     message::{line, read},
+    process::boot,
 };
 
 /// The cgroups of the originals that keepers have held, in a file for each workload. The files outlast a reboot.
 #[derive(Clone, Debug)]
 pub(super) struct Originals(PathBuf);
+
+#[derive(Default, Serialize, Deserialize)]
+struct Original {
+    groups: Vec<PathBuf>,
+    /// The boot in which a keeper has held it.
+    boot: String,
+    /// Whether all its containers have been sealed since.
+    was_sealed: bool,
+}
+
+impl Original {
+    fn cgroups(&self) -> impl Iterator<Item = Cgroup> {
+        self.groups.iter().cloned().map(Cgroup::at)
+    }
+}
 
 impl Originals {
     /// Those in the directory of keepers.
@@ -25,10 +42,14 @@ impl Originals {
     }
 
     pub(super) fn remember(&self, workload: &Name, groups: &[PathBuf]) -> io::Result<()> {
+        self.write(workload, &Original { groups: groups.to_vec(), boot: boot(), was_sealed: false })
+    }
+
+    fn write(&self, workload: &Name, original: &Original) -> io::Result<()> {
         fs::create_dir_all(&self.0)?;
         let unfinished = self.0.join(format!("{workload}.new"));
         let mut file = File::create(&unfinished)?;
-        file.write_all(line(&groups).as_bytes())?;
+        file.write_all(line(original).as_bytes())?;
         file.sync_all()?;
         fs::rename(unfinished, self.0.join(workload.as_str()))
     }
@@ -40,23 +61,26 @@ impl Originals {
         }
     }
 
-    fn groups(&self, workload: &Name) -> Result<Vec<Cgroup>, String> {
+    /// A workload without an original has one without cgroups.
+    fn read(&self, workload: &Name) -> Result<Original, String> {
         let path = self.0.join(workload.as_str());
-        let paths: Vec<PathBuf> = match fs::read_to_string(&path) {
-            Ok(text) => read(&text).ok_or_else(|| format!("{} is damaged; remove it", path.display()))?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            Err(error) => return Err(format!("could not read {}: {error}", path.display())),
-        };
-        Ok(paths.into_iter().map(Cgroup::at).collect())
+        match fs::read_to_string(&path) {
+            Ok(text) => read(&text).ok_or_else(|| format!("{} is damaged; remove it", path.display())),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Original::default()),
+            Err(error) => Err(format!("could not read {}: {error}", path.display())),
+        }
     }
 
     /// Seals every container that can be sealed, also if another one cannot.
     pub(super) fn seal(&self, workload: &Name) -> Result<(), String> {
-        let outcomes: Vec<io::Result<()>> = self.groups(workload)?.iter().map(seal).collect();
-        outcomes
-            .into_iter()
-            .collect::<io::Result<()>>()
-            .map_err(|error| format!("could not seal the original: {error}"))
+        let failed = |error: io::Error| format!("could not seal the original: {error}");
+        let original = self.read(workload)?;
+        let outcomes: Vec<io::Result<()>> = original.cgroups().map(|group| seal(&group)).collect();
+        outcomes.into_iter().collect::<io::Result<()>>().map_err(failed)?;
+        if original.was_sealed || original.groups.is_empty() {
+            return Ok(());
+        }
+        self.write(workload, &Original { was_sealed: true, ..original }).map_err(failed)
     }
 
     pub(super) fn workloads(&self) -> Vec<Name> {
@@ -64,11 +88,14 @@ impl Originals {
         entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
     }
 
-    /// A reboot removes all seals.
+    /// A reboot removes all seals. Within one boot, only the engine can tell that it is done with an original: systemd
+    /// removes an empty scope before the runtime has cleaned up.
     pub(super) fn renew_seals(&self) {
         for workload in self.workloads() {
-            if let Err(error) = self.seal(&workload) {
-                // An original that still runs is sealed after its end.
+            if self.read(&workload).is_ok_and(|original| original.boot != boot())
+                && let Err(error) = self.seal(&workload)
+            {
+                // The node tries again when it has asked the engine.
                 tracing::debug!("{workload}: {error}");
             }
         }
@@ -76,11 +103,12 @@ impl Originals {
 
     pub(super) fn unseal(&self, workload: &Name) -> Result<(), String> {
         let failed = |error: io::Error| format!("could not remove the original's seal: {error}");
-        for group in self.groups(workload)?.iter().filter(|group| group.is_frozen()) {
+        let original = self.read(workload)?;
+        for group in original.cgroups().filter(Cgroup::is_frozen) {
             if group.is_empty() {
                 fs::remove_dir(group.path()).map_err(failed)?;
-            } else if cgroup::is_hybrid() {
-                // A start has run into the seal. Without cgroup v1 this would be a container that a person has paused.
+            } else if original.was_sealed || cgroup::is_hybrid() {
+                // A start waits in the seal, and may go on now. Otherwise a person has paused the container.
                 group.freeze(false).map_err(failed)?;
             }
         }
