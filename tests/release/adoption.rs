@@ -1,6 +1,11 @@
 //! What is read of running containers and projects, and what real engines make of it again.
 
-use std::{collections::BTreeMap, fs};
+use std::{
+    collections::BTreeMap,
+    fs,
+    thread::sleep,
+    time::{Duration, Instant},
+};
 
 use postroad_actors::ports::{
     engine::{ContainerPlan, EngineError, Gate, Obstacle, ReplicaId},
@@ -28,6 +33,7 @@ use crate::support::{
         engine::{self, Engine, Product, compose_tool},
         image::Image,
     },
+    hosts::PATIENCE,
     turn,
     workloads::node_of,
 };
@@ -69,12 +75,24 @@ fn block<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
 }
 
+/// Repeats a call, as a node does, while the engine of a busy machine answers too late.
+fn answered<T>(call: impl Fn() -> Result<T, EngineError>) -> Result<T, EngineError> {
+    let deadline = Instant::now() + 4 * PATIENCE;
+    loop {
+        match call() {
+            Err(error) if error.is_transient() && Instant::now() < deadline => sleep(Duration::from_millis(200)),
+            result => return result,
+        }
+    }
+}
+
 fn tool(engine: &Engine) -> Tool {
     Tool::new(Some(engine.path("bin/docker-compose")))
 }
 
 fn look(engine: &Engine, name: &str) -> Option<Description> {
-    block(describe(&Client::new(engine.socket()), &tool(engine), OriginalQuery::Any(name.to_owned()))).unwrap()
+    let (client, tool) = (Client::new(engine.socket()), tool(engine));
+    answered(|| block(describe(&client, &tool, OriginalQuery::Any(name.to_owned())))).unwrap()
 }
 
 fn lines(findings: &[Obstacle]) -> String {
@@ -98,14 +116,14 @@ fn launch(engine: &Engine, found: &Description, image: &str, epoch: u64) -> Resu
     fs::create_dir_all(&directory).unwrap();
     let gate = Gate { directory: directory.display().to_string(), cgroup_parent: "/fence".into(), ..Gate::default() };
     let images: BTreeMap<_, _> = found.images.keys().map(|service| (service.clone(), image.to_owned())).collect();
-    let (replica, info) = (ReplicaId { workload: plan.workload.clone(), epoch }, block(client.info())?);
+    let (replica, info) = (ReplicaId { workload: plan.workload.clone(), epoch }, answered(|| block(client.info()))?);
     let (name, labels) = (names.replica(&replica), names.labels(&replica));
     let setup = Setup { name, labels, epoch, gate: Some(&gate), plan: &plan, images: &images, info: &info };
-    block(create(&client, &tool(engine), &setup))?;
+    answered(|| block(create(&client, &tool(engine), &setup)))?;
     if found.is_project {
-        return block(compose::start(&client, &names, &setup));
+        return answered(|| block(compose::start(&client, &names, &setup)));
     }
-    block(client.post(&format!("/containers/{}/start", setup.name), &Value::Null)).map(drop)
+    answered(|| block(client.post(&format!("/containers/{}/start", setup.name), &Value::Null))).map(drop)
 }
 
 fn write_project(engine: &Engine) {
@@ -128,7 +146,7 @@ fn a_clone_keeps_what_was_set_and_takes_the_new_images_defaults() {
     bed.load(&Image::web("db:1", "db").set("Volumes", json!({ "/data": {} })));
     home.run(&format!(
         "docker network create front; docker network create --internal back
-         {RUN} --name web --restart on-failure:3 -e COLOR=blue -p 8080:80 --network front --mac-address 02:00:00:00:00:07 web:1
+         {RUN} --name web --restart on-failure:3 -e COLOR=blue -p 8080:80 --network front web:1
          docker network connect --alias www back web
          {RUN} --name stuck --rm --volume /tmp:/host:ro --device /dev/null:/dev/spare db:1"
     ));
@@ -136,6 +154,13 @@ fn a_clone_keeps_what_was_set_and_takes_the_new_images_defaults() {
     for words in ["without --rm", "without --volume /tmp:/host", "with --tmpfs /data", "without --device /dev/null"] {
         assert!(said.contains(words), "{words} is not in:\n{said}");
     }
+    // The docker command of today cannot give an older engine a MAC address.
+    let fixed = json!({ "Image": "web:1", "MacAddress": "02:00:00:00:00:07" });
+    assert_eq!(home.api("POST", "/containers/create?name=fixed", &fixed).0, 201);
+    home.run("docker start fixed");
+    launch(home, &look(home, "fixed").unwrap(), "web:1", 9).unwrap();
+    let address = |name: &str| home.inspect(name)["NetworkSettings"]["Networks"]["bridge"]["MacAddress"].clone();
+    assert_ne!(address("shop-9-owner"), address("fixed"));
     let original = home.inspect("web");
     assert_eq!(look(home, &original["Id"].as_str().unwrap()[..4]), None, "the beginning of an id is no name");
 
@@ -150,7 +175,6 @@ fn a_clone_keeps_what_was_set_and_takes_the_new_images_defaults() {
     let clone = away.inspect("shop-1-owner");
     let networks = &clone["NetworkSettings"]["Networks"];
     assert_ne!(clone["Config"]["Hostname"], original["Config"]["Hostname"]);
-    assert_ne!(networks["front"]["MacAddress"], "02:00:00:00:00:07");
     assert!(networks["back"]["Aliases"].as_array().unwrap().contains(&json!("www")), "{networks}");
     assert_eq!(away.run("docker port shop-1-owner; docker network inspect --format {{.Internal}} back"), "true");
     assert!(lines(&look(away, "shop-1-owner").unwrap().obstacles).contains("AVAILABILITY_ALREADY_MANAGED"));
@@ -257,6 +281,8 @@ fn av10_an_adopted_project_runs_elsewhere_without_its_files() {
     assert_eq!(checked["found"][0]["code"], "AVAILABILITY_AUTO_REMOVE", "{checked}");
     hosts.say(0, "workload adopt stuck --on any --yes").failed(3, "AVAILABILITY_AUTO_REMOVE");
 
+    let unnamed = hosts.say(0, "workload adopt shop --on any --port 80 --yes").failed(3, "WORKLOAD_INVALID");
+    assert!(unnamed.contains("--service web"), "{unnamed}");
     let before = home.inspect("shop-web")["State"].clone();
     let adopted = hosts.say(0, "workload adopt shop --on any --service web --port 80 --yes");
     assert!(!adopted.text.contains("hu$h"), "{}", adopted.text);

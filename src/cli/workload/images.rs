@@ -17,7 +17,7 @@ use postroad_cluster::{
     },
 };
 use postroad_host::output::{errors::Failure, progress::ProgressOutput};
-use postroad_services::workload::docker::compose::Tool;
+use postroad_services::workload::docker::{compose::Tool, definition::service_with_port};
 use postroad_trust::SecretValue;
 use serde_json::json;
 
@@ -87,7 +87,8 @@ pub(super) fn resolve(
 impl Wanted {
     /// Takes the definition of a container or a project, unless it has an obstacle.
     pub(super) fn define(&mut self, description: &Description, flags: &Flags) -> Result<(), Failure> {
-        let Some(Definition(bytes)) = description.definition.as_ref().filter(|_| description.obstacles.is_empty())
+        let Some(definition @ Definition(bytes)) =
+            description.definition.as_ref().filter(|_| description.obstacles.is_empty())
         else {
             return Err(refusal(&description.obstacles));
         };
@@ -99,6 +100,14 @@ impl Wanted {
         let containers = self.spec.containers.get_or_insert_default();
         if let (None, [only]) = (&flags.containers.service, &description.images.keys().collect::<Vec<_>>()[..]) {
             containers.service.clone_from(only);
+        }
+        if containers.service.is_empty()
+            && let Some(port) = self.spec.port
+            && let Some(service) = service_with_port(definition, port)
+        {
+            let message = format!("the project has several services, and --service does not say which has port {port}");
+            let hint = format!("Name the service that lists this port: --service {}", printable(&service));
+            return Err(Failure::refused("WORKLOAD_INVALID", message).hint(hint));
         }
         containers.uses_host_network = description.on_host_network.contains(&containers.service);
         Ok(())

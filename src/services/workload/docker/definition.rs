@@ -18,8 +18,11 @@ pub(super) mod tests;
 
 use postroad_actors::ports::engine::Definition;
 
-use self::contents::Contents;
-use super::obstacles::stored;
+use self::contents::{Contents, Object, member};
+use super::{
+    inspect::{items, text},
+    obstacles::stored,
+};
 
 /// What the containers of a definition may do on a host beyond what any container may, as sentences. A definition
 /// comes from a host that may be compromised, so this reads the bytes and not what that host has said about them.
@@ -28,4 +31,14 @@ use super::obstacles::stored;
 /// Why no host would run the definition.
 pub fn privileges(definition: &Definition) -> Result<Vec<String>, String> {
     stored::judge(&Contents::decode(definition)?)
+}
+
+/// The first service of a project that has this port of its container in `ports` or `expose`.
+pub fn service_with_port(definition: &Definition, port: u16) -> Option<String> {
+    let Ok(Contents::Project(project)) = Contents::decode(definition) else { return None };
+    let has_port = |service: &Object| {
+        items(member(service, "ports")).iter().any(|published| published["target"] == port)
+            || items(member(service, "expose")).iter().any(|it| text(it).trim_end_matches("/tcp").parse() == Ok(port))
+    };
+    project.services.into_iter().find(|(_, service)| has_port(service)).map(|(name, _)| name)
 }

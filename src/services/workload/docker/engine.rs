@@ -77,6 +77,8 @@ struct Shared {
     passed: Mutex<BTreeSet<[u8; 32]>>,
     /// Held while containers of a trial exist, since all trials of a workload have one name.
     trial: tokio::sync::Mutex<()>,
+    /// With this a trial shows, long before a failover, whether its containers could be fenced.
+    trial_gate: Gate,
 }
 
 impl fmt::Debug for SystemEngine {
@@ -114,7 +116,9 @@ impl SystemEngine {
     pub fn open(data: &Path, socket: PathBuf, config: &Workload) -> Result<Self, Failure> {
         let directory = data.join(DIRECTORY);
         let positions = directory.join("output");
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(&positions);
+        let gate = std::path::absolute(&directory).unwrap_or_else(|_| directory.clone()).join("trial");
+        let made =
+            [&positions, &gate].iter().try_for_each(|path| DirBuilder::new().recursive(true).mode(0o700).create(path));
         let owner = made.and_then(|()| owner(&directory)).map_err(|error| {
             let message = format!("could not use the directory {}: {error}", directory.display());
             Failure::failed("COPIES", message).hint("Check its owner and the disk")
@@ -131,6 +135,12 @@ impl SystemEngine {
             info: Mutex::default(),
             passed: Mutex::default(),
             trial: tokio::sync::Mutex::default(),
+            trial_gate: Gate {
+                directory: gate.display().to_string(),
+                // Both cgroup drivers take this form, and a container that never starts makes no cgroup.
+                cgroup_parent: "postroad-trial.slice".to_owned(),
+                cgroup: String::new(),
+            },
         })))
     }
 
@@ -194,7 +204,8 @@ impl Shared {
         let _alone = self.trial.lock().await;
         let trial = ReplicaId { workload: plan.workload.clone(), epoch: TRIAL };
         self.remove(&trial).await?;
-        let created = create(&self.client, &self.tool, &self.setup(plan, TRIAL, None, &ingredients)).await;
+        let created =
+            create(&self.client, &self.tool, &self.setup(plan, TRIAL, Some(&self.trial_gate), &ingredients)).await;
         // What a silent engine has left goes with the next trial or clean-up.
         if !created.as_ref().is_err_and(EngineError::is_transient) {
             self.remove(&trial).await?;

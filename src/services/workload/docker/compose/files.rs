@@ -123,9 +123,7 @@ impl Source<'_> {
             ToolError::Failed(why) | ToolError::TimedOut(why) => {
                 let files: Vec<String> = self.files.iter().map(|file| file.display().to_string()).collect();
                 let message = format!("the Compose tool cannot read {}: {why}", files.join(" with "));
-                let hint =
-                    format!("Correct the project until this works: docker compose -f {} config", files.join(" -f "));
-                found.refuse(COMPOSE_INVALID, message, hint);
+                found.refuse(COMPOSE_INVALID, message, "Correct the project until docker compose config can read it");
             }
         }
     }

@@ -4,7 +4,7 @@
 use postroad_cluster::printable::cleaned;
 
 /// The words after which a quotation is a name.
-const BEFORE_NAMES: [&str; 13] = [
+const BEFORE_NAMES: [&str; 12] = [
     "The",
     "attribute",
     "config",
@@ -17,7 +17,6 @@ const BEFORE_NAMES: [&str; 13] = [
     "secret",
     "service",
     "volume",
-    "",
 ];
 
 /// The first words of the lines that report progress.
@@ -101,6 +100,10 @@ mod tests {
             (
                 " Network a Creating\nadditional properties 'imagee' not allowed",
                 "additional properties 'imagee' not allowed",
+            ),
+            (
+                "Error response from daemon: Conflict. The container name \"/a\" is",
+                "Error response from daemon: Conflict. The container name …",
             ),
         ] {
             assert_eq!(error(&format!("{UNSET}\n{said}\n")).unwrap(), expected);

@@ -13,11 +13,11 @@ use serde_json::{Value, json};
 
 use crate::workload::docker::{
     definition::{
-        contents::{Object, Project, list_at, member, object_at},
+        contents::{Object, Project, ProjectFile, list_at, member, object_at},
         setup::{SECRETS, Setup},
     },
     inspect::text,
-    names::GATE_MOUNT,
+    names::{GATE_MOUNT, TRIAL},
 };
 
 /// The directory of the gate that holds the project's own secrets and configs. Each service may see only its own, so a
@@ -54,7 +54,7 @@ pub(crate) fn model(project: &Project, setup: &Setup<'_>) -> Result<Value, Engin
                 let (source, bind) = (format!("{}/{source}", gate.directory), json!({ "create_host_path": false }));
                 json!({ "type": "bind", "source": source, "target": target, "read_only": true, "bind": bind })
             };
-            let files = project.files.iter().enumerate().filter(|(_, file)| file.service == *name);
+            let files = files(project, setup).iter().enumerate().filter(|(_, file)| file.service == *name);
             let volumes = list_at(&mut service, "volumes");
             volumes.push(mount(SECRETS, &format!("{GATE_MOUNT}/{SECRETS}")));
             volumes.extend(files.map(|(number, file)| mount(&format!("{FILES}/{number}"), &file.target)));
@@ -74,6 +74,11 @@ pub(crate) fn model(project: &Project, setup: &Setup<'_>) -> Result<Value, Engin
     Ok(model)
 }
 
+/// The files that a replica's gate holds. A trial has none, because its gate is on a disk.
+pub(crate) fn files<'a>(project: &'a Project, setup: &Setup<'_>) -> &'a [ProjectFile] {
+    if setup.epoch == TRIAL { &[] } else { &project.files }
+}
+
 /// Compose takes a dollar sign in a value for the start of a variable, and one in a key for itself.
 fn escape(value: &mut Value) {
     match value {
@@ -85,7 +90,7 @@ fn escape(value: &mut Value) {
 }
 
 /// Makes what the containers mount. This never makes the gate itself, so a closed gate stays closed.
-pub(crate) fn fill_gate(project: &Project, gate: &Gate) -> io::Result<()> {
+pub(crate) fn fill_gate(files: &[ProjectFile], gate: &Gate) -> io::Result<()> {
     let gate = Path::new(&gate.directory);
     for (directory, mode) in [(SECRETS, 0o755), (FILES, 0o700)] {
         match DirBuilder::new().mode(mode).create(gate.join(directory)) {
@@ -93,7 +98,7 @@ pub(crate) fn fill_gate(project: &Project, gate: &Gate) -> io::Result<()> {
             _ => {}
         }
     }
-    for (number, file) in project.files.iter().enumerate() {
+    for (number, file) in files.iter().enumerate() {
         let path = gate.join(FILES).join(number.to_string());
         if !path.exists() {
             let draft = path.with_extension("new");

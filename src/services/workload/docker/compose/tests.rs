@@ -15,7 +15,7 @@ use super::{Tool, drift, project, replica, start::due};
 use crate::workload::docker::{
     definition::{
         contents::{Contents, Project},
-        privileges,
+        privileges, service_with_port,
         tests::{Replica, lines, set},
     },
     obstacles::{Findings as _, lines::Lines},
@@ -48,6 +48,8 @@ fn read(changes: &[(&str, Value)]) -> (Description, Project) {
 fn av3_a_project_carries_its_secrets_and_configs() {
     let (found, project) = read(&[]);
     assert_eq!(privileges(found.definition.as_ref().unwrap()), Ok(Vec::new()));
+    let with_port = |port| service_with_port(found.definition.as_ref().unwrap(), port);
+    assert_eq!((with_port(8080).as_deref(), with_port(8082)), (Some("web"), None));
     let files = project.files.iter().map(|file| {
         let content = String::from_utf8(BASE64.decode(file.content.as_bytes()).unwrap()).unwrap();
         format!("{} {} {:o} {content}", file.service, file.target, file.mode)
@@ -138,10 +140,10 @@ fn a_closed_gate_is_not_made_again() {
     project.files.truncate(1);
     let path = directory.path().join("gate");
     let gate = Gate { directory: path.display().to_string(), ..Gate::default() };
-    assert!(replica::fill_gate(&project, &gate).is_err() && !path.exists());
+    assert!(replica::fill_gate(&project.files, &gate).is_err() && !path.exists());
     fs::create_dir(&path).unwrap();
     for _ in 0..2 {
-        replica::fill_gate(&project, &gate).unwrap();
+        replica::fill_gate(&project.files, &gate).unwrap();
         assert_eq!(fs::read_to_string(path.join("files/0")).unwrap(), "sesame");
     }
 }

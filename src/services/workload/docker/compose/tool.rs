@@ -22,9 +22,6 @@ use crate::workload::docker::client::Client;
 
 const PROGRAM: &str = "docker-compose";
 
-/// Names the tool where no configuration does.
-const VARIABLE: &str = "POSTROAD_COMPOSE";
-
 /// Where the `docker` command looks for its plugins, after the user's own directory.
 const PLUGIN_DIRECTORIES: [&str; 4] = [
     "/usr/local/lib/docker/cli-plugins",
@@ -44,7 +41,7 @@ const OUTPUT_BYTES_MAX: u64 = 8 << 20;
 
 /// How the tool reports that its connection has broken, or that the engine is still busy with an earlier request.
 const PASSING: [&str; 6] =
-    ["already in use", "already exists", "Cannot connect", "connection reset", "during connect", "failed to connect"];
+    ["Conflict.", "already exists", "Cannot connect", "connection reset", "during connect", "failed to connect"];
 
 /// The Compose tool of this host. It is looked for at each use, so it may be installed while the node runs.
 #[derive(Clone, Debug)]
@@ -66,8 +63,7 @@ pub(super) struct Said {
 }
 
 /// The next step when the tool is missing.
-pub(super) const INSTALL: &str = "Install Docker Compose 2 or later. If it is in an unusual place, name it in \
-                                  workload.compose for a node, and in POSTROAD_COMPOSE for a command";
+pub(super) const INSTALL: &str = "Install Docker Compose 2 or later, or name its path in workload.compose";
 
 impl Tool {
     pub const fn new(configured: Option<PathBuf>) -> Self {
@@ -77,7 +73,7 @@ impl Tool {
     /// The plugin comes first, because the `docker-compose` of older distributions is version 1.
     fn find(&self) -> Result<PathBuf, ToolError> {
         let variable = |name: &str| env::var_os(name).filter(|value| !value.is_empty());
-        if let Some(named) = self.configured.clone().or_else(|| variable(VARIABLE).map(PathBuf::from)) {
+        if let Some(named) = self.configured.clone() {
             return Ok(named);
         }
         let own = variable("DOCKER_CONFIG").map(PathBuf::from).or_else(|| Some(env::home_dir()?.join(".docker")));

@@ -5,7 +5,7 @@
 
 use serde_json::{Value, json};
 
-use super::contents::{Bridge, Cloned, Object, is_set, members, variables};
+use super::contents::{Bridge, Cloned, Object, is_set, member, members, variables};
 use crate::workload::docker::{
     inspect::{items, text},
     obstacles::stored::CONFIG_KEYS,
@@ -19,6 +19,7 @@ const REPLACED: [&str; 7] =
 const NULLABLE: [&str; 4] = ["Init", "MaskedPaths", "MemorySwappiness", "ReadonlyPaths"];
 
 const SHARED_MEMORY_DEFAULT: u64 = 64 << 20;
+const PODMANS_SHARED_MEMORY: u64 = 65_536_000;
 
 /// The digits of an id that are a container's default host name.
 pub(super) const SHORT_ID: usize = 12;
@@ -32,6 +33,7 @@ pub(super) struct Inspected {
     pub(super) networks: Vec<Value>,
     /// The engine's `/info`.
     pub(super) engine: Value,
+    pub(super) is_podman: bool,
 }
 
 /// Whether every engine has a network of this name, on which containers have no aliases.
@@ -49,22 +51,38 @@ impl Inspected {
     }
 
     pub(super) fn cloned(&self) -> Cloned {
-        let (config, defaults) = (&self.container["Config"], variables(&self.image["Env"]));
-        let mut environment = variables(&config["Env"]);
-        environment.retain(|name, value| {
-            let is_podmans = match (name.as_str(), value.as_deref()) {
-                ("HOSTNAME", Some(value)) => config["Hostname"] == value,
-                (name, value) => (name, value) == ("container", Some("podman")),
-            };
-            !is_podmans && defaults.get(name) != Some(&*value)
-        });
+        let (mut environment, defaults) = (variables(&self.container["Config"]["Env"]), variables(&self.image["Env"]));
+        environment.retain(|name, value| defaults.get(name) != Some(&*value));
         let networks = self.networks.iter().map(|network| (text(&network["Name"]).to_owned(), bridge(network)));
-        Cloned {
-            config: self.config(),
-            environment,
-            host: self.host(),
-            endpoints: self.endpoints(),
-            networks: networks.collect(),
+        let (config, host, endpoints) = (self.config(), self.host(), self.endpoints());
+        let mut cloned = Cloned { config, environment, host, endpoints, networks: networks.collect() };
+        if self.is_podman {
+            self.undo_podman(&mut cloned);
+        }
+        cloned
+    }
+
+    /// Podman reports its own defaults as settings, and names limits otherwise than any engine takes them.
+    fn undo_podman(&self, cloned: &mut Cloned) {
+        let added =
+            [("HOSTNAME", text(&self.container["Config"]["Hostname"])), ("TERM", "xterm"), ("container", "podman")];
+        cloned
+            .environment
+            .retain(|name, value| !added.contains(&(name.as_str(), value.as_deref().unwrap_or_default())));
+        for (key, default) in [("StopSignal", "15"), ("WorkingDir", "/")] {
+            if *member(&cloned.config, key) == default && !is_set(&self.image[key]) {
+                cloned.config.remove(key);
+            }
+        }
+        for (key, default) in [("MemorySwappiness", 0), ("ShmSize", PODMANS_SHARED_MEMORY)] {
+            if *member(&cloned.host, key) == default {
+                cloned.host.remove(key);
+            }
+        }
+        for limit in cloned.host.get_mut("Ulimits").and_then(Value::as_array_mut).into_iter().flatten() {
+            if let Some(Value::String(name)) = limit.get_mut("Name") {
+                *name = name.trim_start_matches("RLIMIT_").to_lowercase();
+            }
         }
     }
 

@@ -1,6 +1,8 @@
 //! Creates the containers of a replica. A call may be repeated after any failure: it finds what an earlier one has
 //! made by its name and labels.
 
+use std::path::Path;
+
 use hyper::StatusCode;
 use postroad_actors::ports::engine::{EngineError, EngineErrorKind};
 use postroad_cluster::{printable::some, workload::container::ONLY_SERVICE};
@@ -39,10 +41,19 @@ pub(super) async fn find(client: &Client, path: &str) -> Result<Option<Value>, E
     }
 }
 
+/// The containerd store runs an image whose layer it has in another compression, but reports no `Config` for it.
+pub(super) fn is_described(image: &Value) -> bool {
+    !text(&image["Os"]).is_empty()
+}
+
 async fn container(client: &Client, cloned: &Cloned, setup: &Setup<'_>) -> Result<(), EngineError> {
     let mut image = Value::Null;
-    if setup.plan.program.settings.group.is_some() {
+    let settings = &setup.plan.program.settings;
+    if settings.group.is_some() && settings.user.is_none() && !cloned.config.contains_key("User") {
         image = client.get(&format!("/images/{}/json", escaped(setup.image(ONLY_SERVICE)?))).await?;
+        if !is_described(&image) {
+            return Err(EngineError::refused("the engine does not say which user the image has. Give --user too"));
+        }
     }
     let request = request::container(cloned, setup, text(&image["Config"]["User"]))?;
     add_networks(client, &cloned.networks, setup).await?;
@@ -81,7 +92,7 @@ async fn project(client: &Client, tool: &Tool, project: &Project, setup: &Setup<
     listed_project(client, setup).await?;
     add_networks(client, &project.networks, setup).await?;
     if let Some(gate) = setup.gate {
-        replica::fill_gate(project, gate).map_err(|error| {
+        replica::fill_gate(replica::files(project, setup), gate).map_err(|error| {
             EngineError::refused(format!("could not write the project's files to {}: {error}", gate.directory))
         })?;
     }
@@ -149,7 +160,13 @@ pub(super) fn check(created: &Value, setup: &Setup<'_>) -> Result<(), EngineErro
         )));
     }
     let Some(gate) = setup.gate.filter(|_| !setup.info.is_podman) else { return Ok(()) };
-    let is_gated = items(&host["Mounts"]).iter().any(|mount| text(&mount["Target"]).starts_with(GATE_MOUNT));
+    // A mount that creates its missing source would open a gate that was closed.
+    let is_gated = items(&host["Mounts"]).iter().any(|mount| {
+        mount["Type"] == "bind"
+            && Path::new(text(&mount["Target"])).starts_with(GATE_MOUNT)
+            && Path::new(text(&mount["Source"])).starts_with(&gate.directory)
+            && mount["BindOptions"]["CreateMountpoint"] != true
+    });
     let is_restarted = !["", "no"].contains(&text(&host["RestartPolicy"]["Name"]));
     if is_gated && !is_restarted && host["CgroupParent"] == gate.cgroup_parent.as_str() {
         return Ok(());

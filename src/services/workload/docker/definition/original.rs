@@ -19,7 +19,7 @@ use serde_json::Value;
 use super::{
     clone::{Inspected, SHORT_ID, is_builtin},
     contents::{Contents, is_set, member, members},
-    create::find,
+    create::{find, is_described},
 };
 use crate::workload::docker::{
     client::{Client, Request, escaped, filters},
@@ -29,7 +29,7 @@ use crate::workload::docker::{
     },
     inspect::{self, items, text},
     names::{COMPOSE_PROJECT, COMPOSE_RUN},
-    obstacles::{COMPOSE_WARNING, Findings as _, NETWORK, TOO_LARGE, container},
+    obstacles::{COMPOSE_WARNING, Findings as _, NETWORK, SETTING_DROPPED, TOO_LARGE, container},
 };
 
 /// How long the engine may compare a container's files with its image. Some storage drivers read every file for it.
@@ -82,11 +82,11 @@ async fn single(client: &Client, container: Value, is_podman: bool) -> Result<De
             networks.extend(find(client, &format!("/networks/{}", escaped(network))).await?);
         }
     }
-    let inspected = Inspected { container, image, networks, engine: client.get("/info").await? };
-    Ok(of_container(&inspected, changes.as_ref(), is_podman))
+    let inspected = Inspected { container, image, networks, engine: client.get("/info").await?, is_podman };
+    Ok(of_container(&inspected, changes.as_ref()))
 }
 
-pub(super) fn of_container(inspected: &Inspected, changes: Option<&Value>, is_podman: bool) -> Description {
+pub(super) fn of_container(inspected: &Inspected, changes: Option<&Value>) -> Description {
     let (name, container, cloned) = (inspected.name(), &inspected.container, inspected.cloned());
     let mut found = Description { name: name.to_owned(), ..Description::default() };
     let (reference, id) = (text(&container["Config"]["Image"]), text(&container["Image"]));
@@ -97,9 +97,14 @@ pub(super) fn of_container(inspected: &Inspected, changes: Option<&Value>, is_po
     if member(&cloned.host, "NetworkMode") == "host" {
         found.on_host_network.insert(ONLY_SERVICE.to_owned());
     }
-    container::state(&mut found, container, is_podman);
+    container::state(&mut found, container, inspected.is_podman);
     container::settings(&mut found, container);
     container::written(&mut found, container, changes, &[]);
+    if inspected.image.is_null() {
+        let message =
+            format!("the engine does not report the defaults of {reference}, so clones keep them after updates");
+        found.warn(SETTING_DROPPED, message, "Pull or build the image again before you adopt the container");
+    }
     let labels = &container["Config"]["Labels"];
     if is_set(&labels[HASH_LABEL]) {
         let project = text(&labels[COMPOSE_PROJECT]);
@@ -158,7 +163,8 @@ async fn complete(client: &Client, container: Value) -> Result<Member, EngineErr
     })?;
     let changes = Request::get(format!("/containers/{}/changes", escaped(text(&container["Id"]))));
     let changes = client.call(changes.timeout(CHANGES_TIMEOUT)).await.ok();
-    Ok(Member { container, image: image["Config"].clone(), changes })
+    let image = if is_described(&image) { image["Config"].clone() } else { Value::Null };
+    Ok(Member { container, image, changes })
 }
 
 fn original(container: &Value, service: &str) -> RunningOriginal {

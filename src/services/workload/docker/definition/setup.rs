@@ -25,7 +25,7 @@ pub struct Setup<'a> {
     pub name: String,
     pub labels: BTreeMap<String, String>,
     pub epoch: Epoch,
-    /// Nothing for a trial, which is never started.
+    /// Without one the containers are not fenced, and must never be started.
     pub gate: Option<&'a Gate>,
     pub plan: &'a ContainerPlan,
     /// The name under which the engine has the image of each service.

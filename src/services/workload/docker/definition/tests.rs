@@ -83,11 +83,12 @@ fn recorded(recording: &str, changes: &[(&str, Value)]) -> Inspected {
         set(&mut all, path, value.clone());
     }
     let networks = all["networks"].as_array().unwrap().clone();
-    Inspected { container: all["container"].take(), image: all["image"].take(), networks, engine: all["engine"].take() }
+    let [container, image, engine] = ["container", "image", "engine"].map(|key| all[key].take());
+    Inspected { container, image, networks, engine, is_podman: false }
 }
 
 fn described(path: &str, value: Value) -> Description {
-    of_container(&recorded(NEW, &[(&format!("/container{path}"), value)]), Some(&Value::Null), false)
+    of_container(&recorded(NEW, &[(&format!("/container{path}"), value)]), Some(&Value::Null))
 }
 
 #[test]
@@ -129,6 +130,20 @@ fn settings_that_look_like_defaults_are_kept() {
     assert_eq!(two["endpoints"], json!([["back", ["web", "www"]], ["admin", ["web"]]]));
 }
 
+#[test]
+fn podmans_own_defaults_are_not_kept() {
+    let podmans = [
+        ("/container/Config/Env", json!(["TERM=xterm", "container=podman", "COLOR=blue", "HOSTNAME=ba96e0d072ad"])),
+        ("/container/Config/StopSignal", json!("15")),
+        ("/container/HostConfig", json!({ "MemorySwappiness": 0, "PidMode": "private", "ShmSize": 65_536_000 })),
+        ("/container/HostConfig/Ulimits", json!([{ "Name": "RLIMIT_NOFILE", "Hard": 9 }])),
+    ];
+    let cloned = json!(Inspected { is_podman: true, ..recorded(NEW, &podmans) }.cloned());
+    assert_eq!(cloned["environment"], json!({ "COLOR": "blue" }));
+    assert_eq!(cloned["config"], json!({ "Labels": { "team": "shop" } }));
+    assert_eq!(cloned["host"], json!({ "Ulimits": [{ "Name": "nofile", "Hard": 9 }] }));
+}
+
 // AV-3, AV-4: each obstacle has a stable code, and names the flag to change.
 #[test]
 fn av3_what_ties_a_container_to_its_host_is_an_obstacle() {
@@ -158,7 +173,7 @@ fn av3_what_ties_a_container_to_its_host_is_an_obstacle() {
     }
     let memory = described("/Mounts", json!([{ "Type": "tmpfs", "Destination": "/a" }]));
     assert!(memory.definition.is_some(), "{memory:?}");
-    let podman = of_container(&recorded(NEW, &[]), None, true);
+    let podman = of_container(&Inspected { is_podman: true, ..recorded(NEW, &[]) }, None);
     assert!(lines(&podman.obstacles).starts_with("AVAILABILITY_RESTART_POLICY: web has --restart always"));
 }
 
@@ -167,7 +182,7 @@ fn av3_what_ties_a_container_to_its_host_is_an_obstacle() {
 fn av4_what_a_clone_will_lack_is_a_warning() {
     let changed = ["/app", "/app-2", "/app/a", "/run", "/run/a.pid", "/sbin", "/sbin/docker-init", "/scratch"];
     let changes: Value = changed.iter().map(|path| json!({ "Path": path, "Kind": 1 })).collect();
-    let found = of_container(&recorded(OLD, &[("/container/Config/StopTimeout", json!(90))]), Some(&changes), false);
+    let found = of_container(&recorded(OLD, &[("/container/Config/StopTimeout", json!(90))]), Some(&changes));
     let said = lines(&found.warnings);
     for expected in [
         "AVAILABILITY_HOST_PORTS_NOT_REPLICATED: web publishes ports (8080)",
@@ -246,6 +261,13 @@ fn a_created_container_is_compared_with_its_request() {
     assert!(check(&old, &replica.setup()).unwrap_err().message.contains("that its fence needs"));
     let mut created = request::container(&Cloned::default(), &replica.setup(), "").unwrap();
     assert_eq!(check(&created, &replica.setup()), Ok(()));
+    for (key, value) in
+        [("Type", json!("tmpfs")), ("Source", json!("/gate-2")), ("BindOptions", json!({ "CreateMountpoint": true }))]
+    {
+        let mut open = created.clone();
+        open["HostConfig"]["Mounts"][0][key] = value;
+        assert!(check(&open, &replica.setup()).is_err(), "{key}");
+    }
     created["Mounts"] = json!([{ "Type": "volume", "Destination": "/data" }]);
     assert!(
         check(&created, &replica.setup()).unwrap_err().message.contains("/data, whose data would stay on one host")
