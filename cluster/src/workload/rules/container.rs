@@ -39,7 +39,7 @@ pub(super) fn check(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo)
     let settings = &spec.program.settings;
     if settings.env_file.is_some() {
         let found = format!("{name} consists of containers, which read no environment file of the host");
-        return invalid(found, "Pass the variables with --env or --secret");
+        return invalid(found, "Pass the variables with --env or --secret-env");
     }
     if settings.workdir.as_deref() == Some(HOME) {
         return invalid(format!("a container of {name} has no directory {HOME}"), "Give the path: --workdir /app");
