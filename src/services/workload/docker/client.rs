@@ -132,6 +132,9 @@ fn refusal(status: StatusCode, message: &str) -> EngineError {
         _ if is_away => EngineErrorKind::Unanswered,
         _ => EngineErrorKind::Refused,
     };
+    // Each layer of the runtime puts its own words before the cause, which would then not fit into a report.
+    let cause = |text, wrapper| str::rsplit_once(text, wrapper).map_or(text, |(_, cause)| cause);
+    let message = ["create failed: ", "unable to start container process: "].into_iter().fold(message, cause);
     let message: String = message.trim().chars().take(MESSAGE_CHARS_MAX).collect();
     let said = if message.is_empty() { status.to_string() } else { message };
     EngineError::new(kind, format!("the container engine answered: {said}"))
@@ -220,10 +223,19 @@ impl Client {
     /// Describes the engine, and negotiates the version of its API again.
     ///
     /// # Errors
-    /// As [`Self::call`], and when the engine is too old.
+    /// As [`Self::call`], and when the engine is too old or its containers cannot be fenced.
     pub async fn info(&self) -> Result<EngineInfo, EngineError> {
         let (_, about) = self.within(INFO_TIMEOUT, self.negotiate()).await?;
         let info = self.call(Request::get("/info").timeout(INFO_TIMEOUT)).await?;
+        let is_rootless =
+            info["SecurityOptions"].as_array().is_some_and(|all| all.iter().any(|it| it == "name=rootless"));
+        if is_rootless || info["CgroupDriver"] == "none" {
+            return Err(EngineError::unavailable(format!(
+                "the container engine on {} is rootless or has no cgroups, so its containers cannot be fenced. Name \
+                 an engine that runs as root in workload.engine",
+                self.socket.display()
+            )));
+        }
         let text = |key: &str| about[key].as_str().unwrap_or_default();
         let is_podman = about["Components"][0]["Name"].as_str().is_some_and(|name| name.starts_with("Podman"));
         let is_systemd = info["CgroupDriver"] == "systemd";

@@ -15,8 +15,8 @@ use data_encoding::HEXLOWER;
 use hyper::StatusCode;
 use postroad_actors::ports::{
     engine::{
-        Container, ContainerPlan, ContainerState, Engine, EngineError, EngineErrorKind, EngineFuture, EngineInfo,
-        ExecOutput, Gate, ReplicaId, ReplicaNetwork, Selection, WakeFuture,
+        CgroupDriver, Container, ContainerPlan, ContainerState, Engine, EngineError, EngineErrorKind, EngineFuture,
+        EngineInfo, ExecOutput, Gate, ReplicaId, ReplicaNetwork, Selection, WakeFuture,
     },
     links::{ImagePeers, PeerStream},
     original::{Description, OriginalQuery},
@@ -77,8 +77,8 @@ struct Shared {
     passed: Mutex<BTreeSet<[u8; 32]>>,
     /// Held while containers of a trial exist, since all trials of a workload have one name.
     trial: tokio::sync::Mutex<()>,
-    /// With this a trial shows, long before a failover, whether its containers could be fenced.
-    trial_gate: Gate,
+    /// The directory of a gate with which a trial shows, long before a failover, whether its containers can be fenced.
+    trial_gate: String,
 }
 
 impl fmt::Debug for SystemEngine {
@@ -135,12 +135,7 @@ impl SystemEngine {
             info: Mutex::default(),
             passed: Mutex::default(),
             trial: tokio::sync::Mutex::default(),
-            trial_gate: Gate {
-                directory: gate.display().to_string(),
-                // Both cgroup drivers take this form, and a container that never starts makes no cgroup.
-                cgroup_parent: "postroad-trial.slice".to_owned(),
-                cgroup: String::new(),
-            },
+            trial_gate: gate.display().to_string(),
         })))
     }
 
@@ -204,8 +199,13 @@ impl Shared {
         let _alone = self.trial.lock().await;
         let trial = ReplicaId { workload: plan.workload.clone(), epoch: TRIAL };
         self.remove(&trial).await?;
-        let created =
-            create(&self.client, &self.tool, &self.setup(plan, TRIAL, Some(&self.trial_gate), &ingredients)).await;
+        // A container that never starts makes no cgroup, but the engine refuses a parent of the wrong form.
+        let cgroup_parent = match ingredients.1.cgroup_driver {
+            CgroupDriver::Cgroupfs => "/postroad/trial".to_owned(),
+            CgroupDriver::Systemd => "postroad-trial.slice".to_owned(),
+        };
+        let gate = Gate { directory: self.trial_gate.clone(), cgroup_parent, cgroup: String::new() };
+        let created = create(&self.client, &self.tool, &self.setup(plan, TRIAL, Some(&gate), &ingredients)).await;
         // What a silent engine has left goes with the next trial or clean-up.
         if !created.as_ref().is_err_and(EngineError::is_transient) {
             self.remove(&trial).await?;

@@ -109,7 +109,7 @@ impl Outputs {
             for message in batch {
                 match message {
                     Ok(message) => {
-                        *copied = add_line(&mut text, &container.service, message.as_ref(), after).max(*copied)
+                        *copied = add_line(&mut text, &container.service, message.as_ref(), after).max(*copied);
                     }
                     Err(error) => failure = Some(self.client.explain(error)),
                 }

@@ -86,6 +86,34 @@ async fn another_program_on_the_socket_is_named_as_such() {
 }
 
 #[tokio::test]
+async fn an_engine_whose_containers_cannot_be_fenced_is_not_used() {
+    for (info, is_used) in [
+        (json!({ "CgroupDriver": "systemd", "SecurityOptions": ["name=cgroupns"] }), true),
+        (json!({ "CgroupDriver": "systemd", "SecurityOptions": ["name=cgroupns", "name=rootless"] }), false),
+        (json!({ "CgroupDriver": "none" }), false),
+    ] {
+        let (_directory, client) =
+            scripted(
+                move |request| {
+                    if request == "GET /version" { about("1.12", "1.41") } else { (200, info.to_string()) }
+                },
+            );
+        match client.info().await {
+            Ok(info) => assert!(is_used && info.cgroup_driver == CgroupDriver::Systemd, "{info:?}"),
+            Err(error) => assert!(!is_used && error.is_transient() && error.message.contains("rootless"), "{error}"),
+        }
+    }
+}
+
+#[test]
+fn the_cause_of_a_failed_start_comes_without_the_words_of_the_runtime() {
+    let said = "failed to create task for container: failed to create shim task: OCI runtime create failed: runc \
+                create failed: unable to start container process: exec: \"/app\": permission denied";
+    let message = refusal(StatusCode::BAD_REQUEST, said).message;
+    assert_eq!(message, "the container engine answered: exec: \"/app\": permission denied");
+}
+
+#[tokio::test]
 async fn refusals_are_told_from_an_engine_whose_runtime_is_away() {
     let (_directory, client) = scripted(|request| match request.trim_start_matches("GET /v1.41") {
         "GET /version" => about("1.12", "1.41"),
