@@ -396,7 +396,9 @@ fn remove(context: &Context, name: &Name, yes: bool, force: bool) -> Result<Outp
 /// renews a lease and a kill would not be reported.
 fn stop_first(context: &Context, name: &Name) -> Result<Vec<String>, Failure> {
     let before = read::<Workload>(&present(context, name)?)?.status;
-    if before.as_ref().is_none_or(|status| status.replicas.is_empty()) {
+    // A give-back stops the replicas itself, and refuses every order.
+    let is_ending = |status: &WorkloadStatus| status.original.as_ref().is_some_and(|it| it.state.is_ending());
+    if before.as_ref().is_none_or(|status| status.replicas.is_empty() || is_ending(status)) {
         return Ok(Vec::new());
     }
     context.ask(Method::POST, &format!("{}/order", at(name)), Some(&json!(WorkloadOrder::Stop)))?;

@@ -24,6 +24,10 @@ fn av10_each_kind_is_adopted_fails_over_is_rolled_back_and_is_given_back() {
         site.until(&bed, "runs on the backup", |it| it["state"] == "running" && it["copies"][0]["node"] == "par-1");
         site.serves(&bed, "one");
         assert!(site.epoch(&bed).is_some(), "{site:?} has no fencing token");
+        // AV-65: a give-back that could not end does not begin.
+        site.until(&bed, "misses the original's node", |it| it["original"]["obstacle"] == "it is unreachable");
+        site.say(&bed, "disable", "--on fra-1 --yes").failed(3, "AVAILABILITY_NODE_UNFIT");
+        assert_eq!(site.say(&bed, "show", "").done()["status"]["original"]["state"], "adopted");
     });
     bed.power_on(PRIMARY);
     assert_eq!(bed.engine(PRIMARY).running(), [""; 0], "an original has started beside its successor");
@@ -41,6 +45,10 @@ fn is_adopted_as_it_runs(bed: &Bed, site: Site) {
     site.say(bed, "check", "").done();
     site.say(bed, "adopt", &site.placement()).failed(3, "NOT_CONFIRMED");
     site.say(bed, "adopt", &format!("{} --memory 64M --yes", site.placement())).failed(2, "USAGE");
+    if site.kind == Kind::Compose {
+        let mistyped = site.say(bed, "adopt", "--on any --service wbe --yes");
+        assert!(mistyped.text.contains("--service web") && mistyped.text.contains("cache, web"), "{}", mistyped.text);
+    }
     assert_eq!(site.original(bed)["HostConfig"], before["HostConfig"], "a refused adoption has changed it");
 
     // The longer lease outlasts the stalls of a busy machine, and the deployment's failover takes as long.
@@ -83,6 +91,7 @@ fn survives_a_bad_update(bed: &Bed, site: Site) {
 
 // AV-63, AV-65
 fn is_given_back(bed: &Bed, site: Site) {
+    site.until(bed, "can be given back", |it| it["original"]["obstacle"].is_null());
     site.say(bed, "disable", "--on fra-1").failed(3, "NOT_CONFIRMED");
     assert_eq!(site.say(bed, "disable", "--on fra-1 --yes").done()["outcome"], "done");
     site.say(bed, "show", "").failed(3, "WORKLOAD_UNKNOWN");

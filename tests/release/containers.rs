@@ -98,11 +98,14 @@ fn an_original_is_replaced_without_a_gap_and_missed_when_it_is_removed(bed: &Bed
     bed.engine(PRIMARY).run("docker rm wiki");
     site.until(bed, "misses its original", |status| status["original"]["found"] == "lost");
     let found = site.say(bed, "check", "").json["data"]["found"].to_string();
-    assert!(found.contains("AVAILABILITY_ORIGINAL"), "{found}");
-    let clone = running(bed, site, PRIMARY);
-    site.say(bed, "disable", "--on fra-1 --yes").done();
+    assert!(!found.contains("AVAILABILITY_ORIGINAL"), "{found}");
+    site.say(bed, "move", "par-1").done();
+    site.until(bed, "has left fra-1", |it| it["copies"][0]["node"] == "par-1" && it["copies"][1].is_null());
+    let disabled = site.say(bed, "disable", "--on fra-1 --yes");
+    assert!(disabled.text.contains("nothing was given back"), "{}", disabled.text);
+    let replicas = disabled.done()["status"]["copies"].clone();
+    assert!(replicas[0]["node"] == "fra-1" && replicas[1].is_null(), "{replicas}");
     site.serves(bed, "two");
-    assert_eq!(running(bed, site, PRIMARY), clone);
 }
 
 fn a_project_is_updated_without_a_gap(bed: &Bed) {
@@ -113,6 +116,7 @@ fn a_project_is_updated_without_a_gap(bed: &Bed) {
     let before = everywhere();
     // The host's own loopback refuses the pull.
     site.say(bed, "set", &site.source(bed, "127.0.0.1:9/absent:1")).failed(1, "IMAGE_NOT_PINNED");
+    site.say(bed, "set", &site.source(bed, "Web:1")).failed(1, "IMAGE_NOT_PINNED");
     let same = site.say(bed, "set", &site.source(bed, "web:1")).done();
     assert_eq!((&same["status"]["revision"], everywhere()), (&json!(1), before));
     let (requests, lost) = site.under_load(bed, || {
@@ -187,6 +191,8 @@ fn each_kind_fails_over_in_its_other_mode_to_a_standby_that_was_pruned() {
         assert_eq!(site.settled(&bed), PRIMARY);
         site.epoch(&bed).unwrap()
     });
+    bed.engine(PRIMARY).hang();
+    bed.eventually("the status has the engine", || bed.hosts.say(FRONT, "status").text.contains("WORKLOAD_ENGINE"));
     bed.power_off(PRIMARY);
     for (site, before) in SITES.into_iter().zip(before) {
         site.until(&bed, "runs on the backup", |it| it["state"] == "running" && it["copies"][0]["node"] == "par-1");

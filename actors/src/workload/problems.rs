@@ -3,12 +3,18 @@
 use postroad_cluster::{printable::some, workload::rollout::RolloutState};
 use postroad_core::time::WallTime;
 
-use super::status::{WorkloadState, WorkloadStatus};
+use super::status::{CandidateStatus, WorkloadState, WorkloadStatus};
 use crate::problem::{Kind, ProblemCollector, Severity, at_once, lasting};
 
 pub(super) fn find(workloads: &[WorkloadStatus], now: WallTime, collector: &mut ProblemCollector<'_>) {
     for workload in workloads {
-        let found = [problem(workload, now), failed_rollout(workload), original(workload), unprepared(workload)];
+        let found = [
+            problem(workload, now),
+            failed_rollout(workload),
+            original(workload),
+            engine(workload),
+            unprepared(workload),
+        ];
         for (kind, message, hint) in found.into_iter().flatten() {
             collector.add(kind, format!("workload {}", workload.name), message, hint);
         }
@@ -30,7 +36,7 @@ fn failed_rollout(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     Some((at_once(Severity::Degraded, "WORKLOAD_ROLLOUT_FAILED").since(began), message, hint))
 }
 
-/// An original that is lost, that somebody has started again, or that its node cannot take over or give back.
+/// An original that somebody has started again, or that its node cannot take over or give back.
 fn original(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let (name, original) = (&workload.name, workload.original.as_ref()?);
     let (node, problem) = (&original.node, original.problem.as_ref()?);
@@ -39,18 +45,36 @@ fn original(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     Some((lasting(Severity::AtRisk, "WORKLOAD_ORIGINAL"), message, hint))
 }
 
-/// A host that has an engine and could not start the containers. A pull that is merely under way is no problem.
+/// What is wrong with the engine of a host that runs a replica.
+fn engine_problem<'a>(workload: &WorkloadStatus, host: &'a CandidateStatus) -> Option<&'a str> {
+    host.engine_problem.as_deref().filter(|_| workload.replicas.iter().any(|replica| replica.node == host.node))
+}
+
+/// An engine that fails under a running replica. This is more than a risk, since updates and commands wait already.
+fn engine(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
+    let line = |host: &CandidateStatus| Some(format!("{}: {}", host.node, engine_problem(workload, host)?));
+    let (name, hosts): (_, Vec<String>) = (&workload.name, workload.candidates.iter().filter_map(line).collect());
+    if hosts.is_empty() {
+        return None;
+    }
+    let message = format!("workload {name} has a replica on a host whose engine does not work; {}", some(hosts));
+    let hint = "Check the engine on that host, which cannot restart or update the replica meanwhile: docker info";
+    Some((lasting(Severity::Degraded, "WORKLOAD_ENGINE"), message, hint.to_owned()))
+}
+
+/// A host that has an engine and cannot prepare the containers. A pull that is merely under way is no problem.
 fn unprepared(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     let hosts = workload
         .candidates
         .iter()
-        .filter(|host| host.is_stuck)
+        .filter(|host| host.is_stuck && engine_problem(workload, host).is_none())
         .map(|host| format!("{}: {}", host.node, host.obstacle.as_deref().unwrap_or_default()));
     let (name, hosts): (_, Vec<String>) = (&workload.name, hosts.collect());
     if hosts.is_empty() || !workload.is_wanted() {
         return None;
     }
-    let message = format!("workload {name} could not start on some of its hosts; {}", some(hosts));
+    let message =
+        format!("some hosts cannot prepare workload {name}, so they could not start a replica; {}", some(hosts));
     let hint = format!(
         "Mend that on the host, which then tries again by itself; see all hosts: postroad workload show {name}"
     );

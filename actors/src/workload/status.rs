@@ -166,6 +166,9 @@ pub struct CandidateStatus {
     /// The product and version of its container engine, for a workload of containers.
     #[serde(default)]
     pub engine: Option<String>,
+    /// What is wrong with that engine, if anything.
+    #[serde(default)]
+    pub engine_problem: Option<String>,
 }
 
 /// A relay that votes on a workload.
@@ -340,6 +343,7 @@ impl View<'_> {
             is_stuck: unprepared.as_ref().is_some_and(|unprepared| unprepared.is_stuck),
             is_reporting: report.is_some_and(|report| report.is_host),
             engine: engine.map(|engine| containers::quoted(&engine.version)).filter(|version| !version.is_empty()),
+            engine_problem: engine.and_then(|engine| engine.problem.as_deref()).map(containers::quoted),
             obstacle: obstacle.map(str::to_owned).or_else(|| Some(unprepared?.reason)),
             is_drained,
             failure: self.report(name, node).and_then(ReplicaReport::fault).cloned(),

@@ -7,7 +7,10 @@ mod table;
 
 use std::time::Duration;
 
-use postroad_actors::{control::secrets, ports::engine::EngineError};
+use postroad_actors::{
+    control::secrets,
+    ports::engine::{EngineError, EngineErrorKind},
+};
 use postroad_cluster::{
     command::Action,
     id::{NodeId, Role},
@@ -113,15 +116,19 @@ impl ApiState {
         })?;
         Ok(match task {
             Task::Describe(query) => of_engine(engine.describe(query)),
-            Task::FindImage { reference } => of_engine(engine.find_image(reference)),
-            Task::Pin { reference, id } => {
-                let pinning = engine.pin(reference, id);
+            Task::FindImage { reference } => {
+                let finding = engine.find_image(reference);
                 Box::pin(async move {
-                    pinning.await.map(|image| json!(image)).map_err(|error| {
-                        Failure::failed("IMAGE_NOT_PINNED", error.message)
-                            .hint("Check the image's name, or build or pull it on a host of the workload")
+                    finding.await.map(|found| json!(found)).map_err(|error| match error.kind {
+                        // The name is wrong, and the engine is well.
+                        EngineErrorKind::Refused => not_pinned(error),
+                        _ => engine_failed(error),
                     })
                 })
+            }
+            Task::Pin { reference, id } => {
+                let pinning = engine.pin(reference, id);
+                Box::pin(async move { pinning.await.map(|image| json!(image)).map_err(not_pinned) })
             }
             Task::Exec { workload, service, command, timeout_seconds } => {
                 let running = workloads.exec(&workload, service, command, Duration::from_secs(timeout_seconds.into()));
@@ -144,11 +151,16 @@ impl ApiState {
 }
 
 fn of_engine<T: Serialize>(call: impl Future<Output = Result<T, EngineError>> + Send + 'static) -> Work {
-    Box::pin(async move {
-        call.await.map(|result| json!(result)).map_err(|error| {
-            Failure::failed("ENGINE_FAILED", error.message).hint("Check the engine on that host: docker info")
-        })
-    })
+    Box::pin(async move { call.await.map(|result| json!(result)).map_err(engine_failed) })
+}
+
+fn engine_failed(error: EngineError) -> Failure {
+    Failure::failed("ENGINE_FAILED", error.message).hint("Check the engine on that host: docker info")
+}
+
+fn not_pinned(error: EngineError) -> Failure {
+    Failure::failed("IMAGE_NOT_PINNED", error.message)
+        .hint("Check the image's name, or build or pull it on a host of the workload")
 }
 
 /// A command as one line of the audit. A line that had to be cut says so.

@@ -210,6 +210,7 @@ impl ApiState {
         let before = self.workload(&call.parameter, None).await?;
         let (state, _) = self.state().await?;
         let (name, _) = find(&state, &call.parameter)?;
+        self.check_original(name).await?;
         self.propose(Action::Capability(WorkloadAction::GiveBack { name: name.clone() }.into())).await?;
         // The workload may be gone by now.
         Ok(before)
@@ -232,6 +233,19 @@ impl ApiState {
             }
         };
         self.change_workload(WorkloadAction::Order { name: name.clone(), order }, name).await
+    }
+
+    /// Refuses to begin a give-back that could not end. It would stop all other replicas, and cannot be cancelled.
+    async fn check_original(&self, name: &Name) -> Result<(), Failure> {
+        let original = self.workload_status(name).await.and_then(|status| status.original);
+        let Some(original) = original.filter(|original| !original.state.is_ending()) else { return Ok(()) };
+        let Some(obstacle) = &original.obstacle else { return Ok(()) };
+        let node = &original.node;
+        let message = format!("{node} cannot give {} back now: {obstacle}; nothing was changed", original.name);
+        Err(Failure::refused("AVAILABILITY_NODE_UNFIT", message).hint(format!(
+            "Repeat the command once {node} and its engine work; or end the failover on another node: postroad \
+             workload disable {name} --on NODE"
+        )))
     }
 
     /// Refuses to move a replica that runs to a node that could not run it.

@@ -175,7 +175,10 @@ pub(super) fn check(context: &Context, name: &Name, host: Option<&str>, which: &
     let (found, page) = search().map_err(|failure: Failure| match &*failure.code {
         _ if is_named => failure,
         "ORIGINAL_UNKNOWN" | "NOT_CONTROL" => {
-            Failure { message: format!("{}; {}", unknown.message, failure.message), ..unknown }
+            Failure { message: format!("{}; {}", unknown.message, failure.message), ..unknown }.hint(
+                "Find the name with docker compose ls or docker ps on its host; or see the workloads: postroad \
+                 workload list",
+            )
         }
         "NO_ENGINE" | "LEVEL_TOO_LOW" | "NODE_TOO_OLD" => unknown,
         _ => failure,

@@ -96,7 +96,7 @@ fn at_once(answer: Output, outcome: Outcome) -> Result<Output, Failure> {
 }
 
 /// The result of a wait for something other than a rollout.
-fn waited(output: Output) -> Output {
+pub(super) fn waited(output: Output) -> Output {
     if output.exit.is_some() { Outcome::TimedOut.mark(output) } else { Outcome::Done.mark(output) }
 }
 

@@ -130,7 +130,8 @@ pub(super) fn promises(workload: &Workload) -> Vec<String> {
     vec![
         if has_spare {
             // Candidates look each second, and the promises to the dead node have to end first.
-            format!("if its node dies, another node starts it within {} s", terms.duration.as_secs() + 1)
+            let seconds = terms.duration.as_secs() + 1;
+            format!("if its node dies, another node starts it within {seconds} s; its own startup time comes on top")
         } else {
             "if its node dies now, it stays down until that node is back".to_owned()
         },

@@ -1,6 +1,6 @@
 //! The flags for a workload of containers: how they change it, and how they are shown.
 
-use std::path::PathBuf;
+use std::{collections::BTreeMap, path::PathBuf};
 
 use clap::{
     Args,
@@ -9,9 +9,13 @@ use clap::{
 use postroad_admin::api::types::WorkloadSpec;
 use postroad_cluster::{
     id::Name,
+    printable::printable,
     workload::container::{ContainerKind, ContainerSpec, PinnedImage},
 };
-use postroad_host::output::{errors::Failure, format::bytes};
+use postroad_host::{
+    config::keys::closest_match,
+    output::{errors::Failure, format::bytes},
+};
 
 /// The kinds that `--kind` chooses between. `--compose` makes the third.
 pub(super) const KINDS: [&str; 2] = [ContainerKind::Container.as_str(), ContainerKind::Deployment.as_str()];
@@ -60,6 +64,20 @@ pub(super) fn image(text: &str) -> Result<String, String> {
     } else {
         Err("write it as nginx:1.27 or registry.example.org/shop/web:2".to_owned())
     }
+}
+
+/// Refuses a service that a project does not have.
+pub(super) fn check_service<T>(service: &str, services: &BTreeMap<String, T>) -> Result<(), Failure> {
+    if service.is_empty() || services.contains_key(service) {
+        return Ok(());
+    }
+    let names: Vec<&str> = services.keys().map(String::as_str).collect();
+    let message = format!("the project has no service {service:?}; it has {}", names.join(", "));
+    let hint = closest_match(service, names).map_or_else(
+        || "Name one of them with --service".to_owned(),
+        |nearest| format!("Name one of them: --service {nearest}"),
+    );
+    Err(Failure::refused("WORKLOAD_INVALID", printable(&message)).hint(printable(&hint).into_owned()))
 }
 
 pub(super) fn link(text: &str) -> Result<(Name, Option<u16>), String> {

@@ -8,16 +8,15 @@ use std::{
 use axum::http::Method;
 use postroad_actors::workload::status::{OriginalStatus, WorkloadStatus};
 use postroad_admin::api::types::{Workload, WorkloadSpec};
-use postroad_cluster::{
-    id::Name,
-    workload::{container::original::OriginalState, policy::Policy},
-};
-use postroad_host::output::{errors::Failure, result::Output};
+use postroad_cluster::{id::Name, printable::printable, workload::policy::Policy};
+use postroad_host::output::{errors::Failure, progress::ProgressOutput, result::Output};
 
 use super::{
-    change::set_to,
+    change::{set_to, waited},
     follow::{Following, Outcome, Subject},
     request::{at, present},
+    text, undo,
+    wait::{has_moved, wait},
 };
 use crate::cli::{Context, confirm_by, read, read_to_change};
 
@@ -32,9 +31,9 @@ pub(super) fn disable(context: &Context, name: &Name, on: Option<&str>, yes: boo
     let before: Workload = read_to_change::<_, WorkloadSpec>(&present(context, name)?)?;
     let replicas = before.status.iter().flat_map(WorkloadStatus::serving);
     let running: Vec<&str> = replicas.map(|replica| replica.node.as_str()).collect();
-    let original = before.status.as_ref().and_then(|status| status.original.as_ref());
+    let adopted = before.status.as_ref().and_then(|status| status.original.as_ref());
     // Giving back an original that is lost would leave nothing running, so its node keeps a clone as any other would.
-    let original = original.filter(|it| it.found != Some(OriginalState::Lost) || it.state.is_ending());
+    let original = adopted.filter(|it| !it.is_lost() || it.state.is_ending());
     // A command that is repeated keeps the survivor of the first.
     let is_home =
         |it: &&OriginalStatus| it.state.is_ending() || running.is_empty() || running.contains(&it.node.as_str());
@@ -60,11 +59,35 @@ pub(super) fn disable(context: &Context, name: &Name, on: Option<&str>, yes: boo
     }
     confirm_by(name.as_str(), yes, &format!("workload {name} stays on {survivor}, and stops if that node fails"))?;
     let policy = Policy { drain_seconds: before.spec.policy.drain_seconds, ..Policy::AVAILABLE };
-    let spec = WorkloadSpec { on: vec![survivor], policy, ..before.spec.clone() };
-    let stopped = original.map(|OriginalStatus { node, name: original, .. }| {
+    let spec = WorkloadSpec { on: vec![survivor.clone()], policy, ..before.spec.clone() };
+    let left = adopted.map(|adopted| {
+        let OriginalStatus { node, name: original, .. } = adopted;
+        if adopted.is_lost() {
+            return format!("nothing was given back: the engine on {node} no longer has the original {original}");
+        }
         format!("the original {original} stays stopped; to return to it: postroad workload disable {name} --on {node}")
     });
-    Ok(set_to(context, &before, spec.into(), &Following::default(), Subject::change)?.warn(stopped))
+    let changed = set_to(context, &before, spec.into(), &Following::default(), Subject::change)?;
+    let output = await_move(context, &before, &survivor, changed)?;
+    let human = format!("failover is off: workload {name} may run only on {survivor}\n{}", output.human);
+    Ok(Output { human, ..output }.warn(left))
+}
+
+/// Waits until only the survivor serves. Containers keep serving on their old node until the new node is prepared.
+fn await_move(context: &Context, before: &Workload, survivor: &str, changed: Output) -> Result<Output, Failure> {
+    let is_elsewhere = |status: &WorkloadStatus| status.serving().any(|replica| replica.node != survivor);
+    let (name, after): (_, Workload) = (&before.name, read(&changed)?);
+    let Some(status) = after.status.as_ref().filter(|it| changed.exit.is_none() && it.is_wanted() && is_elsewhere(it))
+    else {
+        return Ok(changed);
+    };
+    ProgressOutput::new(context.style, context.global.json).line(format!("workload {name} moves to {survivor}"));
+    let mut output = waited(wait(context, name, Some(status), |now| has_moved(now) && !is_elsewhere(now))?);
+    if output.exit.is_some() {
+        output.human = format!("it has not moved to {survivor} yet; {}", output.human);
+    }
+    output.human.extend(undo::advice(before, &after).map(|undo| format!("\nTo undo: {undo}")));
+    Ok(output.warn(changed.warnings))
 }
 
 /// The cluster removes the workload once the original's node has let go of it.
@@ -77,9 +100,17 @@ fn give_back(context: &Context, workload: &Workload, original: &OriginalStatus, 
     confirm_by(name.as_str(), yes, &what)?;
     let mut last = context.ask(Method::POST, &format!("{}/give-back", at(name)), None)?;
     let deadline = Instant::now() + RETURN_MAX + workload.spec.stop_timeout();
+    let (progress, mut printed) = (ProgressOutput::new(context.style, context.global.json), None);
     while Instant::now() < deadline {
         match present(context, name) {
-            Ok(answer) => last = answer,
+            Ok(answer) => {
+                let awaited = read::<Workload>(&answer)?.status.and_then(|status| status.reason);
+                if let Some(awaited) = awaited.filter(|awaited| printed.as_ref() != Some(awaited)) {
+                    progress.line(printable(&format!("waiting: {awaited}")));
+                    printed = Some(awaited);
+                }
+                last = answer;
+            }
             Err(failure) if failure.code == "WORKLOAD_UNKNOWN" => {
                 let human =
                     format!("{place} has its own restart policy again{version}, and workload {name} is removed");
@@ -91,10 +122,10 @@ fn give_back(context: &Context, workload: &Workload, original: &OriginalStatus, 
         sleep(ASK_EVERY);
     }
     let status = read::<Workload>(&last)?.status;
-    let why = status.and_then(|status| status.original.and_then(|original| original.problem).or(status.reason));
-    let human = format!(
-        "{place} is not given back yet{}\nThe cluster keeps trying; see how far it is: postroad workload show {name}",
-        why.map(|why| format!(": {why}")).unwrap_or_default()
-    );
+    let step = status.as_ref().and_then(text::ways_out);
+    let step =
+        step.unwrap_or_else(|| format!("The cluster keeps trying; see how far it is: postroad workload show {name}"));
+    let why = status.and_then(|status| status.reason).map(|why| format!(": {why}")).unwrap_or_default();
+    let human = format!("{place} is not given back yet{why}\n{step}");
     Ok(Outcome::TimedOut.mark(Output { human, ..last }))
 }

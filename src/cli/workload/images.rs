@@ -64,6 +64,9 @@ pub(super) fn resolve(
         return Err(Failure::usage("--host says where an image is, and the command names no image")
             .hint("Add --image or --compose; or choose the nodes that run the workload with --on"));
     } else {
+        if let (Some(service), Some(before)) = (&given.service, before) {
+            containers::check_service(service, &before.images)?;
+        }
         return Ok(wanted);
     };
     if let (Some(before), Some(containers)) = (before, &mut wanted.spec.containers) {
@@ -101,6 +104,7 @@ impl Wanted {
         if let (None, [only]) = (&flags.containers.service, &description.images.keys().collect::<Vec<_>>()[..]) {
             containers.service.clone_from(only);
         }
+        containers::check_service(&containers.service, &description.images)?;
         if containers.service.is_empty()
             && let Some(port) = self.spec.port
             && let Some(service) = service_with_port(definition, port)

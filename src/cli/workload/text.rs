@@ -141,6 +141,17 @@ pub(super) fn next_step(name: &Name, status: &WorkloadStatus) -> Option<String> 
     }
 }
 
+/// What to do while a takeover or a give-back waits for the original's node. Neither can be cancelled, and the node
+/// cannot be removed before the workload.
+pub(super) fn ways_out(status: &WorkloadStatus) -> Option<String> {
+    let original = status.original.as_ref().filter(|it| it.state != AdoptionState::Adopted && it.obstacle.is_some())?;
+    Some(format!(
+        "Bring {} and its engine back, and the rest follows by itself; or, if that host is gone for good, remove the \
+         workload and add it anew with --image or --compose: postroad workload remove {} --force",
+        original.node, status.name
+    ))
+}
+
 /// The last output of a failed replica, in lines that cannot pass for the command's own.
 pub(super) fn failed_output(output: &str) -> Vec<String> {
     if output.is_empty() {
@@ -275,6 +286,12 @@ fn describe(spec: &WorkloadSpec, status: &WorkloadStatus, style: Style, line: &m
         };
         let problem = original.problem.as_ref().map(|problem| format!("; {}", style.warning(problem)));
         line("original", format!("{} on {} {state}{}", original.name, original.node, problem.unwrap_or_default()));
+        if original.is_lost() {
+            line("note", "its engine no longer has the original, so nothing can be given back".to_owned());
+        }
+    }
+    if let Some(ways) = ways_out(status) {
+        line("next", ways);
     }
     for (node, why) in &status.unlinked {
         line("unlinked", style.warning(format!("{node}: {why}")));

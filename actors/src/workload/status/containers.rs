@@ -17,6 +17,8 @@ use serde::{Deserialize, Serialize};
 
 use super::View;
 
+const NO_ENGINE: &str = "it has no container engine: set engine in [workload] of its postroad.toml";
+
 /// The container or Compose project that a workload has adopted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OriginalStatus {
@@ -29,6 +31,17 @@ pub struct OriginalStatus {
     pub found: Option<OriginalState>,
     /// What needs attention, as a sentence without a full stop.
     pub problem: Option<String>,
+    /// Why its node could not take it over or give it back now, if so.
+    #[serde(default)]
+    pub obstacle: Option<String>,
+}
+
+impl OriginalStatus {
+    /// Whether its engine no longer has it. That is no problem, because clones run in its place.
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        self.found == Some(OriginalState::Lost)
+    }
 }
 
 /// Why a host could not start a revision now.
@@ -57,9 +70,7 @@ pub(super) fn unprepared(
     }
     let program = record.history.revision(revision).map_or(&record.spec.program, |it| &it.template.program);
     let (reason, is_preparing) = match (report.obstacle(program), report.engine_problem()) {
-        (Some(_), _) if report.engine.is_none() => {
-            ("it has no container engine: set engine in [workload] of its postroad.toml".to_owned(), false)
-        }
+        (Some(_), _) if report.engine.is_none() => (NO_ENGINE.to_owned(), false),
         (Some(obstacle), _) => (obstacle.to_owned(), false),
         (None, Some(problem)) => (quoted(problem), true),
         (None, None) => match report.prepared(name, record, revision) {
@@ -93,17 +104,20 @@ impl View<'_> {
     pub(super) fn original(&self, name: &Name, record: &WorkloadRecord) -> Option<OriginalStatus> {
         let adoption = record.adoption.as_ref()?;
         let node = adoption.original.node;
-        let report = self.input.reports.get(&node).and_then(|report| report.workloads.original(name, record));
-        let found = report.map(|report| report.state);
-        let lost = (found == Some(OriginalState::Lost)).then(|| {
-            "its engine no longer has the original, so it cannot be given back; clones run in its place".to_owned()
-        });
+        let host = self.input.reports.get(&node).map(|report| &report.workloads);
+        let report = host.and_then(|host| host.original(name, record));
+        let obstacle = match host {
+            None => Some("it is unreachable".to_owned()),
+            Some(host) if host.engine.is_none() => Some(NO_ENGINE.to_owned()),
+            Some(host) => host.engine_problem().map(quoted),
+        };
         Some(OriginalStatus {
             node: self.input.name(node),
             name: adoption.original.name.clone(),
             state: adoption.state,
-            found,
-            problem: report.and_then(|report| report.problem.as_deref()).map(quoted).or(lost),
+            found: report.map(|report| report.state),
+            problem: report.and_then(|report| report.problem.as_deref()).map(quoted),
+            obstacle,
         })
     }
 

@@ -118,7 +118,7 @@ impl WorkloadStatus {
             AdoptionState::Adopting => format!("{node} is taking over {name}"),
             AdoptionState::Closing | AdoptionState::GivingBack => format!("{node} is giving {name} back"),
         };
-        let obstacle = host.and_then(|host| host.obstacle.as_ref());
+        let obstacle = original.obstacle.as_ref().or_else(|| host?.obstacle.as_ref());
         let failure = host.and_then(|host| host.failure.as_ref()).map(|(_, failure)| failure);
         let failure = failure.filter(|_| original.state == AdoptionState::Adopting);
         let votes = (!self.voters.is_empty() && self.voting() < self.majority())

@@ -146,9 +146,12 @@ impl WorkloadStatus {
         self.rollout.as_ref().filter(|rollout| rollout.has_failed && !rollout.is_dismissed)
     }
 
-    /// The latest rollout, if it is under way or needs attention.
+    /// The latest rollout, if it is under way or needs attention. A single replica that is proven has no others to
+    /// wait for.
     #[must_use]
     pub fn open_rollout(&self) -> Option<&RolloutStatus> {
-        self.rollout.as_ref().filter(|rollout| rollout.state.is_under_way()).or_else(|| self.failed_rollout())
+        let is_open =
+            |state: RolloutState| state.is_under_way() && (state != RolloutState::Replacing || self.wanted > 1);
+        self.rollout.as_ref().filter(|rollout| is_open(rollout.state)).or_else(|| self.failed_rollout())
     }
 }

@@ -96,5 +96,23 @@ fn an_original_is_shown_as_its_own_node_sees_it() {
     assert_eq!(paused.reason.as_deref(), Some("n1 is taking over shop; it is paused"));
     let problem = |state| found(AdoptionState::Adopted, state, None).original.and_then(|original| original.problem);
     assert_eq!(problem(OriginalState::Stopped), None);
-    assert!(problem(OriginalState::Lost).is_some_and(|problem| problem.contains("no longer has the original")));
+    assert_eq!(problem(OriginalState::Lost), None);
+}
+
+// AV-65
+#[test]
+fn a_give_back_says_what_keeps_the_node_of_the_original() {
+    let original = Original { node: NodeId(4), name: "shop".to_owned(), containers: Vec::new() };
+    let adoption = Adoption { original, state: AdoptionState::GivingBack, is_stop_queued: false };
+    for (home, obstacle) in [
+        (None, Some("it is unreachable")),
+        (Some(host(None, &[], Some("the engine hangs"))), Some("the engine hangs")),
+        (Some(host(None, &[], None)), None),
+    ] {
+        let others = (1..=3).map(|node| (NodeId(node), host(None, &[Prepared::Ready], None)));
+        let reports = others.chain(home.map(|home| (NodeId(4), home))).collect();
+        let found = show(containers(|record| record.adoption = Some(adoption.clone())), reports);
+        assert_eq!(found.reason.as_deref().and_then(|it| it.strip_prefix("n4 is giving shop back; ")), obstacle);
+        assert_eq!(found.original.and_then(|original| original.obstacle).as_deref(), obstacle);
+    }
 }
