@@ -134,7 +134,7 @@ impl Site {
         bed.eventually(&format!("{} {what}", self.name), || {
             let now = bed.hosts.say(FRONT, &format!("workload show {}", self.name)).json["data"]["status"].take();
             if now["reason"] != status["reason"] || now["candidates"] != status["candidates"] {
-                println!("{}: {} {} {}", self.name, now["state"], now["reason"], now["candidates"]);
+                eprintln!("{}: {} {} {}", self.name, now["state"], now["reason"], now["candidates"]);
             }
             status = now;
             thread::sleep(Duration::from_millis(200));

@@ -161,7 +161,11 @@ impl Replicas {
                 Some(record) if extension == "json" => found.push(self.adopt(record).await?),
                 // A keeper that was killed before it started its replica, or a crash of the host, has left half of the
                 // files.
-                None if matches!(extension, "json" | "new" | "socket") => fs::remove_file(path)?,
+                None if matches!(extension, "json" | "new" | "socket") => match fs::remove_file(path) {
+                    // A replica that was found earlier may have ended meanwhile, and its files with it.
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                    removed => removed?,
+                },
                 _ => {}
             }
         }
@@ -320,5 +324,39 @@ async fn end_remains(record: &KeeperRecord, directory: &Path) {
     for file in [record.label.record_file(), record.label.socket_file()] {
         // The keeper may have come that far itself.
         let _ = fs::remove_file(directory.join(file));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use postroad_cluster::workload::lease::Epoch;
+    use rustix::process::getpid;
+
+    use super::{super::process::ProcessIdentity, *};
+
+    #[tokio::test]
+    async fn the_files_of_an_earlier_boot_may_vanish_while_they_are_listed() {
+        let directory = tempfile::tempdir().unwrap();
+        let replicas = Replicas::open_in(directory.path(), "/bin/false").unwrap();
+        let process = ProcessIdentity::of(getpid()).unwrap();
+        for epoch in 0..20 {
+            let record = KeeperRecord {
+                label: ReplicaLabel { policy: "web".parse().unwrap(), epoch: Epoch(epoch) },
+                boot: "an earlier one".to_owned(),
+                keeper: process,
+                first: process,
+                containment: ContainmentKind::Cgroup,
+                group: None,
+                limits: postroad_cluster::workload::record::Limits::default(),
+                takes_requests: true,
+                containers: None,
+            };
+            fs::write(replicas.directory.join(record.label.record_file()), message::line(&record)).unwrap();
+            fs::write(replicas.directory.join(record.label.socket_file()), "").unwrap();
+        }
+        // On a thread of its own, the search runs beside the tasks that remove the files of what it has found.
+        let runtime = tokio::runtime::Handle::current();
+        let found = tokio::task::spawn_blocking(move || runtime.block_on(replicas.find())).await.unwrap();
+        assert_eq!(found.unwrap().len(), 20);
     }
 }
