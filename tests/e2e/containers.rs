@@ -37,6 +37,7 @@ fn av10_each_kind_is_adopted_fails_over_is_rolled_back_and_is_given_back() {
         survives_a_bad_update(&bed, *site);
         is_given_back(&bed, *site);
     });
+    asks_which_of_two_namesakes_is_meant(&bed);
 }
 
 fn is_adopted_as_it_runs(bed: &Bed, site: Site) {
@@ -101,4 +102,17 @@ fn is_given_back(bed: &Bed, site: Site) {
     bed.eventually("Postroad's own containers are removed", || {
         [PRIMARY, BACKUP].into_iter().all(|host| site.containers(bed.engine(host)).is_empty())
     });
+}
+
+fn asks_which_of_two_namesakes_is_meant(bed: &Bed) {
+    let say = |line: &str| bed.hosts.say(FRONT, &format!("workload {line}"));
+    say("adopt twin --on any --yes").failed(3, "ORIGINAL_UNKNOWN");
+    for (host, page) in [(PRIMARY, "one"), (BACKUP, "another")] {
+        bed.engine(host).load(&Image::web("twin:1", page));
+        bed.engine(host).run("docker run --detach --pull never --name twin twin:1");
+    }
+    say("adopt twin --on any --yes").failed(3, "ORIGINAL_AMBIGUOUS");
+    say("check twin --host par-1").done();
+    say("add other --image twin:1 --on any --detach").failed(3, "IMAGE_AMBIGUOUS");
+    say("add other --image twin:1 --on any --detach --host par-1").done();
 }

@@ -227,6 +227,17 @@ pub(crate) const NOT_WALKED: &[(&str, &[&str])] = &[
          tests/release/container_network.rs",
         &["LINK_IN_USE"],
     ),
+    (
+        "av10_each_kind_is_adopted_fails_over_is_rolled_back_and_is_given_back in tests/e2e/containers.rs",
+        &["IMAGE_AMBIGUOUS", "ORIGINAL_AMBIGUOUS", "ORIGINAL_UNKNOWN", "REPLICA_ABSENT"],
+    ),
+    (
+        "av10_no_other_node_starts_before_the_original_is_taken_over in \
+         cluster/src/workload/planner/tests/rollout/containers/adoption.rs",
+        &["AVAILABILITY_ADOPTION_IN_PROGRESS"],
+    ),
+    ("av38_the_commands_are_tools in tests/e2e/mcp.rs", &["NO_ENGINE"]),
+    ("jobs_and_results_are_bounded in src/admin/api/jobs/table.rs", &["HOST_BUSY"]),
     ("several_replicas_share_the_work in tests/e2e/workload.rs", &["AVAILABILITY_SEVERAL_COPIES"]),
     ("a_drained_relay_is_replaced_as_a_voter in simulations/tests/worlds/workload.rs", &["NODE_VOTES"]),
     ("a_node_with_links_stays in cluster/src/state/tests.rs", &["KEY_TAKEN"]),
