@@ -116,7 +116,8 @@ fn state(state: &Value) -> ContainerState {
     match (text(&state["Status"]), pid) {
         ("created", _) => ContainerState::Created,
         ("running", Some(pid @ 1..)) => ContainerState::Running { pid },
-        ("exited", _) => ContainerState::Exited {
+        // A stopped container goes through these states when it is removed.
+        ("exited", _) | ("removing" | "dead", Some(0)) => ContainerState::Exited {
             status: state["ExitCode"].as_i64().and_then(|code| i32::try_from(code).ok()).unwrap_or(-1),
             is_out_of_memory: state["OOMKilled"] == true,
         },
@@ -160,6 +161,15 @@ mod tests {
         assert_eq!(of("running", 0), ContainerState::Other("running".to_owned()));
         assert_eq!(of("running", 7), ContainerState::Running { pid: 7 });
         assert_eq!(of("exited", 0), ContainerState::Exited { status: 3, is_out_of_memory: false });
+    }
+
+    #[test]
+    fn a_stopped_container_that_is_being_removed_does_not_count_as_running() {
+        let of = |status: &str, pid: u32| state(&json!({ "Status": status, "Pid": pid, "ExitCode": 3 }));
+        for status in ["removing", "dead"] {
+            assert_eq!(of(status, 0), of("exited", 0));
+            assert_eq!(of(status, 7), ContainerState::Other(status.to_owned()));
+        }
     }
 
     #[test]
