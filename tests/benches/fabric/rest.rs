@@ -25,6 +25,10 @@ use crate::{
 /// After this time the probes that follow a new circuit have ended.
 const SETTLE: Duration = Duration::from_secs(25);
 
+/// The same for a fleet that has grown at once. That delays its pings, and circuits compare their relays again after
+/// seven of them, which a large pool gets every few seconds.
+const FLEET_SETTLE: Duration = Duration::from_secs(70);
+
 const PEERS: usize = 20;
 const CONNECTIONS_PER_PEER: usize = 5;
 
@@ -119,7 +123,7 @@ impl Rest<'_> {
                 names.push("a host with two ssh -L and keepalives");
                 groups.push(Group::of_tunnels(&tunnels, node_count));
             }
-            thread::sleep(SETTLE);
+            thread::sleep(FLEET_SETTLE);
             let (usages, cores) = usage::watch(&groups, &cluster.pids(), self.size.rest / 2)?;
 
             let mut table = Table::new(HEADINGS);
