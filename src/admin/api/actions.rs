@@ -128,7 +128,7 @@ impl ApiState {
 
     /// Has another node run the action at a path of its API.
     async fn act_on(&self, node: NodeId, path: String) -> ApiResult {
-        let (status, body) = self.service()?.act(node, path, Vec::new()).await?;
+        let (status, body) = self.service()?.act(node, path).await?;
         exchange::parse(status, &body)
     }
 

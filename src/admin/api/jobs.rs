@@ -94,7 +94,8 @@ impl ApiState {
     }
 
     async fn ask_host(&self, node: NodeId, call: JobCall) -> ApiResult {
-        let (status, body) = self.service()?.act(node, "/api/job".to_owned(), json!(call).to_string().into()).await?;
+        let (status, body) =
+            self.service()?.act_with_body(node, "/api/job".to_owned(), json!(call).to_string().into()).await?;
         exchange::parse(status, &body)
     }
 
