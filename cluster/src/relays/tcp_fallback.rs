@@ -27,6 +27,8 @@ pub struct TcpFallback {
     blocked: Option<Blocked>,
     /// How many connections over TCP have failed in a row.
     failures: u32,
+    /// Whether the address was used since the last one began. Ticks alone would go on dialling a relay that was removed.
+    is_used: bool,
     /// When the next one may be tried.
     connects_from: MonotonicTime,
     /// When UDP has worked again last.
@@ -145,13 +147,13 @@ impl TcpFallback {
                 if unused > TCP_SILENCE_MAX && !self.is_overdue() {
                     self.unanswered = None;
                 }
-                self.sent = now;
+                (self.sent, self.is_used) = (now, true);
                 if now >= self.acknowledges_until {
                     self.unanswered.get_or_insert(now);
                 }
                 self.follow(now)
             }
-            // Otherwise a relay that the node no longer uses would be dialled over TCP for ever.
+            // Otherwise an address that the node no longer uses would need ticks for ever.
             Event::Tick | Event::Disconnected if unused >= TCP_STREAM_IDLE_MAX => {
                 (core::mem::take(self).phase != Phase::Udp).then_some(Effect::Disconnect)
             }
@@ -159,7 +161,7 @@ impl TcpFallback {
             Event::Suspected { silence } if self.is_idle() => {
                 let since = MonotonicTime(now.0.saturating_sub(silence.as_nanos() as u64));
                 self.unanswered = Some(self.unanswered.map_or(since, |unanswered| unanswered.min(since)));
-                self.is_suspected = true;
+                (self.is_suspected, self.is_used) = (true, true);
                 self.follow(now)
             }
             Event::Suspected { .. } => None,
@@ -179,7 +181,9 @@ impl TcpFallback {
     fn follow(&mut self, now: MonotonicTime) -> Option<Effect> {
         let silence = now.duration_since(self.unanswered.unwrap_or(now));
         match self.phase {
-            Phase::Udp if silence >= UDP_SILENCE_MAX && now >= self.connects_from => Some(self.connect()),
+            Phase::Udp if self.is_used && silence >= UDP_SILENCE_MAX && now >= self.connects_from => {
+                Some(self.connect())
+            }
             Phase::Comparing { until } if now >= until => Some(self.give_up_udp(now)),
             Phase::Tcp { .. } if silence >= TCP_SILENCE_MAX => Some(self.connect()),
             Phase::Tcp { probes_at } if now >= probes_at => {
@@ -198,7 +202,7 @@ impl TcpFallback {
     }
 
     const fn connect(&mut self) -> Effect {
-        self.phase = Phase::Connecting;
+        (self.phase, self.is_used) = (Phase::Connecting, false);
         Effect::Connect
     }
 
@@ -458,6 +462,7 @@ mod tests {
             (0, Event::Sent, None),
             (1_000, Event::Sent, Some(Effect::Connect)),
             (1_001, Event::Disconnected, None),
+            (4_000, Event::Tick, None),
             (21_000, Event::Tick, None),
         ];
         play(&mut dead, &steps);
