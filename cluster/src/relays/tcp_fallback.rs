@@ -27,9 +27,10 @@ pub struct TcpFallback {
     blocked: Option<Blocked>,
     /// How many connections over TCP have failed in a row.
     failures: u32,
-    /// Whether the address was used since the last one began. Ticks alone would go on dialling a relay that was removed.
+    /// Whether a packet was sent, or the address was suspected, since the last attempt over TCP began. Without this
+    /// condition, ticks would go on dialling a relay that was removed.
     is_used: bool,
-    /// When the next one may be tried.
+    /// When the next connection over TCP may be tried.
     connects_from: MonotonicTime,
     /// When UDP has worked again last.
     returned: Option<MonotonicTime>,
