@@ -226,7 +226,10 @@ impl FailureCause {
     #[must_use]
     pub const fn hint(self) -> &'static str {
         match self {
-            Self::Authority => "Check the URL of the authority's directory, and that the control nodes reach it",
+            Self::Authority => {
+                "Check the URL of the authority's directory, and that the control nodes reach it. If they do not trust \
+                 its certificate, enable the authority again with --ca FILE"
+            }
             Self::Validation => "Check that each DNS record of the name leads to port 80 of one of its ingress nodes",
             Self::RateLimit => "Wait for the authority's rate limit, or give the ingress nodes a certificate file",
             Self::Refusal => "Correct what the authority names, or give the ingress nodes a certificate file",
