@@ -250,6 +250,9 @@ fn show(context: &Context, name: &str) -> Result<Output, Failure> {
         format!("  address  {}", relay.address),
         format!("  domain   {}", describe_domain(&relay.domain)),
     ];
+    if let Some(capabilities) = &relay.capabilities {
+        lines.push(format!("  offers   {}", capabilities.join(", ")));
+    }
     if relay.protected {
         lines.push("  mode     protected: it only carries and votes".to_owned());
     }

@@ -126,6 +126,9 @@ fn removal_in_the_console(hosts: &Hosts, console: &str) {
 // RP-47, RP-57
 fn protected(hosts: &Hosts) {
     hosts.until(AMS, "relay show fra-1", |shown| shown["relay"]["protected"] == true);
+    // RP-62
+    hosts.until(AMS, "relay show fra-1", |shown| shown["relay"]["capabilities"][0] == "availability_lease_v2");
+    assert!(text(hosts, AMS, &["relay", "show", "fra-1"]).contains("offers   availability_lease_v2"));
     let before = hosts.until(FRA, "status", |_| true)["renewals"]["certificate_expires"].as_u64();
     hosts.until(AMS, "relay renew-certificate fra-1", |renewed| renewed["expires"].as_u64() > before);
     hosts.until(FRA, "status", |status| status["renewals"]["certificate_expires"].as_u64() > before);

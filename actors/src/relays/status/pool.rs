@@ -12,7 +12,7 @@ use postroad_cluster::{
     },
     report::CircuitReport,
 };
-use postroad_core::time::WallTime;
+use postroad_core::{level::Level, time::WallTime};
 use serde::{Deserialize, Serialize};
 
 use super::reach;
@@ -112,7 +112,14 @@ pub struct Relay {
     /// From when `relay remove` takes it, if it is a remote relay that is offline (RP-49).
     #[serde(default)]
     pub removable_after: Option<WallTime>,
+    /// What it can do besides carrying; `None` where its release is not known. The two releases of format level 1
+    /// cannot be told apart, and only the second votes on leases.
+    #[serde(default)]
+    pub capabilities: Option<Vec<String>>,
 }
+
+/// A relay with this capability votes on the leases of workloads. The name is kept stable (RP-62).
+const FAILOVER_CAPABILITY: &str = "availability_lease_v2";
 
 /// Revocations that a relay has not applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -170,6 +177,7 @@ impl Relay {
             drain: None,
             protected: false,
             removable_after: None,
+            capabilities: None,
         }
     }
 
@@ -234,6 +242,7 @@ pub(super) fn relays(context: &RelaysContext, input: &StatusInput<'_>) -> Relays
         // A node that does not know the reports of others counts what it reaches itself.
         let is_dialled = || addresses::session(&context.node.registry, id).is_some();
         let missed_here = state.is_none() && context.session(id).is_none() && is_dialled();
+        let release = if id == input.me { Some(&context.node.settings.release) } else { input.releases.get(&id) };
         Relay {
             state: relay_state(&relay, missed_here || unreachable.contains(&id)),
             reason: record.map(|record| record.ready_reason.clone()).unwrap_or_default(),
@@ -249,6 +258,9 @@ pub(super) fn relays(context: &RelaysContext, input: &StatusInput<'_>) -> Relays
             removable_after: state
                 .filter(|_| input.is_silent(id))
                 .and_then(|state| state.removable_after(id, input.heard.get(&id).copied(), input.now)),
+            capabilities: release
+                .filter(|release| release.level > Level::FIRST)
+                .map(|_| vec![FAILOVER_CAPABILITY.to_owned()]),
             ..Relay::agreed(id, &relay)
         }
     });
