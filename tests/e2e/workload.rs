@@ -107,6 +107,21 @@ fn a_workload_runs_on_one_node_whatever_happens() {
     hosts.say(0, &advised(&hint, "workload set")).done();
     refused(hosts.say(0, "node remove fra-1 --yes"), "NODE_VOTES");
 
+    // RP-20
+    let before = hosts.until(0, "workload show api", |workload| node_of(workload) == "ams-1");
+    let reserved = hosts.say(0, "workload set api --reserved on").done();
+    assert_eq!(reserved["spec"]["reserved"], true, "{reserved}");
+    let text = |line: &str| {
+        let words: Vec<&str> = line.split(' ').collect();
+        String::from_utf8(hosts.command(0, &words).output().unwrap().stdout).unwrap()
+    };
+    assert!(text("workload show api").contains("an overloaded relay refuses its connections last"));
+    assert!(text("workload set api --reserved off").contains("To undo: postroad workload set api --reserved on"));
+    let after = hosts.say(0, "workload show api").done();
+    assert_eq!(after["spec"], before["spec"]);
+    let revision = |workload: &Value| workload["status"]["revision"].as_u64().unwrap();
+    assert_eq!(revision(&after), revision(&before), "no rollout has begun: {after}");
+
     let changed = hosts.say(0, "workload set api --env GREETING=again").done();
     assert_eq!(node_of(&changed), "ams-1", "another program starts where the old one was");
     let hint = refused(hosts.say(0, "workload remove api --yes"), "AVAILABILITY_NOT_STOPPED");

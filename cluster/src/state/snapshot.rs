@@ -241,11 +241,11 @@ impl ClusterState {
 
 impl From<ReplicaLink<'_>> for LinkRecord {
     fn from(link: ReplicaLink<'_>) -> Self {
-        let ReplicaLink { workload, generation, consumers, target, address, made, .. } = link;
+        let ReplicaLink { workload, generation, consumers, target, address, made, is_reserved, .. } = link;
         // Connections to a workload are accepted in one place, whichever link they take.
         let consumers = consumers.into_iter().map(|consumer| (consumer, String::new())).collect();
         let spec = LinkSpec { consumers, target, target_address: address, spread: SPREAD_DEFAULT };
-        Self { name: workload.clone(), spec, generation, made, is_reserved: false }
+        Self { name: workload.clone(), spec, generation, made, is_reserved }
     }
 }
 

@@ -33,6 +33,7 @@ pub(crate) struct ReplicaLink<'a> {
     /// Where the replica accepts connections on its own host. It is empty for images, which the node serves itself.
     pub(crate) address: String,
     pub(crate) made: WallTime,
+    pub(crate) is_reserved: bool,
 }
 
 /// The address of a link inside containers, in 127.77.0.0/16. It depends on the name alone, so it is the same on every
@@ -99,6 +100,8 @@ pub(crate) fn to_images(records: &WorkloadRecords) -> Vec<ReplicaLink<'_>> {
             target,
             address: String::new(),
             made: record.made,
+            // A transfer is large and can wait, so it must not use up the share of databases.
+            is_reserved: false,
         };
         links.extend(sources.into_iter().filter_map(|target| to(target).used_by(&hosts)));
     }
@@ -144,6 +147,7 @@ fn link<'a>(workload: &'a Name, record: &'a WorkloadRecord, target: NodeId) -> O
         target,
         address: format!("127.0.0.1:{}", record.port_on(target)?),
         made: record.made,
+        is_reserved: record.spec.is_reserved,
     })
 }
 

@@ -140,6 +140,9 @@ pub struct WorkloadSpec {
     /// How the ingress sends requests to its replicas.
     #[serde(default, with = "Since::<2>")]
     pub protocol: ReplicaProtocol,
+    /// Whether an overloaded relay refuses the connections to its replicas last (RP-20).
+    #[serde(default, with = "Since::<2>")]
+    pub is_reserved: bool,
 }
 
 impl WorkloadSpec {

@@ -399,6 +399,9 @@ fn workloads(golden: &mut Golden) {
     let slow = Box::new(WorkloadSpec { stop_timeout_seconds: Some(90), ..spec.clone() });
     let slow = Action::Capability(WorkloadAction::Put { name: name("api"), spec: slow, changed: None }.into());
     golden.check_since(Level(2), "command.workload.add.stop_timeout", &command(slow));
+    let reserved = Box::new(WorkloadSpec { is_reserved: true, ..spec.clone() });
+    let reserved = Action::Capability(WorkloadAction::Put { name: name("api"), spec: reserved, changed: None }.into());
+    golden.check_since(Level(2), "command.workload.add.reserved", &command(reserved));
     let record = workload_record(spec);
     rollouts(golden, record.clone());
     secrets(golden);

@@ -8,15 +8,23 @@ use postroad_actors::{
 };
 use postroad_cluster::{
     command::{Action, LinkChange},
-    id::LinkId,
+    id::{LinkId, Role},
     refusal::code,
     relays::shedding::{Resources, Supply},
+    workload::{WorkloadAction, record::WorkloadSpec},
 };
 use postroad_core::time::MonotonicTime;
-use postroad_simulations::network::PathCondition;
-use tokio::time::sleep;
+use postroad_simulations::{
+    checks::relays::relay_of,
+    network::PathCondition,
+    world::{HostPlan, World},
+};
+use tokio::time::{sleep, timeout};
 
-use crate::support::{AMS, End, Fleet, Flow, NEAR_PORT, ended, ms, run, seconds, until, within};
+use crate::{
+    support::{AMS, End, Fleet, Flow, NEAR_PORT, ended, ms, run, seconds, until, within},
+    workload::{self, DB, INGRESS, PAR, PORT, WEB, api},
+};
 
 const FRA: usize = 1;
 
@@ -130,6 +138,57 @@ fn a_reserved_link_is_refused_last_and_service_resumes_with_the_resources() {
                 within("open flows go on", ms(50), flow.echo()).await;
             }
         }
+    });
+}
+
+// RP-20: a database that runs as a workload.
+#[test]
+fn a_reserved_workload_is_refused_last_and_its_replica_is_not_restarted_for_that() {
+    run(|| async {
+        let (mut world, meter) = (World::new(384, PathCondition::default(), None), Arc::new(Meter::default()));
+        for (name, role) in [("ams", Role::Control), ("fra", Role::Relay), ("par", Role::Relay)] {
+            let index = world.add(HostPlan { name, role });
+            world.meter(index, meter.clone());
+        }
+        for name in ["web", "db"] {
+            world.add(HostPlan { name, role: Role::Node });
+        }
+        world.run_workloads(DB);
+        world.init_cluster(AMS).await.unwrap();
+        for index in [FRA, PAR, WEB, DB] {
+            world.join(index).await.unwrap();
+        }
+        workload::answer(&world, DB);
+        let consumers = [(world.hosts[WEB].id.unwrap(), format!("0.0.0.0:{INGRESS}"))].into();
+        let spec = Box::new(WorkloadSpec { port: Some(PORT), consumers, ..workload::spec(&world, &[DB], "one") });
+        workload::change(&world, WorkloadAction::Put { name: api(), spec, changed: None }).await;
+        workload::moved(&world, DB, seconds(15)).await;
+        sleep(seconds(10)).await;
+        let (mut open, _) = within("an answer", seconds(2), workload::connect(&world, WEB)).await.unwrap();
+        let before = workload::record(&world);
+
+        let refusals = || -> u64 {
+            let relays = world.hosts.iter().filter_map(relay_of);
+            relays.filter_map(|relay| relay.counters.refused.get("RELAY_OVERLOADED").copied()).sum()
+        };
+        for (left, is_reserved, opens) in
+            [(50, true, true), (50, false, false), (50, true, true), (10, true, false), (500, false, true)]
+        {
+            let known = workload::record(&world);
+            let spec = Box::new(WorkloadSpec { is_reserved, ..known.spec });
+            workload::change(&world, WorkloadAction::Put { name: api(), spec, changed: Some(known.changed) }).await;
+            meter.set(descriptors(left));
+            sleep(seconds(2)).await;
+            let refused = refusals();
+            let served = timeout(seconds(10), workload::connect(&world, WEB)).await.ok().flatten();
+            assert_eq!(served.is_some(), opens, "{left} descriptors, reserved: {is_reserved}");
+            assert!(opens || refusals() > refused, "it is the relays that refuse");
+        }
+
+        let after = workload::record(&world);
+        assert_eq!((after.history.newest, after.replica_version), (before.history.newest, before.replica_version));
+        assert_eq!((after.history.rollouts.len(), world.replicas.started()), (before.history.rollouts.len(), 1));
+        assert!(timeout(seconds(1), workload::next_byte(&mut open)).await.is_err(), "the first connection is open");
     });
 }
 

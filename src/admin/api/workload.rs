@@ -356,6 +356,7 @@ fn described(state: &ClusterState, spec: &WorkloadSpec) -> types::WorkloadSpec {
         prove_after_seconds: spec.prove_after_seconds,
         links: spec.links.clone(),
         protocol: spec.protocol,
+        reserved: spec.is_reserved,
         ..types::WorkloadSpec::default()
     };
     placement.with(Template::of(spec))
@@ -363,7 +364,7 @@ fn described(state: &ClusterState, spec: &WorkloadSpec) -> types::WorkloadSpec {
 
 fn stored(state: &ClusterState, spec: types::WorkloadSpec) -> Result<WorkloadSpec, Failure> {
     let template = spec.template();
-    let types::WorkloadSpec { on, failover, from, policy, prove_after_seconds, links, protocol, .. } = spec;
+    let types::WorkloadSpec { on, failover, from, policy, prove_after_seconds, links, protocol, reserved, .. } = spec;
     let id = |node: &String| node_of(state, node).map(|(node, _)| node);
     let on = on.iter().map(id).collect::<Result<_, _>>()?;
     let consumers = from.into_iter().map(|(node, listen)| Ok((id(&node)?, listen))).collect::<Result<_, Failure>>()?;
@@ -375,6 +376,7 @@ fn stored(state: &ClusterState, spec: types::WorkloadSpec) -> Result<WorkloadSpe
         prove_after_seconds,
         links,
         protocol,
+        is_reserved: reserved,
         ..WorkloadSpec::default()
     }))
 }

@@ -130,7 +130,7 @@ impl Reader<'_> {
             service: self.parsed("service", |text| Ok(text.trim().to_owned())),
             link: self.parsed("link", links).unwrap_or_default(),
             host: self.parsed("host", |text| Ok(text.trim().to_ascii_lowercase())),
-            tie: self.content.values.get(&("workload", "tie")).map(|(value, _)| matches!(value, Value::Flag(true))),
+            tie: self.flag("tie"),
         }
     }
 
@@ -152,7 +152,7 @@ impl Reader<'_> {
             restart_delay: number("restart_delay_seconds"),
             restart_delay_max: number("restart_delay_max_seconds"),
             health,
-            health_tcp: matches!(self.content.values.get(&("workload", "health_tcp")), Some((Value::Flag(true), _))),
+            health_tcp: self.flag("health_tcp").unwrap_or_default(),
             health_command,
             health_interval: number("health_interval_seconds"),
             health_timeout: number("health_timeout_seconds"),
@@ -160,6 +160,7 @@ impl Reader<'_> {
             health_start_period: number("health_start_period_seconds"),
             prove_after: number("prove_after_seconds"),
             protocol,
+            reserved: self.flag("reserved"),
             secret_file: self.secrets("secret_files", SecretTarget::File),
             secret_env: self.secrets("secret_env", SecretTarget::Variable),
         }
@@ -201,6 +202,10 @@ impl Reader<'_> {
             Some((Value::Number(number), _)) => u32::try_from(*number).ok(),
             _ => None,
         }
+    }
+
+    fn flag(&self, name: &'static str) -> Option<bool> {
+        self.content.values.get(&("workload", name)).map(|(value, _)| matches!(value, Value::Flag(true)))
     }
 
     fn list(&self, section: &str) -> impl Iterator<Item = (String, String)> + use<> {
@@ -254,7 +259,7 @@ mod tests {
                     env_file = \"/a.env\"\nstop_signal = \"quit\"\nreload_signal = \"SIGHUP\"\nrestart_delay_seconds = 2\n\
                     restart_delay_max_seconds = 3\nhealth_tcp = true\nhealth_command = [\"/c\", 1]\n\
                     health_interval_seconds = 4\nhealth_timeout_seconds = 5\nhealth_threshold = 6\n\
-                    health_start_period_seconds = 7\nprove_after_seconds = 0\nprotocol = \"h2c\"\n\
+                    health_start_period_seconds = 7\nprove_after_seconds = 0\nprotocol = \"h2c\"\nreserved = true\n\
                     [secret_files]\n\"key.pem\" = \"key\"\n[secret_env]\nPASSWORD = \"db\"\n";
         let (name, spec) = parsed(text).unwrap();
         assert_eq!(
@@ -262,7 +267,7 @@ mod tests {
             "postroad workload add api --run /a --on any --health-tcp --health-command '/c 1' --health-interval 4 \
              --health-timeout 5 --health-threshold 6 --health-start-period 7 --user 33 --group www --workdir /srv \
              --env-file /a.env --stop-signal SIGQUIT --reload-signal SIGHUP --restart-delay 2 --restart-delay-max 3 \
-             --prove-after 0 --protocol h2c --secret-file 'key=key.pem' --secret-env 'PASSWORD=db'"
+             --prove-after 0 --protocol h2c --reserved on --secret-file 'key=key.pem' --secret-env 'PASSWORD=db'"
         );
     }
 

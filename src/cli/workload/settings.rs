@@ -1,6 +1,9 @@
 //! The flags for a replica's process, health check and secrets: how they change a workload, and how they are shown.
 
-use clap::Args;
+use clap::{
+    Args,
+    builder::{PossibleValuesParser, TypedValueParser},
+};
 use postroad_admin::api::types::WorkloadSpec;
 use postroad_cluster::{
     id::Name,
@@ -78,6 +81,10 @@ pub(super) struct SettingFlags {
     /// How HTTP requests reach a replica: auto is HTTP/1.1, and HTTP/2 for gRPC; h2c is always HTTP/2 [default: auto]
     #[arg(long, value_name = "PROTOCOL", value_parser = protocol)]
     pub(super) protocol: Option<ReplicaProtocol>,
+    /// Whether an overloaded relay refuses new connections to the workload last; for databases and storage [default:
+    /// off]
+    #[arg(long, value_name = "SWITCH", value_parser = switch())]
+    pub(super) reserved: Option<bool>,
     /// Give each replica a secret as a file, which has the secret's name unless you give another; can be repeated
     #[arg(long, value_name = "NAME[=FILE]", value_parser = secret_file)]
     pub(super) secret_file: Vec<SecretUse>,
@@ -104,6 +111,10 @@ pub(super) fn protocol(text: &str) -> Result<ReplicaProtocol, String> {
         "h2c" => Ok(ReplicaProtocol::H2c),
         _ => Err("it must be auto or h2c; gRPC needs no setting".to_owned()),
     }
+}
+
+fn switch() -> impl TypedValueParser<Value = bool> {
+    PossibleValuesParser::new(["on", "off"]).map(|text| text == "on")
 }
 
 fn command_or_none(text: &str) -> Result<Words, String> {
@@ -146,6 +157,7 @@ impl SettingFlags {
             spec.prove_after_seconds = seconds.filter(|seconds| *seconds != PROVE_AFTER_SECONDS);
         }
         spec.protocol = self.protocol.unwrap_or(spec.protocol);
+        spec.reserved = self.reserved.unwrap_or(spec.reserved);
         if let Some(SignalOrUsual(signal)) = self.reload_signal {
             spec.process.reload_signal = signal;
         }
@@ -206,6 +218,7 @@ pub(super) fn flags(spec: &WorkloadSpec) -> Vec<(&'static str, String)> {
         ("restart-delay-max", number(spec.restart.delay_max_seconds)),
         ("prove-after", number(spec.prove_after_seconds)),
         ("protocol", (spec.protocol == ReplicaProtocol::H2c).then(|| "h2c".to_owned())),
+        ("reserved", spec.reserved.then(|| "on".to_owned())),
     ];
     let secrets = spec.secrets.iter().map(|SecretUse { name, target, .. }| match target {
         SecretTarget::File(file) if file == name.as_str() => ("secret-file", file.clone()),
@@ -249,6 +262,7 @@ pub(super) fn lines(spec: &WorkloadSpec) -> Vec<(&'static str, String)> {
     let single = [
         ("health", check),
         ("protocol", (spec.protocol == ReplicaProtocol::H2c).then(|| "HTTP/2 without TLS (h2c)".to_owned())),
+        ("reserved", spec.reserved.then(|| "an overloaded relay refuses its connections last".to_owned())),
         ("user", process.user),
         ("group", process.group),
         ("workdir", process.workdir),

@@ -67,6 +67,7 @@ fn flags(before: &WorkloadSpec, after: &WorkloadSpec) -> Vec<(String, String)> {
             "failover" => ("failover".to_owned(), "fast".to_owned()),
             "kind" => ("kind".to_owned(), containers::KINDS[0].to_owned()),
             "tie" => ("tie".to_owned(), "on".to_owned()),
+            "reserved" => ("reserved".to_owned(), "off".to_owned()),
             "replicas" => ("replicas".to_owned(), "1".to_owned()),
             "mode" => ("mode".to_owned(), text::MODES[0].to_owned()),
             _ => ((*flag).to_owned(), String::new()),
@@ -162,6 +163,7 @@ mod tests {
             ("--port 80 --health-start-period 7", "start period 7 s"),
             ("--prove-after 0", "healthy for 0 s"),
             ("--protocol h2c", "protocol HTTP/2"),
+            ("--reserved on", "reserved an overloaded relay"),
             ("--secret-file db", "secret db as the file db"),
             ("--secret-file db=key.pem", "secret db as the file key.pem"),
             ("--secret-env PASSWORD=db", "secret db as the variable PASSWORD"),
@@ -228,6 +230,8 @@ mod tests {
             ("--run /srv/a --on a --port 80", "--run /srv/a --on a --on b --port 81", Some("--port 80 --off b")),
             ("--run /srv/a --on a --memory 1M", "--run /srv/a --on a --cpu 50", Some("--memory 1048576 --cpu=")),
             ("--run /srv/a --on a", "--run /srv/a --on a --stop-timeout 90", Some("--stop-timeout=")),
+            ("--run /srv/a --on a", "--run /srv/a --on a --reserved on", Some("--reserved off")),
+            ("--run /srv/a --on a --reserved on", "--run /srv/a --on a --reserved off", Some("--reserved on")),
             ("--run /srv/a --on a --on b", "--run /srv/a --on b --on a", None),
         ] {
             let undo = command(&name, &spec(before), &spec(after));

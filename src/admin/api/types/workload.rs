@@ -73,6 +73,9 @@ pub struct WorkloadSpec {
     /// How the ingress sends requests to its replicas.
     #[serde(skip_serializing_if = "is_default")]
     pub protocol: ReplicaProtocol,
+    /// Whether an overloaded relay refuses the connections to its replicas last.
+    #[serde(skip_serializing_if = "is_default")]
+    pub reserved: bool,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {

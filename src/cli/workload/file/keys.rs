@@ -354,6 +354,13 @@ const KEYS: &[Key] = &[
         "some programs speak only HTTP/2",
     ),
     key(
+        "reserved",
+        Kind::Flag,
+        "true",
+        "Whether an overloaded relay refuses new connections to the workload last. If unset, it does not.",
+        "other programs depend on databases and storage",
+    ),
+    key(
         "memory",
         Kind::Text,
         "512M",
