@@ -162,6 +162,7 @@ impl Memory {
             signer: THE_CLUSTER,
             key: [0; 32],
             signature: Vec::new(),
+            key_signature: Vec::new(),
         };
         let own = state.own_part(&self.common.links, node, &mut unsigned)?;
         let mut bytes = codec::encode(&own);

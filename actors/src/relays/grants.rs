@@ -1,6 +1,6 @@
-//! Verifies grants before any behavior sees them, each once for every snapshot.
+//! Presents grants, and verifies them before any behavior sees them, each once for every snapshot.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use postroad_cluster::{
     id::{NodeId, Version},
@@ -8,10 +8,13 @@ use postroad_cluster::{
     relays::{
         grant::{Grant, SignedGrant},
         service::GrantVerification,
+        wire::session::{NodeRequest, NodeResponse},
     },
+    snapshot::NodeSnapshot,
     verified::Verified,
 };
 use postroad_runtime::locks::lock;
+use postroad_transport::connection::{CallError, Connection};
 use postroad_trust::{PublicKey, TrustError, verify_grant};
 
 use super::RelaysContext;
@@ -37,7 +40,29 @@ impl VerifiedGrants {
     }
 }
 
-/// Verifies a grant by the issuers of this node's own snapshot; nobody else is trusted.
+/// The authority's signature over the key that has signed one of this node's own grants.
+pub(super) fn key_signature(context: &RelaysContext, grant: &SignedGrant) -> Vec<u8> {
+    let signature = |content: &NodeSnapshot| Some(content.issuers.get(&grant.signer)?.snapshot_key_signature.clone());
+    context.node.snapshot().and_then(|accepted| signature(&accepted.content)).unwrap_or_default()
+}
+
+/// Sends a request to a relay, so that the relay can verify a grant in it without knowing the signer (RP-26).
+pub(super) async fn present(
+    context: &RelaysContext,
+    session: &Connection,
+    request: &mut NodeRequest,
+    wait: Duration,
+) -> Result<NodeResponse, CallError> {
+    if let NodeRequest::Register { grant, .. }
+    | NodeRequest::Admit { grant, .. }
+    | NodeRequest::AdmitBatch { grant, .. } = request
+    {
+        grant.key_signature = key_signature(context, grant);
+    }
+    session.call_at(session.level(), &*request, wait).await
+}
+
+/// Verifies a grant by the issuers of this node's own snapshot, or by the authority if its signer has joined since.
 pub(super) fn verify(context: &RelaysContext, signed: &SignedGrant) -> GrantVerification {
     match find_or_verify(context, signed) {
         Ok(grant) => GrantVerification::Good(grant),
@@ -46,8 +71,14 @@ pub(super) fn verify(context: &RelaysContext, signed: &SignedGrant) -> GrantVeri
     }
 }
 
-/// A grant that an issuer of this node's snapshot has signed.
+/// Whether a node has joined after this snapshot. Numbers only grow, and the newest removals are never forgotten.
 ///
+/// The authority's signature lasts for ever, so it must not count for any earlier node: that one may have lost the
+/// right to sign.
+fn has_joined_since(content: &NodeSnapshot, node: NodeId) -> bool {
+    content.issuers.keys().chain(content.relays.keys()).chain(content.revoked_nodes.last()).all(|known| *known < node)
+}
+
 /// # Errors
 /// [`TrustError::SignerUnknown`] where the next snapshot may know the signer, else what is wrong.
 fn find_or_verify(context: &RelaysContext, signed: &SignedGrant) -> Result<Verified<Grant>, TrustError> {
@@ -55,6 +86,13 @@ fn find_or_verify(context: &RelaysContext, signed: &SignedGrant) -> Result<Verif
     let version = accepted.as_ref().map(|accepted| accepted.header.version);
     if let Some(grant) = lock(&context.verified_grants).known(version, signed) {
         return Ok(grant);
+    }
+    if accepted.as_ref().is_some_and(|accepted| has_joined_since(&accepted.content, signed.signer)) {
+        // Not remembered: a forwarded list may revoke the signer while the snapshot stays the same.
+        let anchors = context.node.credentials.trust.current();
+        return verify_grant(signed, &|signer, key| {
+            anchors.verify_snapshot_key(signer, key, &signed.key_signature).is_ok()
+        });
     }
     let grant = verify_grant(signed, &|signer: NodeId, key: &PublicKey| {
         let issuer = accepted.as_ref().and_then(|accepted| accepted.content.issuers.get(&signer));

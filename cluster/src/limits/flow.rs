@@ -96,7 +96,7 @@ pub const ADMIT_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between two rounds over all relays for one tunnel.
 pub const ADMIT_PAUSE: Duration = Duration::from_millis(250);
 
-/// The largest first frame of a stream, which holds a grant and four numbers.
+/// The largest first frame of a stream, which holds a grant, the signature for its key, and four numbers.
 pub const OPEN_FRAME_BYTES_MAX: usize = 4 << 10;
 
 /// How long a target may take to accept a connection.

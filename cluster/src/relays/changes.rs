@@ -166,7 +166,13 @@ mod tests {
             target: ME,
             target_address: Some("127.0.0.1:5432".into()),
             spread: 2,
-            grants: vec![SignedGrant { grant: vec![1], signer: NodeId(1), key: [0; 32], signature: vec![] }],
+            grants: vec![SignedGrant {
+                grant: vec![1],
+                signer: NodeId(1),
+                key: [0; 32],
+                signature: vec![],
+                key_signature: Vec::new(),
+            }],
         };
         BTreeMap::from([(LinkId(1), view)])
     }

@@ -2,7 +2,10 @@
 
 use core::{fmt, time::Duration};
 
-use postroad_core::{codec::Message, time::WallTime};
+use postroad_core::{
+    codec::{Message, Since},
+    time::WallTime,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -49,10 +52,14 @@ pub struct SignedGrant {
     pub grant: Vec<u8>,
     /// The control node that signed.
     pub signer: NodeId,
-    /// Its snapshot key; the verifier trusts it only as part of its own snapshot.
+    /// Its snapshot key.
     pub key: PublicKeyBytes,
     /// The Ed25519 signature over the grant.
     pub signature: Vec<u8>,
+    /// The authority's signature over the key, for a verifier whose snapshot is older than the signer (RP-26). It is
+    /// empty in snapshots, which hold it once: the holder adds it when it presents the grant.
+    #[serde(default, with = "Since::<2>")]
+    pub key_signature: Vec<u8>,
 }
 
 impl Message for SignedGrant {

@@ -782,7 +782,13 @@ struct Unsigned<'a>(&'a mut Vec<Grant>);
 impl SnapshotSigner for Unsigned<'_> {
     fn grant(&mut self, grant: &Grant) -> SignedGrant {
         self.0.push(grant.clone());
-        SignedGrant { grant: codec::encode(grant), signer: FIRST, key: [101; 32], signature: vec![0; 64] }
+        SignedGrant {
+            grant: codec::encode(grant),
+            signer: FIRST,
+            key: [101; 32],
+            signature: vec![0; 64],
+            key_signature: Vec::new(),
+        }
     }
 
     fn revocations(&mut self, list: &RevocationList) -> SignedRevocations {

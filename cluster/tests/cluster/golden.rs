@@ -60,7 +60,9 @@ use postroad_cluster::{
         view::{LinkView, PolicyRoute, RelayPolicy, RelayView},
         wire::{
             detach::{AttachFrame, DetachFrame, DetachMessage},
-            flow::{CircuitCloseFrame, LaneFrame, LinkTestFrame, LinkTestKind, OpenFrame, RequestsFrame},
+            flow::{
+                CertifiedFrame, CircuitCloseFrame, LaneFrame, LinkTestFrame, LinkTestKind, OpenFrame, RequestsFrame,
+            },
             session::{NodeRequest, NodeResponse, RelayRequest, RelayResponse},
         },
     },
@@ -203,7 +205,7 @@ fn grant() -> Grant {
 }
 
 fn signed_grant() -> SignedGrant {
-    SignedGrant { grant: vec![1, 2], signer: NodeId(1), key: [9; 32], signature: vec![3, 4] }
+    SignedGrant { grant: vec![1, 2], signer: NodeId(1), key: [9; 32], signature: vec![3, 4], key_signature: Vec::new() }
 }
 
 fn signed_revocations() -> SignedRevocations {
@@ -1113,6 +1115,8 @@ fn sessions_and_flows(golden: &mut Golden) {
     }
     golden.check("session.relay.response.done", &RelayResponse::Done);
     golden.check("session.relay.response.refused", &RelayResponse::Refused(refusal()));
+    golden.check_since(Level(2), "grant.certified", &SignedGrant { key_signature: vec![5, 6], ..grant.clone() });
+    golden.check("flow.certified", &CertifiedFrame { key_signature: vec![5, 6], frame: vec![1, 2] });
     let open = OpenFrame { tunnel, link, generation, grant };
     golden.check("flow.open", &open);
     golden.check("flow.requests", &RequestsFrame { open: open.clone() });

@@ -14,11 +14,11 @@ const CONTEXT: &str = "grant";
 /// Signs `grant` as the control node `signer`.
 pub fn sign_grant(key: &SigningKey, signer: NodeId, grant: &Grant) -> SignedGrant {
     let Signed { content, signer, key, signature } = Signed::sign(key, signer, CONTEXT, codec::encode(grant));
-    SignedGrant { grant: content, signer, key: key.0, signature }
+    SignedGrant { grant: content, signer, key: key.0, signature, key_signature: Vec::new() }
 }
 
-/// Checks who signed a grant; `trusted` returns whether the accepted snapshot lists this key of this node. What the
-/// grant allows, and until when, is checked by [`postroad_cluster::relays::grant::check`].
+/// Checks who signed a grant; `trusted` returns whether this key of this node counts. What the grant allows, and until
+/// when, is checked by [`postroad_cluster::relays::grant::check`].
 ///
 /// # Errors
 /// [`TrustError::SignerUnknown`] (the next snapshot may know it), else [`TrustError::SignatureInvalid`] or
@@ -27,7 +27,7 @@ pub fn verify_grant(
     signed: &SignedGrant,
     trusted: &dyn Fn(NodeId, &PublicKey) -> bool,
 ) -> Result<Verified<Grant>, TrustError> {
-    let SignedGrant { grant, signer, key, signature } = signed.clone();
+    let SignedGrant { grant, signer, key, signature, .. } = signed.clone();
     let signed = Signed { content: grant, signer, key: PublicKey(key), signature };
     let bytes = signed.verify(CONTEXT, trusted)?;
     codec::decode(bytes.get()).map(Verified::new_unchecked).map_err(|_| TrustError::ContentMalformed { what: "grant" })
@@ -71,6 +71,7 @@ mod tests {
             signer: signed.signer,
             key: signed.key.0,
             signature: signed.signature,
+            key_signature: Vec::new(),
         };
         let garbage = Signed::sign(&key, NodeId(1), CONTEXT, vec![1, 2, 3]);
         assert_eq!(code(&convert(garbage)), "CONTENT_MALFORMED");

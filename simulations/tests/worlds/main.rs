@@ -18,6 +18,7 @@ mod first;
 mod flows;
 mod following;
 mod full_disk;
+mod grant_key;
 mod handover;
 mod health;
 mod hostile;

@@ -73,6 +73,8 @@ pub(crate) fn run(data: &[u8]) {
     if let Ok(grant) = codec::decode::<SignedGrant>(&edited(&codec::encode(&good.grant), data)) {
         let keys = BTreeMap::from([(NodeId(1), good.key)]);
         let trusted = |signer: NodeId, key: &PublicKey| keys.get(&signer) == Some(key);
-        assert_eq!(verify_grant(&grant, &trusted).is_ok(), grant == good.grant);
+        // The authority's signature for the key is no part of what the key signs.
+        let is_unaltered = SignedGrant { key_signature: Vec::new(), ..grant.clone() } == good.grant;
+        assert_eq!(verify_grant(&grant, &trusted).is_ok(), is_unaltered);
     }
 }

@@ -65,6 +65,7 @@ pub(crate) const READERS: &[Reader] = &[
     read::<control::ControlRequest>,
     read::<control::ControlResponse>,
     read::<flow::OpenFrame>,
+    read::<flow::CertifiedFrame>,
     read::<join::JoinRequest>,
     read::<join::JoinResponse>,
     read::<raft::LogPosition>,

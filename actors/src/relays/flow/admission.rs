@@ -13,7 +13,7 @@ use postroad_cluster::{
     },
 };
 
-use crate::relays::{RelaysContext, circuits::Circuit};
+use crate::relays::{RelaysContext, circuits::Circuit, grants};
 
 /// A tunnel that the circuit's relay has admitted already, if there is one.
 pub(super) fn take_cached(
@@ -45,8 +45,8 @@ async fn ask(
     let AdmissionKey { relay, link, generation } = via;
     let Some(session) = context.session(relay) else { return };
     let tunnels: Vec<TunnelId> = (0..batch.tunnels).map(|_| TunnelId(context.node.entropy.next_u64())).collect();
-    let request = NodeRequest::AdmitBatch { tunnels: tunnels.clone(), link, generation, grant };
-    match session.connection.call::<NodeRequest, NodeResponse>(&request, ADMIT_REQUEST_TIMEOUT).await {
+    let mut request = NodeRequest::AdmitBatch { tunnels: tunnels.clone(), link, generation, grant };
+    match grants::present(&context, &session.connection, &mut request, ADMIT_REQUEST_TIMEOUT).await {
         Ok(NodeResponse::Admitted { .. }) => {
             context.relay_admitted(relay, link);
             circuit.admission_cache(|cache| cache.insert(via, tunnels, batch.until));

@@ -18,13 +18,14 @@ use postroad_cluster::{
         link::{AdmissionCandidate, admission_order},
         view::LinkView,
         wire::{
-            flow::{LinkTestFrame, OpenFrame, RequestsFrame, ResetCode},
+            flow::{CertifiedFrame, LinkTestFrame, OpenFrame, RequestsFrame, ResetCode},
             session::{NodeRequest, NodeResponse},
         },
     },
 };
-use postroad_core::{codec, time::MonotonicTime};
+use postroad_core::{codec, level::Level, time::MonotonicTime};
 use postroad_transport::{
+    connection::Connection,
     flow::{EarlyData, FlowCounters, FlowEnd},
     network::TcpStream,
     node_socket::CircuitKey,
@@ -36,7 +37,7 @@ use super::{
 };
 use crate::{
     ports::sleep,
-    relays::{RelaysContext, circuits::StreamGuard},
+    relays::{RelaysContext, circuits::StreamGuard, grants},
 };
 
 /// How often an opening flow checks whether the relay that it has asked still carries its circuit.
@@ -206,7 +207,7 @@ impl OpenRequest<'_> {
         let circuit = Arc::clone(guard.circuit());
         // A link test is not worth a handover: it ends with its circuit.
         let tie = |stream| self.purpose.test().is_some() || self.context.circuits.tie(&mut guard, stream);
-        let frame = self.frame(tunnel, self.purpose.on(&circuit.connection));
+        let frame = self.frame(tunnel, &circuit.connection);
         let opened = Stream::open_if(&circuit.connection, &frame, limit, tie).await;
         drop(frame);
         let mut stream = opened.map_err(|error| match error {
@@ -226,14 +227,18 @@ impl OpenRequest<'_> {
         }
     }
 
-    fn frame(&self, tunnel: TunnelId, purpose: Purpose) -> Vec<u8> {
+    fn frame(&self, tunnel: TunnelId, circuit: &Connection) -> Vec<u8> {
         let (link, generation) = (self.link, self.view.generation);
         let open = OpenFrame { tunnel, link, generation, grant: self.grant.clone() };
-        match purpose {
+        let frame = match self.purpose.on(circuit) {
             Purpose::Connection => codec::encode(&open),
             Purpose::Requests => codec::encode(&RequestsFrame { open }),
             Purpose::Test(kind) => codec::encode(&LinkTestFrame { open, kind }),
+        };
+        if circuit.level() == Level::FIRST {
+            return frame;
         }
+        codec::encode(&CertifiedFrame { key_signature: grants::key_signature(self.context, &self.grant), frame })
     }
 
     /// Waits for a relay's answer, the target's refusal or the application's end, whichever comes first. The
@@ -375,8 +380,8 @@ impl OpenRequest<'_> {
     async fn ask(&self, relay: NodeId, tunnel: TunnelId) -> Option<Result<(), Refusal>> {
         let session = self.context.session(relay)?;
         let (link, generation, grant) = (self.link, self.view.generation, self.grant.clone());
-        let request = NodeRequest::Admit { tunnel, link, generation, grant };
-        match session.connection.call::<NodeRequest, NodeResponse>(&request, ADMIT_REQUEST_TIMEOUT).await {
+        let mut request = NodeRequest::Admit { tunnel, link, generation, grant };
+        match grants::present(self.context, &session.connection, &mut request, ADMIT_REQUEST_TIMEOUT).await {
             Ok(NodeResponse::Admitted { .. }) => {
                 self.context.relay_admitted(relay, link);
                 Some(Ok(()))

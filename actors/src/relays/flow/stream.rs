@@ -4,7 +4,10 @@ use postroad_cluster::{
     limits::OPEN_FRAME_BYTES_MAX,
     relays::wire::{
         detach::{AttachFrame, DetachFrame},
-        flow::{CircuitCloseFrame, LaneFrame, LinkTestFrame, LinkTestKind, OpenFrame, RequestsFrame, ResetCode},
+        flow::{
+            CertifiedFrame, CircuitCloseFrame, LaneFrame, LinkTestFrame, LinkTestKind, OpenFrame, RequestsFrame,
+            ResetCode,
+        },
     },
 };
 use postroad_core::{codec, level::Level};
@@ -28,6 +31,31 @@ pub(super) enum FirstFrame {
     Detach,
     /// The other end of a detached flow asks for it.
     Attach(AttachFrame),
+}
+
+impl FirstFrame {
+    fn read(bytes: &[u8]) -> Result<Self, ResetCode> {
+        if let Ok(frame) = codec::decode::<OpenFrame>(bytes) {
+            return Ok(Self::Open(frame, Purpose::Connection));
+        }
+        if let Ok(RequestsFrame { open }) = codec::decode(bytes) {
+            return Ok(Self::Open(open, Purpose::Requests));
+        }
+        if codec::decode::<CircuitCloseFrame>(bytes).is_ok() {
+            return Ok(Self::Closing);
+        }
+        if let Ok(frame) = codec::decode::<LaneFrame>(bytes) {
+            return Ok(Self::Lane(frame));
+        }
+        if let Ok(frame) = codec::decode::<AttachFrame>(bytes) {
+            return Ok(Self::Attach(frame));
+        }
+        if codec::decode::<DetachFrame>(bytes).is_ok() {
+            return Ok(Self::Detach);
+        }
+        let test = codec::decode::<LinkTestFrame>(bytes).map_err(|_| ResetCode::NotGranted)?;
+        Ok(Self::Open(test.open, Purpose::Test(test.kind)))
+    }
 }
 
 /// What a tunnel carries.
@@ -142,26 +170,12 @@ impl Stream {
     pub(super) async fn first(&mut self) -> Result<FirstFrame, ResetCode> {
         let (_, receive) = self.halves().ok_or(ResetCode::NotGranted)?;
         let bytes = read_frame(receive, OPEN_FRAME_BYTES_MAX).await?;
-        if let Ok(frame) = codec::decode::<OpenFrame>(&bytes) {
-            return Ok(FirstFrame::Open(frame, Purpose::Connection));
-        }
-        if let Ok(RequestsFrame { open }) = codec::decode(&bytes) {
-            return Ok(FirstFrame::Open(open, Purpose::Requests));
-        }
-        if codec::decode::<CircuitCloseFrame>(&bytes).is_ok() {
-            return Ok(FirstFrame::Closing);
-        }
-        if let Ok(frame) = codec::decode::<LaneFrame>(&bytes) {
-            return Ok(FirstFrame::Lane(frame));
-        }
-        if let Ok(frame) = codec::decode::<AttachFrame>(&bytes) {
-            return Ok(FirstFrame::Attach(frame));
-        }
-        if codec::decode::<DetachFrame>(&bytes).is_ok() {
-            return Ok(FirstFrame::Detach);
-        }
-        let test = codec::decode::<LinkTestFrame>(&bytes).map_err(|_| ResetCode::NotGranted)?;
-        Ok(FirstFrame::Open(test.open, Purpose::Test(test.kind)))
+        let Ok(CertifiedFrame { key_signature, frame }) = codec::decode(&bytes) else {
+            return FirstFrame::read(&bytes);
+        };
+        let FirstFrame::Open(mut open, purpose) = FirstFrame::read(&frame)? else { return Err(ResetCode::NotGranted) };
+        open.grant.key_signature = key_signature;
+        Ok(FirstFrame::Open(open, purpose))
     }
 
     /// Completes when the consumer withdraws its tunnel.

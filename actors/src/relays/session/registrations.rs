@@ -18,7 +18,7 @@ use postroad_cluster::{
 use postroad_runtime::locks::lock;
 
 use super::Me;
-use crate::relays::RelaysContext;
+use crate::relays::{RelaysContext, grants};
 
 #[derive(Default)]
 pub(super) struct Registrations(Arc<Mutex<Queue>>);
@@ -54,11 +54,11 @@ impl Registrations {
 
 async fn send_all(context: Arc<RelaysContext>, queue: Arc<Mutex<Queue>>, me: Me) {
     let next = || lock(&queue).take();
-    while let Some((number, request)) = next() {
+    while let Some((number, mut request)) = next() {
         // The next session registers everything again.
         let Some(connection) = context.node.connections.get(number) else { continue };
         // A grant may wait at the relay for its policy (RP-32).
-        let answer = connection.call::<NodeRequest, NodeResponse>(&request, TUNNEL_TIMEOUT + CALL_TIMEOUT).await;
+        let answer = grants::present(&context, &connection, &mut request, TUNNEL_TIMEOUT + CALL_TIMEOUT).await;
         // Losing the end of a registration does no harm: the relay also forgets it with the session.
         let NodeRequest::Register { link, generation, .. } = request else { continue };
         let refusal = match answer {

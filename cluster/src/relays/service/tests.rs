@@ -42,7 +42,7 @@ fn grant(link: LinkId, generation: u64, holder: NodeId, right: Right) -> Grant {
 }
 
 fn signed() -> SignedGrant {
-    SignedGrant { grant: Vec::new(), signer: NodeId(1), key: [1; 32], signature: Vec::new() }
+    SignedGrant { grant: Vec::new(), signer: NodeId(1), key: [1; 32], signature: Vec::new(), key_signature: Vec::new() }
 }
 
 /// Nodes 2 to 5 with their number as key; link 1 from 2 to 3, and more as given.

@@ -10,7 +10,7 @@ fn on(session: &mut Session, event: Event) -> Vec<Effect> {
 }
 
 fn grant() -> SignedGrant {
-    SignedGrant { grant: vec![], signer: NodeId(1), key: [0; 32], signature: vec![] }
+    SignedGrant { grant: vec![], signer: NodeId(1), key: [0; 32], signature: vec![], key_signature: Vec::new() }
 }
 
 fn up() -> Session {

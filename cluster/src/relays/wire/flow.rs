@@ -38,6 +38,20 @@ impl Message for RequestsFrame {
     const TAG: Option<u8> = Some(7);
 }
 
+/// A first frame that holds a grant, with the grant's [`SignedGrant::key_signature`]. Frames have no levels, and so
+/// leave that field out. It is sent only on circuits above format level 1.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CertifiedFrame {
+    pub key_signature: Vec<u8>,
+    /// An encoded [`OpenFrame`], [`RequestsFrame`] or [`LinkTestFrame`].
+    pub frame: Vec<u8>,
+}
+
+impl Message for CertifiedFrame {
+    const NAME: &'static str = "certified frame";
+    const TAG: Option<u8> = Some(8);
+}
+
 /// The first frame of a link test's stream, which the target node answers itself. Its version tells it from an open
 /// frame; a node that does not know it refuses the stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,0 +1,146 @@
+//! The key that signs grants is replaced with its control node, while others are cut off and cannot learn of that.
+
+use postroad_cluster::{
+    command::Action,
+    id::{LinkId, NodeId, Role, TunnelId},
+    limits::{CALL_TIMEOUT, TUNNEL_TIMEOUT},
+    refusal::{Code, code},
+    relays::{
+        grant::SignedGrant,
+        wire::session::{NodeRequest, NodeResponse},
+    },
+};
+use postroad_core::codec;
+use postroad_simulations::{network::PathCondition, world::HostPlan};
+use postroad_trust::sign_grant;
+use tokio::time::sleep;
+
+use crate::support::{AMS, Fleet, run, seconds, until_slowly};
+
+const FRA: usize = 1;
+const SQL: LinkId = LinkId(1);
+
+/// Cuts these hosts off from every control node, and then adds and promotes two more.
+async fn promote_unseen(fleet: &mut Fleet, cut_off: &[usize]) -> [usize; 2] {
+    let later = ["ber", "cph"].map(|name| fleet.world.add(HostPlan { name, role: Role::Control }));
+    for index in cut_off {
+        for control in [AMS, later[0], later[1]] {
+            fleet.cut_both(*index, control, true);
+        }
+    }
+    for index in later {
+        fleet.world.join(index).await.unwrap();
+        fleet.world.promote(index).await.unwrap();
+    }
+    later
+}
+
+async fn demote(fleet: &Fleet, node: NodeId) {
+    let leader = fleet.world.leader().expect("a control node leads");
+    fleet.node(leader).control().group().unwrap().demote(node).await.unwrap();
+}
+
+fn held_grant(fleet: &Fleet, index: usize) -> SignedGrant {
+    fleet.node(index).relays().link(SQL).unwrap().grants.last().unwrap().clone()
+}
+
+fn signers(fleet: &Fleet, index: usize) -> Vec<NodeId> {
+    fleet.node(index).context().snapshot().unwrap().content.issuers.keys().copied().collect()
+}
+
+// RP-26: a rotation need not wait for a relay, because one that has not applied the new key admits its grants too.
+#[test]
+fn a_relay_and_a_target_that_are_cut_off_accept_the_grants_of_a_new_control_node() {
+    for is_target_cut_off in [false, true] {
+        run(move || async move {
+            let mut fleet = Fleet::new(390, PathCondition::default(), 1).await;
+            let (old, web, db) = (fleet.id(AMS), fleet.web, fleet.db);
+            let (cut_off, connected) =
+                if is_target_cut_off { (vec![FRA, db], vec![web]) } else { (vec![FRA], vec![web, db]) };
+            let mut flow = fleet.open().await;
+            let registered = fleet.service(FRA).counters.registered;
+
+            let later = promote_unseen(&mut fleet, &cut_off).await;
+            sleep(seconds(10)).await;
+            fleet.crash(AMS);
+            sleep(seconds(15)).await;
+            demote(&fleet, old).await;
+            fleet.world.propose(Action::NodeRemove { node: old }).await.unwrap();
+            let has_rotated =
+                |index: &usize| held_grant(&fleet, *index).signer != old && !signers(&fleet, *index).contains(&old);
+            until_slowly("the grants have a new signer", seconds(90), || connected.iter().all(has_rotated)).await;
+
+            // Their local relays go with them, so only the one that is cut off can admit.
+            for index in later {
+                fleet.crash(index);
+            }
+            sleep(seconds(15)).await;
+            assert!(cut_off.iter().all(|index| signers(&fleet, *index) == [old]));
+            // Enough of them that some are admitted ahead of need.
+            for _ in 0..20 {
+                fleet.open().await;
+            }
+            flow.echo().await;
+            sleep(seconds(12)).await;
+            let relay = fleet.service(FRA);
+            assert_eq!(relay.counters.refused.get("GRANT_UNTRUSTED"), None);
+            assert!(is_target_cut_off || relay.counters.registered > registered, "the target's new grant counts");
+        });
+    }
+}
+
+/// The consumer's grant as this control node would sign it.
+fn signed_by(fleet: &Fleet, control: usize) -> SignedGrant {
+    let identity = fleet.node(control).context().stored_identity();
+    let keys = identity.issuing().unwrap();
+    let grant = codec::decode(&held_grant(fleet, fleet.web).grant).unwrap();
+    let key_signature = keys.snapshot_key_signature.clone().unwrap();
+    SignedGrant { key_signature, ..sign_grant(&keys.snapshot, fleet.id(control), &grant) }
+}
+
+/// Why `fra` refuses the consumer a tunnel for this grant, if it does.
+async fn refusal(fleet: &Fleet, grant: &SignedGrant) -> Option<Code> {
+    let web = fleet.node(fleet.web).relays();
+    let (session, generation) = (web.session(fleet.id(FRA)).unwrap().connection, web.link(SQL).unwrap().generation);
+    let tunnel = TunnelId(fleet.node(fleet.web).context().wall().0);
+    let request = NodeRequest::Admit { tunnel, link: SQL, generation, grant: grant.clone() };
+    match session.call_at(session.level(), &request, TUNNEL_TIMEOUT + CALL_TIMEOUT).await.unwrap() {
+        NodeResponse::Admitted { .. } => None,
+        NodeResponse::Refused(refusal) => Some(refusal.code),
+        other => panic!("{other:?}"),
+    }
+}
+
+// RP-26: the authority's signature lasts longer than the right to sign, and must not bring that right back.
+#[test]
+fn a_new_key_counts_only_with_the_authoritys_signature_and_until_the_relay_hears_of_its_end() {
+    run(|| async {
+        let mut fleet = Fleet::new(391, PathCondition::default(), 1).await;
+        let [stolen, lost] = promote_unseen(&mut fleet, &[FRA]).await;
+        let [of_stolen, of_lost] = [stolen, lost].map(|control| signed_by(&fleet, control));
+        let untrusted = Some(code::GRANT_UNTRUSTED);
+        assert_eq!(refusal(&fleet, &of_stolen).await, None);
+        for key_signature in [Vec::new(), of_lost.key_signature.clone()] {
+            assert_eq!(refusal(&fleet, &SignedGrant { key_signature, ..of_stolen.clone() }).await, untrusted);
+        }
+
+        // The relay hears of this from the other nodes only.
+        let node = fleet.id(stolen);
+        demote(&fleet, node).await;
+        fleet.world.propose(Action::NodeRemoveForced { node }).await.unwrap();
+        let is_revoked = || fleet.node(FRA).context().credentials.trust.current().revoked_nodes.contains(&node);
+        until_slowly("the removal is forwarded", seconds(90), is_revoked).await;
+        assert_eq!(signers(&fleet, FRA), [fleet.id(AMS)]);
+        assert_eq!((refusal(&fleet, &of_stolen).await, refusal(&fleet, &of_lost).await), (untrusted, None));
+
+        // `control recover` leaves a lost node so if links end there: a member that may not sign, and is not revoked.
+        let node = fleet.id(lost);
+        demote(&fleet, node).await;
+        fleet.world.propose(Action::IssuerRemove { node }).await.unwrap();
+        sleep(seconds(2)).await;
+        fleet.cut_both(FRA, AMS, false);
+        let is_known = || fleet.node(FRA).context().snapshot().unwrap().content.relays.contains_key(&node);
+        until_slowly("the relay has a new policy", seconds(90), is_known).await;
+        assert_eq!(refusal(&fleet, &of_lost).await, untrusted);
+    });
+}
