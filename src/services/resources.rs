@@ -55,6 +55,10 @@ impl ResourceMeter for SystemResources {
             descriptors: descriptors(),
         })
     }
+
+    fn resident_bytes(&self) -> Option<u64> {
+        field(&text("/proc/self/status"), "VmRSS:").map(|kibibytes| kibibytes << 10)
+    }
 }
 
 impl Measurements {
@@ -146,6 +150,8 @@ mod tests {
         }
         assert_eq!((meter.measure(at(1)), meter.measure(at(2)).is_some()), (None, true));
         assert!(open_descriptors(0).unwrap() >= 3, "the standard streams are counted");
+        // RP-55
+        assert!(meter.resident_bytes() > Some(1 << 20), "{:?}", meter.resident_bytes());
     }
 
     // RP-20

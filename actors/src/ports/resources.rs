@@ -9,4 +9,9 @@ pub trait ResourceMeter: Send + Sync + fmt::Debug + 'static {
     /// Measures the process, unless the last measurement is more recent than
     /// [`postroad_cluster::limits::RESOURCES_INTERVAL`].
     fn measure(&self, now: MonotonicTime) -> Option<Resources>;
+
+    /// The memory that the process occupies now, where that is known.
+    fn resident_bytes(&self) -> Option<u64> {
+        None
+    }
 }

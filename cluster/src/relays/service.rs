@@ -113,6 +113,9 @@ pub struct Relay {
     next_sweep: MonotonicTime,
     #[serde(default, with = "Since::<2>")]
     shedding: Shedding,
+    /// The nodes of the policy that have had a session since the start, whose next one is a reconnect.
+    #[serde(default, with = "Since::<2>")]
+    greeted: Shared<BTreeSet<NodeId>>,
 }
 
 /// The active policy of a relay.
@@ -150,6 +153,9 @@ pub struct Counters {
     pub admitted: u64,
     /// Refusals by code.
     pub refused: BTreeMap<String, u64>,
+    /// Sessions of nodes that have had one before.
+    #[serde(default, with = "Since::<2>")]
+    pub reconnects: u64,
 }
 
 /// The current numbers.

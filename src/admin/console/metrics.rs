@@ -211,6 +211,11 @@ fn relay(text: &mut Text, stats: &NodeStats) {
     );
     text.counter("postroad_relay_packets_total", "Packets that this relay has forwarded.", relay.packets);
     text.counter("postroad_relay_bytes_total", "Bytes that this relay has forwarded.", relay.bytes);
+    let help = "Sessions at this relay of nodes that had had one before.";
+    text.counter("postroad_relay_reconnects_total", help, relay.reconnects.unwrap_or_default());
+    if let Some(bytes) = relay.memory_bytes {
+        text.gauge("postroad_relay_memory_bytes", "Resident memory of this relay's worker.", bytes);
+    }
     let mut family =
         text.family("postroad_relay_refusals_total", "counter", "Requests that this relay has refused, by reason.");
     for (reason, count) in &relay.refused {

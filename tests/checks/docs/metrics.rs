@@ -141,7 +141,7 @@ fn of_node() -> String {
     let refused_by_reason = [("x".to_owned(), one())].into();
     let mut flows = Flows { refused_by_reason, stalls: vec![Stall::default()], ..Flows::default() };
     flows.lanes.ended = one();
-    let relay = RelayService { refused: one(), ..RelayService::default() };
+    let relay = RelayService { refused: one(), memory_bytes: Some(1), ..RelayService::default() };
     let stats = from(json!({
         "id": 1, "name": "x", "roles": [], "now": 0, "version": "x", "severity": "ok", "problems": 0, "actors": 1, "down": 0,
         "restarts": 0, "depth": 0, "turns": [], "flows": flows, "relay": relay,

@@ -181,6 +181,12 @@ pub struct RelayService {
     pub packets: u64,
     /// Bytes forwarded.
     pub bytes: u64,
+    /// Sessions since the start of nodes that had had one before; older releases do not count them.
+    #[serde(default)]
+    pub reconnects: Option<u64>,
+    /// The resident memory of the node's worker.
+    #[serde(default)]
+    pub memory_bytes: Option<u64>,
 }
 
 const fn phase(phase: Phase) -> &'static str {
@@ -406,6 +412,8 @@ pub(super) fn relay_service(context: &RelaysContext) -> Option<RelayService> {
         registrations: state.as_ref().map_or(0, |state| state.registrations.len()),
         channels: state.as_ref().map_or(0, |state| state.channels.len()),
         admitted: state.as_ref().map_or(0, |state| state.counters.admitted),
+        reconnects: state.as_ref().map(|state| state.counters.reconnects),
+        memory_bytes: context.node.settings.resources.as_ref().and_then(|meter| meter.resident_bytes()),
         refused: state.map(|state| state.counters.refused.clone()).unwrap_or_default(),
         packets: counters.packets,
         bytes: counters.bytes,

@@ -130,6 +130,7 @@ impl Relay {
             self.close_unauthorized(&held, effects);
             self.close_unrouted(&held);
             self.close_unjoined(&held, effects);
+            self.greeted.retain(|node| held.policy.nodes.contains_key(node));
         }
         let drained = self.is_draining();
         self.policy = Some(held);

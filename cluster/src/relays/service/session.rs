@@ -89,6 +89,7 @@ impl Relay {
         }
         self.resume_registrations(node);
         self.counters.welcomed += 1;
+        self.counters.reconnects += u64::from(!self.greeted.insert(node));
         self.tell_drain(asker.connection, effects);
         self.tell_applied(asker.connection, effects);
         Step::Answer(NodeResponse::Welcome { policy: version })

@@ -423,6 +423,8 @@ fn a_restarted_node_has_one_slot() {
     }
     assert_eq!(bench.relay.connections.len(), 2);
     assert_eq!(bench.relay.counters.replaced, 98);
+    // RP-55
+    assert_eq!((bench.relay.counters.welcomed, bench.relay.counters.reconnects), (100, 98));
 }
 
 #[test]
