@@ -19,6 +19,10 @@ use postroad_trust::{PublicKey, TrustError, verify_grant};
 
 use super::RelaysContext;
 
+/// A grant has some 250 bytes with its signatures. A larger one is padded, and must be neither remembered nor kept waiting
+/// for its policy, or a node could fill a relay's memory.
+const GRANT_BYTES_MAX: usize = 1 << 10;
+
 /// Grants whose signature is valid by the issuers of one snapshot. Every tunnel of a link presents the same grant, and
 /// verifying it each time would be the largest part of a tunnel's cost.
 #[derive(Debug, Default)]
@@ -64,6 +68,9 @@ pub(super) async fn present(
 
 /// Verifies a grant by the issuers of this node's own snapshot, or by the authority if its signer has joined since.
 pub(super) fn verify(context: &RelaysContext, signed: &SignedGrant) -> GrantVerification {
+    if signed.grant.len() + signed.signature.len() + signed.key_signature.len() > GRANT_BYTES_MAX {
+        return GrantVerification::Bad;
+    }
     match find_or_verify(context, signed) {
         Ok(grant) => GrantVerification::Good(grant),
         Err(TrustError::SignerUnknown { .. }) => GrantVerification::Unknown,
@@ -71,7 +78,7 @@ pub(super) fn verify(context: &RelaysContext, signed: &SignedGrant) -> GrantVeri
     }
 }
 
-/// Whether a node has joined after this snapshot. Numbers only grow, and the newest removals are never forgotten.
+/// Whether a node has joined after this snapshot. Numbers grow along its history, and the newest removals are never forgotten.
 ///
 /// The authority's signature lasts for ever, so it must not count for any earlier node: that one may have lost the
 /// right to sign.
@@ -87,12 +94,13 @@ fn find_or_verify(context: &RelaysContext, signed: &SignedGrant) -> Result<Verif
     if let Some(grant) = lock(&context.verified_grants).known(version, signed) {
         return Ok(grant);
     }
-    if accepted.as_ref().is_some_and(|accepted| has_joined_since(&accepted.content, signed.signer)) {
+    let is_new = accepted.as_ref().is_some_and(|accepted| has_joined_since(&accepted.content, signed.signer));
+    if is_new && !signed.key_signature.is_empty() {
         // Not remembered: a forwarded list may revoke the signer while the snapshot stays the same.
         let anchors = context.node.credentials.trust.current();
-        return verify_grant(signed, &|signer, key| {
-            anchors.verify_snapshot_key(signer, key, &signed.key_signature).is_ok()
-        });
+        // No later snapshot makes a false signature valid, so such a grant does not wait for one.
+        anchors.verify_snapshot_key(signed.signer, &PublicKey(signed.key), &signed.key_signature)?;
+        return verify_grant(signed, &|_, _| true);
     }
     let grant = verify_grant(signed, &|signer: NodeId, key: &PublicKey| {
         let issuer = accepted.as_ref().and_then(|accepted| accepted.content.issuers.get(&signer));

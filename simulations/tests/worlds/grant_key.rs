@@ -13,7 +13,7 @@ use postroad_cluster::{
 use postroad_core::codec;
 use postroad_simulations::{network::PathCondition, world::HostPlan};
 use postroad_trust::sign_grant;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::support::{AMS, Fleet, run, seconds, until_slowly};
 
@@ -142,5 +142,19 @@ fn a_new_key_counts_only_with_the_authoritys_signature_and_until_the_relay_hears
         let is_known = || fleet.node(FRA).context().snapshot().unwrap().content.relays.contains_key(&node);
         until_slowly("the relay has a new policy", seconds(90), is_known).await;
         assert_eq!(refusal(&fleet, &of_lost).await, untrusted);
+    });
+}
+
+#[test]
+fn a_relay_neither_remembers_a_padded_grant_nor_keeps_a_false_one_waiting() {
+    run(|| async {
+        let fleet = Fleet::new(392, PathCondition::default(), 1).await;
+        let (held, began) = (held_grant(&fleet, fleet.web), Instant::now());
+        assert_eq!(refusal(&fleet, &held).await, None);
+        for (signer, bytes) in [(held.signer, 2_000), (NodeId(0), 2_000), (NodeId(u64::MAX), 64)] {
+            let grant = SignedGrant { signer, key_signature: vec![1; bytes], ..held.clone() };
+            assert_eq!(refusal(&fleet, &grant).await, Some(code::GRANT_UNTRUSTED), "{signer}");
+        }
+        assert!(began.elapsed() < seconds(5), "one of them has waited for a policy");
     });
 }
