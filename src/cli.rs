@@ -49,7 +49,10 @@ use postroad_host::{
         errors::Failure,
         result::{Output, print, print_usage_error},
     },
-    system::handover::{message::WORKER, worker},
+    system::{
+        handover::{message::WORKER, worker},
+        logging,
+    },
 };
 
 use self::context::{
@@ -175,6 +178,7 @@ pub fn main() -> ExitCode {
     };
     let context = Context::new(cli.global);
     let mut result = cli.noun.run(&context);
+    logging::flush();
     match &mut result {
         Ok(output) => output.trace = output.trace.or(context.changed()),
         Err(failure) => worker::fail(failure),

@@ -5,7 +5,10 @@ use postroad_actors::{
     start::NodeHandle,
 };
 use postroad_admin::{api::server::ApiServer, console::server::ConsoleServer};
-use postroad_host::system::handover::{orders::Orders, worker};
+use postroad_host::system::{
+    handover::{orders::Orders, worker},
+    logging,
+};
 use postroad_services::{ingress::HttpServer, media::port::MediaPort};
 
 /// What has connections to finish or to pass on.
@@ -36,6 +39,7 @@ impl Handover<'_> {
         match self.node.detach(if force { Stragglers::Reset } else { Stragglers::Defer }).await {
             Ok(detached) => {
                 let Detached { kept, reset } = deposit(self.node, detached).await;
+                logging::flush();
                 worker::leave(kept, reset)
             }
             Err(Deferred(reason)) => {

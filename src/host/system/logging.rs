@@ -1,23 +1,21 @@
 //! Logs: lines for people or JSON for machines, on standard error, so that standard output is free for results.
 
+mod output;
 mod recent;
 
 use std::{
     fs::OpenOptions,
-    io::IsTerminal,
+    io::{IsTerminal, Write},
     os::unix::fs::OpenOptionsExt,
     path::Path,
-    sync::{Arc, OnceLock},
+    sync::OnceLock,
 };
 
 use tracing_subscriber::{
-    EnvFilter, Registry, fmt,
-    fmt::writer::{BoxMakeWriter, MakeWriterExt as _},
-    layer::SubscriberExt,
-    reload,
-    util::SubscriberInitExt,
+    EnvFilter, Registry, fmt, fmt::writer::MakeWriterExt as _, layer::SubscriberExt, reload, util::SubscriberInitExt,
 };
 
+use self::output::Output;
 pub use self::recent::{RECENT_LOG_LINES_MAX, recent_lines};
 use super::handover::{
     link::link,
@@ -30,6 +28,8 @@ use crate::{
 
 /// The filter of the process's log and the settings that it was started with.
 static FILTER: OnceLock<(reload::Handle<EnvFilter, Registry>, LogSettings)> = OnceLock::new();
+
+static OUTPUT: OnceLock<Output> = OnceLock::new();
 
 /// Starts logging as configured. Once per process.
 ///
@@ -44,17 +44,18 @@ pub fn start(log: &Log) -> Result<(), Failure> {
 /// # Errors
 /// When it was started before, or the file cannot be opened.
 pub fn start_in(log: &Log, file: Option<&Path>) -> Result<(), Failure> {
-    let (writer, terminal) = match file {
+    let (sink, terminal): (Box<dyn Write + Send>, bool) = match file {
         Some(path) => {
             let opened = OpenOptions::new().create(true).append(true).mode(0o640).open(path);
             let unwritable = |error| {
                 Failure::failed("LOG_UNWRITABLE", format!("could not open the log {}: {error}", path.display()))
             };
-            (BoxMakeWriter::new(Arc::new(opened.map_err(unwritable)?)), false)
+            (Box::new(opened.map_err(unwritable)?), false)
         }
-        None => (BoxMakeWriter::new(std::io::stderr), std::io::stderr().is_terminal()),
+        None => (Box::new(std::io::stderr()), std::io::stderr().is_terminal()),
     };
-    let writer = writer.and((|| recent::Recorder).with_filter(recent::is_kept));
+    let output = Output::new(sink);
+    let writer = output.clone().and((|| recent::Recorder).with_filter(recent::is_kept));
     let (filter, handle) = reload::Layer::new(filter(&log.level));
     let layers = tracing_subscriber::registry().with(filter);
     let started = match log.format {
@@ -69,7 +70,15 @@ pub fn start_in(log: &Log, file: Option<&Path>) -> Result<(), Failure> {
     let settings = LogSettings { is_json, level: log.level.clone(), file: file.map(Path::to_owned) };
     tell_supervisor(settings.clone());
     FILTER.get_or_init(|| (handle, settings));
+    OUTPUT.get_or_init(|| output);
     Ok(())
+}
+
+/// Writes the lines of HTTP requests that are still waiting, before the process ends.
+pub fn flush() {
+    if let Some(output) = OUTPUT.get() {
+        output.flush();
+    }
 }
 
 /// Has a supervisor log as its worker does. Only the level can change once it has started to.

@@ -6,6 +6,8 @@ use postroad_cluster::printable::cleaned;
 use postroad_runtime::locks::lock;
 use tracing::{Level, Metadata};
 
+use super::output::is_of_request;
+
 /// The lines that a node keeps. With their length, they fit into one answer to another node.
 pub const RECENT_LOG_LINES_MAX: usize = 300;
 
@@ -21,7 +23,7 @@ pub fn recent_lines() -> Vec<String> {
 /// Debug lines and those of HTTP requests would push everything else out within a second. The latter also have the
 /// addresses of visitors, and paths that may be secret.
 pub(super) fn is_kept(event: &Metadata<'_>) -> bool {
-    *event.level() <= Level::INFO && !event.target().ends_with("::ingress::access")
+    *event.level() <= Level::INFO && !is_of_request(event)
 }
 
 /// The log's formatter writes each line in one call.

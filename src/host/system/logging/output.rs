@@ -1,0 +1,182 @@
+//! Where the lines of the log go.
+//!
+//! A system call for each line of the HTTP ingress would be a fifth of what its request costs. So when such lines follow
+//! each other closely, they wait a moment and are written together. Any other line is written at once, after them.
+
+use std::{
+    io::{self, Write},
+    sync::{Arc, Mutex, OnceLock},
+    thread::{self, Thread},
+    time::{Duration, Instant},
+};
+
+use postroad_runtime::locks::lock;
+use tracing::Metadata;
+use tracing_subscriber::fmt::MakeWriter;
+
+/// How long a line may wait, and so how much of the log a process that is killed may lose.
+const WAIT_MAX: Duration = Duration::from_millis(20);
+
+/// What a pipe takes in one piece (`PIPE_BUF`), so that no line of another process gets into the middle of one.
+const BATCH_BYTES_MAX: usize = 4_096;
+
+/// Whether an event is the line of a request to the HTTP ingress.
+pub(super) fn is_of_request(event: &Metadata<'_>) -> bool {
+    event.target().ends_with("::ingress::access")
+}
+
+#[derive(Clone)]
+pub(super) struct Output(Arc<Shared>);
+
+struct Shared {
+    batch: Mutex<Batch>,
+    wait: Duration,
+    /// Writes the lines that no later one has pushed out. Only a process that has had such lines has this thread.
+    writer: OnceLock<Option<Thread>>,
+}
+
+struct Batch {
+    sink: Box<dyn Write + Send>,
+    lines: Vec<u8>,
+    /// When the last line of a request came.
+    latest: Option<Instant>,
+    is_writer_due: bool,
+}
+
+/// The log's formatter writes each line in one call.
+pub(super) struct Line<'a> {
+    output: &'a Output,
+    may_wait: bool,
+}
+
+impl Output {
+    pub(super) fn new(sink: Box<dyn Write + Send>) -> Self {
+        Self::with_wait(sink, WAIT_MAX)
+    }
+
+    fn with_wait(sink: Box<dyn Write + Send>, wait: Duration) -> Self {
+        let batch = Batch { sink, lines: Vec::new(), latest: None, is_writer_due: false };
+        Self(Arc::new(Shared { batch: Mutex::new(batch), wait, writer: OnceLock::new() }))
+    }
+
+    /// Writes the lines that wait. A log that cannot be written has nowhere to say so.
+    pub(super) fn flush(&self) {
+        let mut batch = lock(&self.0.batch);
+        batch.is_writer_due = false;
+        let _ = batch.write();
+    }
+
+    /// Nothing if the host allows no further thread. Then no line waits.
+    fn writer(&self) -> Option<&Thread> {
+        let start = || {
+            let output = self.clone();
+            let work = move || {
+                loop {
+                    thread::park();
+                    thread::sleep(output.0.wait);
+                    output.flush();
+                }
+            };
+            thread::Builder::new().name("log".to_owned()).spawn(work).ok().map(|started| started.thread().clone())
+        };
+        self.0.writer.get_or_init(start).as_ref()
+    }
+
+    fn add(&self, line: &[u8], may_wait: bool) -> io::Result<()> {
+        let mut batch = lock(&self.0.batch);
+        let earlier = if batch.lines.len() + line.len() > BATCH_BYTES_MAX { batch.write() } else { Ok(()) };
+        batch.lines.extend_from_slice(line);
+        let is_busy = may_wait && {
+            let now = Instant::now();
+            batch.latest.replace(now).is_some_and(|latest| now - latest < self.0.wait)
+        };
+        let Some(writer) = is_busy.then(|| self.writer()).flatten() else { return earlier.and(batch.write()) };
+        if !batch.is_writer_due {
+            batch.is_writer_due = true;
+            writer.unpark();
+        }
+        earlier
+    }
+}
+
+impl Batch {
+    fn write(&mut self) -> io::Result<()> {
+        let written = self.sink.write_all(&self.lines);
+        self.lines.clear();
+        self.lines.shrink_to(BATCH_BYTES_MAX);
+        written
+    }
+}
+
+impl<'a> MakeWriter<'a> for Output {
+    type Writer = Line<'a>;
+
+    fn make_writer(&'a self) -> Line<'a> {
+        Line { output: self, may_wait: false }
+    }
+
+    fn make_writer_for(&'a self, event: &Metadata<'_>) -> Line<'a> {
+        Line { output: self, may_wait: is_of_request(event) }
+    }
+}
+
+impl Write for Line<'_> {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        self.output.add(line, self.may_wait).map(|()| line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::{Receiver, Sender, channel};
+
+    use super::*;
+
+    /// Sends what each call has written.
+    struct Calls(Sender<String>);
+
+    impl Write for Calls {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            self.0.send(String::from_utf8_lossy(bytes).into_owned()).map_err(io::Error::other)?;
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    fn output(wait: Duration) -> (Output, Receiver<String>) {
+        let (sender, calls) = channel();
+        (Output::with_wait(Box::new(Calls(sender)), wait), calls)
+    }
+
+    #[test]
+    fn lines_of_a_busy_ingress_are_written_together_whole_and_in_order() {
+        let (output, calls) = output(Duration::from_hours(1));
+        let long = "x".repeat(BATCH_BYTES_MAX - 1);
+        for (line, may_wait) in [("a", true), ("b", true), ("c", true), ("other", false), ("d", true), (&long, true)] {
+            output.add(line.as_bytes(), may_wait).unwrap();
+        }
+        assert_eq!(calls.try_iter().collect::<Vec<_>>(), ["a", "bcother"]);
+        output.add(b"e", true).unwrap();
+        output.flush();
+        assert_eq!(calls.try_iter().collect::<Vec<_>>(), [format!("d{long}"), "e".to_owned()]);
+    }
+
+    #[test]
+    fn the_last_lines_of_each_burst_are_written_without_a_further_one() {
+        let (output, calls) = output(WAIT_MAX);
+        for _ in 0..3 {
+            let mut written = String::new();
+            (0..5).for_each(|_| output.add(b"a", true).unwrap());
+            while written != "aaaaa" {
+                written += &calls.recv_timeout(Duration::from_mins(1)).unwrap();
+            }
+        }
+    }
+}
