@@ -5,6 +5,7 @@
 //! - `client`: who sends it; `body`: its limits
 //! - `proxy`: a request and its answer; `forward`: its tries; `upload`: its body on the way to a replica
 //! - `http1`, `http2`: one try; `exchange`: what comes of it; `grpc`: how a call learns of a failure
+//! - `interim`: answers before the final one; `http2_body`: a body over HTTP/2, to and from either side
 //! - `certificates`: which one a client gets; `acme`: how the leader orders them
 //! - `drain`: how connections end with the worker; `websocket`: how a WebSocket does
 //! - `headers`: what the program learns of the client; `access`: the request's line in the log
@@ -29,6 +30,8 @@ mod headers;
 mod host;
 mod http1;
 mod http2;
+mod http2_body;
+mod interim;
 mod listener;
 mod path;
 mod proxy;

@@ -5,6 +5,7 @@ use std::{
     io::{Read as _, Write as _},
     net::TcpStream,
     os::unix::fs::PermissionsExt as _,
+    path::Path,
     process::Command,
 };
 
@@ -22,7 +23,8 @@ const PYTHON: &str = "/usr/bin/python3";
 
 /// It answers with the number of the request on its connection, or as the path says.
 const SERVER: &str = r"#!/usr/bin/python3
-import http.server, os
+import http.server, os, threading
+hinted = threading.Semaphore(0)
 OK = b'HTTP/1.1 200 OK\r\n'
 class Replica(http.server.BaseHTTPRequestHandler):
     protocol_version = 'HTTP/1.1'
@@ -39,12 +41,44 @@ class Replica(http.server.BaseHTTPRequestHandler):
         elif self.path == '/cut':
             self.wfile.write(OK + b'Transfer-Encoding: chunked\r\n\r\n2\r\nab\r\n')
             self.close_connection = True
+        elif self.path == '/thinking':
+            self.wfile.write(b'HTTP/1.1 103 Early Hints\r\nLink: </a.css>\r\nKeep-Alive: 5\r\n\r\n')
+            hinted.acquire()
+            self.wfile.write(OK + b'Content-Length: 4\r\n\r\ndone')
         else:
+            if self.path == '/a.css':
+                hinted.release()
             self.rfile.read(int(self.headers.get('Content-Length', 0)))
             hints = b'HTTP/1.1 103 Early Hints\r\nLink: </a.css>\r\n\r\n' * (self.path == '/hints')
             self.wfile.write(hints + OK + b'Content-Length: 4\r\n\r\n%04d' % self.count)
     do_GET = do_POST = answer
 http.server.ThreadingHTTPServer(('127.0.0.1', int(os.environ['PORT'])), Replica).serve_forever()
+";
+
+/// Speaks HTTP/2 by its frames. It answers after a hint, and cancels the answer to `cut` in its middle.
+const HINTING: &str = r"#!/usr/bin/python3
+import os, socketserver, struct
+DATA, HEADERS, RST_STREAM, SETTINGS = 0, 1, 3, 4
+class Replica(socketserver.StreamRequestHandler):
+    def frame(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
+        self.wfile.write(struct.pack('>IBBI', len(payload), kind, flags, stream)[1:] + payload)
+    def handle(self) -> None:
+        self.rfile.read(24)
+        self.frame(SETTINGS, 0, 0, b'')
+        while head := self.rfile.read(9):
+            length, kind, flags, stream = struct.unpack('>IBBI', b'\0' + head)
+            payload = self.rfile.read(length)
+            if kind == SETTINGS and not flags:
+                self.frame(SETTINGS, 1, 0, b'')
+            elif kind == DATA and flags & 1:
+                self.answer(stream, payload)
+    def answer(self, stream: int, body: bytes) -> None:
+        self.frame(HEADERS, 4, stream, b'\x08\x03103\x00\x04link\x08</a.css>')
+        self.frame(HEADERS, 4, stream, b'\x88')
+        self.frame(DATA, int(body != b'cut'), stream, body.upper())
+        if body == b'cut':
+            self.frame(RST_STREAM, 0, stream, bytes(4))
+socketserver.ThreadingTCPServer(('127.0.0.1', int(os.environ['PORT'])), Replica).serve_forever()
 ";
 
 /// Serves gRPC without arguments. With an address, it calls each kind of method there.
@@ -153,6 +187,58 @@ fn ask(port: u16, line: &str, rest: &str) -> String {
     String::from_utf8_lossy(&answer).to_lowercase()
 }
 
+/// The heads and the body that curl gets, in lower case.
+fn curl(program: &Path, port: u16, path: &str, flags: &[&str]) -> String {
+    let mut curl = Command::new(program);
+    curl.args(["--noproxy", "*", "--include", "--silent", "--max-time", "40"]).args(flags);
+    let output = curl.arg(format!("http://127.0.0.1:{port}{path}")).output().unwrap();
+    String::from_utf8_lossy(&output.stdout).to_lowercase()
+}
+
+fn interim_answers_arrive_before_the_final_one(program: &Path, port: u16) {
+    const HINT: &str = "HTTP/1.1 103 Early Hints\r\nlink: </a.css>\r\n\r\n";
+    let mut tcp = TcpStream::connect(("127.0.0.1", port)).unwrap();
+    tcp.set_read_timeout(Some(PATIENCE)).unwrap();
+    tcp.write_all(b"POST /thinking HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
+    tcp.write_all(b"GET /hints HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").unwrap();
+    let (mut hint, mut rest) = ([0; HINT.len()], String::new());
+    tcp.read_exact(&mut hint).expect("the hint comes while the replica is still at work");
+    assert_eq!(String::from_utf8_lossy(&hint), HINT);
+    ask(port, "GET /a.css", "\r\n");
+    tcp.read_to_string(&mut rest).unwrap();
+    assert!(rest.starts_with("HTTP/1.1 200") && rest.contains(&format!("done{HINT}HTTP/1.1 200")), "{rest}");
+
+    let old = curl(program, port, "/hints", &["--http1.0"]);
+    assert!(old.contains(" 200 ok") && !old.contains("a.css"), "HTTP/1.0 has no interim answers: {old}");
+    let waiting = ["--http2-prior-knowledge", "--header", "Expect: 100-continue", "--data", "ab"];
+    let answer = curl(program, port, "/hints", &waiting);
+    let expected = "http/2 100 \r\n\r\nhttp/2 103 \r\nlink: </a.css>\r\n\r\nhttp/2 200 \r\n";
+    assert!(answer.starts_with(expected) && answer.contains("\r\ndate: "), "{answer}");
+}
+
+#[test]
+fn hints_and_cancelled_answers_of_a_replica_with_http2_arrive_as_they_were_meant() {
+    let _turn = turn::shared();
+    let Some(found) = programs::find(&["curl", "python3"]) else { return };
+    let (hosts, port) = site(HINTING);
+    hosts.say(0, "workload set api --protocol h2c").done();
+    let post = |version| curl(&found[0], port, "/", &[version, "--data", "order"]);
+    eventually("the replica answers", || post("--http1.1").ends_with("order"));
+    for version in ["--http1.1", "--http2-prior-knowledge"] {
+        let answer = post(version);
+        assert!(
+            answer.contains("link: </a.css>\r\n\r\nhttp/") && answer.ends_with("order"),
+            "{answer}\n{}",
+            hosts.log(0)
+        );
+    }
+    let cut = ask(port, "POST /", "Content-Length: 3\r\n\r\ncut");
+    assert!(!cut.ends_with("0\r\n\r\n") || !cut.contains("cut\r\n"), "a part does not look like the whole: {cut}");
+    let is_logged = |line: &str| line.contains("cut_off=true") && line.contains("the replica");
+    eventually("the log says who has ended the answer", || hosts.log(0).lines().any(is_logged));
+    hosts.say(0, "workload stop api");
+}
+
 #[test]
 fn connections_to_a_replica_are_reused_and_its_answers_arrive_as_they_were_meant() {
     let _turn = turn::shared();
@@ -167,7 +253,7 @@ fn connections_to_a_replica_are_reused_and_its_answers_arrive_as_they_were_meant
     let body = "TE: trailers\r\nTrailer: Sum\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\n0\r\nSum: 7\r\n\r\n";
     let answer = ask(port, "POST /trailers", body);
     assert!(answer.ends_with("2\r\nab\r\n0\r\ngot: 1 x 0 sum: 7\r\n\r\n"), "{answer}\n{}", hosts.log(0));
-    assert!(get("/hints").starts_with("http/1.1 200"), "an interim answer is not taken for the final one");
+    interim_answers_arrive_before_the_final_one(&found[0], port);
     assert!(get("/coded").starts_with("http/1.1 502"), "the client could not know that the body is compressed");
     let cut = get("/cut");
     assert!(!cut.ends_with("0\r\n\r\n") || !cut.contains("ab\r\n"), "a part does not look like the whole: {cut}");

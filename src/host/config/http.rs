@@ -27,9 +27,18 @@ pub struct Http {
     pub repeats_writes: bool,
     /// Whether a connection to a replica carries one request after the other.
     pub reuses_connections: bool,
+    pub interim_answers: InterimAnswers,
     /// Whether each request is logged.
     pub logs: bool,
     pub limits: HttpLimits,
+}
+
+/// Which clients get the answers with a status of 1xx that a replica sends before its final one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum InterimAnswers {
+    On,
+    Http2,
+    Off,
 }
 
 /// What clients and replicas may take of this host.
@@ -77,6 +86,11 @@ pub(super) fn read(settings: &[Setting]) -> Http {
         trusted_proxies: sources(of("trusted_proxies")),
         repeats_writes: of("repeat_writes") == Some("on"),
         reuses_connections: of("reuse_connections") == Some("on"),
+        interim_answers: match of("interim_answers") {
+            Some("on") => InterimAnswers::On,
+            Some("http2") => InterimAnswers::Http2,
+            _ => InterimAnswers::Off,
+        },
         logs: of("access_log") == Some("on"),
         limits: limits(settings),
     }

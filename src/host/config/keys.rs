@@ -291,6 +291,7 @@ pub const KEYS: &[Key] = &[
     http::TRUSTED_PROXIES,
     http::REPEAT_WRITES,
     http::REUSE_CONNECTIONS,
+    http::INTERIM_ANSWERS,
     http::ACCESS_LOG,
     http::BODY_BYTES_MAX,
     http::HEADER_BYTES_MAX,

@@ -11,8 +11,9 @@ use std::{
 };
 
 use bytes::{Buf, Bytes};
+use http_body_util::Either;
 use hyper::{
-    StatusCode, Version,
+    StatusCode,
     body::{Body, Frame, Incoming, SizeHint},
     http::request::Parts,
 };
@@ -21,7 +22,7 @@ use tokio::{
     time::{Instant, Sleep, sleep_until, timeout},
 };
 
-use super::{client::Client, headers};
+use super::{client::Client, grpc, headers, http2_body::Received};
 
 /// How long the rest of a refused request is read and dropped. Otherwise its connection or its stream is reset, and the
 /// client may lose the answer (RFC 9112, 9.6). Over HTTP/2, curl 7.88 does.
@@ -61,6 +62,9 @@ impl fmt::Display for BodyError {
 
 impl Error for BodyError {}
 
+/// What brings a body: hyper over HTTP/1.1, or a stream of HTTP/2.
+pub(super) type Source = Either<Incoming, Received>;
+
 /// The body of a request.
 #[derive(Debug)]
 pub(super) enum RequestBody {
@@ -72,10 +76,9 @@ pub(super) enum RequestBody {
 #[derive(Debug)]
 pub(super) struct Arriving {
     /// There until this is dropped.
-    body: Option<Incoming>,
+    body: Option<Source>,
     client: Arc<Client>,
     bytes_left: u64,
-    is_http2: bool,
     /// A gRPC stream may be silent for as long as its two ends like. TCP keepalive finds a client that is gone.
     may_pause: bool,
     /// Made when the body first has to be waited for.
@@ -85,7 +88,7 @@ pub(super) struct Arriving {
 }
 
 impl RequestBody {
-    pub(super) fn new(head: &Parts, body: Incoming, client: &Arc<Client>, is_grpc: bool) -> Self {
+    pub(super) fn new(head: &Parts, body: Source, client: &Arc<Client>) -> Self {
         if body.is_end_stream() {
             return Self::Ended;
         }
@@ -94,8 +97,7 @@ impl RequestBody {
             body: Some(body),
             client: Arc::clone(client),
             bytes_left: client.policy.limits.body_bytes.unwrap_or(u64::MAX),
-            is_http2: head.version == Version::HTTP_2,
-            may_pause: is_grpc,
+            may_pause: grpc::is_call(head),
             timer: None,
             is_waiting: false,
             is_complete: false,
@@ -116,9 +118,8 @@ impl Arriving {
         };
         self.is_waiting = false;
         let Some(mut frame) = next.transpose().map_err(|_| BodyError::Incomplete)? else {
-            // Over HTTP/2 a lost connection looks like an end, and the program would take a part for the whole.
-            self.is_complete = !self.is_http2 || body.is_end_stream();
-            return Poll::Ready(if self.is_complete { Ok(None) } else { Err(BodyError::Incomplete) });
+            self.is_complete = true;
+            return Poll::Ready(Ok(None));
         };
         let bytes = frame.data_ref().map_or(0, |data| data.len() as u64);
         self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or(BodyError::TooLarge)?;
@@ -146,7 +147,7 @@ impl Drop for Arriving {
     fn drop(&mut self) {
         self.client.activity.end_upload(self.is_complete);
         // Over HTTP/1.1 the connection lingers instead.
-        if let Some(mut body) = self.body.take().filter(|_| self.is_http2 && !self.is_complete)
+        if let Some(Either::Right(mut body)) = self.body.take().filter(|_| !self.is_complete)
             && let Ok(runtime) = Handle::try_current()
         {
             let discard =
@@ -182,7 +183,7 @@ impl Body for RequestBody {
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Ended => SizeHint::with_exact(0),
-            Self::Arriving(arriving) => arriving.body.as_ref().map(Incoming::size_hint).unwrap_or_default(),
+            Self::Arriving(arriving) => arriving.body.as_ref().map(Source::size_hint).unwrap_or_default(),
             Self::Failed(_) => SizeHint::default(),
         }
     }
@@ -222,9 +223,11 @@ pub(super) struct AnswerBody<B> {
 }
 
 /// Data of an answer, which counts on its connection until it is written.
+#[derive(Default)]
 pub(super) struct Piece {
     bytes: Bytes,
-    client: Arc<Client>,
+    /// Nothing for the empty piece that ends a stream.
+    client: Option<Arc<Client>>,
 }
 
 impl Buf for Piece {
@@ -243,7 +246,9 @@ impl Buf for Piece {
 
 impl Drop for Piece {
     fn drop(&mut self) {
-        self.client.activity.end_piece();
+        if let Some(client) = &self.client {
+            client.activity.end_piece();
+        }
     }
 }
 
@@ -257,7 +262,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for AnswerBody<B> {
         self.request.set_untaken(next.is_ready());
         let piece = |bytes| {
             self.request.client.activity.begin_piece();
-            Piece { bytes, client: Arc::clone(&self.request.client) }
+            Piece { bytes, client: Some(Arc::clone(&self.request.client)) }
         };
         next.map_ok(|frame| frame.map_data(piece))
     }

@@ -4,7 +4,7 @@ use std::{
     hash::{BuildHasher as _, RandomState},
     net::IpAddr,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -68,6 +68,8 @@ pub(super) struct Client {
     pub(super) member: Member,
     pub(super) place: Place,
     pub(super) activity: Activity,
+    /// Interim answers over HTTP/1.1, which hyper cannot write, until the stream takes them.
+    pub(super) interim_bytes: Mutex<Vec<u8>>,
     pub(super) policy: Arc<ClientPolicy>,
     share: Arc<Share>,
 }
@@ -89,6 +91,7 @@ impl Client {
             member,
             place,
             activity: Activity::default(),
+            interim_bytes: Mutex::default(),
             policy: Arc::clone(policy),
             share: policy.admission.share(address),
         }

@@ -3,13 +3,15 @@
 use std::{
     future::poll_fn,
     io::{self, IoSlice},
-    mem::MaybeUninit,
+    mem::{self, MaybeUninit},
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
     time::Duration,
 };
 
+use bytes::{Buf as _, Bytes};
+use postroad_runtime::locks::lock;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     time::{Instant, Sleep, sleep},
@@ -33,6 +35,8 @@ pub(super) struct ClientStream {
     client: Arc<Client>,
     /// What has arrived and is not parsed yet.
     pub(super) input: Vec<u8>,
+    /// The rest of interim answers that were begun, which comes before anything else that is written.
+    interim: Bytes,
     /// HTTP/2 has no use for a half-closed connection.
     pub(super) is_http2: bool,
     /// There once the client has closed its sending half before the end of an answer.
@@ -41,7 +45,14 @@ pub(super) struct ClientStream {
 
 impl ClientStream {
     pub(super) fn new(socket: Pin<Box<dyn Socket>>, client: &Arc<Client>, is_http2: bool) -> Self {
-        Self { socket, client: Arc::clone(client), input: Vec::new(), is_http2, half_closed: None }
+        Self {
+            socket,
+            client: Arc::clone(client),
+            input: Vec::new(),
+            interim: Bytes::new(),
+            is_http2,
+            half_closed: None,
+        }
     }
 
     /// Adds the client's next bytes to `input`, and holds no buffer while it waits. Returns whether there were any.
@@ -60,6 +71,18 @@ impl ClientStream {
     pub(super) fn put_back(&mut self, unparsed: &[u8]) {
         let begin = unparsed.iter().position(|byte| !matches!(byte, b'\r' | b'\n')).unwrap_or(unparsed.len());
         self.input = [&unparsed[begin..], &self.input[..]].concat();
+    }
+
+    fn poll_interim(&mut self, waker: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.interim.is_empty() {
+            let result = self.socket.as_mut().poll_write(waker, &self.interim);
+            match ready!(self.note(waker, result, true))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written if written == self.interim.len() => self.interim = Bytes::new(),
+                written => self.interim.advance(written),
+            }
+        }
+        Poll::Ready(Ok(()))
     }
 
     /// Notes the result of a write, or of a flush if `is_write` is false.
@@ -82,7 +105,7 @@ impl AsyncRead for ClientStream {
         let this = self.get_mut();
         if !this.input.is_empty() {
             let rest = this.input.split_off(this.input.len().min(buffer.remaining()));
-            buffer.put_slice(&std::mem::replace(&mut this.input, rest));
+            buffer.put_slice(&mem::replace(&mut this.input, rest));
             return Poll::Ready(Ok(()));
         }
         if this.half_closed.is_none() {
@@ -105,6 +128,7 @@ impl AsyncRead for ClientStream {
 
 impl AsyncWrite for ClientStream {
     fn poll_write(mut self: Pin<&mut Self>, waker: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        ready!(self.poll_interim(waker))?;
         let result = self.socket.as_mut().poll_write(waker, bytes);
         self.note(waker, result, true)
     }
@@ -114,6 +138,7 @@ impl AsyncWrite for ClientStream {
         waker: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        ready!(self.poll_interim(waker))?;
         let result = self.socket.as_mut().poll_write_vectored(waker, slices);
         self.note(waker, result, true)
     }
@@ -123,6 +148,13 @@ impl AsyncWrite for ClientStream {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, waker: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_interim(waker))?;
+        // hyper flushes only when it has written all that it has, so these do not get into an earlier answer.
+        let waiting = mem::take(&mut *lock(&self.client.interim_bytes));
+        if !waiting.is_empty() {
+            self.interim = waiting.into();
+            ready!(self.poll_interim(waker))?;
+        }
         let result = self.socket.as_mut().poll_flush(waker);
         self.note(waker, result, false)
     }

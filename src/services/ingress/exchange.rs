@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use hyper::{
-    Response,
+    Method, Response,
     body::{Body, Frame, SizeHint},
 };
 use postroad_actors::workload::routing::stream::ReplicaStream;
@@ -18,6 +18,11 @@ use super::{body::BodyError, upload::Upload};
 
 /// What is read of an answer ahead of the client, and so the largest head of an answer.
 pub(super) const BUFFER_BYTES_MAX: usize = 64 << 10;
+
+/// Whether a request of this method says its length even if that is 0 (RFC 9110, 8.6).
+pub(super) fn has_body(method: &Method) -> bool {
+    matches!(*method, Method::POST | Method::PUT | Method::PATCH)
+}
 
 /// The head of a replica's answer, or why there is none.
 pub(super) type Answered = Result<Response<Content>, Unanswered>;

@@ -36,6 +36,7 @@ use super::{
     body::RequestBody,
     exchange::{Answered, Content, Unanswered},
     grpc, http1, http2,
+    interim::Interims,
     routes::HttpRoute,
     upload::Upload,
 };
@@ -69,6 +70,7 @@ struct Job<'a> {
     forwarder: &'a Forwarder,
     route: &'a HttpRoute,
     head: &'a Parts,
+    interims: &'a Interims,
     is_http2: bool,
 }
 
@@ -112,6 +114,7 @@ impl Forwarder {
         route: &HttpRoute,
         head: &Parts,
         body: RequestBody,
+        interims: &Interims,
         mut note_try: impl FnMut(NodeId, u32) + Send,
     ) -> Forwarded {
         let upload = match Upload::read(body).await {
@@ -120,7 +123,7 @@ impl Forwarder {
         };
         let wants_http2 = route.protocol == ReplicaProtocol::H2c || grpc::is_call(head);
         let is_http2 = wants_http2 && !head.headers.contains_key(header::UPGRADE);
-        let job = Job { forwarder: self, route, head, is_http2 };
+        let job = Job { forwarder: self, route, head, interims, is_http2 };
         let is_repeatable =
             upload.is_held() && RequestAttempts::is_repeatable(head.method.as_str(), self.repeats_writes);
         let attempts = RequestAttempts { began: job.now(), tries: 0, unanswered: 0, is_repeatable };
@@ -210,12 +213,13 @@ impl Job<'_> {
     async fn send(&self, mut connection: Connection, upload: Upload) -> Answered {
         let pending = self.routing().note_request(self.route.own, connection.node());
         let (http1, http2) = (self.forwarder.http1.as_ref(), self.forwarder.http2.as_ref());
+        let (head, interims) = (self.head, self.interims.of_try());
         let response = match connection {
             Connection::Stream(stream) if self.is_http2 => {
-                Box::pin(http2::open(stream, self.head, upload, http2)).await
+                Box::pin(http2::open(stream, head, upload, interims, http2)).await
             }
-            Connection::Stream(stream) => http1::exchange(stream, self.head, upload, http1).await,
-            Connection::Http2(connection) => Box::pin(http2::exchange(connection, self.head, upload, http2)).await,
+            Connection::Stream(stream) => http1::exchange(stream, head, upload, interims, http1).await,
+            Connection::Http2(connection) => Box::pin(http2::exchange(connection, head, upload, interims, http2)).await,
         }?;
         pending.answered();
         Ok(response)

@@ -132,6 +132,11 @@ pub(super) fn wants_websocket(headers: &HeaderMap) -> bool {
         && elements(headers, header::CONNECTION).any(|option| is_one_of(option, &["upgrade"]))
 }
 
+/// Whether a client sends its body only when it is told to (RFC 9110, 10.1.1).
+pub(super) fn awaits_continue(headers: &HeaderMap) -> bool {
+    elements(headers, header::EXPECT).any(|expected| is_one_of(expected, &["100-continue"]))
+}
+
 /// Whether a body is still encoded once its chunks are joined. The next hop would not be told so (RFC 9112, 6.1).
 pub(super) fn has_unknown_coding(headers: &HeaderMap) -> bool {
     let mut codings = elements(headers, header::TRANSFER_ENCODING).filter(|coding| !is_one_of(coding, &["identity"]));

@@ -24,14 +24,13 @@ use postroad_actors::workload::routing::{pool::ReplicaPool, stream::ReplicaStrea
 use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
 
 use self::decode::{ENDED, Framing, Head};
+pub(super) use self::encode::interim_answer;
 use super::{
     body::BodyError,
     exchange::{Answered, BUFFER_BYTES_MAX, Content, ContentError, Unanswered},
+    interim::InterimCount,
     upload::Upload,
 };
-
-/// The most interim answers before the final one, so that a replica cannot keep this thread busy with them.
-const INTERIM_MAX: usize = 16;
 
 thread_local! {
     /// Every read of a thread goes through this, and only what has come is copied out.
@@ -64,6 +63,7 @@ pub(super) async fn exchange(
     mut stream: ReplicaStream,
     head: &Parts,
     mut upload: Upload,
+    mut interims: InterimCount<'_>,
     pool: Option<&Pool>,
 ) -> Answered {
     let encode::Beginning { bytes, is_chunked, is_last } = encode::beginning(head, &upload, pool.is_some());
@@ -78,9 +78,8 @@ pub(super) async fn exchange(
     upload.data.clear();
     let upload = (!upload.is_held()).then(|| Box::new(upload));
     let mut exchange = Exchange { stream, unwritten, upload, is_chunked, unread: Bytes::new(), is_reusable: !is_last };
-    let mut interim = 0;
     let Head { response, framing, keeps_open } =
-        poll_fn(|waker| exchange.poll_head(waker, &head.method, &mut interim)).await?;
+        poll_fn(|waker| exchange.poll_head(waker, &head.method, &mut interims)).await?;
     let status = response.status();
     // A program may leave the body of a refused request unread, and would then take it for the next request.
     exchange.is_reusable &= keeps_open && (!has_body || status.is_success());
@@ -106,7 +105,7 @@ impl Exchange {
         &mut self,
         waker: &mut Context<'_>,
         method: &Method,
-        interim: &mut usize,
+        interims: &mut InterimCount<'_>,
     ) -> Poll<Result<Head, Unanswered>> {
         let sent = |reason: &str| Unanswered::Sent(reason.to_owned());
         self.send(waker).map_err(Unanswered::Incomplete)?;
@@ -117,8 +116,7 @@ impl Exchange {
                 Some(head) if !matches!(head.response.status().as_u16(), 100 | 102..200) => {
                     return Poll::Ready(Ok(head));
                 }
-                Some(_) if *interim == INTERIM_MAX => return Poll::Ready(Err(sent("it sends only interim answers"))),
-                Some(_) => *interim += 1,
+                Some(interim) => interims.add(interim.response).map_err(sent)?,
                 None => match ready!(self.poll_fill(waker)) {
                     Ok(true) => {}
                     Ok(false) => return Poll::Ready(Err(sent("the connection was closed before the answer"))),

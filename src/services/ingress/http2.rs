@@ -4,24 +4,26 @@
 //! a replica's load is the number of its requests.
 
 use std::{
+    future::poll_fn,
     io,
     ops::DerefMut,
     pin::Pin,
     sync::{Arc, Mutex},
-    task::{Context, Poll, ready},
+    task::{Context, Poll, Waker, ready},
     time::Duration,
 };
 
 use bytes::Bytes;
+use h2::{
+    Reason, SendStream,
+    client::{Builder, SendRequest},
+};
 use hyper::{
-    Request, Uri, Version,
-    body::{Body, Frame, Incoming, SizeHint},
-    client::conn::http2::{Builder, SendRequest},
+    Request, Response, Uri, Version,
+    body::{Body, Frame, SizeHint},
     header,
     http::{request::Parts, uri::Scheme},
-    rt::Executor,
 };
-use hyper_util::rt::TokioIo;
 use postroad_actors::workload::routing::{
     pool::{ReplicaPool, Reusable},
     stream::ReplicaStream,
@@ -34,7 +36,9 @@ use tokio::{
 };
 
 use super::{
-    exchange::{Answered, BUFFER_BYTES_MAX, Content, ContentError, Unanswered},
+    exchange::{self, Answered, BUFFER_BYTES_MAX, Content, ContentError, Unanswered},
+    http2_body::{self, Received},
+    interim::InterimCount,
     upload::{Upload, UploadState},
 };
 
@@ -48,22 +52,17 @@ pub(super) type Pool = Arc<ReplicaPool<Connection>>;
 
 /// A connection that tasks of its own run until this is dropped.
 pub(super) struct Connection {
-    sender: SendRequest<Upload>,
+    sender: SendRequest<Bytes>,
     stream: SharedStream,
-    _owner: watch::Sender<()>,
+    owner: watch::Sender<()>,
 }
-
-/// Runs the tasks of one connection, and ends them soon after it. hyper's task for a body waits for as long as the replica
-/// reads nothing. It would keep the connection open, and the replica would not learn that the client is gone.
-#[derive(Clone)]
-struct Tasks(watch::Receiver<()>);
 
 #[derive(Clone)]
 struct SharedStream(Arc<Mutex<ReplicaStream>>);
 
 /// The body of an answer.
 struct Arriving {
-    body: Incoming,
+    body: Received,
     /// Nothing once the body has ended.
     connection: Option<Connection>,
     upload: Option<Arc<UploadState>>,
@@ -73,18 +72,23 @@ struct Arriving {
 }
 
 /// Sends the first request of a connection.
-pub(super) async fn open(stream: ReplicaStream, head: &Parts, upload: Upload, pool: Option<&Pool>) -> Answered {
+pub(super) async fn open(
+    stream: ReplicaStream,
+    head: &Parts,
+    upload: Upload,
+    interims: InterimCount<'_>,
+    pool: Option<&Pool>,
+) -> Answered {
     let stream = SharedStream(Arc::new(Mutex::new(stream)));
-    let (owner, owned) = watch::channel(());
-    let tasks = Tasks(owned);
-    let mut builder = Builder::new(tasks.clone());
-    builder.initial_stream_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
-    builder.max_send_buf_size(BUFFER_BYTES_MAX).max_header_list_size(BUFFER_BYTES_MAX as u32);
-    match builder.handshake(TokioIo::new(stream.clone())).await {
+    let mut builder = Builder::new();
+    builder.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES).enable_push(false);
+    builder.max_send_buffer_size(BUFFER_BYTES_MAX).max_header_list_size(BUFFER_BYTES_MAX as u32);
+    match builder.handshake(stream.clone()).await {
         Ok((sender, running)) => {
+            let connection = Connection { sender, stream, owner: watch::Sender::new(()) };
             // Its errors come with the answer, too.
-            tasks.execute(running);
-            exchange(Connection { sender, stream, _owner: owner }, head, upload, pool).await
+            connection.spawn(running);
+            exchange(connection, head, upload, interims, pool).await
         }
         Err(error) => Err(Unanswered::Unsent(Box::new(upload), error.to_string())),
     }
@@ -95,32 +99,33 @@ pub(super) async fn exchange(
     mut connection: Connection,
     head: &Parts,
     upload: Upload,
+    mut interims: InterimCount<'_>,
     pool: Option<&Pool>,
 ) -> Answered {
-    let Some(uri) = absolute(head) else {
+    let Some(request) = request(head, &upload) else {
         return Err(Unanswered::Unsent(Box::new(upload), "its host cannot be written in HTTP/2".to_owned()));
     };
+    let (mut answer, sending) = match connection.sender.send_request(request, upload.is_end_stream()) {
+        Ok(sent) => sent,
+        Err(error) => return Err(Unanswered::Unsent(Box::new(upload), error.to_string())),
+    };
     let state = upload.state();
-    let mut request = Request::new(upload);
-    (*request.method_mut(), *request.uri_mut(), *request.version_mut()) = (head.method.clone(), uri, Version::HTTP_2);
-    request.headers_mut().clone_from(&head.headers);
-    // The host is in the target, and hyper writes the length of the body that it sends.
-    for name in [header::HOST, header::CONTENT_LENGTH] {
-        request.headers_mut().remove(name);
+    connection.send_body(sending, upload);
+    // An error here comes again with the final answer.
+    while let Some(Ok(interim)) = poll_fn(|waker| answer.poll_informational(waker)).await {
+        interims.add(interim).map_err(|reason| Unanswered::Sent(reason.to_owned()))?;
     }
-    let (mut head, body) = match connection.sender.try_send_request(request).await {
+    let (mut head, stream) = match answer.await {
         Ok(response) => response.into_parts(),
-        Err(mut error) => {
-            let unsent = error.take_message().map(Request::into_body);
-            let reason = format!("{}; it may not speak HTTP/2 without TLS", error.into_error());
-            return Err(match (state.and_then(|state| state.end()), unsent) {
-                (Some(Err(error)), _) => Unanswered::Incomplete(error),
-                (_, Some(upload)) => Unanswered::Unsent(Box::new(upload), reason),
+        Err(error) => {
+            return Err(match state.and_then(|state| state.end()) {
+                Some(Err(error)) => Unanswered::Incomplete(error),
                 _ if connection.stream().was_refused() => Unanswered::Refused,
-                _ => Unanswered::Sent(reason),
+                _ => Unanswered::Sent(format!("{error}; it may not speak HTTP/2 without TLS")),
             });
         }
     };
+    let body = Received::new(&head.headers, stream);
     let announces_trailers = head.headers.contains_key(header::TRAILER);
     if announces_trailers {
         head.headers.remove(header::CONTENT_LENGTH);
@@ -135,17 +140,29 @@ pub(super) async fn exchange(
     } else {
         Content::Arriving(Box::pin(body))
     };
-    Ok(hyper::Response::from_parts(head, content))
+    Ok(Response::from_parts(head, content))
 }
 
-fn absolute(head: &Parts) -> Option<Uri> {
+/// The head as HTTP/2 has it: the host is in the target, and the length is that of the body that is sent.
+fn request(head: &Parts, upload: &Upload) -> Option<Request<()>> {
     let uri = Uri::builder().scheme(Scheme::HTTP).authority(head.headers.get(header::HOST)?.as_bytes());
-    uri.path_and_query(head.uri.path_and_query()?.clone()).build().ok()
+    let uri = uri.path_and_query(head.uri.path_and_query()?.clone()).build().ok()?;
+    let mut request = Request::new(());
+    (*request.method_mut(), *request.uri_mut(), *request.version_mut()) = (head.method.clone(), uri, Version::HTTP_2);
+    let headers = request.headers_mut();
+    headers.clone_from(&head.headers);
+    headers.remove(header::HOST);
+    let has_length = headers.remove(header::CONTENT_LENGTH).is_some() || exchange::has_body(&head.method);
+    if let Some(length) = upload.size_hint().exact().filter(|length| *length > 0 || has_length) {
+        headers.insert(header::CONTENT_LENGTH, length.into());
+    }
+    Some(request)
 }
 
-impl<F: Future + Send + 'static> Executor<F> for Tasks {
-    fn execute(&self, task: F) {
-        let mut owned = self.0.clone();
+impl Connection {
+    /// Runs a task until [`CLOSE_WITHIN`] after this is dropped.
+    fn spawn(&self, task: impl Future + Send + 'static) {
+        let mut owned = self.owner.subscribe();
         let overdue = async move {
             // Nothing is ever sent, so this returns when the owner is dropped.
             let _ = owned.changed().await;
@@ -159,6 +176,25 @@ impl<F: Future + Send + 'static> Executor<F> for Tasks {
             }
         });
     }
+
+    /// A body that is still arriving gets a task, since it must flow whether or not the client reads the answer. That task
+    /// ends soon after the connection. It would otherwise wait for a replica that reads nothing, and keep it from learning
+    /// that the client is gone.
+    fn send_body(&self, mut sending: SendStream<Bytes>, mut upload: Upload) {
+        if !upload.is_held() {
+            return self.spawn(async move { http2_body::send(&mut sending, &mut upload).await });
+        }
+        let mut sent = Ok(());
+        if !upload.data.is_empty() {
+            sent = sending.send_data(upload.data, upload.trailers.is_none());
+        }
+        if let Some(trailers) = upload.trailers {
+            sent = sent.and_then(|()| sending.send_trailers(*trailers));
+        }
+        if sent.is_err() {
+            sending.send_reset(Reason::INTERNAL_ERROR);
+        }
+    }
 }
 
 impl Reusable for Connection {
@@ -167,13 +203,13 @@ impl Reusable for Connection {
     }
 
     fn is_ready(&mut self) -> bool {
-        self.sender.is_ready()
+        matches!(self.sender.poll_ready(&mut Context::from_waker(Waker::noop())), Poll::Ready(Ok(())))
     }
 }
 
 impl Arriving {
     /// A request whose body has failed resets its stream, and so fails its answer too.
-    fn cause_of(&self, error: hyper::Error) -> ContentError {
+    fn cause_of(&self, error: h2::Error) -> ContentError {
         match self.upload.as_ref().and_then(|upload| upload.end()) {
             Some(Err(of_client)) => of_client.into(),
             _ => error.into(),
@@ -203,9 +239,6 @@ impl Body for Arriving {
         let frame = frame.map_err(|error| self.cause_of(error))?;
         if self.body.is_end_stream() || frame.as_ref().is_some_and(Frame::is_trailers) {
             self.finish();
-        } else if frame.is_none() && self.body.size_hint().exact() != Some(0) {
-            // A stream that the replica has cancelled looks like an end here.
-            return Poll::Ready(Some(Err("the stream was cancelled".into())));
         }
         Poll::Ready(frame.map(Ok))
     }

@@ -13,13 +13,14 @@ use std::{
 use bytes::Bytes;
 use hyper::{
     Method, Request, Response, StatusCode, Version,
+    body::Body as _,
     header::{self, HeaderValue},
     upgrade::OnUpgrade,
 };
 use hyper_util::rt::TokioIo;
 use postroad_actors::start::NodeHandle;
 use postroad_cluster::{id::NodeId, workload::request::RETRY_AFTER};
-use postroad_host::config::http::Http;
+use postroad_host::config::http::{Http, InterimAnswers};
 use tokio::io::{AsyncReadExt as _, split};
 
 use super::{
@@ -30,7 +31,9 @@ use super::{
     exchange::Content,
     forward::{Forwarded, Forwarder},
     gate::{self, Decision, Reply},
-    grpc, headers, websocket,
+    grpc, headers,
+    interim::Interims,
+    websocket,
 };
 
 /// What a client gets.
@@ -41,6 +44,7 @@ pub(super) struct Proxy {
     node: Arc<NodeHandle>,
     forwarder: Forwarder,
     logs: bool,
+    interim_answers: InterimAnswers,
     /// How many ports are not open yet.
     waiting: AtomicUsize,
 }
@@ -58,7 +62,8 @@ impl Proxy {
     /// `ports` is how many listeners will begin.
     pub(super) fn new(config: &Http, node: &Arc<NodeHandle>, ports: usize) -> Self {
         let forwarder = Forwarder::new(config, node);
-        Self { node: Arc::clone(node), forwarder, logs: config.logs, waiting: AtomicUsize::new(ports) }
+        let Http { logs, interim_answers, .. } = *config;
+        Self { node: Arc::clone(node), forwarder, logs, interim_answers, waiting: AtomicUsize::new(ports) }
     }
 
     /// Notes that a port is open, or why it is not. Links are up once all are.
@@ -73,11 +78,24 @@ impl Proxy {
         self.forwarder.close_idle();
     }
 
-    /// Answers a request.
-    pub(super) async fn answer(&self, client: &Arc<Client>, mut request: Request<RequestBody>) -> Answer {
+    /// Room for the interim answers of a request in this version of HTTP.
+    pub(super) fn interims(&self, version: Version) -> Interims {
+        Interims::new(self.interim_answers, version)
+    }
+
+    /// Answers a request. Whoever polls this takes from `interims` each time.
+    pub(super) async fn answer(
+        &self,
+        client: &Arc<Client>,
+        mut request: Request<RequestBody>,
+        interims: &Interims,
+    ) -> Answer {
         let began = Instant::now();
         let upgrade = headers::wants_websocket(request.headers()).then(|| hyper::upgrade::on(&mut request));
         let (mut head, body) = request.into_parts();
+        // Over HTTP/1.1 hyper asks for the body when it is first read.
+        let awaits_continue =
+            head.version == Version::HTTP_2 && !body.is_end_stream() && headers::awaits_continue(&head.headers);
         let Decision { origin, route, verdict } = gate::admit(client, &self.node, &mut head, &body);
         // It exists while the request waits, so that one whose client gives up is logged too.
         let mut entry = self.logs.then(|| AccessEntry::new(&origin, &head, route.as_ref(), began));
@@ -89,7 +107,10 @@ impl Proxy {
                         self.with_name(Some(node), |node| (entry.node, entry.tries) = (node.map(Into::into), tries));
                     }
                 };
-                let forwarded = self.forwarder.pass(route, &head, body, note_try).await;
+                if awaits_continue {
+                    interims.ask_for_body();
+                }
+                let forwarded = self.forwarder.pass(route, &head, body, interims, note_try).await;
                 (Some(permit), Outcome::forwarded(forwarded, upgrade.is_some()))
             }
             Err(reply) => (None, Outcome::replied(reply)),
@@ -104,7 +125,7 @@ impl Proxy {
             Some(upgrade) => join(Arc::clone(client), upgrade, mem::take(response.body_mut())),
             None => headers::remove_hops(response.headers_mut()),
         }
-        // Over HTTP/2 hyper would send the text of this host's answer, and clients take that for a protocol error.
+        // Over HTTP/2 the text of this host's answer would be sent, and clients take that for a protocol error.
         if head.method == Method::HEAD {
             *response.body_mut() = Content::default();
         }

@@ -174,6 +174,7 @@ pub(crate) const IMPORTS: &[Import] = &[
         why: "it is to be replaced one day",
     },
     Import { library: "axum", allowed: PRODUCT, why: "HTTP is the product's" },
+    Import { library: "h2", allowed: PRODUCT, why: "HTTP is the product's" },
     Import { library: "hyper", allowed: PRODUCT, why: "HTTP is the product's" },
     Import { library: "hyper-util", allowed: PRODUCT, why: "HTTP is the product's" },
     Import { library: "http-body-util", allowed: PRODUCT, why: "HTTP is the product's" },

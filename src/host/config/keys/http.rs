@@ -112,6 +112,17 @@ pub(super) const REUSE_CONNECTIONS: Key = switch(
     "a program that serves one connection at a time makes all others wait while that one is kept",
 );
 
+pub(super) const INTERIM_ANSWERS: Key = Key {
+    section: "http",
+    name: "interim_answers",
+    kind: Kind::Choice(&["on", "http2", "off"]),
+    default: Some("on"),
+    example: "http2",
+    summary: "Whether clients get a replica's interim answers, such as 103 Early Hints. With http2, only clients of \
+              HTTP/2 do.",
+    reason: "some libraries for HTTP/1.1 take an interim answer for the final one",
+};
+
 pub(super) const ACCESS_LOG: Key = switch(
     "access_log",
     "on",

@@ -1,4 +1,4 @@
-//! Writes requests as HTTP/1.1 (RFC 9112).
+//! Writes requests and interim answers as HTTP/1.1 (RFC 9112).
 //!
 //! Their parts are values of the `http` crate, which hold no line break. The length of a body is always written here
 //! and never copied, so the replica sees the same end of each request as this node.
@@ -6,13 +6,13 @@
 use std::io::Write as _;
 
 use hyper::{
-    HeaderMap, Method,
+    HeaderMap, Method, Response,
     body::Body as _,
     header::{self, HeaderName},
     http::request::Parts,
 };
 
-use crate::ingress::upload::Upload;
+use crate::ingress::{exchange::has_body, upload::Upload};
 
 /// Room for the head of most requests.
 const HEAD_BYTES: usize = 1 << 10;
@@ -34,7 +34,7 @@ pub(super) fn beginning(head: &Parts, upload: &Upload, may_reuse: bool) -> Begin
     for part in [head.method.as_str(), " ", target, " HTTP/1.1\r\n"] {
         bytes.extend_from_slice(part.as_bytes());
     }
-    let (mut has_length, mut switches) = (matches!(head.method, Method::POST | Method::PUT | Method::PATCH), false);
+    let (mut has_length, mut switches) = (has_body(&head.method), false);
     let mut logs_in = false;
     for (name, value) in &head.headers {
         logs_in |= *name == header::AUTHORIZATION && authenticates_connection(value.as_bytes());
@@ -66,6 +66,17 @@ pub(super) fn beginning(head: &Parts, upload: &Upload, may_reuse: bool) -> Begin
         }
     }
     Beginning { bytes, is_chunked: length.is_none(), is_last }
+}
+
+pub(in crate::ingress) fn interim_answer(bytes: &mut Vec<u8>, answer: &Response<()>) {
+    let status = answer.status();
+    for part in ["HTTP/1.1 ", status.as_str(), " ", status.canonical_reason().unwrap_or_default(), "\r\n"] {
+        bytes.extend_from_slice(part.as_bytes());
+    }
+    for (name, value) in answer.headers() {
+        field(bytes, name, value.as_bytes());
+    }
+    bytes.extend_from_slice(b"\r\n");
 }
 
 /// Writes nothing for no data, since an empty chunk would end the body.

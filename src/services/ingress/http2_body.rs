@@ -1,0 +1,93 @@
+//! A body on a stream of HTTP/2, whether a client or a replica is at the other end.
+
+use std::{
+    future::poll_fn,
+    pin::Pin,
+    task::{Context, Poll, ready},
+};
+
+use bytes::{Buf as _, Bytes};
+use h2::{Reason, RecvStream, SendStream};
+use hyper::{
+    HeaderMap,
+    body::{Body, Frame, SizeHint},
+    header,
+};
+
+/// A body that arrives. Its sender gets room for more as it is read.
+#[derive(Debug)]
+pub(super) struct Received {
+    stream: RecvStream,
+    /// What is still to come of an announced length. The h2 crate fails a stream that brings more or less.
+    bytes_left: Option<u64>,
+}
+
+impl Received {
+    pub(super) fn new(headers: &HeaderMap, stream: RecvStream) -> Self {
+        let length = || headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok();
+        Self { bytes_left: length(), stream }
+    }
+}
+
+impl Body for Received {
+    type Data = Bytes;
+    type Error = h2::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, waker: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
+        let Self { stream, bytes_left } = &mut *self;
+        match ready!(stream.poll_data(waker)) {
+            Some(Ok(data)) => {
+                stream.flow_control().release_capacity(data.len())?;
+                *bytes_left = bytes_left.map(|left| left.saturating_sub(data.len() as u64));
+                Poll::Ready(Some(Ok(Frame::data(data))))
+            }
+            // Some servers end an early answer so (RFC 9113, 8.1). Only its length shows that it is whole.
+            Some(Err(error)) if error.reason() == Some(Reason::NO_ERROR) && *bytes_left == Some(0) => Poll::Ready(None),
+            Some(Err(error)) => Poll::Ready(Some(Err(error))),
+            None => Poll::Ready(ready!(stream.poll_trailers(waker))?.map(|trailers| Ok(Frame::trailers(trailers)))),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.stream.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.bytes_left.map_or_else(SizeHint::default, SizeHint::with_exact)
+    }
+}
+
+/// Sends a body as fast as the other end takes it. If the body fails, the stream is reset, so that a part is not taken
+/// for the whole.
+pub(super) async fn send<B: Body<Data: Default> + Unpin>(stream: &mut SendStream<B::Data>, body: &mut B) {
+    if copy(stream, body).await.is_none() {
+        stream.send_reset(Reason::INTERNAL_ERROR);
+    }
+}
+
+/// Returns nothing if either has failed.
+async fn copy<B: Body<Data: Default> + Unpin>(stream: &mut SendStream<B::Data>, body: &mut B) -> Option<()> {
+    loop {
+        let next = poll_fn(|waker| match stream.poll_reset(waker) {
+            Poll::Ready(_) => Poll::Ready(None),
+            Poll::Pending => Pin::new(&mut *body).poll_frame(waker).map(|next| next.transpose().ok()),
+        });
+        let (data, is_last) = match next.await?.map(Frame::into_data) {
+            Some(Ok(data)) => (data, body.is_end_stream()),
+            Some(Err(frame)) => return stream.send_trailers(frame.into_trailers().ok()?).ok(),
+            None => (B::Data::default(), true),
+        };
+        if data.has_remaining() {
+            // The crate would buffer without bound. Room for one byte shows that the earlier data is leaving, and asking
+            // for more would keep the connection's window from its other streams.
+            stream.reserve_capacity(1);
+            while stream.capacity() == 0 {
+                poll_fn(|waker| stream.poll_capacity(waker)).await?.ok()?;
+            }
+        }
+        stream.send_data(data, is_last).ok()?;
+        if is_last {
+            return Some(());
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! A client's connection over HTTP/1.1. An idle one gives up hyper's state and buffers, and gets new ones with its next
+//! request.
+
+use std::{
+    convert::Infallible,
+    future::poll_fn,
+    pin::{Pin, pin},
+    sync::Arc,
+};
+
+use http_body_util::Either;
+use hyper::{
+    Request, Response, StatusCode,
+    body::Incoming,
+    header::{self, HeaderValue},
+    server::conn::http1,
+    service::service_fn,
+};
+use hyper_util::rt::TokioIo;
+use postroad_runtime::locks::lock;
+use tokio::{
+    task::yield_now,
+    time::{Instant, sleep_until},
+};
+
+use super::{BUFFER_BYTES_MAX, close, drained, log_refusal};
+use crate::ingress::{
+    access::LoggedBody,
+    activity::Quiet,
+    body::{AnswerBody, OpenRequest, RequestBody},
+    client::Client,
+    client_stream::ClientStream,
+    drain::Stage,
+    http1::interim_answer,
+    proxy::Proxy,
+};
+
+/// How a client begins that speaks HTTP/2 without TLS (RFC 9113, 3.3).
+const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n";
+
+const HEAD_TIMED_OUT: &[u8] = b"HTTP/1.1 408 Request Timeout\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+
+/// Returns the stream if its client turns out to speak HTTP/2.
+pub(super) async fn serve(mut stream: ClientStream, client: &Arc<Client>, proxy: &Arc<Proxy>) -> Option<ClientStream> {
+    let (limits, activity) = (&client.policy.limits, &client.activity);
+    let mut drained = pin!(drained(client));
+    let (mut idle_ends, mut head_ends) = (Instant::now() + limits.idle_timeout, None);
+    loop {
+        let has_received = tokio::select! {
+            biased;
+            () = sleep_until(head_ends.unwrap_or(idle_ends)) => false,
+            has_received = stream.receive() => has_received,
+            () = &mut drained => false,
+        };
+        if !has_received {
+            let is_late = head_ends.is_some_and(|end| end <= Instant::now());
+            if is_late {
+                log_refusal(
+                    client,
+                    StatusCode::REQUEST_TIMEOUT,
+                    "its head takes longer than http.client_timeout_seconds",
+                );
+            }
+            Box::pin(close(stream, client, is_late.then_some(HEAD_TIMED_OUT))).await;
+            return None;
+        }
+        let (mut head_began, steps) = (Instant::now(), activity.steps());
+        if steps == 0 && !client.has_tls {
+            if stream.input.starts_with(HTTP2_PREFACE) {
+                stream.is_http2 = true;
+                return Some(stream);
+            }
+            if HTTP2_PREFACE.starts_with(&stream.input) {
+                continue;
+            }
+        }
+        stream = Box::pin(until_paused(stream, client, proxy, drained.as_mut())).await?;
+        if activity.steps() != steps {
+            head_began = Instant::now();
+            (idle_ends, head_ends) = (head_began + limits.idle_timeout, None);
+        }
+        if !stream.input.is_empty() {
+            head_ends = head_ends.or(Some(head_began + limits.client_timeout));
+        }
+    }
+}
+
+/// Serves requests over HTTP/1.1. Returns the stream when its client pauses, and nothing when the connection has ended.
+async fn until_paused(
+    stream: ClientStream,
+    client: &Arc<Client>,
+    proxy: &Arc<Proxy>,
+    drained: Pin<&mut impl Future<Output = ()>>,
+) -> Option<ClientStream> {
+    let (limits, activity) = (&client.policy.limits, &client.activity);
+    let (asking, proxy) = (Arc::clone(client), Arc::clone(proxy));
+    let service = service_fn(move |request| answer(&proxy, &asking, request));
+    let mut builder = http1::Builder::new();
+    // The head is timed by the caller, because hyper would make a timer for each request.
+    builder.header_read_timeout(None).max_header_size(limits.header_bytes);
+    builder.max_buf_size(BUFFER_BYTES_MAX.max(limits.header_bytes));
+    let mut connection = builder.serve_connection(TokioIo::new(stream), service).with_upgrades();
+    let ended = tokio::select! {
+        biased;
+        ended = &mut connection => ended,
+        () = drained => {
+            Pin::new(&mut connection).graceful_shutdown();
+            tokio::select! {
+                biased;
+                ended = &mut connection => ended,
+                () = client.member.reaches(Stage::Cut) => return None,
+            }
+        }
+        // A new parser would take the rest of an unread body for a request.
+        quiet = activity.quiet(limits, |now| !now.has_unread_body()) => {
+            let parts = connection.into_parts().filter(|_| quiet == Quiet::Paused)?;
+            let mut stream = parts.io.into_inner();
+            stream.put_back(&parts.read_buf);
+            return Some(stream);
+        }
+    };
+    match ended {
+        Err(error) if error.is_parse_too_large() => {
+            let reason = "its head is larger than http.header_bytes_max, or has more than 100 headers";
+            log_refusal(client, StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, reason);
+        }
+        Err(error) if error.is_parse() => log_refusal(client, StatusCode::BAD_REQUEST, &error.to_string()),
+        Ok(()) if activity.has_unread_body() || activity.is_uploading() => {}
+        // Clients end connections as they like, so other errors say nothing.
+        _ => return None,
+    }
+    let stream = connection.into_parts()?.io.into_inner();
+    Box::pin(close(stream, client, Some(&[]))).await;
+    None
+}
+
+fn answer(
+    proxy: &Arc<Proxy>,
+    client: &Arc<Client>,
+    request: Request<Incoming>,
+) -> impl Future<Output = Result<Response<AnswerBody<LoggedBody>>, Infallible>> + Send + use<> {
+    let (proxy, open) = (Arc::clone(proxy), OpenRequest::begin(client));
+    let (head, body) = request.into_parts();
+    let body = RequestBody::new(&head, Either::Left(body), client);
+    async move {
+        let (client, interims, mut has_interim) = (&open.client, proxy.interims(head.version), false);
+        let mut answer = {
+            let mut answering = pin!(proxy.answer(client, Request::from_parts(head, body), &interims));
+            poll_fn(|waker| {
+                let polled = answering.as_mut().poll(waker);
+                for interim in interims.take() {
+                    interim_answer(&mut lock(&client.interim_bytes), &interim);
+                    has_interim = true;
+                }
+                polled
+            })
+            .await
+        };
+        if has_interim {
+            // hyper flushes after each poll, and the stream then takes them. It does not if the client has yet to read an
+            // earlier answer, and they must not follow this one.
+            yield_now().await;
+            *lock(&client.interim_bytes) = Vec::new();
+        }
+        let is_last =
+            client.member.is_draining() || client.place.overload.is_some() || client.activity.has_unread_body();
+        if is_last && answer.status() != StatusCode::SWITCHING_PROTOCOLS {
+            answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
+        Ok(answer.map(|body| AnswerBody { body, request: open }))
+    }
+}

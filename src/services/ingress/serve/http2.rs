@@ -1,0 +1,130 @@
+//! A client's connection over HTTP/2. Each request has a task, so that one connection can use several processors.
+
+use std::{future::poll_fn, pin::pin, sync::Arc, task::Poll, time::SystemTime};
+
+use h2::{
+    RecvStream,
+    server::{Builder, Connection, SendResponse},
+};
+use http_body_util::Either;
+use hyper::{
+    Request, Response,
+    body::Body as _,
+    header::{self, HeaderValue},
+};
+
+use super::{BUFFER_BYTES_MAX, drained};
+use crate::ingress::{
+    activity::Quiet,
+    body::{AnswerBody, OpenRequest, Piece, RequestBody},
+    client::Client,
+    client_stream::ClientStream,
+    drain::Stage,
+    http2_body::{self, Received},
+    proxy::{Answer, Proxy},
+};
+
+/// Requests of one connection at a time over HTTP/2: what browsers expect at least (RFC 9113, 6.5.2).
+const STREAMS_MAX: u32 = 100;
+
+/// What a client may send ahead of the replicas over HTTP/2. A stream gets half, so that one whose replica does not
+/// read leaves room for the others.
+const WINDOW_BYTES: u32 = 1 << 20;
+
+/// It sends no pings to find clients that are gone: a ping waits behind the data that a slow client has yet to read.
+pub(super) async fn serve(stream: ClientStream, client: &Arc<Client>, proxy: &Arc<Proxy>) {
+    let (limits, activity) = (&client.policy.limits, &client.activity);
+    let Some(mut connection) = Box::pin(handshake(stream, client)).await else { return };
+    tokio::select! {
+        biased;
+        () = accept(&mut connection, client, proxy) => return,
+        () = client.member.reaches(Stage::Draining) => {}
+        quiet = activity.quiet(limits, |_| false) => {
+            if quiet == Quiet::Stalled {
+                return;
+            }
+        }
+    }
+    // Its two GOAWAY frames are a round trip apart, so no request crosses the close (RFC 9113, 6.8).
+    connection.graceful_shutdown();
+    tokio::select! {
+        biased;
+        () = accept(&mut connection, client, proxy) => {}
+        () = client.member.reaches(Stage::Cut) => {}
+        // The second waits for the answer to a ping, which never comes from a client that does not read while it is
+        // idle.
+        _ = activity.quiet(limits, |now| !now.was_blocked_lately()) => {}
+    }
+}
+
+async fn handshake(stream: ClientStream, client: &Client) -> Option<Box<Connection<ClientStream, Piece>>> {
+    let limits = &client.policy.limits;
+    let handshake = Builder::new()
+        .max_concurrent_streams(STREAMS_MAX)
+        .max_header_list_size(limits.header_bytes as u32)
+        .initial_connection_window_size(WINDOW_BYTES)
+        .initial_window_size(WINDOW_BYTES / 2)
+        .max_send_buffer_size(BUFFER_BYTES_MAX)
+        .handshake(stream);
+    tokio::select! {
+        biased;
+        connection = handshake => connection.ok().map(Box::new),
+        () = drained(client) => None,
+        _ = client.activity.quiet(limits, |_| false) => None,
+    }
+}
+
+/// Runs the connection until it ends. Clients end connections as they like, so an error says nothing.
+async fn accept(connection: &mut Connection<ClientStream, Piece>, client: &Arc<Client>, proxy: &Arc<Proxy>) {
+    while let Some(Ok((request, sender))) = connection.accept().await {
+        tokio::spawn(respond(proxy, client, request, sender));
+    }
+}
+
+fn respond(
+    proxy: &Arc<Proxy>,
+    client: &Arc<Client>,
+    request: Request<RecvStream>,
+    mut sender: SendResponse<Piece>,
+) -> impl Future<Output = ()> + Send + use<> {
+    let (proxy, open) = (Arc::clone(proxy), OpenRequest::begin(client));
+    let (head, stream) = request.into_parts();
+    let body = RequestBody::new(&head, Either::Right(Received::new(&head.headers, stream)), client);
+    async move {
+        let answer = {
+            let interims = proxy.interims(head.version);
+            let mut answering = pin!(proxy.answer(&open.client, Request::from_parts(head, body), &interims));
+            poll_fn(|waker| {
+                let polled = answering.as_mut().poll(waker);
+                // The crate would send an interim answer even after a reset.
+                if sender.poll_reset(waker).is_ready() {
+                    return Poll::Ready(None);
+                }
+                for interim in interims.take() {
+                    // It refuses only the fields of a connection, and those were removed.
+                    let _ = sender.send_informational(interim);
+                }
+                polled.map(Some)
+            })
+            .await
+        };
+        let Some((head, body)) = answer.map(|answer| completed(answer).into_parts()) else { return };
+        let has_ended = body.is_end_stream();
+        if let (Ok(mut stream), false) = (sender.send_response(Response::from_parts(head, ()), has_ended), has_ended) {
+            http2_body::send(&mut stream, &mut AnswerBody { body, request: open }).await;
+        }
+    }
+}
+
+/// Adds the date and the length where they are missing (RFC 9110, 6.6.1 and 8.6), as hyper does over HTTP/1.1.
+fn completed(mut answer: Answer) -> Answer {
+    let length = answer.body().size_hint().exact().filter(|_| !answer.body().is_end_stream());
+    let headers = answer.headers_mut();
+    headers.entry(header::DATE).or_insert_with(|| {
+        HeaderValue::try_from(httpdate::fmt_http_date(SystemTime::now())).expect("a date is valid in a header")
+    });
+    if let Some(length) = length {
+        headers.entry(header::CONTENT_LENGTH).or_insert_with(|| length.into());
+    }
+    answer
+}
