@@ -238,7 +238,7 @@ impl RelaysContext {
     /// A relay has admitted one.
     pub(crate) fn relay_admitted(&self, relay: NodeId, link: LinkId) {
         if lock(&self.circuits.refusals).admitted(relay, link) {
-            tracing::info!(%relay, %link, "a relay admits new tunnels again");
+            tracing::info!(%relay, %link, "a relay admits again: it takes new tunnels");
         }
     }
 

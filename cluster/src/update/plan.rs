@@ -71,7 +71,9 @@ impl PlannedAction {
     }
 }
 
-pub(super) const ABSENT: &str = "it does not report to the control nodes";
+// RP-62: the words "not connected" and "updated on reconnect" are stable.
+pub(super) const ABSENT: &str =
+    "it is not connected, and is updated on reconnect; once the update is over, by postroad update retry";
 
 /// The note of a relay that is replaced while it serves.
 pub(super) fn undrained(reason: &str) -> String {

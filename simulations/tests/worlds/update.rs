@@ -250,7 +250,7 @@ fn a_release_that_fails_on_the_first_node_touches_no_other() {
     });
 }
 
-// RP-42
+// RP-42, RP-62
 #[test]
 fn an_absent_node_is_skipped_and_offered_the_update_when_it_is_back() {
     run(|| async {
@@ -259,7 +259,9 @@ fn an_absent_node_is_skipped_and_offered_the_update_when_it_is_back() {
         sleep(REPORT_STALE).await;
         fleet.start().await;
         fleet.ends(RunState::Finished).await;
-        assert_eq!(fleet.step(fleet.web), (Phase::Absent, "it does not report to the control nodes".to_owned()));
+        let (phase, note) = fleet.step(fleet.web);
+        assert_eq!(phase, Phase::Absent);
+        assert!(note.starts_with("it is not connected, and is updated on reconnect"), "{note}");
         assert_eq!((fleet.versions(), fleet.problems()), (vec![NEW, NEW, OLD, NEW], vec![]));
         fleet.world.start(fleet.web).await.unwrap();
         until("the update is offered again", seconds(10), || fleet.problems() == ["UPDATE_NODE_BEHIND"]).await;
