@@ -150,6 +150,7 @@ fn from_nothing_to_bytes_through_a_link() {
         status["problems"].as_array().unwrap().iter().filter_map(|problem| problem["code"].as_str()).collect();
     // RP-4: with one relay on the one control node, status says so.
     assert!(problems.contains(&"RELAYS_ONE") && problems.contains(&"CONTROL_FEW_VOTERS"), "{problems:?}");
+    // RP-25
     hosts.say(0, "setting set policy_lease_hours 169").failed(3, "SETTING_OUT_OF_BOUNDS");
     let near = hosts.say(0, "setting set policy_lease_hour 48").failed(3, "SETTING_UNKNOWN");
     assert!(near.contains("policy_lease_hours"), "{near}");
@@ -157,8 +158,14 @@ fn from_nothing_to_bytes_through_a_link() {
     assert_eq!(hosts.say(0, "setting show policy_lease_hours").done()["value"], 48);
     hosts.say(1, "setting list").failed(3, "NOT_CONTROL");
 
-    // RP-6: the printed command makes a host a relay and then runs its node.
-    let relay = hosts.say(0, &format!("relay add fra-1 --advertise {}", hosts.address(3))).done();
+    // RP-6: the printed command ends with the reason if it is refused, or makes a host a relay and then runs its node.
+    let add = format!("relay add fra-1 --advertise {}", hosts.address(3));
+    let revoked = hosts.say(0, &add).done();
+    let line = revoked["command"].as_str().unwrap().replace(" postroad ", " ");
+    assert!(line.contains(&hosts.address(0)) && line.contains(fingerprint), "{line}");
+    hosts.say(0, &format!("token revoke {}", revoked["id"].as_str().unwrap())).done();
+    hosts.say(3, &line).failed(3, "TOKEN_REVOKED");
+    let relay = hosts.say(0, &add).done();
     let line = relay["command"].as_str().unwrap();
     let (secret, arguments) = line.split_once(" postroad ").unwrap();
     let arguments: Vec<&str> = arguments.split_whitespace().collect();

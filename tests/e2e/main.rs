@@ -81,6 +81,7 @@ mod pool;
 mod ports;
 mod probes;
 mod refusals;
+mod relay_rights;
 mod releases;
 mod reload_http;
 mod reload_port;

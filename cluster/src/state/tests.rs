@@ -316,6 +316,7 @@ fn newcomers_bring_a_name_a_key_and_an_address_of_their_own() {
     let refused = fleet.apply(FIRST, enrol(9, enrolment("fra-2", 9, Some("192.0.2.2:9444"))));
     let refusal = refused.refusal().unwrap();
     assert!(refusal.message.contains("fra-1") && refusal.hint.contains("postroad node remove fra-1"), "{refusal}");
+    assert!(refusal.hint.contains("postroad relay re-enroll fra-1"), "{refusal}");
     fleet.done(enrol(9, enrolment("fra-2", 9, Some("192.0.2.9:9443"))));
 }
 

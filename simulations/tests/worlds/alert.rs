@@ -1,6 +1,9 @@
 //! Whoever leads notifies people of problems: once, and also when the leader dies in between.
 
-use postroad_actors::{control::status::leader_facts, problem::ProblemAges, status::status};
+use postroad_actors::{
+    control::status::leader_facts, ports::handover::Stragglers, problem::ProblemAges, relays::status::RelayState,
+    status::status,
+};
 use postroad_cluster::{alert::message::AlertKind, id::Role};
 use postroad_runtime::inspect::ROWS_SECONDS;
 use postroad_simulations::{
@@ -8,7 +11,9 @@ use postroad_simulations::{
     world::{HostPlan, World},
 };
 
-use crate::support::{Fleet, run, seconds};
+use crate::support::{AMS, Fleet, ms, run, seconds, until_slowly};
+
+const FRA: usize = 1;
 
 /// Hands each control node its status every 5 s, as the API of a real node does.
 async fn observe(world: &World, seen: &[ProblemAges], for_seconds: u64) {
@@ -105,6 +110,73 @@ fn a_relay_or_a_node_that_dies_is_one_alert_with_its_consequences_inside() {
             let codes: Vec<&str> = cause.consequences.worst.iter().map(|it| it.code.as_str()).collect();
             assert_eq!(cause.key(), format!("NODE_SILENT node {dead}"));
             assert!(expected.iter().all(|code| codes.contains(code)), "{cause:#?}");
+        });
+    }
+}
+
+/// The kinds of the alert messages that name an unreachable relay, each with that problem's text and advice.
+fn about_unreachable(world: &World) -> Vec<(AlertKind, String)> {
+    let mut found = Vec::new();
+    for outgoing in world.receiver.messages() {
+        let problems = outgoing.message.items.iter().map(|item| &item.problem);
+        let unreachable = problems.filter(|problem| problem.code == "RELAY_UNREACHABLE");
+        found.extend(unreachable.map(|it| (outgoing.message.kind, format!("{}. {}", it.message, it.hint))));
+    }
+    found
+}
+
+// RP-18, RP-62: the critical event is an alert. The relay reports, and its port is closed to two of three nodes.
+#[test]
+fn a_relay_that_most_nodes_cannot_reach_is_an_alert_and_carries_nothing_new_until_they_do() {
+    run(|| async {
+        let mut fleet = Fleet::new(43, PathCondition::default(), 1).await;
+        let seen = [ProblemAges::default()];
+        for node in [fleet.web, fleet.db] {
+            fleet.cut_both(node, FRA, true);
+        }
+        observe(&fleet.world, &seen, 90).await;
+        let sent = about_unreachable(&fleet.world);
+        let [(AlertKind::Begin, text)] = &sent[..] else { panic!("{sent:?}") };
+        let advice = "Check port forward and firewall; it gets no connections meanwhile";
+        assert!(text.contains("nodes cannot reach fra:9443") && text.contains(advice), "{text}");
+        let mut flows = Vec::new();
+        for _ in 0..4 {
+            flows.push(fleet.open().await);
+            assert_eq!((fleet.current_relay(), fleet.assigned_relays()), (AMS, vec![fleet.id(AMS)]));
+        }
+
+        fleet.world.fabric.heal();
+        observe(&fleet.world, &seen, 400).await;
+        let sent = about_unreachable(&fleet.world);
+        assert!(matches!(&sent[..], [_, (AlertKind::End, _)]), "{sent:?}");
+        fleet.open().await;
+        assert_eq!(fleet.current_relay(), FRA);
+    });
+}
+
+// RP-18: an update restarts a relay by a handover, which here lasts until most nodes have reported that they miss it.
+#[test]
+fn reports_from_before_a_relay_is_back_from_its_update_count_only_if_they_persist() {
+    for persists in [false, true] {
+        run(move || async move {
+            let mut fleet = Fleet::new(44, PathCondition::default(), 1).await;
+            let is_missed = |fleet: &Fleet| fleet.fleet_status().relays.list[FRA].state == RelayState::Unreachable;
+            fleet.world.hand_over(&[FRA], Stragglers::Defer).await.remove(0).unwrap();
+            until_slowly("most nodes miss it", seconds(10), || is_missed(&fleet)).await;
+            for node in [fleet.web, fleet.db] {
+                fleet.cut_both(node, FRA, persists);
+            }
+            fleet.world.take_over(FRA).await.unwrap();
+            let (mut was_named, seen) = (false, [ProblemAges::default()]);
+            let watch = async {
+                for _ in 0..40 {
+                    was_named |= fleet.fleet_status().problems.iter().any(|it| it.code == "RELAY_UNREACHABLE");
+                    tokio::time::sleep(ms(500)).await;
+                }
+            };
+            tokio::join!(watch, observe(&fleet.world, &seen, 90));
+            let was_sent = !about_unreachable(&fleet.world).is_empty();
+            assert_eq!([is_missed(&fleet), was_named, was_sent], [persists; 3]);
         });
     }
 }

@@ -160,20 +160,20 @@ fn rp32_a_grant_may_come_before_its_policy() {
 }
 
 /// Every host is suspended for the same time: the world needs none for it.
-fn pass(fleet: &Fleet, time: Duration) {
+pub(crate) fn pass(fleet: &Fleet, time: Duration) {
     for host in &fleet.world.hosts {
         host.clock.suspend(time);
     }
 }
 
 /// A new connection to the link is reset in the end.
-async fn is_refused(fleet: &Fleet) {
+pub(crate) async fn is_refused(fleet: &Fleet) {
     let mut near = fleet.connect(NEAR_PORT).await;
     send(&mut *near.write, 1, 0, 10).await.unwrap();
     assert_eq!(within("the refusal", seconds(70), ended(&mut *near.read)).await, End::Reset);
 }
 
-// R18, RP-25, RP-26: a lease of 72 h without control plane: the relay is restarted from its disk after 70 h, still
+// R18, RP-25, RP-26, RP-71: a lease of 72 h without control plane: the relay restarts from its disk after 70 h, still
 // admits after 71 h and to the second, and no more after it. Open flows live on past 73 h. At 80 h the control node is
 // back, and nothing needs a restart.
 #[test]

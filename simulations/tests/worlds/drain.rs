@@ -3,8 +3,11 @@
 
 use std::time::Duration;
 
-use postroad_actors::relays::status::{Relay, RelayState};
-use postroad_cluster::{command::Action, relays::drain::Phase};
+use postroad_actors::{
+    control::client::propose_own,
+    relays::status::{Relay, RelayState},
+};
+use postroad_cluster::{command::Action, refusal::code, relays::drain::Phase};
 use postroad_simulations::network::PathCondition;
 use tokio::time::Instant;
 
@@ -83,6 +86,27 @@ fn r15_a_drain_with_nothing_to_drain_is_over_at_once() {
         assert_eq!((relay.describe_state().as_str(), relay.flows, relay.circuits), ("drained", Some(0), Some(0)));
         fleet.drain(remote, false).await;
         until("it is ready again", seconds(2), || fleet.relay(remote).state == RelayState::Ready).await;
+    });
+}
+
+// RP-40: a member's certificate is no permission to administer, not even its own relay.
+#[test]
+fn no_node_off_the_control_nodes_drains_resumes_or_disconnects_a_relay() {
+    run(|| async {
+        let fleet = Fleet::new(22, PathCondition::default(), 1).await;
+        let (remote, relay) = (fleet.relays[1], fleet.id(fleet.relays[1]));
+        let drain = |draining| Action::RelayDrain { relay, draining };
+        for (is_draining, action) in
+            [(false, drain(true)), (true, drain(false)), (true, Action::RelayDisconnect { relay })]
+        {
+            fleet.drain(remote, is_draining).await;
+            let ends = || fleet.relay(remote).drain.map(|drain| drain.ends);
+            let before = ends();
+            for node in [fleet.web, remote] {
+                let refusal = propose_own(fleet.node(node).control(), action.clone()).await.unwrap_err();
+                assert_eq!((refusal.code, ends()), (code::NOT_ALLOWED, before), "{action:?} of {node}: {refusal}");
+            }
+        }
     });
 }
 
@@ -199,6 +223,7 @@ fn r15_a_restarted_relay_drains_on() {
         })
         .await;
         // RP-41: what is not connected drains on reconnecting.
+        assert_eq!(code::RELAY_NOT_CONNECTED.kind().http_status(), 409);
         fleet.crash(remote);
         until("the leader misses it", seconds(30), || fleet.relay(remote).connected == Some(false)).await;
         fleet.drain(remote, true).await;

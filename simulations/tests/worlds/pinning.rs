@@ -6,7 +6,13 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use postroad_actors::{context::NodeContext, problem::Problem, recovery::reenrol::is_needed};
+use postroad_actors::{
+    context::NodeContext,
+    control::status::leader_facts,
+    problem::{Problem, ProblemAges},
+    recovery::reenrol::is_needed,
+    status::status,
+};
 use postroad_cluster::{
     command::Action,
     control::wire::control::{ControlRequest, ControlResponse},
@@ -14,10 +20,10 @@ use postroad_cluster::{
     limits::PINNING_AUDIT_INTERVAL,
     snapshot::{ActiveSnapshot, SignedSnapshot},
 };
-use postroad_core::codec;
+use postroad_core::{codec, level::Level};
 use postroad_simulations::{
     network::PathCondition,
-    world::{HostPlan, host},
+    world::{HostPlan, World, host},
 };
 use postroad_store::{KeyWrite, Table};
 use postroad_trust::{content_hash, sign_snapshot};
@@ -26,7 +32,7 @@ use tokio::time::sleep;
 use crate::{
     impostor::impersonate,
     restore::{all_follow, state},
-    support::{AMS, Fleet, run, seconds, until, within},
+    support::{AMS, Fleet, run, seconds, until, until_slowly, within},
 };
 
 type Offers = Arc<Mutex<BTreeMap<NodeId, (Version, SignedSnapshot)>>>;
@@ -36,6 +42,16 @@ async fn answer(offers: Offers, from: NodeId, request: ControlRequest) -> Contro
     sleep(seconds(4)).await;
     let offer = offers.lock().unwrap().get(&from).filter(|(version, _)| *version > poll.have).cloned();
     offer.map_or(ControlResponse::Unchanged, |(_, signed)| ControlResponse::Snapshot(Box::new(signed)))
+}
+
+/// A node's snapshot, so far ahead, and with a control node revoked.
+fn falsified(node: &NodeContext, ahead: u64, revoked: NodeId) -> ActiveSnapshot {
+    let mut snapshot = ActiveSnapshot::clone(&node.snapshot().unwrap());
+    snapshot.content.revoked_nodes.insert(revoked);
+    snapshot.content.controls.remove(&revoked);
+    snapshot.header.version.0 += ahead;
+    snapshot.header.content_hash = content_hash(&codec::encode(&snapshot.content));
+    snapshot
 }
 
 struct Case {
@@ -61,14 +77,8 @@ impl Case {
         Self { fleet, stolen, offers }
     }
 
-    /// A node's snapshot, so far ahead, and with a control node revoked.
     fn falsified(&self, index: usize, ahead: u64, revoked: NodeId) -> ActiveSnapshot {
-        let mut snapshot = ActiveSnapshot::clone(&self.fleet.node(index).context().snapshot().unwrap());
-        snapshot.content.revoked_nodes.insert(revoked);
-        snapshot.content.controls.remove(&revoked);
-        snapshot.header.version.0 += ahead;
-        snapshot.header.content_hash = content_hash(&codec::encode(&snapshot.content));
-        ActiveSnapshot { signer: Some(self.stolen.me), ..snapshot }
+        ActiveSnapshot { signer: Some(self.stolen.me), ..falsified(self.fleet.node(index).context(), ahead, revoked) }
     }
 
     fn offer(&self, index: usize, ahead: u64, revoked: NodeId) {
@@ -124,6 +134,38 @@ fn a_local_relay_refuses_a_false_policy_pins_the_agreed_keys_and_is_audited_ever
         sleep(seconds(15)).await;
         assert_eq!(case.audited(), [line, line]);
         case.fleet.open().await.echo().await;
+    });
+}
+
+// RP-58: the relay is simulated by this release's code, so it gets a policy that its own log cannot disprove.
+#[test]
+fn status_shows_the_manual_procedure_for_a_local_relay_of_an_older_release_that_cannot_pin_again() {
+    run(|| async {
+        let mut world = World::new(734, PathCondition::default(), None);
+        let [_, ber] = ["ams", "ber"].map(|name| world.add(HostPlan { name, role: Role::Control }));
+        world.install(ber, Level::FIRST);
+        world.init_cluster(AMS).await.unwrap();
+        world.join(ber).await.unwrap();
+        world.promote(ber).await.unwrap();
+        let [ams, old] = [AMS, ber].map(|index| Arc::clone(world.hosts[index].node.as_ref().unwrap().context()));
+        world.control().unwrap().control().group().unwrap().demote(old.me).await.unwrap();
+        sleep(seconds(6)).await;
+        let stored = codec::encode_at(Level::FIRST, &falsified(&old, 1_000, ams.me));
+        old.store
+            .write(vec![KeyWrite { table: Table::Snapshot, key: b"accepted".to_vec(), value: Some(stored) }])
+            .unwrap();
+        world.kill(ber);
+        world.start(ber).await.unwrap();
+
+        let (leader, seen) = (world.hosts[AMS].node.as_ref().unwrap(), ProblemAges::default());
+        let mark = || {
+            let problems = status(leader.components(), leader_facts(leader.control(), &seen), &[], &seen).problems;
+            problems.into_iter().find(|problem| problem.code == "RELAY_DISTRUSTS_CLUSTER")
+        };
+        until_slowly("it is marked", seconds(60), || mark().is_some()).await;
+        let procedure = "Release 0.1.0 cannot pin the keys again, so update the pool first, and begin by hand on ber. \
+                         Otherwise remove it, and invite it again: postroad control remove ber";
+        assert_eq!(mark().unwrap().hint, procedure);
     });
 }
 

@@ -6,18 +6,22 @@ use postroad_actors::problem::{Problem, Severity};
 use postroad_cluster::{
     command::Action,
     id::{NodeId, Role},
-    limits::{REBALANCE_AFTER, REBALANCE_PROBES_MAX},
+    limits::REBALANCE_AFTER,
     relays::{assignment::RelayRole, circuit::MoveReason},
     update::{UpdateAction, record::Options},
+    workload::{WorkloadAction, record::WorkloadSpec},
 };
 use postroad_simulations::{
     network::{Datagram, PathCondition},
-    world::HostPlan,
+    world::{HostPlan, host},
 };
 use postroad_transport::{node_socket::CircuitKey, packet};
 use tokio::time::{Instant, sleep};
 
-use crate::support::{AMS, FAR_PORT, Fleet, Flow, NEAR_PORT, cases, ms, run, seconds, until, within};
+use crate::{
+    support::{AMS, FAR_PORT, Fleet, Flow, NEAR_PORT, cases, ms, run, seconds, until, within},
+    workload::{self, DB, INGRESS, PORT, WEB},
+};
 
 const FRA: usize = 1;
 const PAR: usize = 2;
@@ -150,7 +154,7 @@ impl Watch {
     }
 }
 
-// RP-16, RP-17
+// RP-16, RP-17, RP-62
 #[test]
 fn a_relay_that_is_killed_every_18_s_is_not_followed_back() {
     run(|| async {
@@ -165,7 +169,8 @@ fn a_relay_that_is_killed_every_18_s_is_not_followed_back() {
         let (web, db) = (watch.fleet.node(watch.fleet.web), watch.fleet.id(watch.fleet.db));
         let ratings = web.relays().circuits.pairs.ratings(web.context().now(), db);
         let fra = ratings.iter().find(|rated| rated.relay == watch.fleet.id(FRA)).unwrap();
-        assert!(fra.role == RelayRole::Spare && fra.why.starts_with("deferred by a transient condition"), "{fra:?}");
+        let deferred = "deferred by a transient condition, retried by itself";
+        assert!(fra.role == RelayRole::Spare && fra.why.starts_with(deferred), "{fra:?}");
         assert_eq!(web.relays().circuits.pairs.failing_relays(web.context().now()), [(fra.relay, 3)].into());
         watch.run(seconds(105)).await;
         assert!(watch.is_on(AMS), "after three deaths it must work for two minutes: {:?}", watch.moves);
@@ -263,8 +268,42 @@ fn open_flows_move_live_after_30_s_and_two_probes_at_a_time() {
         });
         let (slowest, _) = tokio::join!(flow.busy(seconds(5)), moved);
         assert!(slowest < ms(100), "{slowest:?}");
-        assert_eq!((probes_max, pairs.failed_moves().len()), (REBALANCE_PROBES_MAX, 0));
+        assert_eq!((probes_max, pairs.failed_moves().len()), (2, 0));
         assert_eq!(fleet.circuit().and_then(|circuit| circuit.move_reason).as_deref(), Some("another relay is nearer"));
+    });
+}
+
+// RP-16: the standby would refuse every tunnel, and its probes pass all the same.
+#[test]
+fn the_link_to_a_standby_follows_a_rebalancing() {
+    run(|| async {
+        let mut world = workload::world_with(358, &[WEB, DB]).await;
+        let app = world.add(HostPlan { name: "app", role: Role::Node });
+        for (from, to) in [WEB, DB, app].into_iter().flat_map(|node| [(node, AMS), (AMS, node)]) {
+            world.fabric.set(host(from), host(to), far());
+        }
+        world.join(app).await.unwrap();
+        let id = |index: usize| world.hosts[index].id.unwrap();
+        let consumers = [(id(app), format!("0.0.0.0:{INGRESS}"))].into();
+        let spec = Box::new(WorkloadSpec { port: Some(PORT), consumers, ..workload::spec(&world, &[WEB, DB], "one") });
+        workload::change(&world, WorkloadAction::Put { name: workload::api(), spec, changed: None }).await;
+        workload::moved(&world, WEB, seconds(10)).await;
+        for relay in [FRA, PAR] {
+            world.propose(Action::RelayDrain { relay: id(relay), draining: true }).await.unwrap();
+        }
+        sleep(seconds(20)).await;
+        let standby = world.hosts[DB].node.as_ref().unwrap().relays();
+        let is_on = |relay: usize| {
+            let keys: Vec<_> = standby.socket.circuits().into_iter().filter(|key| key.peer == id(app)).collect();
+            let is_there = |key| standby.socket.status(key).is_ok_and(|status| status.relay == Some(id(relay)));
+            !keys.is_empty() && keys.into_iter().all(is_there)
+        };
+        assert!(is_on(AMS));
+
+        world.propose(Action::RelayDrain { relay: id(FRA), draining: false }).await.unwrap();
+        let took = until("the standby's link has moved", seconds(35), || is_on(FRA)).await;
+        assert!(took >= REBALANCE_AFTER, "{took:?}");
+        assert_eq!((workload::place(&world), standby.circuits.pairs.failed_moves().len()), (Some(host(WEB)), 0));
     });
 }
 
@@ -372,7 +411,7 @@ fn a_restart_of_the_node_that_dials_ends_no_wait() {
     });
 }
 
-// RP-15
+// RP-15, RP-62
 #[test]
 fn a_link_includes_a_relay_off_the_control_nodes_or_status_names_the_node_that_reaches_none() {
     run(|| async {

@@ -258,7 +258,7 @@ fn revocations_by_a_removed_control_node_are_forgotten() {
     });
 }
 
-// RP-35: what a relay has not applied is counted: pending at first, stale after 90 s, and nothing once it is back.
+// RP-35, RP-62: what a relay has not applied is counted: pending at first, stale after 90 s, and nothing on its return.
 #[test]
 fn rp35_pending_and_stale_revocations_are_counted() {
     run(|| async {
@@ -273,16 +273,16 @@ fn rp35_pending_and_stale_revocations_are_counted() {
         case.revoke().await;
         tokio::time::sleep(seconds(12)).await;
         assert_eq!(counted(&case), (1, 0));
-        let codes = |case: &Revoked| {
+        let message = |case: &Revoked, code: &str| {
             let problems = case.fleet.fleet_status().problems;
-            problems.into_iter().map(|problem| problem.code).collect::<Vec<_>>()
+            problems.into_iter().find(|problem| problem.code == code).map(|problem| problem.message).unwrap_or_default()
         };
-        codes(&case);
+        case.fleet.fleet_status();
         tokio::time::sleep(seconds(11)).await;
-        assert!(codes(&case).iter().any(|code| code == "RELAY_REVOCATION_PENDING"));
+        assert_eq!(message(&case, "RELAY_REVOCATION_PENDING"), "revocation of 1 route pending at relay fra");
         tokio::time::sleep(seconds(69)).await;
         assert_eq!(counted(&case), (0, 1));
-        assert!(codes(&case).iter().any(|code| code == "RELAY_STALE"));
+        assert!(message(&case, "RELAY_STALE").starts_with("relay fra is stale for 1 route:"));
         case.fleet.start(fra).await;
         crate::support::until("it has applied everything", seconds(20), || counted(&case) == (0, 0)).await;
     });

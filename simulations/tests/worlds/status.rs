@@ -4,9 +4,13 @@ use postroad_actors::{
     problem::{Problem, Severity},
     status::Status,
 };
-use postroad_simulations::network::PathCondition;
+use postroad_cluster::id::Role;
+use postroad_simulations::{network::PathCondition, world::HostPlan};
 
-use crate::support::{AMS, Fleet, run, seconds};
+use crate::{
+    control::pass,
+    support::{AMS, Fleet, run, seconds, until_slowly, within},
+};
 
 fn problem<'a>(status: &'a Status, code: &str, subject: &str) -> &'a Problem {
     let found = status.problems.iter().find(|problem| problem.code == code && problem.subject == subject);
@@ -117,5 +121,65 @@ fn a_wrong_clock_of_another_node_is_a_problem_until_it_is_set_right() {
             fleet.world.hosts[node].clock.set_wall_ahead(0);
         }
         assert_eq!(wrong(&later().await), 0);
+    });
+}
+
+// RP-3, RP-4, RP-61: each step of a pool's growth has a warning, until two relays off the control nodes share nothing.
+#[test]
+fn a_pool_is_at_risk_until_two_relays_off_the_control_nodes_are_independent() {
+    run(|| async {
+        let mut fleet = Fleet::new(95, PathCondition::default(), 0).await;
+        let shown = async |fleet: &Fleet| {
+            let status = lasting(|| fleet.fleet_status()).await;
+            let warnings = status.problems.iter().filter(|problem| problem.subject == "relays");
+            let warnings: Vec<_> = warnings.map(|problem| format!("{}: {}", problem.code, problem.message)).collect();
+            ([status.relays.ready, status.relays.independent, status.relays.off_control_independent], warnings.concat())
+        };
+        let alone = "RELAYS_ONE: ams is the only ready relay: if its host fails, every link stops";
+        assert_eq!(shown(&fleet).await, ([1, 1, 0], alone.to_owned()));
+
+        let [fra, par] = ["fra", "par"].map(|name| fleet.world.add(HostPlan { name, role: Role::Relay }));
+        let own = fleet.world.domain(par).clone();
+        fleet.world.domain(fra).power = fleet.world.domain(AMS).power.clone();
+        fleet.world.domain(par).network = fleet.world.domain(fra).network.clone();
+        fleet.world.join(fra).await.unwrap();
+        let (counts, warning) = shown(&fleet).await;
+        assert!(warning.starts_with("RELAYS_NOT_INDEPENDENT"), "{warning}");
+        assert!(warning.ends_with("(ams and fra: share power power-1)") && counts == [2, 1, 1], "{counts:?} {warning}");
+
+        fleet.world.join(par).await.unwrap();
+        let (counts, warning) = shown(&fleet).await;
+        let shared = "RELAYS_ON_CONTROL: the 2 ready relays off the control nodes are not known to be independent";
+        assert!(warning.starts_with(shared) && counts == [3, 2, 1], "{counts:?} {warning}");
+
+        *fleet.world.domain(par) = own;
+        fleet.world.stop(par).await;
+        fleet.start(par).await;
+        assert_eq!(shown(&fleet).await, ([3, 2, 2], String::new()));
+    });
+}
+
+// RP-50
+#[test]
+fn a_relay_says_when_its_certificate_is_not_renewed_and_renews_it_by_itself_under_an_open_flow() {
+    run(|| async {
+        let mut fleet = Fleet::new(96, PathCondition::default(), 1).await;
+        let (fra, mut flow) = (fleet.relays[1], fleet.open().await);
+        let warning = |fleet: &Fleet| fleet.status(fra).problems.into_iter().find(|it| it.subject == "certificate");
+        let before = fleet.status(fra);
+        assert!(before.renewals.certificate_renews < before.renewals.certificate_expires && warning(&fleet).is_none());
+        fleet.crash(AMS);
+        // The timers that are running do not notice this, as after a clock was set forward.
+        pass(&fleet, before.renewals.certificate_renews.since(before.now));
+        within("the flow goes on", seconds(10), flow.echo()).await;
+        until_slowly("the relay warns", seconds(330), || warning(&fleet).is_some()).await;
+        assert_eq!(warning(&fleet).unwrap().code, "CERTIFICATE_NOT_RENEWED");
+
+        let session = fleet.session(fleet.web, fra).generation;
+        fleet.start(AMS).await;
+        until_slowly("it is renewed", seconds(120), || warning(&fleet).is_none()).await;
+        assert!(fleet.status(fra).renewals.certificate_expires > before.renewals.certificate_expires);
+        assert_eq!(fleet.session(fleet.web, fra).generation, session);
+        flow.echo().await;
     });
 }

@@ -1,0 +1,296 @@
+//! What clients see when something is down: a test for each row of the table in `docs/operations.md`.
+
+use std::time::Duration;
+
+use postroad_actors::control::client::propose_own;
+use postroad_cluster::{
+    command::Action,
+    id::{LinkId, Role},
+    refusal::code,
+    relays::drain::Phase,
+    setting::Setting,
+};
+use postroad_simulations::{network::PathCondition, world::HostPlan};
+use postroad_transport::network::TcpStream;
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    control::{is_refused, pass},
+    support::{
+        AMS, End, FAR_PORT, Fleet, Flow, NEAR_PORT, ended, ms, receive, run, seconds, send, shut, until, until_slowly,
+        within,
+    },
+};
+
+const FRA: usize = 1;
+
+/// Makes two more hosts voters, and returns them.
+async fn add_controls(fleet: &mut Fleet) -> [usize; 2] {
+    let added = ["ber", "cph"].map(|name| fleet.world.add(HostPlan { name, role: Role::Control }));
+    for index in added {
+        fleet.world.join(index).await.unwrap();
+        fleet.world.promote(index).await.unwrap();
+        fleet.relays.push(index);
+    }
+    fleet.settled().await;
+    added
+}
+
+/// Opens flows until this relay carries one.
+async fn flow_on(fleet: &mut Fleet, relay: usize) -> Flow {
+    let mut others = Vec::new();
+    loop {
+        let flow = fleet.open().await;
+        if fleet.current_relay() == relay {
+            return flow;
+        }
+        others.push(flow);
+        assert!(others.len() < 8, "host {relay} carries none of them: {:?}", fleet.pair());
+    }
+}
+
+/// A new link is agreed, if need be after an election, and reaches its consumer.
+async fn changes_work(fleet: &Fleet) {
+    let added = within("the change is accepted", seconds(10), async {
+        loop {
+            match fleet.world.link("more", &[fleet.web], NEAR_PORT + 1, fleet.db, FAR_PORT).await {
+                Ok(link) => return link,
+                Err(_) => sleep(ms(200)).await,
+            }
+        }
+    })
+    .await;
+    until("the consumer has it", seconds(15), || fleet.node(fleet.web).relays().link(added).is_some()).await;
+}
+
+/// With no control node left to take a command, a node can only ask for what concerns itself.
+async fn changes_are_refused(fleet: &Fleet) {
+    let leave = Action::NodeRemove { node: fleet.id(fleet.web) };
+    let refusal = within("the refusal", seconds(10), propose_own(fleet.node(fleet.web).control(), leave)).await;
+    let refusal = refusal.unwrap_err();
+    assert!(refusal.code == code::CONTROL_UNREACHABLE && refusal.message.contains("no control node"), "{refusal}");
+}
+
+/// The whole seconds until a connection is reset.
+async fn reset_after(tcp: &mut TcpStream) -> u64 {
+    let began = Instant::now();
+    assert_eq!(within("the connection ends", seconds(90), ended(&mut *tcp.read)).await, End::Reset);
+    began.elapsed().as_secs()
+}
+
+/// The same for a connection that is opened so much later.
+async fn new_one_is_reset_after(fleet: &Fleet, later: Duration) -> u64 {
+    sleep(later).await;
+    let mut near = fleet.connect(NEAR_PORT).await;
+    send(&mut *near.write, 1, 0, 10).await.unwrap();
+    reset_after(&mut near).await
+}
+
+// RP-71: one relay of several. The local one is lost to the link's ends, so that its control node still takes changes.
+#[test]
+fn without_one_relay_of_several_everything_goes_on_through_another() {
+    for relay in [FRA, AMS] {
+        run(move || async move {
+            let mut fleet = Fleet::new(420, PathCondition::default(), 1).await;
+            let mut flow = flow_on(&mut fleet, relay).await;
+            if relay == AMS {
+                fleet.cut_both(fleet.db, AMS, true);
+            } else {
+                fleet.crash(relay);
+            }
+            let pause = flow.busy(seconds(1)).await;
+            assert!(pause < ms(300), "{pause:?}");
+            fleet.open().await;
+            assert_ne!(fleet.current_relay(), relay);
+            changes_work(&fleet).await;
+        });
+    }
+}
+
+// RP-71: a relay that was drained first.
+#[test]
+fn the_loss_of_a_drained_relay_is_not_felt() {
+    run(|| async {
+        let mut fleet = Fleet::new(421, PathCondition::default(), 1).await;
+        let mut flow = flow_on(&mut fleet, FRA).await;
+        let usual = flow.busy(seconds(1)).await;
+        let lose = async {
+            fleet.world.propose(Action::RelayDrain { relay: fleet.id(FRA), draining: true }).await.unwrap();
+            until_slowly("the drain is over", seconds(2), || fleet.phase(FRA) == Some(Phase::Over)).await;
+            fleet.crash(FRA);
+        };
+        let (slowest, ()) = tokio::join!(flow.busy(seconds(4)), lose);
+        assert!(slowest < usual * 2, "{slowest:?}, and {usual:?} before");
+        fleet.open().await;
+        assert_eq!(fleet.current_relay(), AMS);
+        changes_work(&fleet).await;
+    });
+}
+
+// RP-71, RP-1: every relay that both ends reach. The consumer reaches none, or one that the other end does not.
+#[test]
+fn without_a_common_relay_connections_wait_and_are_then_reset() {
+    for reaches_one in [false, true] {
+        run(move || async move {
+            let mut fleet = Fleet::new(422, PathCondition::default(), 1).await;
+            let mut flow = fleet.open().await;
+            fleet.crash(FRA);
+            fleet.cut_both(if reaches_one { fleet.db } else { fleet.web }, AMS, true);
+            let new = |later| new_one_is_reset_after(&fleet, seconds(later));
+            let (near, far, early, late, after) =
+                tokio::join!(reset_after(&mut flow.near), reset_after(&mut flow.far), new(5), new(45), new(70));
+            assert!([near, far].iter().all(|waited| (60..65).contains(waited)), "{near} and {far} s");
+            assert!([early, late, after].iter().all(|waited| (8..=60).contains(waited)), "{early}, {late}, {after} s");
+            fleet.world.link("more", &[fleet.web], NEAR_PORT + 1, fleet.db, FAR_PORT).await.unwrap();
+        });
+    }
+}
+
+// RP-71: a minority of the control nodes. It is the leader, and its local relay carries the flow.
+#[test]
+fn without_a_minority_of_the_control_nodes_everything_goes_on() {
+    run(|| async {
+        let mut fleet = Fleet::new(423, PathCondition::default(), 0).await;
+        let mut flow = fleet.open().await;
+        add_controls(&mut fleet).await;
+        assert_eq!((fleet.world.leader(), fleet.current_relay()), (Some(AMS), AMS));
+        fleet.crash(AMS);
+        let pause = flow.busy(seconds(1)).await;
+        assert!(pause < ms(300), "{pause:?}");
+        fleet.open().await;
+        changes_work(&fleet).await;
+    });
+}
+
+// RP-71: all control nodes, or their majority. RP-28: there is no new link, route, revocation, enrolment, management or
+// grant.
+#[test]
+fn without_a_majority_of_the_control_nodes_links_work_until_the_lease_ends_and_nothing_changes() {
+    run(|| async {
+        let mut fleet = Fleet::new(424, PathCondition::default(), 1).await;
+        let mut flow = fleet.open().await;
+        for control in add_controls(&mut fleet).await {
+            fleet.crash(control);
+        }
+        sleep(seconds(10)).await;
+        let (began, link) = (Instant::now(), LinkId(1));
+        let mut refusals = vec![
+            fleet.world.link("more", &[fleet.web], NEAR_PORT + 1, fleet.db, FAR_PORT).await.unwrap_err(),
+            fleet.world.token(Role::Relay, seconds(600)).await.map(drop).unwrap_err(),
+        ];
+        for action in [
+            Action::LinkRetarget { link, target_address: format!("db:{FAR_PORT}") },
+            Action::LinkRemove { link },
+            Action::RelayDrain { relay: fleet.id(FRA), draining: true },
+            Action::SettingSet { setting: Setting::HealthProbeSeconds(10) },
+        ] {
+            refusals.push(fleet.world.propose(action).await.unwrap_err().to_string());
+        }
+        let has_reason = |refusal: &String| refusal.contains("no control node has led with a majority");
+        assert!(refusals.iter().all(has_reason) && began.elapsed() < ms(10), "{refusals:#?}");
+
+        // The control node that is left prolongs no lease by itself.
+        let ends = fleet.status(FRA).renewals.lease_ends;
+        pass(&fleet, Duration::from_hours(71));
+        within("the flow goes on", seconds(10), flow.echo()).await;
+        sleep(seconds(70)).await;
+        fleet.open().await;
+        assert_eq!(fleet.status(FRA).renewals.lease_ends, ends);
+        pass(&fleet, Duration::from_hours(1));
+        within("the flow goes on", seconds(10), flow.echo()).await;
+        is_refused(&fleet).await;
+    });
+}
+
+// RP-71: all control nodes, and then a relay.
+#[test]
+fn without_control_nodes_connections_still_leave_a_lost_relay() {
+    run(|| async {
+        let mut fleet = Fleet::new(425, PathCondition::default(), 2).await;
+        fleet.crash(AMS);
+        sleep(seconds(10)).await;
+        changes_are_refused(&fleet).await;
+        let mut flow = fleet.open().await;
+        let relay = fleet.current_relay();
+        fleet.crash(relay);
+        within("the flow goes on", ms(300), flow.echo()).await;
+        fleet.open().await;
+        assert_ne!(fleet.current_relay(), relay);
+        changes_are_refused(&fleet).await;
+    });
+}
+
+// RP-71, RP-4: the only control node, whose local relay is the only one. RP-46: a restart of 3 s fails no connection.
+#[test]
+fn links_stop_with_a_control_node_that_has_the_only_relay() {
+    run(|| async {
+        let mut fleet = Fleet::new(426, PathCondition::default(), 0).await;
+        let mut flow = fleet.open().await;
+        fleet.world.stop(AMS).await;
+        let mut held = fleet.connect(NEAR_PORT).await;
+        send(&mut *held.write, 5, 0, 100).await.unwrap();
+        sleep(seconds(3)).await;
+        fleet.start(AMS).await;
+        let mut far = within("the held connection goes through", seconds(3), fleet.accept()).await;
+        assert_eq!(receive(&mut *far.read, 5, 0, 100).await, Ok(()));
+        within("the flow goes on", seconds(2), flow.echo()).await;
+
+        fleet.crash(AMS);
+        let (open, new) = tokio::join!(reset_after(&mut flow.near), new_one_is_reset_after(&fleet, seconds(1)));
+        assert!((60..65).contains(&open) && (55..=60).contains(&new), "{open} and {new} s");
+        changes_are_refused(&fleet).await;
+    });
+}
+
+// RP-71: the target service.
+#[test]
+fn connections_end_as_their_target_ends_them_and_new_ones_are_reset() {
+    run(|| async {
+        let mut fleet = Fleet::new(427, PathCondition::default(), 0).await;
+        let (mut closed, mut reset) = (fleet.open().await, fleet.open().await);
+        fleet.target_stops();
+        shut(&mut *closed.far.write).await;
+        reset.far.write.reset();
+        assert_eq!(within("the end of file", seconds(1), ended(&mut *closed.near.read)).await, End::File);
+        assert_eq!(reset_after(&mut reset.near).await, 0);
+        assert_eq!(new_one_is_reset_after(&fleet, Duration::ZERO).await, 0);
+        changes_work(&fleet).await;
+    });
+}
+
+// RP-71: the target node. RP-1: although relays answer that it is gone, a plain link's flows wait their minute.
+#[test]
+fn connections_to_a_lost_node_wait_and_are_then_reset() {
+    run(|| async {
+        let mut fleet = Fleet::new(428, PathCondition::default(), 1).await;
+        let mut flow = fleet.open().await;
+        fleet.crash(fleet.db);
+        let new = |later| new_one_is_reset_after(&fleet, seconds(later));
+        let (open, early, after) = tokio::join!(reset_after(&mut flow.near), new(5), new(70));
+        assert!((60..65).contains(&open), "{open} s");
+        assert!([early, after].iter().all(|waited| (8..=60).contains(waited)), "{early} and {after} s");
+        changes_work(&fleet).await;
+    });
+}
+
+// RP-71: the target node, for a clean restart. RP-34: the hold is limited.
+#[test]
+fn a_clean_restart_of_the_target_node_resets_open_connections_and_holds_new_ones() {
+    run(|| async {
+        let mut fleet = Fleet::new(429, PathCondition::default(), 1).await;
+        let (db, mut flow) = (fleet.db, fleet.open().await);
+        fleet.world.stop(db).await;
+        assert_eq!(reset_after(&mut flow.near).await, 0);
+        let mut held = fleet.connect(NEAR_PORT).await;
+        send(&mut *held.write, 5, 0, 100).await.unwrap();
+        changes_work(&fleet).await;
+        sleep(seconds(6)).await;
+        fleet.start(db).await;
+        let mut far = within("the held connection goes through", seconds(4), fleet.accept()).await;
+        assert_eq!(receive(&mut *far.read, 5, 0, 100).await, Ok(()));
+
+        fleet.world.stop(db).await;
+        let waited = new_one_is_reset_after(&fleet, ms(200)).await;
+        assert!((8..=60).contains(&waited), "{waited} s");
+    });
+}

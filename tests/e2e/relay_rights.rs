@@ -1,0 +1,113 @@
+//! Who may take a relay out of service, and who sees the figures of all relays.
+
+use std::{
+    fs::{self, Permissions},
+    io::ErrorKind,
+    os::unix::{fs::PermissionsExt as _, net::UnixStream},
+    thread,
+};
+
+use rustix::{
+    process::{Signal, Uid, geteuid},
+    thread::set_thread_res_uid,
+};
+
+use crate::support::{
+    fleet::{act, request},
+    hosts::Hosts,
+    ports::free_address,
+    turn,
+};
+
+const AMS: usize = 0;
+const FRA: usize = 1;
+
+const NOBODY: u32 = 65_534;
+
+/// A control node whose console acts, and the relay `fra-1`.
+fn pool() -> (Hosts, String) {
+    let (mut hosts, console) = (Hosts::new(2), free_address());
+    hosts.configure(AMS, &format!("[console]\nlisten = \"{console}\"\nact = \"on\"\n"));
+    hosts.init_cluster();
+    let join = Hosts::join(&hosts.token("relay"), "fra-1");
+    hosts.say(FRA, &format!("{join} --advertise {}", hosts.address(FRA))).done();
+    hosts.start(FRA);
+    hosts.until(AMS, "relay show fra-1", |shown| shown["relay"]["state"] == "ready");
+    (hosts, format!("http://{console}"))
+}
+
+/// The socket keeps other users out by itself, as it must where `api.socket` is in a directory that is open to them.
+fn assert_socket_is_the_owners(hosts: &Hosts) {
+    let socket = hosts.path("data-0/api.sock");
+    assert_eq!(fs::metadata(&socket).unwrap().permissions().mode() & 0o777, 0o600);
+    if geteuid().is_root() {
+        let open = hosts.path("api.sock");
+        fs::hard_link(&socket, &open).unwrap();
+        fs::set_permissions(hosts.path(""), Permissions::from_mode(0o755)).unwrap();
+        UnixStream::connect(&open).unwrap();
+        let as_nobody = thread::spawn(move || {
+            let nobody = Uid::from_raw(NOBODY);
+            set_thread_res_uid(nobody, nobody, nobody).unwrap();
+            UnixStream::connect(open).unwrap_err().kind()
+        });
+        assert_eq!(as_nobody.join().unwrap(), ErrorKind::PermissionDenied);
+    }
+}
+
+// RP-40: the permission is the API's socket on a control node, or a console's token with the role `act`.
+#[test]
+fn only_an_administrator_drains_resumes_or_disconnects_a_relay() {
+    let _turn = turn::shared();
+    let (hosts, console) = pool();
+    let token = |role: &str| {
+        let made = hosts.say(AMS, &format!("console --make-token {role}s --role {role}")).done();
+        made["token"].as_str().unwrap().to_owned()
+    };
+    let (acts, reads) = (token("act"), token("read"));
+    let form = |verb: &str, token: &str| act(&console, &format!("do={verb}&what=fra-1&reason=a+test&token={token}"));
+    let drain = || hosts.say(AMS, "relay show fra-1").done()["relay"]["drain"]["ends"].as_u64();
+    let others_change_nothing = || {
+        let before = drain();
+        for (verb, route) in [("drain", "drain"), ("resume", "resume"), ("force-disconnect", "disconnect")] {
+            for token in [&*reads, "guess", ""] {
+                let (status, answer) = form(verb, token);
+                assert!(status == 401 && answer.contains("TOKEN_WRONG"), "{verb}: {answer}");
+            }
+            let (status, _, answer) = request(&console, "POST", &format!("/api/relays/fra-1/{route}"), "");
+            assert!((400..500).contains(&status), "{verb}: {status} {answer}");
+            let confirmed = if verb == "resume" { "" } else { "--yes" };
+            hosts.say(FRA, &format!("relay {verb} fra-1 {confirmed}")).failed(3, "NOT_CONTROL");
+        }
+        assert_eq!(drain(), before);
+    };
+    assert_socket_is_the_owners(&hosts);
+    others_change_nothing();
+    assert_eq!((drain(), form("drain", &acts).0), (None, 303));
+    let ends = drain().expect("it drains");
+    others_change_nothing();
+    hosts.until(AMS, "relay force-disconnect fra-1 --yes", |_| true);
+    assert!(drain().is_some_and(|forced| forced < ends));
+    hosts.until(AMS, "relay resume fra-1", |_| true);
+    assert_eq!(drain(), None);
+}
+
+// RP-55
+#[test]
+fn one_request_has_the_figures_of_every_relay() {
+    let _turn = turn::shared();
+    let (mut hosts, _) = pool();
+    hosts.until(FRA, "status", |status| status["sessions"][0]["up"] == true);
+    assert_eq!(hosts.signal(FRA, Signal::TERM), Some(0));
+    hosts.start(FRA);
+    hosts.until(AMS, "diagnose", |all| {
+        let has_figures = |index: usize| {
+            let figures = &all["overview"]["cards"][index]["heard"]["stats"]["relay"];
+            ["sessions", "admitted", "bytes", "reconnects"].iter().all(|name| figures[name].is_u64())
+                && figures["memory_bytes"].as_u64() > Some(1 << 20)
+                && figures["refused"].is_object()
+                && all["overview"]["relays"]["list"][index]["flows"].is_u64()
+        };
+        let reconnects = all["overview"]["cards"][AMS]["heard"]["stats"]["relay"]["reconnects"].as_u64();
+        has_figures(AMS) && has_figures(FRA) && reconnects > Some(0)
+    });
+}
