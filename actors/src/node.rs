@@ -23,6 +23,10 @@ type Me = Handle<Node>;
 /// How long all control nodes together may take to renew the certificate: some that are down, and one that answers.
 const RENEW_TIMEOUT: Duration = CALL_TIMEOUT.saturating_mul(4).saturating_add(JOIN_ANSWER_TIMEOUT);
 
+/// How often the node looks whether its certificate is due. That is a time of day, and a timer of several days would miss
+/// it on a host whose clock is set forward, or whose virtual machine was paused.
+const RENEW_CHECK_INTERVAL: Duration = Duration::from_mins(5);
+
 /// Carries out the node's effects.
 pub(crate) struct NodeHandler {
     context: Arc<NodeContext>,
@@ -97,7 +101,7 @@ impl EffectHandler<Node> for NodeHandler {
             Effect::Apply => self.apply(),
             Effect::Renew => self.renew(me),
             Effect::RenewAfter { after_ms } => {
-                me.set_timer_after(Duration::from_millis(after_ms), 0, Event::RenewTimer);
+                me.set_timer_after(Duration::from_millis(after_ms).min(RENEW_CHECK_INTERVAL), 0, Event::RenewTimer);
             }
             Effect::Describe { description } => self.describe(description, me),
             Effect::DescribeAfter { after_ms } => {
