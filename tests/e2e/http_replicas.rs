@@ -55,7 +55,7 @@ class Replica(http.server.BaseHTTPRequestHandler):
 http.server.ThreadingHTTPServer(('127.0.0.1', int(os.environ['PORT'])), Replica).serve_forever()
 ";
 
-/// Speaks HTTP/2 by its frames. It answers after a hint, and cancels the answer to `cut` in its middle.
+/// Speaks HTTP/2 by its frames. It answers after a hint, but not to `fail`, and only in part to `cut`.
 const HINTING: &str = r"#!/usr/bin/python3
 import os, socketserver, struct
 DATA, HEADERS, RST_STREAM, SETTINGS = 0, 1, 3, 4
@@ -74,6 +74,8 @@ class Replica(socketserver.StreamRequestHandler):
                 self.answer(stream, payload)
     def answer(self, stream: int, body: bytes) -> None:
         self.frame(HEADERS, 4, stream, b'\x08\x03103\x00\x04link\x08</a.css>')
+        if body == b'fail':
+            return self.frame(RST_STREAM, 0, stream, struct.pack('>I', 2))
         self.frame(HEADERS, 4, stream, b'\x88')
         self.frame(DATA, int(body != b'cut'), stream, body.upper())
         if body == b'cut':
@@ -232,6 +234,10 @@ fn hints_and_cancelled_answers_of_a_replica_with_http2_arrive_as_they_were_meant
             hosts.log(0)
         );
     }
+    assert!(ask(port, "POST /failing", "Content-Length: 4\r\n\r\nfail").contains("http/1.1 502"));
+    let is_explained =
+        |line: &str| line.contains("/failing") && line.contains("reason") && !line.contains("may not speak");
+    eventually("the log does not doubt the replica's protocol", || hosts.log(0).lines().any(is_explained));
     let cut = ask(port, "POST /", "Content-Length: 3\r\n\r\ncut");
     assert!(!cut.ends_with("0\r\n\r\n") || !cut.contains("cut\r\n"), "a part does not look like the whole: {cut}");
     let is_logged = |line: &str| line.contains("cut_off=true") && line.contains("the replica");
@@ -259,6 +265,11 @@ fn connections_to_a_replica_are_reused_and_its_answers_arrive_as_they_were_meant
     assert!(!cut.ends_with("0\r\n\r\n") || !cut.contains("ab\r\n"), "a part does not look like the whole: {cut}");
     let is_logged = |line: &str| line.contains("/cut") && line.contains("the replica");
     eventually("the log says who has ended the answer", || hosts.log(0).lines().any(is_logged));
+    let call = ["--http2-prior-knowledge", "--header", "Content-Type: application/grpc"];
+    eventually("the log names a replica's wrong protocol", || {
+        curl(&found[0], port, "/call", &call);
+        hosts.log(0).lines().any(|line| line.contains("/call") && line.contains("may not speak HTTP/2"))
+    });
     let large = get("/large");
     assert!(large.ends_with(&"0123456789".repeat(400_000)), "{} bytes have come\n{}", large.len(), hosts.log(0));
 

@@ -48,6 +48,9 @@ const WINDOW_BYTES: u32 = 1 << 20;
 /// How long a connection that is no longer wanted has to cancel its request and to close in order.
 const CLOSE_WITHIN: Duration = Duration::from_secs(1);
 
+/// The limit of streams until the replica's settings replace it. No replica names this one, so it shows that none came.
+const STREAMS_UNKNOWN: usize = usize::MAX - 1;
+
 pub(super) type Pool = Arc<ReplicaPool<Connection>>;
 
 /// A connection that tasks of its own run until this is dropped.
@@ -83,7 +86,7 @@ pub(super) async fn open(
     let mut builder = Builder::new();
     builder.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES).enable_push(false);
     builder.max_send_buffer_size(BUFFER_BYTES_MAX).max_header_list_size(BUFFER_BYTES_MAX as u32);
-    match builder.handshake(stream.clone()).await {
+    match builder.initial_max_send_streams(STREAMS_UNKNOWN).handshake(stream.clone()).await {
         Ok((sender, running)) => {
             let connection = Connection { sender, stream, owner: watch::Sender::new(()) };
             // Its errors come with the answer, too.
@@ -121,7 +124,10 @@ pub(super) async fn exchange(
             return Err(match state.and_then(|state| state.end()) {
                 Some(Err(error)) => Unanswered::Incomplete(error),
                 _ if connection.stream().was_refused() => Unanswered::Refused,
-                _ => Unanswered::Sent(format!("{error}; it may not speak HTTP/2 without TLS")),
+                _ if connection.sender.current_max_send_streams() == STREAMS_UNKNOWN => {
+                    Unanswered::Sent(format!("{error}; it may not speak HTTP/2 without TLS"))
+                }
+                _ => Unanswered::Sent(error.to_string()),
             });
         }
     };

@@ -57,6 +57,12 @@ impl Body for Received {
     }
 }
 
+/// Keeps fields out of the table by which a connection compresses later ones (RFC 7541, 6.2.3). A replica's fields share
+/// their memory with all that was read with them, and the table would hold up to 64 KiB for each while the client is idle.
+pub(super) fn keep_out_of_table(fields: &mut HeaderMap) {
+    fields.values_mut().for_each(|value| value.set_sensitive(true));
+}
+
 /// Sends a body as fast as the other end takes it. If the body fails, the stream is reset, so that a part is not taken
 /// for the whole.
 pub(super) async fn send<B: Body<Data: Default> + Unpin>(stream: &mut SendStream<B::Data>, body: &mut B) {
@@ -74,7 +80,11 @@ async fn copy<B: Body<Data: Default> + Unpin>(stream: &mut SendStream<B::Data>, 
         });
         let (data, is_last) = match next.await?.map(Frame::into_data) {
             Some(Ok(data)) => (data, body.is_end_stream()),
-            Some(Err(frame)) => return stream.send_trailers(frame.into_trailers().ok()?).ok(),
+            Some(Err(frame)) => {
+                let mut trailers = frame.into_trailers().ok()?;
+                keep_out_of_table(&mut trailers);
+                return stream.send_trailers(trailers).ok();
+            }
             None => (B::Data::default(), true),
         };
         if data.has_remaining() {
@@ -89,5 +99,37 @@ async fn copy<B: Body<Data: Default> + Unpin>(stream: &mut SendStream<B::Data>, 
         if is_last {
             return Some(());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hyper::{Request, Response, header::HeaderValue};
+
+    use super::*;
+
+    /// Whether a connection still holds the memory of a field when its answer has arrived.
+    async fn holds_memory(prepare: fn(&mut HeaderMap)) -> bool {
+        let (near, far) = tokio::io::duplex(1 << 16);
+        let read = Bytes::from(vec![b'x'; 1 << 16]);
+        let mut answer = Response::new(());
+        answer.headers_mut().insert("x-version", HeaderValue::from_maybe_shared(read.slice(..8)).unwrap());
+        prepare(answer.headers_mut());
+        tokio::spawn(async move {
+            let mut server = h2::server::handshake(far).await.unwrap();
+            server.accept().await.unwrap().unwrap().1.send_response(answer, true).unwrap();
+            server.accept().await;
+        });
+        let (mut client, running) = h2::client::handshake(near).await.unwrap();
+        tokio::spawn(running);
+        let (answer, _) = client.send_request(Request::get("http://a/").body(()).unwrap(), true).unwrap();
+        assert_eq!(answer.await.unwrap().headers()["x-version"], "xxxxxxxx");
+        !read.is_unique()
+    }
+
+    #[tokio::test]
+    async fn an_idle_connection_holds_nothing_of_what_was_read_from_a_replica() {
+        assert!(holds_memory(|_| ()).await, "the crate copies fields now, so they may get into its table");
+        assert!(!holds_memory(keep_out_of_table).await);
     }
 }

@@ -61,7 +61,7 @@ impl InterimCount<'_> {
     pub(super) fn add(&mut self, mut answer: Response<()>) -> Result<(), &'static str> {
         self.count += 1;
         if self.count > INTERIM_MAX {
-            return Err("it sends only interim answers");
+            return Err("it sends more than 16 interim answers");
         }
         // This node has answered `Expect` itself, and a switch of protocols is no interim answer.
         if matches!(answer.status(), StatusCode::CONTINUE | StatusCode::SWITCHING_PROTOCOLS) {
@@ -119,7 +119,7 @@ mod tests {
         for expected in [3, 0] {
             let mut count = interims.of_try();
             assert!((0..INTERIM_MAX).all(|_| count.add(answer(103, 20_000)).is_ok()));
-            assert!(count.add(answer(103, 1)).is_err());
+            assert!(count.add(answer(103, 1)).unwrap_err().contains(&INTERIM_MAX.to_string()));
             assert_eq!(interims.take().len(), expected);
         }
     }

@@ -68,7 +68,7 @@ pub(super) fn beginning(head: &Parts, upload: &Upload, may_reuse: bool) -> Begin
     Beginning { bytes, is_chunked: length.is_none(), is_last }
 }
 
-pub(in crate::ingress) fn interim_answer(bytes: &mut Vec<u8>, answer: &Response<()>) {
+pub(crate) fn interim_answer(bytes: &mut Vec<u8>, answer: &Response<()>) {
     let status = answer.status();
     for part in ["HTTP/1.1 ", status.as_str(), " ", status.canonical_reason().unwrap_or_default(), "\r\n"] {
         bytes.extend_from_slice(part.as_bytes());

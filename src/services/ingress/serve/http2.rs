@@ -100,7 +100,8 @@ fn respond(
                 if sender.poll_reset(waker).is_ready() {
                     return Poll::Ready(None);
                 }
-                for interim in interims.take() {
+                for mut interim in interims.take() {
+                    http2_body::keep_out_of_table(interim.headers_mut());
                     // It refuses only the fields of a connection, and those were removed.
                     let _ = sender.send_informational(interim);
                 }
@@ -126,5 +127,6 @@ fn completed(mut answer: Answer) -> Answer {
     if let Some(length) = length {
         headers.entry(header::CONTENT_LENGTH).or_insert_with(|| length.into());
     }
+    http2_body::keep_out_of_table(headers);
     answer
 }
