@@ -264,7 +264,9 @@ fn show(context: &Context, name: &str) -> Result<Output, Failure> {
         lines.push(drain::describe(drain, now()));
     }
     if let (Some(circuits), Some(flows)) = (relay.circuits, relay.flows) {
-        lines.push(format!("  carries  {circuits} circuits with {} flows", format::count(flows)));
+        let (circuit, flow) =
+            (if circuits == 1 { "circuit" } else { "circuits" }, if flows == 1 { "flow" } else { "flows" });
+        lines.push(format!("  carries  {circuits} {circuit} with {} {flow}", format::count(flows)));
     }
     for circuit in carries.iter().take(CARRIED_SHOWN) {
         lines.push(format!("           {}", drain::pair(circuit)));

@@ -2,7 +2,7 @@
 
 use clap::{
     Args,
-    builder::{PossibleValuesParser, TypedValueParser},
+    builder::{PossibleValue, PossibleValuesParser, TypedValueParser},
 };
 use postroad_admin::api::types::WorkloadSpec;
 use postroad_cluster::{
@@ -114,7 +114,7 @@ pub(super) fn protocol(text: &str) -> Result<ReplicaProtocol, String> {
 }
 
 fn switch() -> impl TypedValueParser<Value = bool> {
-    PossibleValuesParser::new(["on", "off"]).map(|text| text == "on")
+    PossibleValuesParser::new(["on".into(), "off".into(), PossibleValue::new("").hide(true)]).map(|text| text == "on")
 }
 
 fn command_or_none(text: &str) -> Result<Words, String> {
