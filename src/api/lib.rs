@@ -1,0 +1,1 @@
+//! The JSON types and the endpoints that a node and its clients share.

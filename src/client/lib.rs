@@ -1,0 +1,1 @@
+//! The operator's side: connections to a node, the options of each resource, and plans of changes.
