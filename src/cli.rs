@@ -26,6 +26,7 @@ mod lost_host;
 pub mod man;
 pub mod media;
 pub mod node;
+mod options;
 mod passphrase;
 pub mod relay;
 pub mod restore;

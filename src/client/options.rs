@@ -1,0 +1,243 @@
+//! The options of each resource, as one table of [`Field`]s, and what follows from such a table: changes, the export,
+//! the difference, the undo and the lines of `show`. Values are texts, written as on the command line.
+
+mod field;
+
+use std::path::{Path, PathBuf};
+
+use postroad_cluster::printable::printable;
+
+pub use self::field::{
+    Check, Field, Get, Key, KeyKind, Kind, Line, Parameter, ParameterKind, Read, Removal, Rule, Section, SectionValues,
+    Set, Show,
+};
+
+/// The flags that a command or a file has given, with their values.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Given {
+    texts: Vec<(String, String)>,
+    paths: Vec<(String, PathBuf)>,
+}
+
+impl Given {
+    /// Adds a value. That of a switch is empty.
+    pub fn push(&mut self, flag: &str, value: String) {
+        self.texts.push((flag.to_owned(), value));
+    }
+
+    pub fn push_path(&mut self, flag: &str, path: PathBuf) {
+        self.paths.push((flag.to_owned(), path));
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.texts.is_empty() && self.paths.is_empty()
+    }
+
+    pub fn has(&self, flag: &str) -> bool {
+        self.one(flag).is_some() || !self.paths(flag).is_empty()
+    }
+
+    /// The value of a flag that cannot be repeated.
+    pub fn one(&self, flag: &str) -> Option<&str> {
+        self.values(flag).pop()
+    }
+
+    /// The values of a flag, in the order in which they were given.
+    pub fn values(&self, flag: &str) -> Vec<&str> {
+        self.texts.iter().filter(|(name, _)| name == flag).map(|(_, value)| value.as_str()).collect()
+    }
+
+    /// The same for a flag of [`Kind::Paths`].
+    pub fn paths(&self, flag: &str) -> Vec<&Path> {
+        self.paths.iter().filter(|(name, _)| name == flag).map(|(_, path)| path.as_path()).collect()
+    }
+}
+
+/// A flag with one value, as a part of a command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Argument {
+    pub flag: &'static str,
+    /// Nothing for a switch.
+    pub value: Option<String>,
+}
+
+impl Argument {
+    pub fn new(flag: &'static str, value: &str) -> Self {
+        Self { flag, value: Some(value.to_owned()) }
+    }
+
+    /// The value, which is empty for a switch.
+    pub fn text(&self) -> &str {
+        self.value.as_deref().unwrap_or_default()
+    }
+
+    /// As a shell reads it, after a space. `quote` makes one word of a value.
+    pub fn written(&self, quote: fn(&str) -> String) -> String {
+        let flag = self.flag;
+        match self.value.as_deref() {
+            None => format!(" --{flag}"),
+            Some("") => format!(" --{flag}="),
+            // As a word of its own, the value would be taken for the next flag.
+            Some(value) if value.starts_with('-') => format!(" --{flag}={}", quote(value)),
+            Some(value) => format!(" --{flag} {}", quote(value)),
+        }
+    }
+}
+
+/// What differs between two versions of a resource.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Difference {
+    /// The values that only the earlier version has.
+    pub gone: Vec<Argument>,
+    /// The values that only the later version has.
+    pub new: Vec<Argument>,
+}
+
+impl<R> Field<R> {
+    /// Says what is wrong with a value.
+    pub fn validate(&self, value: &str) -> Result<(), String>
+    where
+        R: Default,
+    {
+        self.check.map_or_else(|| (self.set)(&mut R::default(), value), |check| check(value))
+    }
+
+    /// The arguments that give a new resource the option as this one has it.
+    pub fn export(&self, resource: &R) -> Vec<Argument> {
+        let argument = |value| Argument { flag: self.flag, value: (self.kind != Kind::Switch).then_some(value) };
+        (self.get)(resource).into_iter().map(argument).collect()
+    }
+
+    /// The values that `one` has and `other` lacks.
+    pub fn only_in(&self, one: &R, other: &R) -> Vec<Argument> {
+        let (mut values, others) = (self.export(one), self.export(other));
+        values.retain(|value| !others.contains(value));
+        values
+    }
+
+    /// The arguments that take away what a change has added. A value that an earlier one replaces needs none.
+    pub fn clearing(&self, before: &R, after: &R) -> Vec<Argument> {
+        let earlier = (self.get)(before);
+        let clear = |value: &str| match (self.clear, self.removal) {
+            (Some(clear), _) => clear(before, value),
+            (None, Some(Removal { flag, value_name: "", .. })) => Some(Argument { flag, value: None }),
+            (None, Some(Removal { flag, key, .. })) => {
+                earlier.iter().all(|old| key(old) != key(value)).then(|| Argument::new(flag, key(value)))
+            }
+            (None, None) => earlier.is_empty().then(|| Argument::new(self.flag, self.default)),
+        };
+        self.only_in(after, before).iter().filter_map(|added| clear(added.text())).collect()
+    }
+}
+
+/// Sets the given values, in the order of the table.
+///
+/// # Errors
+/// A sentence that names the first invalid value's flag.
+pub fn apply<R>(fields: &[Field<R>], given: &Given, resource: &mut R) -> Result<(), String> {
+    for field in fields {
+        let values = given.values(field.flag);
+        if let Some(displace) = field.displace {
+            for value in &values {
+                displace(resource, value);
+            }
+        }
+        for value in values {
+            (field.set)(resource, value)
+                .map_err(|reason| format!("the value of --{} is invalid: {reason}", field.flag))?;
+        }
+    }
+    Ok(())
+}
+
+/// Takes away what the given removal flags name, in the order of the table.
+///
+/// # Errors
+/// That of the first [`Removal::remove`] that fails.
+pub fn remove<R>(fields: &[Field<R>], given: &Given, resource: &mut R) -> Result<(), String> {
+    for removal in fields.iter().filter_map(|field| field.removal) {
+        for value in given.values(removal.flag) {
+            (removal.remove)(resource, value)?;
+        }
+    }
+    Ok(())
+}
+
+/// The arguments that describe a resource. Defaults are left out.
+pub fn export<R>(fields: &[Field<R>], resource: &R) -> Vec<Argument> {
+    let mut arguments = Vec::new();
+    for field in fields {
+        arguments.append(&mut field.export(resource));
+    }
+    arguments
+}
+
+pub fn difference<R>(fields: &[Field<R>], before: &R, after: &R) -> Difference {
+    let mut difference = Difference::default();
+    for field in fields {
+        difference.gone.append(&mut field.only_in(before, after));
+        difference.new.append(&mut field.only_in(after, before));
+    }
+    difference
+}
+
+/// The arguments that make `after` what it was before, option by option.
+pub fn undo<R>(fields: &[Field<R>], before: &R, after: &R) -> Vec<Argument> {
+    let mut arguments = Vec::new();
+    for field in fields {
+        arguments.append(&mut field.only_in(before, after));
+        arguments.append(&mut field.clearing(before, after));
+    }
+    arguments
+}
+
+/// The lines of `show`.
+pub fn lines<R>(fields: &[Field<R>], resource: &R) -> Vec<Line> {
+    let mut lines: Vec<Line> = Vec::new();
+    for field in fields {
+        for value in (field.get)(resource) {
+            match (field.show, lines.last_mut()) {
+                (Show::Values(label), _) => lines.push((label, printable(&value).into_owned())),
+                (Show::Part(_), _) if value == field.default => {}
+                (Show::Part(label), Some((last, text))) if *last == label => {
+                    text.extend([", ", field.flag, " ", &value])
+                }
+                (Show::Part(label), _) => lines.push((label, format!("{} {value}", field.flag))),
+                (Show::Nothing | Show::Lines(_), _) => {}
+            }
+        }
+        if let Show::Lines(show) = field.show {
+            lines.append(&mut show(resource));
+        }
+    }
+    lines
+}
+
+/// A table in another order. `order` names flags, and has one `*` for all that it does not name.
+pub const fn arranged<R, const N: usize>(fields: &[Field<R>; N], order: &[&str]) -> [Field<R>; N] {
+    // These are `while` loops because a file's schema is a constant.
+    let (mut arranged, mut count, mut place) = (*fields, 0, 0);
+    while place < order.len() {
+        let (is_rest, mut index) = (is_same(order[place], "*"), 0);
+        while index < N {
+            let flag = fields[index].flag;
+            if is_same(order[place], flag) || (is_rest && !is_among(flag, order)) {
+                arranged[count] = fields[index];
+                count += 1;
+            }
+            index += 1;
+        }
+        place += 1;
+    }
+    assert!(count == N, "an order has a place for every option");
+    arranged
+}
+
+const fn is_among(flag: &str, flags: &[&str]) -> bool {
+    matches!(flags, [first, rest @ ..] if is_same(flag, first) || is_among(flag, rest))
+}
+
+/// Flags have no capitals, and `==` is not available in constants.
+const fn is_same(one: &str, other: &str) -> bool {
+    one.eq_ignore_ascii_case(other)
+}
