@@ -1,15 +1,16 @@
 //! The loop that every actor runs: mailbox, then behavior, then effects. It keeps the journal, publishes the state,
 //! and turns a panic into a failure that the supervisor decides about.
 
+mod parts;
+
 use std::{
-    marker::PhantomData,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
     time::Duration,
 };
 
 use postroad_core::{
-    behavior::{Behavior, Event as _, Turn},
+    behavior::{Behavior, Turn},
     context::{self, ContextGuard, TraceContext},
     limits::{MAILBOX_BATCH, PUBLISH_BURST, PUBLISH_EVERY},
     supervision::Exit,
@@ -19,11 +20,14 @@ use postroad_core::{
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, SupervisionEvent};
 use tokio::task::JoinHandle;
 
+pub(crate) use self::parts::{AnyParts, erase};
 use crate::{
+    erased::{AnyEvent, AnyState},
     handle::{ActorEntry, ExitReport, Handle, Message},
-    inspect::{JournalEntryView, variant_name},
+    inspect::JournalEntryView,
     journal::{EventMetadata, panic_text},
-    mailbox::{DequeuedEvent, Envelope, FinishedTurn, MailboxLimits, QueuedEvent},
+    mailbox::{Classified as _, DequeuedEvent, Envelope, FinishedTurn, MailboxLimits, QueuedEvent},
+    registry::ActorRegistry,
 };
 
 /// Performs the effects of one actor's behavior through the ports. It is synchronous and never waits: what takes time is
@@ -71,25 +75,23 @@ pub trait EffectHandler<B: Behavior>: Send + 'static {
 }
 
 /// What an incarnation starts with.
-pub(crate) struct ActorStart<B: Behavior, P: EffectHandler<B>> {
-    pub(crate) entry: Arc<ActorEntry<B, P::Reply>>,
-    pub(crate) behavior: B,
-    pub(crate) handler: P,
+pub(crate) struct ActorStart {
+    pub(crate) entry: Arc<ActorEntry>,
+    pub(crate) parts: Box<dyn AnyParts>,
     pub(crate) report: Option<ExitReport>,
     /// What its start is part of.
     pub(crate) trace: Option<TraceId>,
 }
 
-impl<B: Behavior, P: EffectHandler<B>> ActorStart<B, P> {
+impl ActorStart {
     /// Starts the incarnation, linked to `supervisor` if there is one, and waits until it is ready. The actor is unnamed:
     /// names are global in ractor.
     pub(crate) async fn start(self, supervisor: Option<ActorCell>) -> Result<JoinHandle<()>, String> {
-        let ready = self.entry.expect_ready(self.handler.signals_ready());
-        let actor = ActorLoop(PhantomData);
+        let ready = self.entry.expect_ready(self.parts.signals_ready());
         let arguments = (self, supervisor.clone());
         let started = match supervisor {
-            Some(supervisor) => Actor::spawn_linked(None, actor, arguments, supervisor).await,
-            None => Actor::spawn(None, actor, arguments).await,
+            Some(supervisor) => Actor::spawn_linked(None, ActorLoop, arguments, supervisor).await,
+            None => Actor::spawn(None, ActorLoop, arguments).await,
         };
         let (_, task) = started.map_err(|error| error.to_string())?;
         if let Some(ready) = ready {
@@ -117,18 +119,16 @@ impl Delivery {
 }
 
 /// The ractor actor around every behavior.
-pub(crate) struct ActorLoop<B, P>(PhantomData<fn() -> (B, P)>);
+pub(crate) struct ActorLoop;
 
 /// One incarnation of an actor.
-pub(crate) struct Running<B: Behavior, P: EffectHandler<B>> {
-    behavior: B,
-    handler: P,
-    me: Handle<B, P::Reply>,
+pub(crate) struct Running {
+    parts: Box<dyn AnyParts>,
+    entry: Arc<ActorEntry>,
     supervisor: Option<ActorCell>,
     incarnation: u64,
     /// What its start is part of, until its first event.
     start: Option<TraceId>,
-    effects: Vec<B::Effect>,
     /// The last turn, and whether the mailbox does not know of its end yet.
     finished: Option<FinishedTurn>,
     unreported: bool,
@@ -139,17 +139,13 @@ pub(crate) struct Running<B: Behavior, P: EffectHandler<B>> {
     publish_set: bool,
 }
 
-impl<B: Behavior, P: EffectHandler<B>> Running<B, P> {
-    fn entry(&self) -> &ActorEntry<B, P::Reply> {
-        self.me.entry()
-    }
-
+impl Running {
     /// Takes events until there are none or a batch is full; true if there may be more.
     fn batch(&mut self, myself: &ActorRef<Message>) -> Result<bool, String> {
         let _during = self.during(None);
         for _ in 0..MAILBOX_BATCH {
             let finished = self.finished.filter(|_| std::mem::take(&mut self.unreported));
-            let Some((DequeuedEvent { queued, at }, wall)) = self.entry().next(self.incarnation, finished)? else {
+            let Some((DequeuedEvent { queued, at }, wall)) = self.entry.next(self.incarnation, finished)? else {
                 self.publish_later(myself);
                 return Ok(false);
             };
@@ -162,14 +158,14 @@ impl<B: Behavior, P: EffectHandler<B>> Running<B, P> {
 
     /// While this lives, what runs on this thread is done by this actor.
     fn during(&self, trace: Option<TraceId>) -> Option<ContextGuard> {
-        (!self.entry().uninstrumented)
-            .then(|| ContextGuard::new(TraceContext { trace, by: Some(self.entry().path.clone()) }))
+        (!self.entry.uninstrumented)
+            .then(|| ContextGuard::new(TraceContext { trace, by: Some(self.entry.path.clone()) }))
     }
 
     /// Tells the mailbox that the last turn has ended, where no next event is taken at once.
     fn report_finished(&mut self) {
         if let Some(finished) = self.finished.filter(|_| std::mem::take(&mut self.unreported)) {
-            self.entry().end_turn(finished);
+            self.entry.end_turn(finished);
         }
     }
 
@@ -177,8 +173,8 @@ impl<B: Behavior, P: EffectHandler<B>> Running<B, P> {
     /// so they need no room in the mailbox.
     fn handle_ended_children(&mut self, myself: &ActorRef<Message>) -> Result<(), String> {
         let _during = self.during(None);
-        for event in self.handler.children_ended() {
-            if !self.entry().may_act(self.incarnation) {
+        for event in self.parts.children_ended() {
+            if !self.entry.may_act(self.incarnation) {
                 break;
             }
             self.turn(event, Delivery::at_once(Envelope { sender: "child".into(), trace: None }))?;
@@ -191,8 +187,8 @@ impl<B: Behavior, P: EffectHandler<B>> Running<B, P> {
     /// Handles an event. Whoever calls it sets the context by [`Running::during`] before, and reports the end of the turn
     /// afterwards. What is done here for inspection must cost a message less than 100 ns: each lock, each reading of the
     /// clock and each allocation counts.
-    fn turn(&mut self, event: B::Event, delivery: Delivery) -> Result<(), String> {
-        let entry = self.me.entry().clone();
+    fn turn(&mut self, event: AnyEvent, delivery: Delivery) -> Result<(), String> {
+        let entry = self.entry.clone();
         let Delivery { envelope, waited, wall } = delivery;
         // The difference of the two clocks is computed from turns, for which the wall clock must be read first; see
         // `EventMetadata::at_once`.
@@ -202,9 +198,8 @@ impl<B: Behavior, P: EffectHandler<B>> Running<B, P> {
         let turn = Turn { now, wall, random: entry.entropy.next_u64() };
         let kind = event.kind();
         let Some(Envelope { sender, trace }) = envelope.filter(|_| !entry.uninstrumented) else {
-            self.behavior.on(turn, event, &mut self.effects);
-            let effects = std::mem::take(&mut self.effects);
-            return self.perform(effects, kind);
+            self.parts.decide(turn, event, false);
+            return self.perform(kind);
         };
         // What is part of nothing begins a trace, made of the turn's own random bits.
         let trace = trace.unwrap_or_else(|| TraceId::unsampled(turn.random));
@@ -219,15 +214,10 @@ impl<B: Behavior, P: EffectHandler<B>> Running<B, P> {
         let metadata = EventMetadata { sender, waited, trace, at_once };
         let sampled = trace.is_sampled().then(|| JournalEntryView::brief(kind, turn, &metadata));
 
-        let recorded = event.clone();
-        let (behavior, effects) = (&mut self.behavior, &mut self.effects);
-        let decided = catch_unwind(AssertUnwindSafe(|| behavior.on(turn, event, effects)));
+        let decided = catch_unwind(AssertUnwindSafe(|| self.parts.decide(turn, event, true)));
         if let Err(panic) = decided {
             let error = panic_text(&*panic);
-            let before = entry.with_journal(|journal| {
-                journal.finished(self.finished);
-                journal.record_failure(turn, metadata, recorded, &error)
-            });
+            let before = self.parts.record_failure(self.finished, turn, metadata, &error);
             self.unpublished = false;
             let number = entry.last_event();
             entry.record_failure(kind, before, number.checked_sub(1));
@@ -236,18 +226,11 @@ impl<B: Behavior, P: EffectHandler<B>> Running<B, P> {
             }
             return Err(format!("on {kind}: {error}"));
         }
-        let effects = std::mem::take(&mut self.effects);
-        let sampled = sampled.map(|sampled| JournalEntryView {
-            effects: effects.iter().map(|effect| variant_name(effect).into()).collect(),
-            ..sampled
-        });
-        let (number, checkpoint) = entry.with_journal(|journal| {
-            journal.finished(self.finished);
-            let checkpoint = journal.record(turn, metadata, recorded, &effects, &self.behavior);
-            (journal.last(), checkpoint)
-        });
-        tracing::trace!(effects = effects.len(), "event handled");
-        self.perform(effects, kind)?;
+        let effects = || self.parts.effect_names();
+        let sampled = sampled.map(|sampled| JournalEntryView { effects: effects(), ..sampled });
+        let (number, checkpoint) = self.parts.record(self.finished, turn, metadata);
+        tracing::trace!(number, "event handled");
+        self.perform(kind)?;
         let at = entry.clock.now();
         let finished = FinishedTurn { number, at, took: at.duration_since(turn.now) };
         (self.finished, self.unreported) = (Some(finished), true);
@@ -261,43 +244,33 @@ impl<B: Behavior, P: EffectHandler<B>> Running<B, P> {
 
     /// Remembers a turn of a sampled trace, for longer than the journal does.
     fn keep(&self, turn: JournalEntryView) {
-        if let Some(registry) = self.me.registry() {
-            registry.keep_sampled(self.me.path(), turn);
+        if let Some(registry) = ActorRegistry::upgrade(&self.entry.registry) {
+            registry.keep_sampled(&self.entry.path, turn);
         }
     }
 
-    fn perform(&mut self, mut effects: Vec<B::Effect>, kind: &'static str) -> Result<(), String> {
-        let performed = catch_unwind(AssertUnwindSafe(|| {
-            for effect in effects.drain(..) {
-                // An effect may be the end of the whole tree, after which nothing more happens.
-                if self.me.entry().may_act(self.incarnation) {
-                    self.handler.handle_effect(effect, &self.me);
-                }
-            }
-        }));
-        // The room of the list serves the next turn.
-        self.effects = effects;
-        self.effects.clear();
+    fn perform(&mut self, kind: &'static str) -> Result<(), String> {
+        let performed = catch_unwind(AssertUnwindSafe(|| self.parts.perform(self.incarnation)));
         performed.map_err(|panic| {
             let error = panic_text(&*panic);
-            let number = self.entry().last_event();
-            self.entry().record_failure(kind, Some(Arc::new(self.behavior.clone())), Some(number));
+            let number = self.entry.last_event();
+            self.entry.record_failure(kind, Some(self.parts.copy_state()), Some(number));
             self.unpublished = false;
             format!("carrying out the effects of {kind}: {error}")
         })
     }
 
     /// Publishes the state unless that was done too often lately, and always if there is a copy already.
-    fn publish_if_due(&mut self, copy: Option<Arc<B>>, now: MonotonicTime) {
+    fn publish_if_due(&mut self, copy: Option<Arc<dyn AnyState>>, now: MonotonicTime) {
         if self.publishes_from <= now || copy.is_some() {
             self.publish(copy, now);
         }
     }
 
-    fn publish(&mut self, copy: Option<Arc<B>>, now: MonotonicTime) {
-        let state = copy.unwrap_or_else(|| Arc::new(self.behavior.clone()));
-        let stats = catch_unwind(AssertUnwindSafe(|| self.handler.stats())).unwrap_or(serde_json::Value::Null);
-        let at = self.entry().publish(state, self.finished.map(|finished| finished.number), stats);
+    fn publish(&mut self, copy: Option<Arc<dyn AnyState>>, now: MonotonicTime) {
+        let state = copy.unwrap_or_else(|| self.parts.copy_state());
+        let stats = catch_unwind(AssertUnwindSafe(|| self.parts.stats())).unwrap_or(serde_json::Value::Null);
+        let at = self.entry.publish(state, self.finished.map(|finished| finished.number), stats);
         if let Some(finished) = &mut self.finished {
             // The next turn begins after this.
             finished.at = at;
@@ -312,19 +285,19 @@ impl<B: Behavior, P: EffectHandler<B>> Running<B, P> {
         if !self.unpublished || self.publish_set {
             return;
         }
-        let (sleep, myself) = (self.entry().clock.sleep_until(self.publishes_from), myself.clone());
-        self.entry().publish_later(async move {
+        let (sleep, myself) = (self.entry.clock.sleep_until(self.publishes_from), myself.clone());
+        self.entry.publish_later(Box::pin(async move {
             sleep.await;
             // Fails only for an actor that is ending, which publishes by itself.
             let _ = myself.send_message(Message::Publish);
-        });
+        }));
         self.publish_set = true;
     }
 
     fn publish_now(&mut self) {
         self.publish_set = false;
         if self.unpublished {
-            let now = self.entry().clock.now();
+            let now = self.entry.clock.now();
             self.publish(None, now);
         }
     }
@@ -332,25 +305,25 @@ impl<B: Behavior, P: EffectHandler<B>> Running<B, P> {
     /// Ends the incarnation with `result`, as ractor wants it.
     fn conclude(&mut self, result: Result<(), String>) -> Result<(), ActorProcessingErr> {
         result.map_err(|error| {
-            if !self.entry().is_halted() {
-                tracing::error!(node = %self.entry().node, path = %self.me.path(), error, "actor failed");
+            if !self.entry.is_halted() {
+                tracing::error!(node = %self.entry.node, path = %self.entry.path, error, "actor failed");
             }
-            self.handler.on_failure();
-            self.entry().close(self.incarnation, Exit::Failed(error.clone()));
+            self.parts.on_failure();
+            self.entry.close(self.incarnation, Exit::Failed(error.clone()));
             error.into()
         })
     }
 }
 
-impl<B: Behavior, P: EffectHandler<B>> Drop for Running<B, P> {
+impl Drop for Running {
     fn drop(&mut self) {
         if self.unpublished {
             let after = self.finished.map(|finished| finished.number);
-            self.entry().publish(Arc::new(self.behavior.clone()), after, serde_json::Value::Null);
+            self.entry.publish(self.parts.copy_state(), after, serde_json::Value::Null);
         }
-        self.handler.on_failure();
+        self.parts.on_failure();
         // Whoever ended normally or failed has been closed by now.
-        let late = self.entry().close(self.incarnation, Exit::Killed);
+        let late = self.entry.close(self.incarnation, Exit::Killed);
         if let Some(supervisor) = self.supervisor.take().filter(|_| late) {
             // Fails only for a supervisor that is ending.
             let _ = supervisor.send_message(Message::Children);
@@ -358,31 +331,29 @@ impl<B: Behavior, P: EffectHandler<B>> Drop for Running<B, P> {
     }
 }
 
-impl<B: Behavior, P: EffectHandler<B>> Actor for ActorLoop<B, P> {
+impl Actor for ActorLoop {
     type Msg = Message;
-    type State = Running<B, P>;
-    type Arguments = (ActorStart<B, P>, Option<ActorCell>);
+    type State = Running;
+    type Arguments = (ActorStart, Option<ActorCell>);
 
     async fn pre_start(
         &self,
         myself: ActorRef<Message>,
-        (launch, supervisor): (ActorStart<B, P>, Option<ActorCell>),
-    ) -> Result<Running<B, P>, ActorProcessingErr> {
-        let ActorStart { entry, behavior, handler, report, trace } = launch;
+        (launch, supervisor): (ActorStart, Option<ActorCell>),
+    ) -> Result<Running, ActorProcessingErr> {
+        let ActorStart { entry, mut parts, report, trace } = launch;
         if entry.is_halted() {
             return Err("its tree was killed".into());
         }
-        let (limits, stop_event) = (handler.mailbox_limits(), handler.on_stop());
-        let incarnation = entry.open(myself.get_cell(), report, limits, stop_event, &behavior);
-        let me = Handle::bound(entry, incarnation);
+        let incarnation =
+            entry.open(myself.get_cell(), report, parts.mailbox_limits(), parts.on_stop(), parts.copy_state());
+        parts.bind(incarnation);
         Ok(Running {
-            behavior,
-            handler,
-            me,
+            parts,
+            entry,
             supervisor,
             incarnation,
             start: trace,
-            effects: Vec::new(),
             finished: None,
             unreported: false,
             publishes_from: MonotonicTime::ZERO,
@@ -391,17 +362,13 @@ impl<B: Behavior, P: EffectHandler<B>> Actor for ActorLoop<B, P> {
         })
     }
 
-    async fn post_start(
-        &self,
-        myself: ActorRef<Message>,
-        running: &mut Running<B, P>,
-    ) -> Result<(), ActorProcessingErr> {
-        if !running.entry().may_act(running.incarnation) {
+    async fn post_start(&self, myself: ActorRef<Message>, running: &mut Running) -> Result<(), ActorProcessingErr> {
+        if !running.entry.may_act(running.incarnation) {
             return Ok(());
         }
-        let (trace, path) = (running.start.take(), running.me.path().clone());
+        let (trace, path) = (running.start.take(), running.entry.path.clone());
         let _during = running.during(trace);
-        let first = catch_unwind(AssertUnwindSafe(|| running.handler.on_start(&running.me)));
+        let first = catch_unwind(AssertUnwindSafe(|| running.parts.on_start()));
         let result = match first {
             Ok(Some(event)) => running.turn(event, Delivery::at_once(Envelope { sender: path, trace })),
             Ok(None) => Ok(()),
@@ -409,7 +376,7 @@ impl<B: Behavior, P: EffectHandler<B>> Actor for ActorLoop<B, P> {
         };
         running.report_finished();
         if result.is_ok() {
-            let now = running.entry().clock.now();
+            let now = running.entry.clock.now();
             running.publish_if_due(None, now);
             running.publish_later(&myself);
         }
@@ -420,7 +387,7 @@ impl<B: Behavior, P: EffectHandler<B>> Actor for ActorLoop<B, P> {
         &self,
         myself: ActorRef<Message>,
         message: Message,
-        running: &mut Running<B, P>,
+        running: &mut Running,
     ) -> Result<(), ActorProcessingErr> {
         match message {
             Message::Wake => {
@@ -428,7 +395,7 @@ impl<B: Behavior, P: EffectHandler<B>> Actor for ActorLoop<B, P> {
                 if matches!(more, Ok(true)) {
                     // Others first, and a stop or a kill, which ractor checks for between two messages.
                     tokio::task::yield_now().await;
-                    running.entry().wake_again();
+                    running.entry.wake_again();
                 }
                 running.conclude(more.map(|_| ()))
             }
@@ -447,7 +414,7 @@ impl<B: Behavior, P: EffectHandler<B>> Actor for ActorLoop<B, P> {
         &self,
         myself: ActorRef<Message>,
         event: SupervisionEvent,
-        running: &mut Running<B, P>,
+        running: &mut Running,
     ) -> Result<(), ActorProcessingErr> {
         // A killed child's state ends its incarnation when it is dropped.
         drop(event);
@@ -455,10 +422,10 @@ impl<B: Behavior, P: EffectHandler<B>> Actor for ActorLoop<B, P> {
         running.conclude(result)
     }
 
-    async fn post_stop(&self, _: ActorRef<Message>, running: &mut Running<B, P>) -> Result<(), ActorProcessingErr> {
+    async fn post_stop(&self, _: ActorRef<Message>, running: &mut Running) -> Result<(), ActorProcessingErr> {
         running.publish_now();
-        running.handler.on_failure();
-        running.entry().close(running.incarnation, Exit::Normal);
+        running.parts.on_failure();
+        running.entry.close(running.incarnation, Exit::Normal);
         Ok(())
     }
 }

@@ -1,29 +1,24 @@
 //! A handle to an actor: it sends events, awaits replies, sets timers and runs tasks. It stays valid when the actor
 //! restarts.
 
+mod address;
 mod entry;
 mod work;
 
-use std::{
-    fmt,
-    future::Future,
-    sync::{Arc, LazyLock},
-    time::Duration,
-};
+use std::{any::TypeId, fmt, future::Future, marker::PhantomData, sync::Arc, time::Duration};
 
 use postroad_core::{
     behavior::{Behavior, ReplyId},
-    context::{self, TraceContext, in_context},
+    context,
     time::{Clock, Entropy, MonotonicTime},
-    trace::TraceId,
 };
-use tokio::{runtime, sync::oneshot};
+use tokio::runtime;
 
-pub(crate) use self::entry::{ActorEntry, EndedRuns, ExitReport, Message};
-use self::work::Task;
+use self::address::Address;
+pub(crate) use self::entry::{ActorEntry, ActorType, EndedRuns, ExitReport, Message};
 use crate::{
+    erased::{AnyEvent, typed_reply, typed_state},
     journal::ReplayError,
-    mailbox::{Envelope, TimerFiring},
     registry::ActorRegistry,
 };
 
@@ -155,33 +150,23 @@ impl From<SendError> for AskError {
     }
 }
 
-/// Who sends from a thread that is no actor's.
-static OUTSIDE: LazyLock<Arc<str>> = LazyLock::new(|| "outside".into());
-
-/// Who sends an event from this thread, and what it is part of.
-fn envelope() -> Envelope {
-    let TraceContext { trace, by } = context::context();
-    Envelope { sender: by.unwrap_or_else(|| OUTSIDE.clone()), trace }
-}
-
 /// A handle of an actor with the behavior `B` that replies with `R`. What an actor's handler is given is bound to the
 /// present incarnation and good for nothing after it; [`Handle::address`] and [`ActorRegistry::find`] give lasting
 /// ones.
 pub struct Handle<B: Behavior, R = ()> {
-    entry: Arc<ActorEntry<B, R>>,
-    /// The incarnation that it is bound to.
-    incarnation: Option<u64>,
+    address: Address,
+    types: PhantomData<fn(B, R) -> (B, R)>,
 }
 
 impl<B: Behavior, R> Clone for Handle<B, R> {
     fn clone(&self) -> Self {
-        Self { entry: self.entry.clone(), incarnation: self.incarnation }
+        Self { address: self.address.clone(), types: PhantomData }
     }
 }
 
 impl<B: Behavior, R> fmt::Debug for Handle<B, R> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Handle({})", self.entry.path)
+        write!(f, "Handle({})", self.address.entry.path)
     }
 }
 
@@ -190,94 +175,85 @@ impl ActorRegistry {
     /// replies is there.
     #[must_use]
     pub fn find<B: Behavior, R: Send + 'static>(&self, path: &str) -> Option<Handle<B, R>> {
-        self.actor(path)?.as_any().downcast::<ActorEntry<B, R>>().ok().map(Handle::to)
+        self.entry(path, TypeId::of::<(B, R)>()).map(Handle::to)
+    }
+
+    fn entry(&self, path: &str, actor_type: TypeId) -> Option<Arc<ActorEntry>> {
+        self.actor(path)?.as_any().downcast::<ActorEntry>().ok().filter(|entry| entry.has_type(actor_type))
     }
 }
 
 impl<B: Behavior, R: Send + 'static> Handle<B, R> {
-    pub(crate) const fn to(entry: Arc<ActorEntry<B, R>>) -> Self {
-        Self { entry, incarnation: None }
+    pub(crate) const fn to(entry: Arc<ActorEntry>) -> Self {
+        Self { address: Address { entry, incarnation: None }, types: PhantomData }
     }
 
-    pub(crate) const fn bound(entry: Arc<ActorEntry<B, R>>, incarnation: u64) -> Self {
-        Self { entry, incarnation: Some(incarnation) }
+    pub(crate) const fn bound(entry: Arc<ActorEntry>, incarnation: u64) -> Self {
+        Self { address: Address { entry, incarnation: Some(incarnation) }, types: PhantomData }
     }
 
-    pub(crate) const fn entry(&self) -> &Arc<ActorEntry<B, R>> {
-        &self.entry
+    pub(crate) const fn entry(&self) -> &Arc<ActorEntry> {
+        &self.address.entry
     }
 
     /// A handle that follows the actor through its restarts.
     #[must_use]
     pub fn address(&self) -> Self {
-        Self::to(self.entry.clone())
+        Self::to(self.address.entry.clone())
     }
 
     /// The actor's path.
     #[must_use]
     pub fn path(&self) -> &Arc<str> {
-        &self.entry.path
+        &self.address.entry.path
     }
 
     /// The clock of its tree.
     #[must_use]
     pub fn clock(&self) -> &Arc<dyn Clock> {
-        &self.entry.clock
+        &self.address.entry.clock
     }
 
     /// The source of randomness of its tree.
     #[must_use]
     pub fn entropy(&self) -> &Arc<dyn Entropy> {
-        &self.entry.entropy
+        &self.address.entry.entropy
     }
 
     /// The present time.
     #[must_use]
     pub fn now(&self) -> MonotonicTime {
-        self.entry.clock.now()
+        self.address.entry.clock.now()
     }
 
     /// The actors of its tree; none once that is gone.
     #[must_use]
     pub fn registry(&self) -> Option<ActorRegistry> {
-        ActorRegistry::upgrade(&self.entry.registry)
+        ActorRegistry::upgrade(&self.address.entry.registry)
     }
 
     /// Whether the actor takes events.
     #[must_use]
     pub fn is_up(&self) -> bool {
-        self.entry.is_up(self.incarnation)
+        self.address.entry.is_up(self.address.incarnation)
     }
 
     /// Sends `event`, without waiting. A state is kept for an actor that is down; anything else is refused then.
     pub fn send(&self, event: B::Event) -> Result<(), SendError> {
-        self.entry.deliver(self.incarnation, event, (!self.entry.uninstrumented).then(envelope), None)
-    }
-
-    fn fire(&self, event: B::Event, fired: Option<TimerFiring>) {
-        // What the actor asked for itself comes back from itself. An actor that is gone by then needs no answer, and an
-        // overflow has failed it already.
-        let envelope = Envelope { sender: self.entry.path.clone(), trace: context::trace_id() };
-        let _ = self.entry.deliver(self.incarnation, event, Some(envelope), fired);
+        self.address.send(AnyEvent::new(event))
     }
 
     /// Sends the event that `event` makes of a reply id, and waits for the reply, at most for `within`. For callers
     /// outside of actors: an actor gets its answers as events.
     pub async fn ask(&self, within: Duration, event: impl FnOnce(ReplyId) -> B::Event) -> Result<R, AskError> {
-        let deadline = self.now().saturating_add(within);
-        let mut asking = Asking::new(&self.entry)?;
+        let asking = self.address.begin_ask(within)?;
         self.send(event(asking.id))?;
-        let path = self.entry.path.clone();
-        tokio::select! {
-            biased;
-            reply = &mut asking.reply => reply.map_err(|_| AskError::Ended { path }),
-            () = self.entry.clock.sleep_until(deadline) => Err(AskError::Timeout { path, within }),
-        }
+        asking.wait().await.map(typed_reply)
     }
 
     /// Gives `reply` to the asker `id`; false if it no longer waits.
     pub fn reply(&self, id: ReplyId, reply: R) -> bool {
-        self.entry.reply(id, reply)
+        self.address.entry.reply(id, Box::new(reply))
     }
 
     /// Sends `event` to the actor itself at `moment`. A timer of the same `key` replaces the older one, which then does
@@ -287,16 +263,7 @@ impl<B: Behavior, R: Send + 'static> Handle<B, R> {
     /// An actor that has as many timers or tasks as it may have has lost count, and fails; so for all methods below that
     /// say nothing else.
     pub fn set_timer(&self, moment: MonotonicTime, key: u64, event: B::Event) {
-        let set = self.entry.check(self.incarnation).and_then(|()| {
-            self.entry.set_timer(key, |serial| {
-                let (me, sleep) = (self.clone(), self.entry.clock.sleep_until(moment));
-                Box::pin(async move {
-                    sleep.await;
-                    me.fire(event, Some(TimerFiring { key, serial }));
-                })
-            })
-        });
-        self.fail_on(set);
+        self.address.set_timer(moment, key, AnyEvent::new(event));
     }
 
     /// The same, so long from now.
@@ -306,8 +273,8 @@ impl<B: Behavior, R: Send + 'static> Handle<B, R> {
 
     /// The timer `key` does not come, even if it has already fired and waits.
     pub fn cancel_timer(&self, key: u64) {
-        if self.entry.check(self.incarnation).is_ok() {
-            self.entry.cancel_timer(key);
+        if self.address.entry.check(self.address.incarnation).is_ok() {
+            self.address.entry.cancel_timer(key);
         }
     }
 
@@ -321,19 +288,9 @@ impl<B: Behavior, R: Send + 'static> Handle<B, R> {
         expired: B::Event,
         work: impl Future<Output = B::Event> + Send + 'static,
     ) {
-        let (me, limit) = (self.clone(), self.entry.clock.sleep_until(self.now().saturating_add(within)));
-        let crowded = expired.clone();
-        let work = async move {
-            let event = tokio::select! {
-                biased;
-                event = work => event,
-                () = limit => expired,
-            };
-            me.fire(event, None);
-        };
-        if self.try_spawn_in_trace(work).is_err() {
-            self.fire(crowded, None);
-        }
+        let crowded = AnyEvent::new(expired.clone());
+        let work = Box::pin(async move { AnyEvent::new(work.await) });
+        self.address.spawn_for_event(within, AnyEvent::new(expired), crowded, work);
     }
 
     /// Runs `work`, such as reading a stream of things, beside the actor for as long as its incarnation lives. If it
@@ -344,7 +301,7 @@ impl<B: Behavior, R: Send + 'static> Handle<B, R> {
 
     /// The same on another runtime than the actor's.
     pub fn spawn_on(&self, runtime: &runtime::Handle, work: impl Future<Output = ()> + Send + 'static) {
-        self.fail_on(self.try_spawn_on(runtime, work));
+        self.address.fail_on(self.try_spawn_on(runtime, work));
     }
 
     /// The same for who can do without it: an actor with too many tasks goes on.
@@ -356,13 +313,13 @@ impl<B: Behavior, R: Send + 'static> Handle<B, R> {
         runtime: &runtime::Handle,
         work: impl Future<Output = ()> + Send + 'static,
     ) -> Result<(), SendError> {
-        self.spawn_task(runtime, None, Box::pin(work))
+        self.address.spawn(runtime, None, Box::pin(work))
     }
 
     /// Runs `work` that ends soon, such as notifying somebody, beside the actor. It is part of the trace of the present
     /// turn. Ends with the incarnation; if it panics, so does the actor.
     pub fn spawn_in_trace(&self, work: impl Future<Output = ()> + Send + 'static) {
-        self.fail_on(self.try_spawn_in_trace(work));
+        self.address.fail_on(self.try_spawn_in_trace(work));
     }
 
     /// The same for who can do without it, as [`Handle::try_spawn_on`].
@@ -370,78 +327,39 @@ impl<B: Behavior, R: Send + 'static> Handle<B, R> {
     /// # Errors
     /// If it has as many as it may have, or is not running.
     pub fn try_spawn_in_trace(&self, work: impl Future<Output = ()> + Send + 'static) -> Result<(), SendError> {
-        self.spawn_task(&runtime::Handle::current(), context::trace_id(), Box::pin(work))
-    }
-
-    /// All tasks are of one type, so that tokio's code for a task is compiled once and not for each of them.
-    fn spawn_task(&self, runtime: &runtime::Handle, trace: Option<TraceId>, work: Task) -> Result<(), SendError> {
-        self.entry.check(self.incarnation)?;
-        let me = self.clone();
-        let context = TraceContext { trace, by: Some(self.entry.path.clone()) };
-        let watched = in_context(context, async move {
-            if let Err(error) = work::catch(work).await {
-                me.fail(format!("a task of it failed: {error}"));
-            }
-        });
-        self.entry.spawn(runtime, watched)
-    }
-
-    fn fail_on(&self, result: Result<(), SendError>) {
-        if let Err(error) = result {
-            self.fail(error.to_string());
-        }
+        self.address.spawn(&runtime::Handle::current(), context::trace_id(), Box::pin(work))
     }
 
     /// The actor counts as started from now on; see
     /// [`EffectHandler::signals_ready`](crate::actor::EffectHandler::signals_ready).
     pub fn ready(&self) {
-        self.entry.ready(self.incarnation);
+        self.address.entry.ready(self.address.incarnation);
     }
 
     /// Lets the actor end normally after the present event.
     pub fn stop(&self) {
-        self.entry.stop(self.incarnation);
+        self.address.entry.stop(self.address.incarnation);
     }
 
     /// Lets the actor fail with `reason` before its next event; its supervisor decides what follows.
     pub fn fail(&self, reason: String) {
-        self.entry.fail(self.incarnation, reason);
+        self.address.entry.fail(self.address.incarnation, reason);
     }
 
     /// The last published state and when it was published. It is there also while the actor is stuck or dead.
     #[must_use]
     pub fn published(&self) -> Option<(Arc<B>, MonotonicTime)> {
-        self.entry.published()
+        self.address.entry.published().map(|(state, at)| (typed_state(state), at))
     }
 
     /// The state after event `to`, computed again from the journal.
     pub fn replay(&self, to: u64) -> Result<B, ReplayError> {
-        self.entry.replay(to)
+        self.address.entry.replay(to).map(|state| Arc::unwrap_or_clone(typed_state(state)))
     }
 
     /// The number of the last event.
     #[must_use]
     pub fn last_event(&self) -> u64 {
-        self.entry.last_event()
-    }
-}
-
-/// An asker that waits; it gives its place back however the wait ends.
-struct Asking<'a, B: Behavior, R: Send + 'static> {
-    entry: &'a ActorEntry<B, R>,
-    id: ReplyId,
-    reply: oneshot::Receiver<R>,
-}
-
-impl<'a, B: Behavior, R: Send + 'static> Asking<'a, B, R> {
-    fn new(entry: &'a ActorEntry<B, R>) -> Result<Self, SendError> {
-        let (id, reply) = entry.wait_for_reply()?;
-        Ok(Self { entry, id, reply })
-    }
-}
-
-impl<B: Behavior, R: Send + 'static> Drop for Asking<'_, B, R> {
-    fn drop(&mut self) {
-        self.entry.forget_asker(self.id);
+        self.address.entry.last_event()
     }
 }

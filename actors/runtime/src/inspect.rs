@@ -247,7 +247,7 @@ impl JournalEntryView {
 }
 
 /// What the enum of a value calls it, without the rest, which may be long.
-pub(crate) fn variant_name<T: Debug>(value: &T) -> String {
+pub(crate) fn variant_name(value: &dyn Debug) -> String {
     struct Head(String);
     impl fmt::Write for Head {
         fn write_str(&mut self, text: &str) -> fmt::Result {
@@ -268,8 +268,8 @@ pub(crate) fn to_json<T: Serialize + Debug>(value: &T) -> serde_json::Value {
 }
 
 /// A state before a failure as it is kept: JSON, cut if it is long.
-pub(crate) fn state_text<T: Serialize + Debug>(state: &T) -> String {
-    let mut text = to_json(state).to_string();
+pub(crate) fn state_text(state: &serde_json::Value) -> String {
+    let mut text = state.to_string();
     if text.len() > RESTART_STATE_BYTES_MAX {
         let end = (0..=RESTART_STATE_BYTES_MAX).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
         text.truncate(end);

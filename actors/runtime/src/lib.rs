@@ -15,6 +15,7 @@
 //! - [`actor`]: the loop around a behavior
 //! - [`handle`]: what others hold of an actor, to send events, ask, set timers and run tasks
 //! - [`registry`]: the actors of a tree by path
+//! - `erased`: events, states and journals of any behavior, so that the loop is compiled once
 //! - [`mailbox`], [`journal`]: what waits for an actor, and what it went through
 //! - [`inspect`], [`clock_offset`]: the same for people to look at, with wall times
 //! - [`testing`]: a clock and random bits for tests and examples
@@ -24,6 +25,7 @@
 
 pub mod actor;
 pub mod clock_offset;
+mod erased;
 pub mod handle;
 pub mod inspect;
 pub mod journal;

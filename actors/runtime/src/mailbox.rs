@@ -11,7 +11,7 @@ use std::{
 };
 
 use postroad_core::{
-    behavior::{DeliveryClass, Event},
+    behavior::DeliveryClass,
     limits::{MAILBOX_REQUESTS_MAX, MAILBOX_RESERVED_MAX, MAILBOX_STATES_MAX},
     time::MonotonicTime,
     trace::TraceId,
@@ -61,6 +61,12 @@ pub(crate) struct Envelope {
     pub(crate) trace: Option<TraceId>,
 }
 
+/// What a mailbox needs to know of an event.
+pub(crate) trait Classified {
+    fn kind(&self) -> &'static str;
+    fn class(&self) -> DeliveryClass;
+}
+
 /// An event that waits.
 #[derive(Debug)]
 pub(crate) struct QueuedEvent<E> {
@@ -107,7 +113,7 @@ pub(crate) struct Mailbox<E> {
     counters: Counters,
 }
 
-impl<E: Event> Mailbox<E> {
+impl<E: Classified> Mailbox<E> {
     pub(crate) fn new(limits: MailboxLimits) -> Self {
         Self {
             limits,

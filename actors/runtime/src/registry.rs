@@ -283,12 +283,13 @@ impl ActorRegistry {
         lock(&self.0.table).records.get(path).map(|record| record.actor.clone())
     }
 
-    /// The entry at `path`, taken over from an actor of the same behavior that was there before, or `new`.
+    /// The entry at `path`, taken over from an actor that was there before and `fits`, or `new`.
     pub(crate) fn settle<A: AnyActor + 'static>(
         &self,
         path: &Arc<str>,
         supervisor: Option<Arc<str>>,
         order: u64,
+        fits: impl FnOnce(&A) -> bool,
         new: impl FnOnce() -> A,
     ) -> Arc<A> {
         let mut table = lock(&self.0.table);
@@ -297,6 +298,7 @@ impl ActorRegistry {
         let entry = known
             .as_ref()
             .and_then(|record| record.actor.clone().as_any().downcast::<A>().ok())
+            .filter(|known| fits(known))
             .unwrap_or_else(|| Arc::new(new()));
         let last = known.as_ref().map(|record| record.position.clone()).unwrap_or_default();
         if let Some(parent) = supervisor.as_ref().and_then(|supervisor| table.records.get_mut(supervisor)) {

@@ -102,7 +102,7 @@ struct Entries {
 #[derive(Clone)]
 struct Entry {
     spec: Arc<ChildSpec>,
-    child: Arc<dyn SupervisedChild>,
+    child: Arc<SupervisedChild>,
     added_at_run_time: bool,
 }
 
@@ -142,7 +142,7 @@ impl ChildTable {
         }
         let order = entries.next;
         entries.next += 1;
-        let child = (spec.place)(context, path, Some(supervisor.clone()), order);
+        let child = spec.place(context, &path, Some(supervisor.clone()), order);
         let entry = Entry { spec: Arc::new(spec), child, added_at_run_time };
         entries.orders.insert(entry.spec.id.clone(), order);
         entries.by_order.insert(order, entry.clone());

@@ -258,7 +258,7 @@ async fn a_failing_effect_is_contained_too() {
 #[tokio::test(start_paused = true)]
 async fn handles_of_an_old_incarnation_are_good_for_nothing() {
     let (_root, probe) = one(MailboxLimits::default()).await;
-    let old = Handle::bound(probe.entry().clone(), 1);
+    let old = Handle::<TestBehavior, u64>::bound(probe.entry().clone(), 1);
     old.send(TestEvent::Add(1)).unwrap();
     probe.send(TestEvent::Boom).unwrap();
     pass_ms(500).await;

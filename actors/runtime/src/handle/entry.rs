@@ -3,18 +3,18 @@
 mod inspect;
 
 use std::{
+    any::TypeId,
     collections::{BTreeMap, VecDeque},
     future::Future,
     sync::{
-        Arc, Mutex, Weak,
+        Arc, Mutex, MutexGuard, Weak,
         atomic::{AtomicBool, Ordering},
     },
 };
 
 use postroad_core::{
-    behavior::{Behavior, DeliveryClass, Event, ReplyId},
+    behavior::{Behavior, DeliveryClass, ReplyId},
     limits::{ACTOR_ASKS_MAX, ACTOR_TASKS_MAX, ACTOR_TIMERS_MAX},
-    recording::Recording,
     supervision::Exit,
     time::{Clock, Entropy, MonotonicTime, WallTime},
 };
@@ -26,10 +26,14 @@ use super::{
     work::{Task, Work},
 };
 use crate::{
+    erased::{AnyEvent, AnyJournal, AnyReply, AnyState},
     inspect::{RestartView, state_text},
-    journal::{Journal, ReplayError, replay_recording},
+    journal::{Journal, ReplayError},
     locks::lock,
-    mailbox::{DequeuedEvent, Envelope, FinishedTurn, Mailbox, MailboxError, MailboxLimits, QueuedEvent, TimerFiring},
+    mailbox::{
+        Classified as _, DequeuedEvent, Envelope, FinishedTurn, Mailbox, MailboxError, MailboxLimits, QueuedEvent,
+        TimerFiring,
+    },
     registry::{self, RuntimeContext},
 };
 
@@ -63,8 +67,8 @@ pub(crate) struct ExitReport {
 }
 
 /// The mailbox and whoever reads it now.
-struct Gate<B: Behavior> {
-    mailbox: Mailbox<B::Event>,
+struct Gate {
+    mailbox: Mailbox<AnyEvent>,
     incarnation: u64,
     /// The running incarnation; none while the actor is down.
     cell: Option<ActorCell>,
@@ -75,7 +79,7 @@ struct Gate<B: Behavior> {
     /// Why the incarnation has to fail before its next event.
     failure: Option<String>,
     /// The last event of a graceful stop, if the behavior wants one.
-    stop_event: Option<B::Event>,
+    stop_event: Option<AnyEvent>,
     /// Who waits for the incarnation to be ready.
     ready: Option<oneshot::Sender<()>>,
 }
@@ -98,17 +102,32 @@ struct Failure {
 }
 
 /// An event that was taken, with the wall time of that if it was read.
-type Next<E> = (DequeuedEvent<E>, Option<WallTime>);
+type Next = (DequeuedEvent<AnyEvent>, Option<WallTime>);
 
-struct Published<B> {
-    state: Arc<B>,
+struct Published {
+    state: Arc<dyn AnyState>,
     /// The event that it is the state after; none if the incarnation had taken none.
     after: Option<u64>,
     stats: serde_json::Value,
     at: MonotonicTime,
 }
 
-pub(crate) struct ActorEntry<B: Behavior, R> {
+/// The types of an actor's behavior and replies.
+#[derive(Clone, Copy)]
+pub(crate) struct ActorType {
+    id: TypeId,
+    behavior: &'static str,
+    new_journal: fn() -> Box<dyn AnyJournal>,
+}
+
+impl ActorType {
+    pub(crate) fn new<B: Behavior, R: 'static>() -> Self {
+        Self { id: TypeId::of::<(B, R)>(), behavior: B::NAME, new_journal: || Box::new(Journal::<B>::default()) }
+    }
+}
+
+pub(crate) struct ActorEntry {
+    actor_type: ActorType,
     pub(crate) path: Arc<str>,
     pub(crate) node: Arc<str>,
     pub(crate) clock: Arc<dyn Clock>,
@@ -117,16 +136,33 @@ pub(crate) struct ActorEntry<B: Behavior, R> {
     halted: Arc<AtomicBool>,
     /// Whether it has no instruments, for benchmarks.
     pub(crate) uninstrumented: bool,
-    gate: Mutex<Gate<B>>,
+    gate: Mutex<Gate>,
     life: Mutex<Life>,
     work: Mutex<Work>,
-    asks: Mutex<(u64, BTreeMap<u64, oneshot::Sender<R>>)>,
-    published: Mutex<Option<Published<B>>>,
-    journal: Mutex<Journal<B>>,
+    asks: Mutex<(u64, BTreeMap<u64, oneshot::Sender<AnyReply>>)>,
+    published: Mutex<Option<Published>>,
+    journal: Mutex<Box<dyn AnyJournal>>,
 }
 
-impl<B: Behavior, R: Send + 'static> ActorEntry<B, R> {
-    pub(crate) fn new(context: &RuntimeContext, path: Arc<str>) -> Self {
+impl ActorEntry {
+    /// The entry at `path`. That of an earlier actor of the same type is taken over.
+    pub(crate) fn settle(
+        context: &RuntimeContext,
+        path: &Arc<str>,
+        supervisor: Option<Arc<str>>,
+        order: u64,
+        actor_type: ActorType,
+    ) -> Arc<Self> {
+        let new = || Self::new(context, path.clone(), actor_type);
+        context.registry.settle(path, supervisor, order, |known: &Self| known.has_type(actor_type.id), new)
+    }
+
+    /// `id` is that of the pair of behavior and reply.
+    pub(crate) fn has_type(&self, id: TypeId) -> bool {
+        self.actor_type.id == id
+    }
+
+    fn new(context: &RuntimeContext, path: Arc<str>, actor_type: ActorType) -> Self {
         let uninstrumented = context.registry.is_uninstrumented();
         let gate = Gate {
             mailbox: Mailbox::new(MailboxLimits::default()).counting(!uninstrumented),
@@ -139,6 +175,7 @@ impl<B: Behavior, R: Send + 'static> ActorEntry<B, R> {
             ready: None,
         };
         Self {
+            actor_type,
             path,
             node: context.node.clone(),
             clock: context.clock.clone(),
@@ -151,7 +188,7 @@ impl<B: Behavior, R: Send + 'static> ActorEntry<B, R> {
             work: Mutex::default(),
             asks: Mutex::new((0, BTreeMap::new())),
             published: Mutex::new(None),
-            journal: Mutex::default(),
+            journal: Mutex::new((actor_type.new_journal)()),
         }
     }
 
@@ -166,19 +203,15 @@ impl<B: Behavior, R: Send + 'static> ActorEntry<B, R> {
         cell: ActorCell,
         report: Option<ExitReport>,
         limits: MailboxLimits,
-        stop_event: Option<B::Event>,
-        state: &B,
+        stop_event: Option<AnyEvent>,
+        state: Arc<dyn AnyState>,
     ) -> u64 {
         {
             let mut life = lock(&self.life);
             (life.exit, life.restarting_at) = (None, None);
         }
         let last = lock(&self.gate).mailbox.last_turn();
-        {
-            let mut journal = lock(&self.journal);
-            journal.finished(last);
-            journal.begin(Arc::new(state.clone()));
-        }
+        lock(&self.journal).begin_incarnation(last, state);
         let mut gate = lock(&self.gate);
         gate.mailbox.set_limits(limits);
         gate.incarnation += 1;
@@ -244,7 +277,7 @@ impl<B: Behavior, R: Send + 'static> ActorEntry<B, R> {
     pub(crate) fn deliver(
         &self,
         incarnation: Option<u64>,
-        event: B::Event,
+        event: AnyEvent,
         envelope: Option<Envelope>,
         fired: Option<TimerFiring>,
     ) -> Result<(), SendError> {
@@ -271,11 +304,7 @@ impl<B: Behavior, R: Send + 'static> ActorEntry<B, R> {
     /// The next event of the incarnation, unless it has to fail; the actor's loop asks until there is none. `finished` is
     /// the turn before, if its end was not noted yet: the next one begins where it ended, which saves a reading of the
     /// clock. Otherwise the wall time of its beginning is given too.
-    pub(crate) fn next(
-        &self,
-        incarnation: u64,
-        finished: Option<FinishedTurn>,
-    ) -> Result<Option<Next<B::Event>>, String> {
+    pub(crate) fn next(&self, incarnation: u64, finished: Option<FinishedTurn>) -> Result<Option<Next>, String> {
         let (mut ended, mut wall) = (finished, None);
         loop {
             let taken = {
@@ -355,7 +384,7 @@ impl<B: Behavior, R: Send + 'static> ActorEntry<B, R> {
         }
     }
 
-    pub(crate) fn wait_for_reply(&self) -> Result<(ReplyId, oneshot::Receiver<R>), SendError> {
+    pub(crate) fn wait_for_reply(&self) -> Result<(ReplyId, oneshot::Receiver<AnyReply>), SendError> {
         let mut asks = lock(&self.asks);
         if asks.1.len() >= ACTOR_ASKS_MAX {
             return Err(SendError::TooMany { path: self.path.clone(), what: "askers", max: ACTOR_ASKS_MAX });
@@ -367,7 +396,7 @@ impl<B: Behavior, R: Send + 'static> ActorEntry<B, R> {
         Ok((ReplyId(id), receiver))
     }
 
-    pub(crate) fn reply(&self, id: ReplyId, reply: R) -> bool {
+    pub(crate) fn reply(&self, id: ReplyId, reply: AnyReply) -> bool {
         let asker = lock(&self.asks).1.remove(&id.0);
         asker.is_some_and(|asker| asker.send(reply).is_ok())
     }
@@ -419,7 +448,7 @@ impl<B: Behavior, R: Send + 'static> ActorEntry<B, R> {
     }
 
     /// Runs the task that reminds the actor's loop of publishing; it counts as none of the actor's.
-    pub(crate) fn publish_later(&self, reminder: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn publish_later(&self, reminder: Task) {
         let mut work = lock(&self.work);
         if let Some(old) = work.reminder.replace(tokio::spawn(reminder).abort_handle()) {
             old.abort();
@@ -427,38 +456,40 @@ impl<B: Behavior, R: Send + 'static> ActorEntry<B, R> {
     }
 
     /// Shows this state, the one after the event `after`, from now on.
-    pub(crate) fn publish(&self, state: Arc<B>, after: Option<u64>, stats: serde_json::Value) -> MonotonicTime {
+    pub(crate) fn publish(
+        &self,
+        state: Arc<dyn AnyState>,
+        after: Option<u64>,
+        stats: serde_json::Value,
+    ) -> MonotonicTime {
         let at = self.clock.now();
         *lock(&self.published) = Some(Published { state, after, stats, at });
         at
     }
 
-    pub(crate) fn published(&self) -> Option<(Arc<B>, MonotonicTime)> {
+    pub(crate) fn published(&self) -> Option<(Arc<dyn AnyState>, MonotonicTime)> {
         lock(&self.published).as_ref().map(|published| (published.state.clone(), published.at))
     }
 
-    pub(crate) fn with_journal<T>(&self, look: impl FnOnce(&mut Journal<B>) -> T) -> T {
-        look(&mut lock(&self.journal))
+    pub(crate) fn lock_journal(&self) -> MutexGuard<'_, Box<dyn AnyJournal>> {
+        lock(&self.journal)
     }
 
-    pub(crate) fn replay(&self, to: u64) -> Result<B, ReplayError> {
+    pub(crate) fn replay(&self, to: u64) -> Result<Arc<dyn AnyState>, ReplayError> {
         // Played outside of the lock: the actor must not wait for who inspects it.
-        replay_recording(&self.recording(to)?)
-    }
-
-    pub(crate) fn recording(&self, to: u64) -> Result<Recording<B>, ReplayError> {
-        lock(&self.journal).recording(to)
+        let recording = lock(&self.journal).any_recording(to)?;
+        recording.last_state()
     }
 
     pub(crate) fn last_event(&self) -> u64 {
-        lock(&self.journal).last()
+        lock(&self.journal).last_event()
     }
 
     /// Writes down on which event the incarnation failed and what its state was before, and publishes that state, which
     /// is the one after the event `after`.
-    pub(crate) fn record_failure(&self, kind: &'static str, before: Option<Arc<B>>, after: Option<u64>) {
+    pub(crate) fn record_failure(&self, kind: &'static str, before: Option<Arc<dyn AnyState>>, after: Option<u64>) {
         let number = self.last_event();
-        let state_before = before.as_ref().map(|state| state_text(&**state));
+        let state_before = before.as_ref().map(|state| state_text(&state.to_json()));
         lock(&self.life).failure = Some(Failure { event: Some((number, kind)), state_before });
         if let Some(state) = before {
             self.publish(state, after, serde_json::Value::Null);
@@ -466,8 +497,8 @@ impl<B: Behavior, R: Send + 'static> ActorEntry<B, R> {
     }
 }
 
-impl<B: Behavior> Gate<B> {
-    fn check<R>(&self, entry: &ActorEntry<B, R>, incarnation: Option<u64>) -> Result<(), SendError> {
+impl Gate {
+    fn check(&self, entry: &ActorEntry, incarnation: Option<u64>) -> Result<(), SendError> {
         if incarnation.is_some_and(|bound| bound != self.incarnation) {
             Err(SendError::Stale { path: entry.path.clone() })
         } else if self.cell.is_none() || entry.halted.load(Ordering::SeqCst) {

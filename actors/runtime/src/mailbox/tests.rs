@@ -1,18 +1,17 @@
 //! What a mailbox takes, replaces and refuses.
 
 use proptest::{collection::vec, proptest};
-use serde::{Deserialize, Serialize};
 
 use super::*;
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq)]
 enum Mail {
     Load(u64, u32),
     Ask(u32),
     Timer(u32),
 }
 
-impl Event for Mail {
+impl Classified for Mail {
     fn kind(&self) -> &'static str {
         match self {
             Self::Load(..) => "load",

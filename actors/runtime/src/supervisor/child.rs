@@ -1,12 +1,6 @@
 //! What a supervisor needs to know of a child: its id, its rule, and how an incarnation of it is made.
 
-use std::{
-    fmt,
-    future::Future,
-    pin::Pin,
-    sync::{Arc, Weak},
-    time::Duration,
-};
+use std::{fmt, future::Future, pin::Pin, sync::Arc, time::Duration};
 
 use postroad_core::{
     behavior::Behavior,
@@ -18,9 +12,9 @@ use ractor::ActorCell;
 
 use super::{ChildrenHandler, SupervisorHandle};
 use crate::{
-    actor::{ActorStart, EffectHandler},
-    handle::{ActorEntry, ExitReport, Handle},
-    registry::{ActorRegistry, AnyActor, Inner, RuntimeContext},
+    actor::{ActorStart, AnyParts, EffectHandler, erase},
+    handle::{ActorEntry, ActorType, ExitReport, Handle},
+    registry::{ActorRegistry, AnyActor, RuntimeContext},
 };
 
 /// What the maker of an actor is given.
@@ -36,21 +30,17 @@ pub struct ActorContext<B: Behavior, R = ()> {
 /// An incarnation on its way: done once it runs, or an error with its text.
 pub(super) type StartFuture = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 
-/// A child's place, whatever its behavior.
-pub(super) trait SupervisedChild: Send + Sync {
-    fn entry(&self) -> Arc<dyn AnyActor>;
-    fn launch(&self, supervisor: ActorCell, report: ExitReport) -> Result<StartFuture, String>;
-}
-
-/// Gives a child its place in the tree: its path, its supervisor's path, and its number among the children.
-type PlaceChild = dyn Fn(&RuntimeContext, Arc<str>, Option<Arc<str>>, u64) -> Arc<dyn SupervisedChild> + Send + Sync;
+/// Makes the behavior and the handler of an incarnation. The path is that of its supervisor.
+type MakeParts =
+    dyn Fn(RuntimeContext, Arc<ActorEntry>, Option<Arc<str>>) -> Result<Box<dyn AnyParts>, String> + Send + Sync;
 
 /// A child: its id, when it is restarted, and how it is made.
 #[derive(Clone)]
 pub struct ChildSpec {
     pub(super) id: String,
     pub(super) rule: Rule,
-    pub(super) place: Arc<PlaceChild>,
+    actor_type: ActorType,
+    make: Arc<MakeParts>,
 }
 
 impl fmt::Debug for ChildSpec {
@@ -67,17 +57,25 @@ impl ChildSpec {
         P: EffectHandler<B>,
         F: Fn(&ActorContext<B, P::Reply>) -> Result<(B, P), String> + Send + Sync + 'static,
     {
-        let make = Arc::new(make);
-        let place = move |context: &RuntimeContext, path: Arc<str>, supervisor: Option<Arc<str>>, order: u64| {
-            let new = || ActorEntry::new(context, path.clone());
-            let entry = context.registry.settle(&path, supervisor.clone(), order, new);
-            let registry = context.registry.downgrade();
-            let made: Arc<dyn SupervisedChild> =
-                Arc::new(ActorChild { entry, registry, supervisor, make: make.clone() });
-            made
+        let make = move |context: RuntimeContext, entry: Arc<ActorEntry>, supervisor: Option<Arc<str>>| {
+            let context = ActorContext { context, me: Handle::to(entry), supervisor };
+            let (behavior, handler) = make(&context)?;
+            Ok(erase(behavior, handler, context.me))
         };
         let rule = Rule { restart, strategy: Strategy::OneForOne, stop_within: ACTOR_STOP_WITHIN };
-        Self { id: id.to_owned(), rule, place: Arc::new(place) }
+        Self { id: id.to_owned(), rule, actor_type: ActorType::new::<B, P::Reply>(), make: Arc::new(make) }
+    }
+
+    /// Gives the child its place in the tree: its path, its supervisor's path, and its number among the children.
+    pub(super) fn place(
+        &self,
+        context: &RuntimeContext,
+        path: &Arc<str>,
+        supervisor: Option<Arc<str>>,
+        order: u64,
+    ) -> Arc<SupervisedChild> {
+        let entry = ActorEntry::settle(context, path, supervisor.clone(), order, self.actor_type);
+        Arc::new(SupervisedChild { entry, supervisor, make: self.make.clone() })
     }
 
     /// A supervisor of its own with the children that `children` lists, called for every incarnation. Those that are added
@@ -115,37 +113,29 @@ pub(super) fn assemble(
     ChildrenHandler::assemble(&context.context, context.me.path(), table, children)
 }
 
-struct ActorChild<B: Behavior, R, F> {
-    entry: Arc<ActorEntry<B, R>>,
-    /// Weak, since the registry owns what owns this.
-    registry: Weak<Inner>,
+/// A child at its place in the tree.
+pub(super) struct SupervisedChild {
+    entry: Arc<ActorEntry>,
     supervisor: Option<Arc<str>>,
-    make: Arc<F>,
+    make: Arc<MakeParts>,
 }
 
-impl<B, P, R, F> SupervisedChild for ActorChild<B, R, F>
-where
-    B: Behavior,
-    R: Send + 'static,
-    P: EffectHandler<B, Reply = R>,
-    F: Fn(&ActorContext<B, R>) -> Result<(B, P), String> + Send + Sync + 'static,
-{
-    fn entry(&self) -> Arc<dyn AnyActor> {
+impl SupervisedChild {
+    pub(super) fn entry(&self) -> Arc<dyn AnyActor> {
         self.entry.clone()
     }
 
-    fn launch(&self, supervisor: ActorCell, report: ExitReport) -> Result<StartFuture, String> {
+    pub(super) fn launch(&self, supervisor: ActorCell, report: ExitReport) -> Result<StartFuture, String> {
         let entry = self.entry.clone();
-        let registry = ActorRegistry::upgrade(&self.registry).ok_or_else(|| "its tree is gone".to_owned())?;
+        let registry = ActorRegistry::upgrade(&entry.registry).ok_or_else(|| "its tree is gone".to_owned())?;
         let context = RuntimeContext {
             clock: entry.clock.clone(),
             entropy: entry.entropy.clone(),
             registry,
             node: entry.node.clone(),
         };
-        let context = ActorContext { context, me: Handle::to(entry.clone()), supervisor: self.supervisor.clone() };
-        let (behavior, handler) = (self.make)(&context)?;
-        let launch = ActorStart { entry, behavior, handler, report: Some(report), trace: context::trace_id() };
+        let parts = (self.make)(context, entry.clone(), self.supervisor.clone())?;
+        let launch = ActorStart { entry, parts, report: Some(report), trace: context::trace_id() };
         Ok(Box::pin(async move { launch.start(Some(supervisor)).await.map(|_| ()) }))
     }
 }

@@ -10,8 +10,8 @@ use tokio::sync::oneshot;
 
 use super::{ActorContext, ChildSpec, SupervisorHandle, child};
 use crate::{
-    actor::ActorStart,
-    handle::{ActorEntry, Handle},
+    actor::{ActorStart, erase},
+    handle::{ActorEntry, ActorType, Handle},
     journal::panic_text,
     registry::{ActorRegistry, AnyActor, RuntimeContext},
 };
@@ -37,16 +37,15 @@ impl ActorTree {
         failed: impl FnOnce(String) + Send + 'static,
     ) -> Result<Self, String> {
         let path: Arc<str> = id.into();
-        let entry =
-            context.registry.settle(&path, None, 0, || ActorEntry::<Supervision, ()>::new(&context, path.clone()));
+        let entry = ActorEntry::settle(&context, &path, None, 0, ActorType::new::<Supervision, ()>());
         let own = ActorContext { context: context.clone(), me: Handle::to(entry.clone()), supervisor: None };
         let supervisor = SupervisorHandle::to(own.me.clone(), &context.registry)
             .ok_or_else(|| format!("{path} was removed while it started"))?;
         let listed = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| children(&own)))
             .map_err(|panic| format!("listing the children of {path}: {}", panic_text(&*panic)))?;
         let (behavior, handler) = child::assemble(&own, listed)?;
-        let task =
-            ActorStart { entry: entry.clone(), behavior, handler, report: None, trace: None }.start(None).await?;
+        let parts = erase(behavior, handler, own.me);
+        let task = ActorStart { entry: entry.clone(), parts, report: None, trace: None }.start(None).await?;
         let (tell, ended) = oneshot::channel();
         tokio::spawn(async move {
             // ractor's task never panics; it is cancelled only with the runtime.

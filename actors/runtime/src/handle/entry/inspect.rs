@@ -3,10 +3,9 @@
 use std::{any::Any, sync::Arc, time::Duration};
 
 use postroad_core::{
-    behavior::Behavior,
     context,
     limits::RESTART_HISTORY_MAX,
-    recording::{RecordedTurn, RecordingFile},
+    recording::RecordingFile,
     supervision::Exit,
     time::{MonotonicTime, WallTime},
     trace::TraceId,
@@ -15,16 +14,14 @@ use postroad_core::{
 use super::{ActorEntry, Life};
 use crate::{
     clock_offset::ClockOffset,
-    inspect::{
-        ActorRow, ActorView, JournalEntryView, ROWS_SECONDS, RestartView, StateView, Status, state_text, to_json,
-    },
-    journal::{Entry, ReplayError},
+    inspect::{ActorRow, ActorView, JournalEntryView, ROWS_SECONDS, RestartView, StateView, Status, state_text},
+    journal::ReplayError,
     locks::lock,
     mailbox::{Envelope, activity::SECONDS},
     registry::{AnyActor, TreePosition},
 };
 
-impl<B: Behavior, R: Send + 'static> ActorEntry<B, R> {
+impl ActorEntry {
     fn status(&self, life: &Life, busy: bool) -> Status {
         let up = lock(&self.gate).cell.is_some();
         match &life.exit {
@@ -39,7 +36,7 @@ impl<B: Behavior, R: Send + 'static> ActorEntry<B, R> {
     }
 }
 
-impl<B: Behavior, R: Send + 'static> AnyActor for ActorEntry<B, R> {
+impl AnyActor for ActorEntry {
     fn path(&self) -> &Arc<str> {
         &self.path
     }
@@ -62,7 +59,7 @@ impl<B: Behavior, R: Send + 'static> AnyActor for ActorEntry<B, R> {
         let life = lock(&self.life);
         ActorView {
             path: self.path.to_string(),
-            kind: B::NAME.to_owned(),
+            kind: self.actor_type.behavior.to_owned(),
             status: self.status(&life, stats.busy.is_some()),
             supervisor: place.supervisor.as_ref().map(ToString::to_string),
             children: place.children.values().map(ToString::to_string).collect(),
@@ -104,7 +101,7 @@ impl<B: Behavior, R: Send + 'static> AnyActor for ActorEntry<B, R> {
         let life = lock(&self.life);
         ActorRow {
             path: self.path.clone(),
-            kind: B::NAME.into(),
+            kind: self.actor_type.behavior.into(),
             status: self.status(&life, stats.busy.is_some()),
             supervisor,
             children,
@@ -127,49 +124,42 @@ impl<B: Behavior, R: Send + 'static> AnyActor for ActorEntry<B, R> {
             (published.state.clone(), published.after, published.stats.clone(), published.at)
         };
         let age_ms = self.clock.now().duration_since(at).as_millis() as u64;
-        Some(StateView { path: self.path.to_string(), age_ms, after, state: to_json(&*state), stats })
+        Some(StateView { path: self.path.to_string(), age_ms, after, state: state.to_json(), stats })
     }
 
     fn state_at(&self, number: u64) -> Result<serde_json::Value, ReplayError> {
-        self.replay(number).map(|state| to_json(&state))
+        self.replay(number).map(|state| state.to_json())
     }
 
     fn journal(&self, max: usize) -> Vec<JournalEntryView> {
         // The gate first: a turn that ends in between is in the journal by then.
         let last = lock(&self.gate).mailbox.last_turn();
         // Turned into JSON outside of the lock: the actor must not wait for who inspects them.
-        let entries: Vec<Entry<B>> = lock(&self.journal).entries().rev().take(max).map(|it| it.entry(last)).collect();
-        entries.iter().rev().map(JournalEntryView::of).collect()
+        let entries = lock(&self.journal).newest(max, last);
+        entries.iter().rev().map(|entry| entry.view()).collect()
     }
 
     fn traced(&self, trace: TraceId, max: usize, times: &mut ClockOffset) -> Vec<JournalEntryView> {
         let last = lock(&self.gate).mailbox.last_turn();
-        let entries: Vec<Entry<B>> = {
-            let journal = lock(&self.journal);
-            for (now, wall) in journal.entries().filter_map(|stored| stored.clocks()) {
-                times.note(now, wall);
-            }
-            let of = journal.entries().filter(|stored| stored.trace() == trace);
-            of.take(max).map(|stored| stored.entry(last)).collect()
-        };
-        entries.iter().map(JournalEntryView::of).collect()
+        let entries = lock(&self.journal).traced(trace, max, last, times);
+        entries.iter().map(|entry| entry.view()).collect()
     }
 
     fn known(&self) -> Option<(u64, u64)> {
-        lock(&self.journal).replayable()
+        lock(&self.journal).known()
     }
 
     fn recording(&self, to: u64) -> Result<RecordingFile, ReplayError> {
-        let recording = ActorEntry::recording(self, to)?;
-        let number = |turn: Option<&RecordedTurn<B>>| turn.map_or(to, |turn| turn.number);
+        let recording = lock(&self.journal).any_recording(to)?;
+        let (first, last) = recording.numbers().unwrap_or((to, to));
         Ok(RecordingFile {
             recording: RecordingFile::VERSION,
-            behavior: B::NAME.to_owned(),
+            behavior: self.actor_type.behavior.to_owned(),
             node: self.node.to_string(),
             path: self.path.to_string(),
-            first: number(recording.turns.first()),
-            last: number(recording.turns.last()),
-            bytes: RecordingFile::to_hex(&recording.to_bytes()),
+            first,
+            last,
+            bytes: RecordingFile::to_hex(&recording.bytes()),
         })
     }
 
@@ -212,7 +202,7 @@ impl<B: Behavior, R: Send + 'static> AnyActor for ActorEntry<B, R> {
         let failure = lock(&self.life).failure.take().unwrap_or_default();
         // Who failed in no turn, such as by [`AnyActor::fail`], had the state that it published last.
         let published = || lock(&self.published).as_ref().map(|published| published.state.clone());
-        let of_published = || Some(state_text(&*published()?));
+        let of_published = || Some(state_text(&published()?.to_json()));
         let state_before = failure.state_before.or_else(of_published);
         let mut life = lock(&self.life);
         life.restarts += 1;

@@ -1,0 +1,173 @@
+//! Events, states and journals without their behavior's type. The loop, the mailbox and the inspection work on these, so
+//! they are compiled once and not for each behavior.
+
+use std::{any::Any, sync::Arc};
+
+use postroad_core::{
+    behavior::{Behavior, DeliveryClass, Event},
+    recording::{RecordedTurn, Recording},
+    trace::TraceId,
+};
+
+use crate::{
+    clock_offset::ClockOffset,
+    inspect::{JournalEntryView, to_json},
+    journal::{Entry, Journal, ReplayError, replay_recording},
+    mailbox::{Classified, FinishedTurn},
+};
+
+const OWN_TYPE: &str = "a handle has the types of its actor";
+
+/// An event of any behavior.
+pub(crate) struct AnyEvent {
+    kind: &'static str,
+    class: DeliveryClass,
+    event: Box<dyn Any + Send>,
+}
+
+impl AnyEvent {
+    pub(crate) fn new<E: Event>(event: E) -> Self {
+        Self { kind: Event::kind(&event), class: Event::class(&event), event: Box::new(event) }
+    }
+
+    pub(crate) fn into_event<E: Event>(self) -> E {
+        *self.event.downcast().expect(OWN_TYPE)
+    }
+}
+
+impl Classified for AnyEvent {
+    fn kind(&self) -> &'static str {
+        self.kind
+    }
+
+    fn class(&self) -> DeliveryClass {
+        self.class
+    }
+}
+
+/// The state of any behavior.
+pub(crate) trait AnyState: Any + Send + Sync {
+    fn to_json(&self) -> serde_json::Value;
+}
+
+impl<B: Behavior> AnyState for B {
+    fn to_json(&self) -> serde_json::Value {
+        to_json(self)
+    }
+}
+
+pub(crate) fn typed_state<B: Behavior>(state: Arc<dyn AnyState>) -> Arc<B> {
+    (state as Arc<dyn Any + Send + Sync>).downcast().expect(OWN_TYPE)
+}
+
+/// A copy of a journal's entry. It is turned into JSON outside of the journal's lock, so that the actor does not wait.
+pub(crate) trait AnyEntry {
+    fn view(&self) -> JournalEntryView;
+}
+
+impl<B: Behavior> AnyEntry for Entry<B> {
+    fn view(&self) -> JournalEntryView {
+        JournalEntryView::of(self)
+    }
+}
+
+/// A recording of any behavior. It too is used outside of the journal's lock.
+pub(crate) trait AnyRecording {
+    /// The state at its end.
+    fn last_state(&self) -> Result<Arc<dyn AnyState>, ReplayError>;
+    /// The numbers of its first and last event, if it has any.
+    fn numbers(&self) -> Option<(u64, u64)>;
+    fn bytes(&self) -> Vec<u8>;
+}
+
+impl<B: Behavior> AnyRecording for Recording<B> {
+    fn last_state(&self) -> Result<Arc<dyn AnyState>, ReplayError> {
+        Ok(Arc::new(replay_recording(self)?))
+    }
+
+    fn numbers(&self) -> Option<(u64, u64)> {
+        let number = |turn: &RecordedTurn<B>| turn.number;
+        self.turns.first().map(number).zip(self.turns.last().map(number))
+    }
+
+    fn bytes(&self) -> Vec<u8> {
+        self.to_bytes()
+    }
+}
+
+/// The journal of any behavior. `last` is the last turn that has ended.
+pub(crate) trait AnyJournal: Any + Send {
+    /// An incarnation begins with `state`.
+    fn begin_incarnation(&mut self, last: Option<FinishedTurn>, state: Arc<dyn AnyState>);
+    fn last_event(&self) -> u64;
+    /// The first event whose state can be computed again, and the last.
+    fn known(&self) -> Option<(u64, u64)>;
+    /// At most `max` entries, newest first.
+    fn newest(&self, max: usize, last: Option<FinishedTurn>) -> Vec<Box<dyn AnyEntry>>;
+    /// At most `max` entries of a trace, oldest first. `times` gets the clocks of all entries.
+    fn traced(
+        &self,
+        trace: TraceId,
+        max: usize,
+        last: Option<FinishedTurn>,
+        times: &mut ClockOffset,
+    ) -> Vec<Box<dyn AnyEntry>>;
+    fn any_recording(&self, to: u64) -> Result<Box<dyn AnyRecording>, ReplayError>;
+}
+
+impl<B: Behavior> AnyJournal for Journal<B> {
+    fn begin_incarnation(&mut self, last: Option<FinishedTurn>, state: Arc<dyn AnyState>) {
+        self.finished(last);
+        self.begin(typed_state(state));
+    }
+
+    fn last_event(&self) -> u64 {
+        self.last()
+    }
+
+    fn known(&self) -> Option<(u64, u64)> {
+        self.replayable()
+    }
+
+    fn newest(&self, max: usize, last: Option<FinishedTurn>) -> Vec<Box<dyn AnyEntry>> {
+        let mut found: Vec<Box<dyn AnyEntry>> = Vec::new();
+        for stored in self.entries().rev().take(max) {
+            found.push(Box::new(stored.entry(last)));
+        }
+        found
+    }
+
+    fn traced(
+        &self,
+        trace: TraceId,
+        max: usize,
+        last: Option<FinishedTurn>,
+        times: &mut ClockOffset,
+    ) -> Vec<Box<dyn AnyEntry>> {
+        let mut found: Vec<Box<dyn AnyEntry>> = Vec::new();
+        for stored in self.entries() {
+            if let Some((now, wall)) = stored.clocks() {
+                times.note(now, wall);
+            }
+            if stored.trace() == trace && found.len() < max {
+                found.push(Box::new(stored.entry(last)));
+            }
+        }
+        found
+    }
+
+    fn any_recording(&self, to: u64) -> Result<Box<dyn AnyRecording>, ReplayError> {
+        Ok(Box::new(self.recording(to)?))
+    }
+}
+
+pub(crate) fn typed_journal<B: Behavior>(journal: &mut dyn AnyJournal) -> &mut Journal<B> {
+    (journal as &mut dyn Any).downcast_mut().expect(OWN_TYPE)
+}
+
+/// A reply of any actor.
+pub(crate) type AnyReply = Box<dyn Any + Send>;
+
+pub(crate) fn typed_reply<R: 'static>(reply: AnyReply) -> R {
+    *reply.downcast().expect(OWN_TYPE)
+}

@@ -1,0 +1,142 @@
+//! What a handle does, without its types: sending, asking, timers and tasks.
+
+use std::{
+    future::Future,
+    pin::Pin,
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
+
+use postroad_core::{
+    behavior::ReplyId,
+    context::{self, TraceContext, in_context},
+    time::MonotonicTime,
+    trace::TraceId,
+};
+use tokio::{runtime, sync::oneshot};
+
+use super::{
+    ActorEntry, AskError, SendError,
+    work::{self, Task},
+};
+use crate::{
+    erased::{AnyEvent, AnyReply},
+    mailbox::{Envelope, TimerFiring},
+};
+
+/// The sender of an event from a thread that is no actor's.
+static OUTSIDE: LazyLock<Arc<str>> = LazyLock::new(|| "outside".into());
+
+/// Who sends an event from this thread, and what it is part of.
+fn envelope() -> Envelope {
+    let TraceContext { trace, by } = context::context();
+    Envelope { sender: by.unwrap_or_else(|| OUTSIDE.clone()), trace }
+}
+
+#[derive(Clone)]
+pub(super) struct Address {
+    pub(super) entry: Arc<ActorEntry>,
+    /// The incarnation that it is bound to.
+    pub(super) incarnation: Option<u64>,
+}
+
+impl Address {
+    pub(super) fn send(&self, event: AnyEvent) -> Result<(), SendError> {
+        self.entry.deliver(self.incarnation, event, (!self.entry.uninstrumented).then(envelope), None)
+    }
+
+    fn fire(&self, event: AnyEvent, fired: Option<TimerFiring>) {
+        // What the actor asked for itself comes back from itself. An actor that is gone by then needs no answer, and an
+        // overflow has failed it already.
+        let envelope = Envelope { sender: self.entry.path.clone(), trace: context::trace_id() };
+        let _ = self.entry.deliver(self.incarnation, event, Some(envelope), fired);
+    }
+
+    pub(super) fn begin_ask(&self, within: Duration) -> Result<Asking<'_>, SendError> {
+        let deadline = self.entry.clock.now().saturating_add(within);
+        let (id, reply) = self.entry.wait_for_reply()?;
+        Ok(Asking { entry: &self.entry, id, reply, within, deadline })
+    }
+
+    pub(super) fn set_timer(&self, moment: MonotonicTime, key: u64, event: AnyEvent) {
+        let set = self.entry.check(self.incarnation).and_then(|()| {
+            self.entry.set_timer(key, |serial| {
+                let me = self.clone();
+                let sleep = self.entry.clock.sleep_until(moment);
+                Box::pin(async move {
+                    sleep.await;
+                    me.fire(event, Some(TimerFiring { key, serial }));
+                })
+            })
+        });
+        self.fail_on(set);
+    }
+
+    /// The actor gets the event of `work`, or `expired` after `within`, or `crowded` at once if it has too many tasks.
+    pub(super) fn spawn_for_event(
+        &self,
+        within: Duration,
+        expired: AnyEvent,
+        crowded: AnyEvent,
+        work: Pin<Box<dyn Future<Output = AnyEvent> + Send>>,
+    ) {
+        let me = self.clone();
+        let limit = self.entry.clock.sleep_until(self.entry.clock.now().saturating_add(within));
+        let work = async move {
+            let event = tokio::select! {
+                biased;
+                event = work => event,
+                () = limit => expired,
+            };
+            me.fire(event, None);
+        };
+        if self.spawn(&runtime::Handle::current(), context::trace_id(), Box::pin(work)).is_err() {
+            self.fire(crowded, None);
+        }
+    }
+
+    /// All tasks are of one type, so that tokio's code for a task is compiled once and not for each of them.
+    pub(super) fn spawn(&self, runtime: &runtime::Handle, trace: Option<TraceId>, work: Task) -> Result<(), SendError> {
+        self.entry.check(self.incarnation)?;
+        let me = self.clone();
+        let context = TraceContext { trace, by: Some(self.entry.path.clone()) };
+        let watched = in_context(context, async move {
+            if let Err(error) = work::catch(work).await {
+                me.entry.fail(me.incarnation, format!("a task of it failed: {error}"));
+            }
+        });
+        self.entry.spawn(runtime, watched)
+    }
+
+    pub(super) fn fail_on(&self, result: Result<(), SendError>) {
+        if let Err(error) = result {
+            self.entry.fail(self.incarnation, error.to_string());
+        }
+    }
+}
+
+/// An asker that waits. It gives its place back however the wait ends.
+pub(super) struct Asking<'a> {
+    entry: &'a ActorEntry,
+    pub(super) id: ReplyId,
+    reply: oneshot::Receiver<AnyReply>,
+    within: Duration,
+    deadline: MonotonicTime,
+}
+
+impl Asking<'_> {
+    pub(super) async fn wait(mut self) -> Result<AnyReply, AskError> {
+        let path = self.entry.path.clone();
+        tokio::select! {
+            biased;
+            reply = &mut self.reply => reply.map_err(|_| AskError::Ended { path }),
+            () = self.entry.clock.sleep_until(self.deadline) => Err(AskError::Timeout { path, within: self.within }),
+        }
+    }
+}
+
+impl Drop for Asking<'_> {
+    fn drop(&mut self) {
+        self.entry.forget_asker(self.id);
+    }
+}
