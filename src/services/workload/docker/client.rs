@@ -1,8 +1,9 @@
 //! Calls to the engine's API on its Unix socket, each with a deadline and with errors that people can act on.
 //!
-//! Requests and answers are raw JSON, because bollard's types lose the fields and fail on the states that they do not
-//! know. bollard reads the multiplexed streams of logs and commands.
+//! Requests and answers are raw JSON, because the types of a client library lose the fields and fail on the states that
+//! they do not know.
 
+mod multiplexed;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -25,6 +26,7 @@ use postroad_runtime::locks::lock;
 use serde_json::Value;
 use tokio::{net::UnixStream, time::timeout};
 
+pub(super) use self::multiplexed::Message;
 pub use self::stream::Stream;
 use self::version::ApiVersion;
 
@@ -245,25 +247,6 @@ impl Client {
             cgroup_driver: if is_systemd { CgroupDriver::Systemd } else { CgroupDriver::Cgroupfs },
             is_podman,
         })
-    }
-
-    /// A client of bollard for one call. The caller bounds that call by [`Self::within`].
-    pub(super) async fn bollard(&self) -> Result<bollard::Docker, EngineError> {
-        let version = self.within(INFO_TIMEOUT, self.version()).await?;
-        let version = bollard::ClientVersion { major_version: version.major, minor_version: version.minor };
-        bollard::Docker::connect_with_unix(&self.socket.to_string_lossy(), CALL_TIMEOUT.as_secs(), &version)
-            .map_err(|error| self.explain(error))
-    }
-
-    pub(super) fn explain(&self, error: bollard::errors::Error) -> EngineError {
-        match error {
-            bollard::errors::Error::DockerResponseServerError { status_code, message } => {
-                refusal(StatusCode::from_u16(status_code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), &message)
-            }
-            bollard::errors::Error::SocketNotFoundError(_) => self.unreachable(&io::ErrorKind::NotFound.into()),
-            bollard::errors::Error::RequestTimeoutError => self.silent(CALL_TIMEOUT),
-            other => self.broken(&other),
-        }
     }
 
     pub(super) async fn within<T>(

@@ -2,17 +2,12 @@
 
 use std::{fs, time::Duration};
 
-use bollard::{
-    container::LogOutput,
-    exec::{StartExecOptions, StartExecResults},
-};
-use futures_util::StreamExt as _;
 use postroad_actors::ports::engine::{EngineError, ExecOutput};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use super::client::{Client, escaped};
+use super::client::{Client, Message, Request, escaped};
 
 /// How much of each output is kept. Both travel to the operator in one message, as JSON.
 const OUTPUT_BYTES_MAX: usize = 64 << 10;
@@ -31,9 +26,9 @@ struct Written {
 }
 
 impl Written {
-    fn add(&mut self, part: &LogOutput) {
-        let kept = if matches!(part, LogOutput::StdErr { .. }) { &mut self.stderr } else { &mut self.stdout };
-        let bytes = part.as_ref();
+    fn add(&mut self, part: &Message) {
+        let kept = if part.is_error { &mut self.stderr } else { &mut self.stdout };
+        let bytes = &part.bytes;
         let room = OUTPUT_BYTES_MAX - kept.len();
         kept.extend_from_slice(&bytes[..room.min(bytes.len())]);
         self.is_cut |= bytes.len() > room;
@@ -62,11 +57,16 @@ pub(super) async fn run(
 
 /// Starts the command, and returns its exit code.
 async fn attend(client: &Client, id: &str, written: &mut Written) -> Result<i32, EngineError> {
-    let started = client.bollard().await?.start_exec(id, Some(StartExecOptions::default())).await;
-    // The input stays open, since the engine takes its end for the client's departure.
-    if let StartExecResults::Attached { mut output, input: _input } = started.map_err(|error| client.explain(error))? {
-        while let Some(part) = output.next().await {
-            written.add(&part.map_err(|error| client.explain(error))?);
+    // The engine takes the end of the connection's input for the client's departure, so that stays open meanwhile.
+    let start = Request::post(format!("/exec/{id}/start")).json(&json!({ "Detach": false, "Tty": false }));
+    let mut output = client.stream(start).await?.patient();
+    loop {
+        let messages = output.messages().await?;
+        if messages.is_empty() {
+            break;
+        }
+        for message in &messages {
+            written.add(message);
         }
     }
     loop {

@@ -8,15 +8,13 @@ use std::{
     time::Duration,
 };
 
-use bollard::query_parameters::LogsOptions;
-use futures_util::StreamExt as _;
 use postroad_actors::ports::engine::{Container, EngineError, EngineErrorKind};
 use postroad_cluster::id::Name;
 use postroad_runtime::locks::lock;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::{task::spawn_blocking, time::sleep};
 
-use super::client::{Client, escaped};
+use super::client::{Client, Request, escaped};
 use crate::workload::{
     output_log::{Log, append},
     replicas::output_file,
@@ -24,9 +22,6 @@ use crate::workload::{
 
 /// The most lines that are fetched of what a container wrote while nobody listened. An original may have millions.
 const BACKLOG_LINES_MAX: &str = "10000";
-
-/// The most messages that are written at once. Each has at most 16 KiB.
-const BATCH_MESSAGES_MAX: usize = 64;
 
 /// How soon the stream is opened again while the container may still run.
 const OPEN_AGAIN: Duration = Duration::from_secs(1);
@@ -93,26 +88,18 @@ impl Outputs {
         copied: &mut Option<OffsetDateTime>,
     ) -> Result<bool, EngineError> {
         let (after, id) = (*copied, escaped(&container.id));
-        let options = LogsOptions {
-            follow: true,
-            stdout: true,
-            stderr: true,
-            timestamps: true,
-            since: after.and_then(|time| time.unix_timestamp().try_into().ok()).unwrap_or_default(),
-            tail: BACKLOG_LINES_MAX.to_owned(),
-            ..LogsOptions::default()
-        };
-        let docker = self.client.bollard().await?;
-        let mut batches = std::pin::pin!(docker.logs(&id, Some(options)).ready_chunks(BATCH_MESSAGES_MAX));
-        while let Some(batch) = batches.next().await {
-            let (mut text, mut failure) = (Vec::new(), None);
-            for message in batch {
-                match message {
-                    Ok(message) => {
-                        *copied = add_line(&mut text, &container.service, message.as_ref(), after).max(*copied);
-                    }
-                    Err(error) => failure = Some(self.client.explain(error)),
-                }
+        let since = after.map_or(0, |time| time.unix_timestamp().max(0));
+        let query =
+            format!("follow=true&stdout=true&stderr=true&timestamps=true&since={since}&tail={BACKLOG_LINES_MAX}");
+        let mut output = self.client.stream(Request::get(format!("/containers/{id}/logs?{query}"))).await?.patient();
+        loop {
+            let messages = output.messages().await?;
+            if messages.is_empty() {
+                break;
+            }
+            let mut text = Vec::new();
+            for message in messages {
+                *copied = add_line(&mut text, &container.service, &message.bytes, after).max(*copied);
             }
             let (sink, position, time) = (Arc::clone(sink), self.position(&container.id), *copied);
             let write = move || {
@@ -124,7 +111,6 @@ impl Outputs {
                 }
             };
             let _ = spawn_blocking(write).await;
-            failure.map_or(Ok(()), Err)?;
         }
         Ok(self.client.get(&format!("/containers/{id}/json")).await?["State"]["Running"] == true)
     }

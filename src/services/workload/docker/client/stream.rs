@@ -8,7 +8,7 @@ use hyper::body::Incoming;
 use postroad_actors::ports::engine::EngineError;
 use serde_json::Value;
 
-use super::Client;
+use super::{Client, Message, multiplexed};
 
 /// The longest line of JSON. An event with all labels of its container takes a few KiB.
 const LINE_BYTES_MAX: usize = 1 << 20;
@@ -18,7 +18,7 @@ pub struct Stream {
     client: Client,
     body: Incoming,
     pause_max: Duration,
-    /// What has come after the last line.
+    /// What has come after the last line or message.
     rest: BytesMut,
 }
 
@@ -48,6 +48,24 @@ impl Stream {
             Ok(None)
         };
         client.within(self.pause_max, next).await
+    }
+
+    /// The next messages of a container's or a command's output, as many as have come; none at the end.
+    pub(crate) async fn messages(&mut self) -> Result<Vec<Message>, EngineError> {
+        let mut messages = Vec::new();
+        loop {
+            let chunk = self.chunk().await?;
+            let has_ended = chunk.is_none();
+            self.rest.extend_from_slice(&chunk.unwrap_or_default());
+            while let Some(message) =
+                multiplexed::take(&mut self.rest, has_ended).map_err(|error| self.client.broken(&error))?
+            {
+                messages.push(message);
+            }
+            if has_ended || !messages.is_empty() {
+                return Ok(messages);
+            }
+        }
     }
 
     /// The next line of JSON; nothing at the end.
