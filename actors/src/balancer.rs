@@ -406,13 +406,13 @@ impl BalancerHandle {
     pub async fn status(&self) -> Result<BalancerStatus, AskError> {
         let database = self.database().ok_or_else(|| self.down())?;
         let report = database.ask(CALL_TIMEOUT, |reply| Event::Asked { reply }).await?;
-        Ok(BalancerStatus::new(&self.shared, report))
+        Ok(status::collect(&self.shared, report))
     }
 
     /// The last published state, available even while the actor is stuck. `None` before its first turn.
     pub fn published(&self) -> Option<BalancerStatus> {
         let (database, _) = self.database()?.published()?;
-        Some(BalancerStatus::new(&self.shared, database.report(self.shared.clock.now())))
+        Some(status::collect(&self.shared, database.report(self.shared.clock.now())))
     }
 
     /// Waits until a standalone balancer has ended by itself, and returns how.

@@ -71,7 +71,7 @@ impl Media {
     pub fn agent_status(&self) -> Option<AgentStatus> {
         let consensus = self.consensus.as_ref().filter(|consensus| consensus.is_leader())?;
         let (agent, _) = addresses::agent(&self.node.registry)?.published()?;
-        Some(AgentStatus::new(&consensus.state().media, &agent, self.node.now(), self.node.wall()))
+        Some(status::collect(&consensus.state().media, &agent, self.node.now(), self.node.wall()))
     }
 
     /// The state of this node's balancer, if the table or the node's configuration says that it has one.

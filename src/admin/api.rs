@@ -2,7 +2,7 @@
 //! control nodes.
 //!
 //! - [`server`]: how requests come in, and their time and trace
-//! - [`client`]: how a command asks
+//! - [`client`]: the client of commands, under its earlier path
 //! - `route`: the list of routes, and the one that a request is for
 //! - `request`: a request, and what a route is made of
 //! - [`compat`]: the names of earlier releases, and the answers of other ones
@@ -50,10 +50,7 @@ pub mod types;
 mod update;
 mod workload;
 
-use std::{
-    sync::{Arc, Weak},
-    time::Duration,
-};
+use std::sync::{Arc, Weak};
 
 use postroad_actors::{
     context::NodeContext,
@@ -77,9 +74,6 @@ use console::FleetCache;
 use lookup::node_of;
 pub use route::routes;
 pub use stop::StopSignal;
-
-/// How long a request may take: a promotion waits until its node has learned the log.
-pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// The result of an API call.
 pub(crate) type ApiResult = Result<Output, Failure>;

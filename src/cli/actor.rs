@@ -2,11 +2,12 @@
 
 use std::path::PathBuf;
 
-use axum::http::Method;
 use clap::Args;
-use postroad_admin::{console::grid, model::query::Query};
+use postroad_admin::console::grid;
+use postroad_api::{Request, endpoint};
 use postroad_host::output::{errors::Failure, result::Output, shell::quoted_path};
 use serde::Deserialize;
+use serde_json::Value;
 
 use super::{Context, read};
 
@@ -49,22 +50,24 @@ impl Command {
     /// # Errors
     /// When the node does not answer or has no such actor, or the file cannot be written.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
-        let query = Query::default()
-            .with("node", self.on.as_deref().unwrap_or_default())
-            .with("at", &self.at.map_or_else(String::new, |at| at.to_string()));
         if let Some(file) = &self.save {
-            return self.save(context, &query, file);
+            return self.save(context, file);
         }
-        let address =
-            query.with("messages", &self.messages.to_string()).address(&format!("/api/console/actor/{}", self.path));
-        let mut output = context.ask(Method::GET, &address, None)?;
+        let request = self.select(endpoint::ACTOR_PAGE.request(&self.path));
+        let mut output = context.send(request.query("messages", &self.messages.to_string()))?;
         output.human = grid::text(&grid::actor(&read(&output)?), context.style);
         Ok(output)
     }
 
-    fn save(&self, context: &Context, query: &Query, file: &PathBuf) -> Result<Output, Failure> {
-        let address = query.address(&format!("/api/console/recording/{}", self.path));
-        let mut output = context.ask(Method::GET, &address, None)?;
+    /// The request for the node and the event that the flags name.
+    fn select(&self, request: Request<Value>) -> Request<Value> {
+        request
+            .query("node", self.on.as_deref().unwrap_or_default())
+            .query("at", &self.at.map_or_else(String::new, |at| at.to_string()))
+    }
+
+    fn save(&self, context: &Context, file: &PathBuf) -> Result<Output, Failure> {
+        let mut output = context.send(self.select(endpoint::RECORDING_PAGE.request(&self.path)))?;
         let recording: Recording = read(&output)?;
         std::fs::write(file, output.data.to_string()).map_err(|error| {
             Failure::failed("FILE_UNWRITABLE", format!("could not write {}: {error}", file.display()))

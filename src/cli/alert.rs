@@ -1,8 +1,10 @@
 //! `postroad alert list|test`: lists the open alerts, and tests whether messages arrive.
 
-use axum::http::Method;
 use clap::{Args, Subcommand};
-use postroad_actors::alert::status::{AlertDetails, Alerts, OmittedProblems, TestResult};
+use postroad_api::{
+    endpoint,
+    status::alert::{AlertDetails, Alerts, OmittedProblems, TestResult},
+};
 use postroad_cluster::refusal::Kind;
 use postroad_host::output::{
     errors::Failure,
@@ -11,7 +13,7 @@ use postroad_host::output::{
     table::Table,
 };
 
-use super::{Context, read};
+use super::Context;
 
 /// List open alerts, and test whether alert messages arrive
 #[derive(Debug, Args)]
@@ -42,13 +44,12 @@ impl Command {
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         match self.verb {
             Verb::List => {
-                let mut output = context.ask(Method::GET, "/api/console/alerts", None)?;
-                output.human = list(&read(&output)?, context.style);
+                let (alerts, mut output) = context.call(endpoint::ALERTS_PAGE.request())?;
+                output.human = list(&alerts, context.style);
                 Ok(output)
             }
             Verb::Test => {
-                let mut output = context.ask(Method::POST, "/api/alert/test", None)?;
-                let tests: Vec<TestResult> = read(&output)?;
+                let (tests, mut output) = context.call(endpoint::ALERT_TEST.request())?;
                 output.human = tests.iter().map(|test| result(test, context.style)).collect::<Vec<_>>().join("\n");
                 output.exit = tests.iter().any(|test| test.error.is_some()).then_some(Kind::Failed);
                 Ok(output)

@@ -1,11 +1,11 @@
 //! `postroad audit`: what was changed in the cluster, when, and by which node.
 
-use axum::http::Method;
 use clap::Args;
-use postroad_admin::{api::types::Audit, console::grid};
+use postroad_admin::console::grid;
+use postroad_api::endpoint;
 use postroad_host::output::{errors::Failure, result::Output};
 
-use super::{Context, read};
+use super::Context;
 
 /// Show what was changed in the cluster, and by whom
 #[derive(Debug, Args)]
@@ -24,8 +24,7 @@ impl Command {
     /// # Errors
     /// When no control node answers.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
-        let mut output = context.ask(Method::GET, "/api/audit", None)?;
-        let mut audit: Audit = read(&output)?;
+        let (mut audit, mut output) = context.call(endpoint::AUDIT.request())?;
         audit.lines.truncate(self.limit as usize);
         output.human = grid::audit::cluster(&audit, audit.lines.len()).list(context.style);
         output.data = serde_json::to_value(audit).unwrap_or_default();

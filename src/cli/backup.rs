@@ -9,9 +9,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use axum::http::Method;
 use clap::Args;
-use postroad_admin::api::types::recovery::BackupDocument;
+use postroad_api::{endpoint, types::recovery::BackupDocument};
 use postroad_host::output::{errors::Failure, format, result::Output, shell::quoted_path};
 use serde_json::json;
 
@@ -48,7 +47,7 @@ impl Command {
                 .hint("Choose another name, such as one with the date"));
         }
         let lock = self.lock()?;
-        let answer = context.ask(Method::POST, "/api/backup", Some(&json!({})))?;
+        let answer = context.send(endpoint::BACKUP.request())?;
         // The usual reader would put the answer into its error.
         let document: BackupDocument = serde_json::from_value(answer.data)
             .map_err(|_| Failure::failed("ANSWER_MALFORMED", "the node's answer has an unknown format"))?;

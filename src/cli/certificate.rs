@@ -6,11 +6,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use axum::http::Method;
 use clap::{Args, Subcommand};
 use data_encoding::BASE64;
-use postroad_actors::certificate::status::CertificateStatus;
-use postroad_admin::api::types::{CertificateEnable, CertificatePage, CertificateRenew};
+use postroad_api::{
+    endpoint,
+    status::certificate::CertificateStatus,
+    types::{CertificateEnable, CertificatePage, CertificateRenew},
+};
 use postroad_cluster::{
     certificate::view::Source,
     id::Name,
@@ -21,11 +23,8 @@ use postroad_host::{
     input::pem,
     output::{errors::Failure, format::relative_time, result::Output, table::Table},
 };
-use serde_json::json;
 
-use super::{Context, read};
-
-const PAGE: &str = "/api/console/certificates";
+use super::Context;
 
 const OUTCOME: &str = "Orders run in the background; see their outcome: postroad certificate list";
 
@@ -85,19 +84,23 @@ impl Command {
     /// # Errors
     /// When the file cannot be read, the node does not answer, or the cluster refuses.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
-        let change = |verb: &str, body| context.ask(Method::POST, &format!("/api/certificates/{verb}"), Some(&body));
-        let mut output = match &self.verb {
-            Verb::List => context.ask(Method::GET, PAGE, None)?,
+        let request = match &self.verb {
+            Verb::List => endpoint::CERTIFICATE_PAGE.request(),
             Verb::Enable { authority, agree_terms, ca } => {
                 let known = AUTHORITIES.iter().find(|(name, _)| name == authority);
                 let directory = known.map_or(authority.as_str(), |(_, directory)| directory).to_owned();
                 let roots_base64 = ca.as_deref().map(roots).transpose()?.unwrap_or_default();
-                change("enable", json!(CertificateEnable { directory, roots_base64, agree_terms: *agree_terms }))?
+                endpoint::CERTIFICATE_ENABLE.with(&CertificateEnable {
+                    directory,
+                    roots_base64,
+                    agree_terms: *agree_terms,
+                })
             }
-            Verb::Disable => change("disable", json!({}))?,
-            Verb::Renew { name } => change("renew", json!(CertificateRenew { name: name.clone() }))?,
+            Verb::Disable => endpoint::CERTIFICATE_DISABLE.request(),
+            Verb::Renew { name } => endpoint::CERTIFICATE_RENEW.with(&CertificateRenew { name: name.clone() }),
         };
-        let list = list(&read(&output)?, context);
+        let (page, mut output) = context.call(request)?;
+        let list = list(&page, context);
         output.human = match &self.verb {
             Verb::List | Verb::Disable => list,
             Verb::Enable { .. } => format!("{list}\n\nThe first order shows whether the authority answers. {OUTCOME}"),
@@ -182,7 +185,7 @@ pub(super) fn describe(known: &CertificateStatus, now: WallTime) -> String {
 pub(super) fn warnings(context: &Context, workload: &Name) -> Vec<String> {
     let deadline = Instant::now() + REPORT_WAIT;
     loop {
-        let Ok(page) = context.ask(Method::GET, PAGE, None).and_then(|page| read::<CertificatePage>(&page)) else {
+        let Ok((page, _)) = context.call(endpoint::CERTIFICATE_PAGE.request()) else {
             return Vec::new();
         };
         let own = || page.certificates.iter().filter(|known| known.workloads.contains(workload));

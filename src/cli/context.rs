@@ -2,8 +2,6 @@
 
 use std::{
     any::TypeId,
-    cell::{Cell, RefCell},
-    collections::BTreeSet,
     env,
     io::{self, Write},
     path::PathBuf,
@@ -14,8 +12,11 @@ use clap::{
     Arg, Args,
     builder::{PathBufValueParser, TypedValueParser as _},
 };
-use postroad_admin::api::{client::Client, compat::tolerant};
-use postroad_cluster::{failure_domain::FailureDomain, id::Name};
+use postroad_api::Request;
+pub(super) use postroad_api::{format::describe_domain, segment};
+pub(super) use postroad_client::answer::{read, read_to_change, unknown_values};
+use postroad_client::{Client, LastChange};
+use postroad_cluster::id::Name;
 use postroad_core::trace::TraceId;
 use postroad_host::{
     config::{
@@ -84,17 +85,17 @@ pub struct Context {
     /// How to write for people.
     pub style: Style,
     /// The trace of the last change that the node was asked for.
-    changed: Cell<Option<TraceId>>,
+    changed: LastChange,
 }
 
 impl Context {
     pub(super) fn new(global: Global) -> Self {
-        Self { global, style: Style::of_terminal(), changed: Cell::new(None) }
+        Self { global, style: Style::of_terminal(), changed: LastChange::default() }
     }
 
     /// The trace of the last change that the node was asked for.
     pub(super) fn changed(&self) -> Option<TraceId> {
-        self.changed.get()
+        self.changed.trace()
     }
 
     /// The configuration, from `--config`, `--data`, the environment and the file.
@@ -115,23 +116,27 @@ impl Context {
     /// # Errors
     /// Those of the future, or that no runtime could be started.
     pub fn block_on<T>(&self, future: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| {
-            Failure::failed("NO_RUNTIME", format!("could not start the command's runtime: {error}"))
-        })?;
-        runtime.block_on(future)
+        postroad_client::runtime()?.block_on(future)
+    }
+
+    /// Sends a request to the node on this host, and reads its answer.
+    pub(super) fn call<A: DeserializeOwned>(&self, request: Request<A>) -> Result<(A, Output), Failure> {
+        self.client()?.call(request)
     }
 
     /// Sends a request to the node on this host. The output has no text for people yet.
+    pub(super) fn send<A>(&self, request: Request<A>) -> Result<Output, Failure> {
+        self.client()?.send(request)
+    }
+
+    /// Sends a request for any path to the node on this host. The output has no text for people yet.
     ///
     /// # Errors
     /// That the node does not run, or what it answered.
     pub fn ask(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Output, Failure> {
         let client = self.client()?;
         let output = self.block_on(async { client.request(method, path, body).await })?;
-        if output.trace.is_some() {
-            self.changed.set(output.trace);
-        }
+        self.changed.note(&output);
         Ok(output)
     }
 
@@ -142,58 +147,13 @@ impl Context {
     pub fn client(&self) -> Result<Client, Failure> {
         let Global { config: file, data, node, .. } = &self.global;
         if let Some(socket) = node {
-            return Ok(Client::new(socket.clone(), format!("postroad{} node", boot::data_flag(data.as_ref()))));
+            let start = format!("postroad{} node", boot::data_flag(data.as_ref()));
+            return Ok(Client::new(socket.clone(), start).noting(self.changed.clone()));
         }
         let config = self.locate_node()?;
         let start = Advice::new(file.as_ref(), data.as_ref(), &config).start();
-        Ok(Client::new(config.api.socket, start))
+        Ok(Client::new(config.api.socket, start).noting(self.changed.clone()))
     }
-}
-
-thread_local! {
-    /// The values in answers that this release does not know, and that the command's text therefore lacks.
-    static UNKNOWN_VALUES: RefCell<BTreeSet<String>> = const { RefCell::new(BTreeSet::new()) };
-}
-
-/// An answer as a type, without what a newer node has added.
-pub(super) fn read<T: DeserializeOwned>(output: &Output) -> Result<T, Failure> {
-    let (read, unknown) = tolerant::read(&output.data).map_err(|error| {
-        Failure::failed("ANSWER_MALFORMED", format!("the node's answer has an unknown format: {error}"))
-            .hint("Use the same release of postroad as the node; with --json, the error's details have the answer")
-            .details(serde_json::json!({ "answer": output.data }))
-    })?;
-    UNKNOWN_VALUES.with_borrow_mut(|values| values.extend(unknown.values));
-    Ok(read)
-}
-
-/// A warning if [`read`] has met unknown values since the last call.
-pub(super) fn unknown_values() -> Option<String> {
-    let values = Vec::from_iter(UNKNOWN_VALUES.take()).join(", ");
-    (!values.is_empty()).then(|| format!("the node is newer than this command, so the output leaves out: {values}"))
-}
-
-/// An answer whose `spec` is to be changed and sent back as a whole, which would delete what this release does not know.
-pub(super) fn read_to_change<T: DeserializeOwned, Spec: DeserializeOwned>(output: &Output) -> Result<T, Failure> {
-    let unknown = tolerant::read::<Spec>(&output.data["spec"]).map(|(_, unknown)| unknown).unwrap_or_default();
-    let lost = unknown.fields.into_iter().chain(unknown.values).collect::<Vec<_>>().join(", ");
-    if !lost.is_empty() {
-        return Err(Failure::refused(
-            "COMMAND_TOO_OLD",
-            format!("the node is newer than this command, which would drop: {lost}"),
-        )
-        .hint("Use the same release of postroad as the node"));
-    }
-    read(output)
-}
-
-/// A name as a part of a path.
-pub(super) fn segment(name: &str) -> Result<&str, Failure> {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
-    if !name.is_empty() && name.len() <= 100 && name.bytes().all(plain) {
-        return Ok(name);
-    }
-    let shown: String = name.chars().take(80).collect();
-    Err(Failure::usage(format!("{shown:?} is not a valid name: names consist of a-z, 0-9, - and _")))
 }
 
 /// An address that others dial, for clap.
@@ -239,15 +199,6 @@ pub(super) fn confirm_by(word: &str, yes: bool, what: &str) -> Result<(), Failur
     let asked =
         write!(io::stderr(), "{what}. Type {word} to continue: ").and_then(|()| io::stdin().read_line(&mut line));
     if asked.is_ok() && line.trim() == word { Ok(()) } else { Err(refused()) }
-}
-
-/// A failure domain, for people.
-pub(super) fn describe_domain(domain: &FailureDomain) -> String {
-    let parts =
-        [("host", &domain.host), ("power", &domain.power), ("network", &domain.network), ("zone", &domain.zone)];
-    let said = parts.iter().filter_map(|(word, name)| Some(format!("{word} {}", name.as_ref()?)));
-    let said = said.collect::<Vec<_>>().join(", ");
-    if said.is_empty() { "not declared".to_owned() } else { said }
 }
 
 /// A duration in microseconds, for people: `4.1 ms`.

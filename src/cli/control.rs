@@ -2,13 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
-use axum::http::Method;
 use clap::{Args, Subcommand};
-use postroad_actors::{
-    control::status::{ControlView, Member},
-    recovery,
+use postroad_actors::recovery;
+use postroad_admin::api::types::Promoted;
+use postroad_api::{
+    endpoint,
+    status::control::{ControlView, Member},
+    types::{self, recovery::ConnectControl},
 };
-use postroad_admin::api::types;
 use postroad_cluster::command::IssuerRecord;
 use postroad_host::{
     output::{
@@ -19,7 +20,6 @@ use postroad_host::{
     },
     system::entropy::SystemEntropy,
 };
-use serde::Deserialize;
 use serde_json::json;
 use tokio::runtime::Handle;
 
@@ -106,12 +106,6 @@ enum Verb {
     StepDown,
 }
 
-#[derive(Deserialize)]
-struct SteppedDown {
-    before: Option<String>,
-    leader: Option<String>,
-}
-
 impl Command {
     /// Runs the verb.
     ///
@@ -124,8 +118,7 @@ impl Command {
                 promote(context, name, authority, passphrase_file.as_deref())
             }
             Verb::Demote { name } => {
-                let mut output =
-                    context.ask(Method::DELETE, &format!("/api/control/voters/{}", segment(name)?), None)?;
+                let mut output = context.send(endpoint::VOTER_REMOVE.request(segment(name)?))?;
                 output.human = format!(
                     "{name} no longer votes, but still receives the log\n\
                      To undo, on {name}: postroad control promote {name} --authority FILE"
@@ -134,7 +127,7 @@ impl Command {
             }
             Verb::Remove { name, yes } => {
                 confirm(*yes, &format!("{name} permanently loses its vote, its relay and its place in the cluster"))?;
-                let mut output = context.ask(Method::DELETE, &format!("/api/control/{}", segment(name)?), None)?;
+                let mut output = context.send(endpoint::CONTROL_REMOVE.request(segment(name)?))?;
                 output.human = format!("{name} is removed; to return, it must join again from an empty data directory");
                 Ok(output)
             }
@@ -142,13 +135,13 @@ impl Command {
             Verb::RestoreReport { accept } => restore::report(context, *accept),
             Verb::Connect { address } => {
                 let mut output =
-                    context.ask(Method::POST, "/api/control/connect", Some(&json!({ "address": address })))?;
+                    context.send(endpoint::CONTROL_CONNECT.with(&ConnectControl { address: address.clone() }))?;
                 output.human = format!("a control node answers at {address}, and this node connects to it");
                 Ok(output)
             }
             Verb::StepDown => {
-                let mut output = context.ask(Method::POST, "/api/control/step-down", Some(&json!({})))?;
-                let SteppedDown { before, leader } = read(&output)?;
+                let (types::SteppedDown { before, leader }, mut output) =
+                    context.call(endpoint::CONTROL_STEP_DOWN.request())?;
                 let none = || "none".to_owned();
                 output.human = format!(
                     "{} is the leader now, instead of {}",
@@ -197,8 +190,8 @@ fn recover(context: &Context, lost: &[String], yes: bool) -> Result<Output, Fail
 fn promote(context: &Context, name: &str, authority: &Path, passphrase_file: Option<&Path>) -> Result<Output, Failure> {
     let ask = |certificate: Option<IssuerRecord>| {
         let wanted = types::Promote { name: name.to_owned(), certificate };
-        let output = context.ask(Method::POST, "/api/control/promote", Some(&json!(wanted)))?;
-        Ok::<_, Failure>((read::<types::Promoted>(&output)?, output))
+        let output = context.send(endpoint::CONTROL_PROMOTE.with(&wanted))?;
+        Ok::<_, Failure>((read::<Promoted>(&output)?, output))
     };
     let (mut promoted, mut output) = ask(None)?;
     if let Some(keys) = promoted.to_certify {
@@ -207,7 +200,7 @@ fn promote(context: &Context, name: &str, authority: &Path, passphrase_file: Opt
         let certificate = certificate.map_err(|error| Failure::refused(error.code(), error.to_string()))?;
         (promoted, output) = ask(Some(certificate))?;
     }
-    let types::Promoted { node, certified, voted, .. } = promoted;
+    let Promoted { node, certified, voted, .. } = promoted;
     output.human = match (certified, voted) {
         (false, false) => format!("{node} was certified and votes already"),
         (true, false) => format!("{node} is certified: it can issue certificates and sign policies"),
@@ -231,8 +224,7 @@ fn role(member: &Member, view: &ControlView) -> &'static str {
 }
 
 fn list(context: &Context) -> Result<Output, Failure> {
-    let mut output = context.ask(Method::GET, "/api/control", None)?;
-    let view: ControlView = read(&output)?;
+    let (view, mut output) = context.call(endpoint::CONTROL_LIST.request())?;
     let mut table = Table::new(["control node", "role", "signs", "address", "answered", ">behind"]);
     for member in &view.members {
         let answered = match (member.live, member.silent_ms) {

@@ -4,12 +4,9 @@ mod bundle;
 
 use std::path::PathBuf;
 
-use axum::http::Method;
 use clap::Args;
-use postroad_admin::{
-    console::grid,
-    model::{diagnosis, overview::Overview},
-};
+use postroad_admin::{console::grid, model::diagnosis};
+use postroad_api::{endpoint, page::overview::Overview};
 use postroad_host::output::{errors::Failure, result::Output, shell::quoted_path};
 use serde_json::json;
 
@@ -34,12 +31,13 @@ impl Command {
     /// # Errors
     /// When the node does not answer, or the bundle cannot be written.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
-        let ask = |page: &str| context.ask(Method::GET, &format!("/api/console/{page}"), None);
-        let overview = ask("overview").map_err(|failure| match &self.bundle {
+        let overview = context.send(endpoint::OVERVIEW_PAGE.request()).map_err(|failure| match &self.bundle {
             Some(path) => bundle::write_without_node(context, path, failure),
             None => failure,
         })?;
-        let (control, why, actors) = (ask("control")?, ask("explain")?, ask("actors?limit=10")?);
+        let control = context.send(endpoint::CONTROL_PAGE.request())?;
+        let why = context.send(endpoint::EXPLAIN_PAGE.request())?;
+        let actors = context.send(endpoint::ACTORS_PAGE.request().query("limit", "10"))?;
         let fleet: Overview = read(&overview)?;
         let diagnosis = diagnosis::diagnose(&fleet);
         // With the release, the table of nodes would be cut to fit 100 columns; `node list` shows it.

@@ -1,9 +1,9 @@
 //! `postroad explain`: why a link's circuits are on their relays, what a relay carries, and what would happen if it
 //! died.
 
-use axum::http::Method;
 use clap::Args;
-use postroad_admin::{console::grid, model::query::Query};
+use postroad_admin::console::grid;
+use postroad_api::endpoint;
 use postroad_host::output::{errors::Failure, result::Output};
 
 use super::{Context, read, segment};
@@ -29,15 +29,12 @@ impl Command {
     /// # Errors
     /// When the node does not answer, or nothing has that name.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
-        let ask = |key: &str, name: &str| {
-            context.ask(Method::GET, &Query::default().with(key, name).address("/api/console/explain"), None)
-        };
+        let ask = |key: &str, name: &str| context.send(endpoint::EXPLAIN_PAGE.request().query(key, name));
         let relay = self.relay.as_deref().map(segment).transpose()?;
         let mut output = match (self.name.as_deref().map(segment).transpose()?, relay) {
             (None, _) => ask("link", ""),
             (Some(link), Some(relay)) => {
-                let query = Query::default().with("link", link).with("relay", relay);
-                context.ask(Method::GET, &query.address("/api/console/explain"), None)
+                context.send(endpoint::EXPLAIN_PAGE.request().query("link", link).query("relay", relay))
             }
             // Where a link and a relay have the same name, the link is meant more often.
             (Some(name), None) => match ask("link", name) {

@@ -1,7 +1,7 @@
 //! `postroad leave`: takes this node out of its cluster for good.
 
-use axum::http::Method;
 use clap::Args;
+use postroad_api::endpoint;
 use postroad_host::output::{errors::Failure, result::Output};
 use serde_json::json;
 use tokio::runtime::Handle;
@@ -34,7 +34,7 @@ impl Command {
             return forget(context);
         }
         confirm(self.yes, "this node leaves its cluster permanently, its certificate is revoked and it stops")?;
-        let mut output = context.ask(Method::POST, "/api/leave", Some(&json!({})))?;
+        let mut output = context.send(endpoint::LEAVE.request())?;
         let (node, cluster) = (&output.data["node"], &output.data["cluster"]);
         output.human = format!(
             "{} has left {} and stops; to return, it must join again from an empty data directory",

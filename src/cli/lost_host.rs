@@ -3,12 +3,11 @@
 
 use std::{fmt::Write as _, time::Duration};
 
-use axum::http::Method;
 use clap::Args;
 use postroad_actors::{recovery::reenrol, setup::Invitation};
-use postroad_admin::api::types::{
-    Token,
-    recovery::{ReEnroll, ReEnrollToken},
+use postroad_api::{
+    endpoint,
+    types::recovery::{ReEnroll, ReEnrollToken},
 };
 use postroad_cluster::{id::Name, state::forced::ForcedRemoval};
 use postroad_host::{
@@ -51,9 +50,8 @@ impl Arguments {
     /// Creates the command for the node's host.
     pub(super) fn run(&self, context: &Context) -> Result<Output, Failure> {
         let wanted = ReEnrollToken { force: self.force, from: self.from.clone() };
-        let path = format!("/api/nodes/{}/re-enroll", segment(&self.name)?);
-        let mut output = context.ask(Method::POST, &path, Some(&json!(wanted)))?;
-        let (token, Terms { node, from, release }) = (read::<Token>(&output)?, read(&output)?);
+        let (token, mut output) = context.call(endpoint::REENROLL_TOKEN.with(segment(&self.name)?, &wanted))?;
+        let Terms { node, from, release } = read(&output)?;
         output.human = format!(
             "{node} keeps its name, links and workloads, and gets a new key. Run this on its host, with Postroad \
              {release}:\n\n{}\n\n\
@@ -99,7 +97,7 @@ pub(super) fn join(
     let done = format!("{} is re-enrolled, and its old key is no longer valid", request.name);
     match enrolled {
         Err(failure) if failure.code == "DATA_IN_USE" => {
-            let mut output = context.ask(Method::POST, "/api/re-enroll", Some(&json!(request)))?;
+            let mut output = context.send(endpoint::REENROLL.with(&request))?;
             output.human = format!("{done}; its node keeps running");
             Ok(output)
         }
@@ -114,14 +112,14 @@ pub(super) fn join(
 
 /// `node remove NAME --force`.
 pub(super) fn remove(context: &Context, name: &str, yes: bool) -> Result<Output, Failure> {
-    let path = format!("/api/nodes/{}/forced-removal", segment(name)?);
+    let name = segment(name)?;
     if !yes {
-        let planned: ForcedRemoval = read(&context.ask(Method::GET, &path, None)?)?;
+        let (planned, _) = context.call(endpoint::FORCED_REMOVAL_SHOW.request(name))?;
         let changes: String = planned.changes.iter().flat_map(|change| ["; ", change]).collect();
         confirm(false, &format!("{name} is removed permanently and its certificates are revoked{changes}"))?;
     }
-    let mut output = context.ask(Method::POST, &path, Some(&json!({})))?;
-    output.human = describe_removal(name, &read(&output)?);
+    let (removal, mut output) = context.call(endpoint::FORCED_REMOVAL.request(name))?;
+    output.human = describe_removal(name, &removal);
     Ok(output)
 }
 

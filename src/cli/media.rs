@@ -5,13 +5,12 @@ mod publish;
 
 use std::path::PathBuf;
 
-use axum::http::Method;
 use clap::{Args, Subcommand};
-use postroad_actors::media::status::AgentStatus;
-use postroad_admin::{
-    api::types::{MediaContent, MediaPublish, MediaVersion},
-    console::grid,
-    model::media::is_own_status,
+use postroad_admin::{console::grid, model::media::is_own_status};
+use postroad_api::{
+    endpoint,
+    status::media::AgentStatus,
+    types::{MediaContent, MediaPublish, MediaVersion},
 };
 use postroad_cluster::{id::Version, limits::REASON_BYTES_MAX, printable::cleaned};
 use postroad_host::{
@@ -20,7 +19,7 @@ use postroad_host::{
 };
 use serde_json::json;
 
-use super::{Context, read};
+use super::Context;
 
 /// Publish the media balancers' table, and see which version each balancer uses
 #[derive(Debug, Args)]
@@ -129,14 +128,14 @@ impl Command {
 }
 
 fn status(context: &Context) -> Result<(AgentStatus, Output), Failure> {
-    let output = context.ask(Method::GET, "/api/console/media", None)?;
-    Ok((read(&output)?, output))
+    context.call(endpoint::MEDIA_PAGE.request())
 }
 
 fn fetch(context: &Context, version: Option<Version>) -> Result<(MediaVersion, Output), Failure> {
-    let path = version.map_or_else(|| "/api/media/current".to_owned(), |it| format!("/api/media/versions/{}", it.0));
-    let output = context.ask(Method::GET, &path, None)?;
-    Ok((read(&output)?, output))
+    context.call(match version {
+        Some(version) => endpoint::MEDIA_VERSION.request(version.0),
+        None => endpoint::MEDIA_CURRENT.request(),
+    })
 }
 
 fn history(context: &Context) -> Result<Output, Failure> {

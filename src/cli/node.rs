@@ -6,9 +6,8 @@ mod run;
 
 use std::time::Duration;
 
-use axum::http::Method;
 use clap::{Args, Subcommand};
-use postroad_admin::api::types;
+use postroad_api::{endpoint, types};
 use postroad_cluster::printable::some;
 use postroad_core::level::Level;
 use postroad_host::output::{
@@ -17,10 +16,8 @@ use postroad_host::output::{
     result::{Output, Style},
     table::Table,
 };
-use serde::Deserialize;
-use serde_json::json;
 
-use super::{Context, confirm, describe_domain, read, segment, workload::drain};
+use super::{Context, confirm, describe_domain, segment, workload::drain};
 
 /// Run or reload this node; list, show, drain and remove nodes
 #[derive(Debug, Args)]
@@ -113,25 +110,6 @@ enum Verb {
     ResetTime,
 }
 
-#[derive(Deserialize)]
-struct TimeReset {
-    ahead_ms: u64,
-    cluster: bool,
-}
-
-#[derive(Deserialize)]
-struct Nodes {
-    nodes: Vec<types::Node>,
-    #[serde(default)]
-    level: Level,
-}
-
-#[derive(Deserialize)]
-struct LevelRaised {
-    before: Level,
-    level: Level,
-}
-
 impl Command {
     /// Runs the node, or the verb.
     ///
@@ -154,7 +132,7 @@ impl Command {
                     *yes,
                     &format!("{name} is removed from the cluster permanently and its certificates are revoked"),
                 )?;
-                let mut output = context.ask(Method::DELETE, &format!("/api/nodes/{}", segment(name)?), None)?;
+                let mut output = context.send(endpoint::NODE_REMOVE.request(segment(name)?))?;
                 output.human = format!("{name} is removed; to return, it must join again from an empty data directory");
                 Ok(output)
             }
@@ -163,8 +141,7 @@ impl Command {
 }
 
 fn reset_time(context: &Context) -> Result<Output, Failure> {
-    let mut output = context.ask(Method::POST, "/api/time/reset", Some(&json!({})))?;
-    let TimeReset { ahead_ms, cluster } = read(&output)?;
+    let (types::TimeReset { ahead_ms, cluster }, mut output) = context.call(endpoint::TIME_RESET.request())?;
     let ahead = format::duration(Duration::from_millis(ahead_ms));
     output.human = format!("this node follows its host's clock again; its time went back by {ahead}");
     if cluster {
@@ -175,8 +152,7 @@ fn reset_time(context: &Context) -> Result<Output, Failure> {
 
 fn raise_level(context: &Context, yes: bool) -> Result<Output, Failure> {
     confirm(yes, "no node can go back to an earlier release once the format level has risen")?;
-    let mut output = context.ask(Method::POST, "/api/level/raise", Some(&json!({})))?;
-    let LevelRaised { before, level } = read(&output)?;
+    let (types::LevelRaised { before, level }, mut output) = context.call(endpoint::LEVEL_RAISE.request())?;
     output.human = if level == before {
         format!("the cluster is at format level {level} already, the highest of this release")
     } else {
@@ -225,8 +201,7 @@ fn heard(ms: u64) -> String {
 }
 
 fn list(context: &Context) -> Result<Output, Failure> {
-    let mut output = context.ask(Method::GET, "/api/nodes", None)?;
-    let Nodes { nodes, level } = read(&output)?;
+    let (types::NodeList { nodes, level }, mut output) = context.call(endpoint::NODE_LIST.request())?;
     output.human = describe_all(&nodes, level, context.style);
     Ok(output)
 }
@@ -256,8 +231,7 @@ fn describe_all(nodes: &[types::Node], level: Level, style: Style) -> String {
 }
 
 fn show(context: &Context, name: &str) -> Result<Output, Failure> {
-    let mut output = context.ask(Method::GET, &format!("/api/nodes/{}", segment(name)?), None)?;
-    let node: types::Node = read(&output)?;
+    let (node, mut output) = context.call(endpoint::NODE_SHOW.request(segment(name)?))?;
     let or_none = |names: &[String]| if names.is_empty() { "none".to_owned() } else { names.join(", ") };
     output.human = format!(
         "{} ({})\n  state      {}\n  roles      {}\n  address    {}\n  domain     {}\n  joined     {}\n  \
@@ -283,6 +257,7 @@ fn show(context: &Context, name: &str) -> Result<Output, Failure> {
 #[cfg(test)]
 mod tests {
     use postroad_cluster::failure_domain::FailureDomain;
+    use serde_json::json;
 
     use super::*;
 

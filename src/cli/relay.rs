@@ -6,10 +6,9 @@ mod life;
 
 use std::time::Duration;
 
-use axum::http::Method;
 use clap::{Args, Subcommand};
-use postroad_actors::relays::status::{CircuitLoad, Relay, Relays, Session, SharedDomain};
-use postroad_admin::{api::types, console::grid};
+use postroad_admin::console::grid;
+use postroad_api::{endpoint, status::relays::Relays, types};
 use postroad_cluster::{
     id::{Name, Role},
     printable::some,
@@ -20,9 +19,8 @@ use postroad_host::output::{
     result::{Output, Style},
     table::Table,
 };
-use serde::Deserialize;
 
-use super::{Context, describe_domain, host_port, milliseconds, read, segment, token};
+use super::{Context, describe_domain, host_port, milliseconds, segment, token};
 
 /// Invite, list, drain, test and remove the relays, which carry the links' traffic
 #[derive(Debug, Args)]
@@ -125,14 +123,6 @@ enum Verb {
 /// Circuits that `relay show` names, the busiest first.
 const CARRIED_SHOWN: usize = 10;
 
-#[derive(Deserialize)]
-struct Shown {
-    relay: Relay,
-    shares: Vec<SharedDomain>,
-    session: Option<Session>,
-    carries: Vec<CircuitLoad>,
-}
-
 impl Command {
     /// Runs the verb.
     ///
@@ -156,9 +146,7 @@ impl Command {
 }
 
 fn rebalance(context: &Context, dry_run: bool) -> Result<Output, Failure> {
-    let body = serde_json::to_value(types::Rebalance { dry_run }).unwrap_or_default();
-    let mut output = context.ask(Method::POST, "/api/relays/rebalance", Some(&body))?;
-    let page: types::RebalanceResult = read(&output)?;
+    let (page, mut output) = context.call(endpoint::REBALANCE.with(&types::Rebalance { dry_run }))?;
     let retried = match some(&page.retried) {
         nodes if nodes.is_empty() => nodes,
         nodes => format!("Failed automatic moves are being retried on {nodes}.\n"),
@@ -219,8 +207,7 @@ fn add(context: &Context, name: &Name, advertise: &str, valid_for: Duration) -> 
 }
 
 fn list(context: &Context) -> Result<Output, Failure> {
-    let mut output = context.ask(Method::GET, "/api/relays", None)?;
-    let relays: Relays = read(&output)?;
+    let (relays, mut output) = context.call(endpoint::RELAY_LIST.request())?;
     output.human = describe_all(&relays, context.style);
     Ok(output)
 }
@@ -239,8 +226,8 @@ fn describe_all(relays: &Relays, style: Style) -> String {
 }
 
 fn show(context: &Context, name: &str) -> Result<Output, Failure> {
-    let mut output = context.ask(Method::GET, &format!("/api/relays/{}", segment(name)?), None)?;
-    let Shown { relay, shares, session, carries } = read(&output)?;
+    let (types::RelayDetails { relay, shares, session, carries }, mut output) =
+        context.call(endpoint::RELAY_SHOW.request(segment(name)?))?;
     let place = if relay.local { "on a control node" } else { "off the control nodes" };
     let reason =
         postroad_admin::model::explain::current_reason(&relay).map_or_else(String::new, |it| format!(", {it}"));

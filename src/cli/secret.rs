@@ -6,9 +6,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use axum::http::Method;
 use clap::{Args, Subcommand};
-use postroad_admin::api::types::{SecretChange, SecretList, SecretSet};
+use postroad_api::{
+    endpoint,
+    types::{SecretChange, SecretList, SecretSet},
+};
 use postroad_cluster::{
     id::Name,
     workload::secret::{check_size, limits::VALUE_BYTES_MAX},
@@ -86,7 +88,7 @@ impl Command {
             Verb::List => list(context),
             Verb::Remove { name, yes } => {
                 confirm(*yes, &format!("The value of the secret {name} cannot be recovered afterwards"))?;
-                let mut output = context.ask(Method::DELETE, &format!("/api/secrets/{name}"), None)?;
+                let mut output = context.send(endpoint::SECRET_REMOVE.request(name))?;
                 output.human = format!("secret {name} is removed");
                 Ok(output)
             }
@@ -124,9 +126,9 @@ fn read_value(name: &Name, file: Option<&Path>) -> Result<SecretValue, Failure> 
 
 fn set(context: &Context, name: &Name, file: Option<&Path>, following: &Following) -> Result<Output, Failure> {
     let value = read_value(name, file)?;
-    let body = json!(SecretSet { value_base64: value.to_base64() });
+    let body = SecretSet { value_base64: value.to_base64() };
     let warning = utf16_warning(value.expose());
-    let mut output = match (context.ask(Method::POST, &format!("/api/secrets/{name}"), Some(&body)), warning) {
+    let mut output = match (context.send(endpoint::SECRET_SET.with(name, &body)), warning) {
         (Err(failure), Some(warning)) if failure.code == "SECRET_INVALID" => return Err(failure.hint(warning)),
         (answer, warning) => answer?.warn(warning),
     };
@@ -171,8 +173,7 @@ fn outcome(results: &[Value], has_stopped: bool) -> &str {
 }
 
 fn list(context: &Context) -> Result<Output, Failure> {
-    let mut output = context.ask(Method::GET, "/api/secrets", None)?;
-    let SecretList { secrets } = read(&output)?;
+    let (SecretList { secrets }, mut output) = context.call(endpoint::SECRET_LIST.request())?;
     let mut table = Table::new(["secret", "set", "earlier values", "used by"]);
     for secret in &secrets {
         let user = |workload: &Name| {

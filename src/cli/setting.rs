@@ -1,17 +1,14 @@
 //! `postroad setting list|show|set`: settings of the whole cluster.
 
-use axum::http::Method;
 use clap::{Args, Subcommand};
-use postroad_admin::api::types;
+use postroad_api::{endpoint, types};
 use postroad_cluster::setting::{shown_name, stored_name};
 use postroad_host::output::{
     errors::Failure,
     result::{Output, Style},
 };
-use serde::Deserialize;
-use serde_json::json;
 
-use super::{Context, read, segment};
+use super::{Context, segment};
 
 /// List and change the settings of the whole cluster
 #[derive(Debug, Args)]
@@ -43,21 +40,9 @@ enum Verb {
     },
 }
 
-#[derive(Deserialize)]
-struct Settings {
-    settings: Vec<types::Setting>,
-}
-
-#[derive(Deserialize)]
-struct Changed {
-    name: String,
-    value: u64,
-    before: u64,
-}
-
 /// A node of an earlier release knows only the stored name.
-fn path(name: &str) -> Result<String, Failure> {
-    Ok(format!("/api/settings/{}", segment(stored_name(name))?))
+fn name_in_path(name: &str) -> Result<&str, Failure> {
+    segment(stored_name(name))
 }
 
 fn describe(setting: &types::Setting, style: Style) -> String {
@@ -73,22 +58,20 @@ impl Command {
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         match &self.verb {
             Verb::List => {
-                let mut output = context.ask(Method::GET, "/api/settings", None)?;
-                let Settings { settings } = read(&output)?;
+                let (types::SettingList { settings }, mut output) = context.call(endpoint::SETTING_LIST.request())?;
                 let described: Vec<String> = settings.iter().map(|it| describe(it, context.style)).collect();
                 output.human = described.join("\n\n");
                 Ok(output)
             }
             Verb::Show { name } => {
-                let mut output = context.ask(Method::GET, &path(name)?, None)?;
-                let it: types::Setting = read(&output)?;
+                let (it, mut output) = context.call(endpoint::SETTING_SHOW.request(name_in_path(name)?))?;
                 output.human = describe(&it, context.style);
                 Ok(output)
             }
             Verb::Set { name, value } => {
-                let body = json!(types::SettingSet { value: value.clone() });
-                let mut output = context.ask(Method::POST, &path(name)?, Some(&body))?;
-                let Changed { name, value, before } = read(&output)?;
+                let body = types::SettingSet { value: value.clone() };
+                let (types::SettingChange { name, value, before }, mut output) =
+                    context.call(endpoint::SETTING_SET.with(name_in_path(name)?, &body))?;
                 let name = shown_name(&name);
                 output.human = if before == value {
                     format!("{name} is {value} already")

@@ -1,16 +1,18 @@
 //! `postroad status`: whether the cluster is healthy, what is wrong, and what to do next.
 
-use axum::http::Method;
 use clap::Args;
-use postroad_actors::{
-    balancer::role::{BalancerRoleStatus, BalancerState},
-    control::status::ControlView,
-    health::status::HealthSummary,
-    problem::{Problem, Severity},
-    relays::status::RelayState,
-    status::Status,
-};
 use postroad_admin::model::{lanes, media};
+use postroad_api::{
+    endpoint,
+    status::{
+        balancer::{BalancerRoleStatus, BalancerState},
+        control::ControlView,
+        health::HealthSummary,
+        node::Status,
+        problem::{Problem, Severity},
+        relays::RelayState,
+    },
+};
 use postroad_cluster::{id::NodeId, refusal::Kind, relays::drain::Phase};
 use postroad_core::time::WallTime;
 use postroad_host::output::{
@@ -19,7 +21,7 @@ use postroad_host::output::{
     result::{Output, Style},
 };
 
-use super::{Context, milliseconds, read};
+use super::{Context, milliseconds};
 
 /// Show whether the cluster is healthy, what is wrong and what to do
 #[derive(Debug, Args)]
@@ -43,8 +45,7 @@ impl Command {
     /// # Errors
     /// When the node does not answer.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
-        let mut output = context.ask(Method::GET, "/api/status", None)?;
-        let status: Status = read(&output)?;
+        let (status, mut output) = context.call(endpoint::STATUS_SHOW.request())?;
         output.human = text(&status, context.style);
         // Nodes of earlier releases have no supervisor.
         if let Ok(report) = serde_json::from_value(output.data["process"].clone()) {

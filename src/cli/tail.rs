@@ -6,15 +6,12 @@ use std::{
     time::Duration,
 };
 
-use axum::http::Method;
 use clap::Args;
 use postroad_admin::{
     console::grid,
-    model::{
-        actor::{Actor, name},
-        query::Query,
-    },
+    model::actor::{Actor, name},
 };
+use postroad_api::endpoint;
 use postroad_host::output::{errors::Failure, format::nanoseconds, result::Output};
 use postroad_runtime::inspect::JournalEntryView;
 
@@ -72,10 +69,11 @@ impl Command {
     }
 
     fn ask(&self, context: &Context, messages: u64) -> Result<Output, Failure> {
-        let query = Query::default()
-            .with("node", self.on.as_deref().unwrap_or_default())
-            .with("messages", &messages.to_string());
-        context.ask(Method::GET, &query.address(&format!("/api/console/actor/{}", self.path)), None)
+        let request = endpoint::ACTOR_PAGE
+            .request(&self.path)
+            .query("node", self.on.as_deref().unwrap_or_default())
+            .query("messages", &messages.to_string());
+        context.send(request)
     }
 }
 

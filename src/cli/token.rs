@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use axum::http::Method;
 use clap::{Args, Subcommand};
-use postroad_admin::api::types;
+use postroad_api::{endpoint, types};
 use postroad_cluster::{id::Role, limits::TOKEN_LIFETIME_MAX};
 use postroad_core::time::WallTime;
 use postroad_host::{
@@ -17,10 +16,8 @@ use postroad_host::{
     },
 };
 use postroad_trust::JoinSecret;
-use serde::Deserialize;
-use serde_json::json;
 
-use super::{Context, host_port, read};
+use super::{Context, host_port};
 
 /// Invite hosts to the cluster with one-time tokens
 #[derive(Debug, Args)]
@@ -87,8 +84,7 @@ impl Command {
 }
 
 fn create(context: &Context, wanted: &types::TokenCreate) -> Result<Output, Failure> {
-    let mut output = context.ask(Method::POST, "/api/tokens", Some(&json!(wanted)))?;
-    let token: types::Token = read(&output)?;
+    let (token, mut output) = context.call(endpoint::TOKEN_CREATE.with(wanted))?;
     let ends = format::relative_time(token.expires, now());
     let address = match (&wanted.advertise, wanted.role) {
         (None, Role::Control | Role::Relay) => {
@@ -125,14 +121,8 @@ const fn noun(role: Role) -> &'static str {
     }
 }
 
-#[derive(Deserialize)]
-struct Tokens {
-    tokens: Vec<types::TokenRow>,
-}
-
 fn list(context: &Context) -> Result<Output, Failure> {
-    let mut output = context.ask(Method::GET, "/api/tokens", None)?;
-    let Tokens { tokens } = read(&output)?;
+    let (types::TokenList { tokens }, mut output) = context.call(endpoint::TOKEN_LIST.request())?;
     let mut table = Table::new(["token", "for", "state", "expires", "used by"]);
     for token in &tokens {
         let mut roles = token.roles.iter().map(|role| role.as_str()).collect::<Vec<_>>().join(", ");
@@ -160,7 +150,7 @@ fn revoke(context: &Context, token: &str) -> Result<Output, Failure> {
                 .hint("See them all: postroad token list"));
         }
     };
-    let mut output = context.ask(Method::DELETE, &format!("/api/tokens/{id}"), None)?;
+    let mut output = context.send(endpoint::TOKEN_REVOKE.request(&id))?;
     output.human = format!("{id} is revoked: nobody can join with it");
     Ok(output)
 }
@@ -195,8 +185,7 @@ pub(super) fn lifetime(text: &str) -> Result<Duration, String> {
 
 /// What `relay add` asks for, in the same way.
 pub(super) fn relay_add(context: &Context, wanted: &types::TokenCreate) -> Result<(Output, types::Token), Failure> {
-    let output = context.ask(Method::POST, "/api/tokens", Some(&json!(wanted)))?;
-    let token = read(&output)?;
+    let (token, output) = context.call(endpoint::TOKEN_CREATE.with(wanted))?;
     Ok((output, token))
 }
 

@@ -1,8 +1,8 @@
 //! `postroad top`: the actors of a node, the busiest first.
 
-use axum::http::Method;
 use clap::{Args, ValueEnum};
-use postroad_admin::{console::grid, model::query::Query};
+use postroad_admin::console::grid;
+use postroad_api::endpoint;
 use postroad_host::output::{errors::Failure, result::Output};
 
 use super::{Context, read};
@@ -49,13 +49,14 @@ impl Command {
     /// When the node does not answer.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         let sort = self.sort.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
-        let query = Query::default()
-            .with("node", self.on.as_deref().unwrap_or_default())
-            .with("sort", &sort)
-            .with("q", self.search.as_deref().unwrap_or_default())
-            .with("limit", &self.limit.to_string())
-            .with("window", &self.window.to_string());
-        let mut output = context.ask(Method::GET, &query.address("/api/console/actors"), None)?;
+        let request = endpoint::ACTORS_PAGE
+            .request()
+            .query("node", self.on.as_deref().unwrap_or_default())
+            .query("sort", &sort)
+            .query("q", self.search.as_deref().unwrap_or_default())
+            .query("limit", &self.limit.to_string())
+            .query("window", &self.window.to_string());
+        let mut output = context.send(request)?;
         output.human = grid::text(&[grid::actors(&read(&output)?)], context.style);
         Ok(output)
     }

@@ -1,8 +1,8 @@
 //! `postroad trace`: one request through actors and nodes, step by step.
 
-use axum::http::Method;
 use clap::Args;
 use postroad_admin::console::grid;
+use postroad_api::endpoint;
 use postroad_core::trace::TraceId;
 use postroad_host::output::{errors::Failure, result::Output};
 
@@ -25,7 +25,7 @@ impl Command {
     /// # Errors
     /// When the node does not answer.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
-        let mut output = context.ask(Method::GET, &format!("/api/console/trace/{}", self.id), None)?;
+        let mut output = context.send(endpoint::TRACE_PAGE.request(&self.id))?;
         output.human = grid::text(&[grid::trace(&read(&output)?)], context.style);
         Ok(output)
     }

@@ -5,19 +5,18 @@ mod sign;
 mod start;
 mod upload;
 
-use axum::http::Method;
 use clap::{Args, Subcommand};
-use postroad_actors::update::status::{RunStatus, UpdateStatus};
-use postroad_admin::{
-    api::types::{UpdateConfirmed, UpdateRetry},
-    console::grid,
+use postroad_admin::console::grid;
+use postroad_api::{
+    endpoint,
+    status::update::RunStatus,
+    types::{UpdateConfirmed, UpdateRetry},
 };
 use postroad_cluster::update::record::no_run;
 use postroad_host::output::{errors::Failure, result::Output};
-use serde_json::json;
 
-use self::follow::{Follow, STATUS};
-use super::{Context, confirm, read};
+use self::follow::Follow;
+use super::{Context, confirm};
 
 /// Install a release on every node, while connections stay open
 #[derive(Debug, Args)]
@@ -97,26 +96,25 @@ impl Command {
     /// # Errors
     /// When no control node answers, a rule refuses, or the update fails.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
-        let post = |verb: &str, body| context.ask(Method::POST, &format!("/api/update/{verb}"), Some(&body));
         match &self.verb {
             Verb::Plan(release) => release.plan(context),
             Verb::Start(start) => start.run(context),
             Verb::Status { follow } => {
-                let mut output = context.ask(Method::GET, STATUS, None)?;
-                let status: UpdateStatus = read(&output)?;
+                let (status, mut output) = context.call(endpoint::UPDATE_PAGE.request())?;
                 if *follow && status.run.as_ref().is_some_and(RunStatus::is_active) {
                     return Follow::default().run(context, output);
                 }
                 output.human = grid::update::run(&status).list(context.style);
                 Ok(output)
             }
-            Verb::Pause => follow::summarized(post("pause", json!({}))?),
-            Verb::Retry { skip, force, follow } => {
-                follow.run(context, post("retry", json!(UpdateRetry { skip: skip.clone(), force: *force }))?)
-            }
+            Verb::Pause => follow::summarized(context.send(endpoint::UPDATE_PAUSE.request())?),
+            Verb::Retry { skip, force, follow } => follow.run(
+                context,
+                context.send(endpoint::UPDATE_RETRY.with(&UpdateRetry { skip: skip.clone(), force: *force }))?,
+            ),
             Verb::Abandon { yes } => {
                 confirm_change(context, *yes, "the update ends, and each node stays on the release that it runs now")?;
-                follow::summarized(post("abandon", json!({}))?)
+                follow::summarized(context.send(endpoint::UPDATE_ABANDON.request())?)
             }
             Verb::Restore { yes, force, follow } => {
                 confirm_change(
@@ -124,12 +122,15 @@ impl Command {
                     *yes,
                     "every node that the latest update has changed goes back to its previous release",
                 )?;
-                follow.run(context, post("restore", json!(UpdateRetry { skip: Vec::new(), force: *force }))?)
+                follow.run(
+                    context,
+                    context.send(endpoint::UPDATE_RESTORE.with(&UpdateRetry { skip: Vec::new(), force: *force }))?,
+                )
             }
             Verb::Confirm { yes } => {
                 confirm_change(context, *yes, "the latest update can no longer be undone afterwards")?;
-                let mut output = post("confirm", json!({}))?;
-                let UpdateConfirmed { before, level } = read(&output)?;
+                let (UpdateConfirmed { before, level }, mut output) =
+                    context.call(endpoint::UPDATE_CONFIRM.request())?;
                 let change = if level > before { "has risen to" } else { "stays at" };
                 output.human =
                     format!("The update is confirmed and cannot be undone; the format level {change} {level}");
@@ -142,7 +143,7 @@ impl Command {
 
 /// Asks before a change to the latest update, unless there is none to change.
 fn confirm_change(context: &Context, yes: bool, what: &str) -> Result<(), Failure> {
-    if !yes && read::<UpdateStatus>(&context.ask(Method::GET, STATUS, None)?)?.run.is_none() {
+    if !yes && context.call(endpoint::UPDATE_PAGE.request())?.0.run.is_none() {
         return Err(no_run().into());
     }
     confirm(yes, what)

@@ -11,9 +11,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use postroad_actors::health::status::{ServerHealth, ServerState};
-use postroad_admin::api::compat::tolerant;
-use postroad_admin::model::health::Mesh;
+use postroad_api::{
+    compat::tolerant,
+    page::health::Mesh,
+    status::health::{ServerHealth, ServerState},
+};
 use postroad_cluster::vote::Opinion;
 use postroad_host::output::{errors::Failure, format, progress::ProgressOutput};
 use tokio::{

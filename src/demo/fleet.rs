@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use postroad_admin::api::compat::tolerant;
+use postroad_api::compat::tolerant;
 use postroad_host::output::errors::Failure;
 use serde_json::Value;
 use tokio::time::sleep;

@@ -1,9 +1,9 @@
 //! The questions that the demonstration asks of a node's `status`.
 
-use postroad_actors::{
-    control::status::ControlView,
-    relays::status::{Circuit, Link, RelayState},
-    status::Status,
+use postroad_api::status::{
+    control::ControlView,
+    node::Status,
+    relays::{Circuit, Link, RelayState},
 };
 use serde::Deserialize;
 

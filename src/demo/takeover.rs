@@ -7,9 +7,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use postroad_actors::workload::status::{WorkloadState, WorkloadStatus};
-use postroad_admin::api::compat::tolerant;
-use postroad_admin::api::types::Workload;
+use postroad_api::{
+    compat::tolerant,
+    status::workload::{WorkloadState, WorkloadStatus},
+    types::Workload,
+};
 use postroad_host::output::{errors::Failure, format, progress::ProgressOutput};
 use tokio::task::spawn_blocking;
 

@@ -12,6 +12,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+pub use postroad_api::status::balancer::{Counts, Totals};
 use postroad_cluster::balancer::database::{
     choice::Target,
     routing::{Load, Routing, RoutingError},
@@ -19,39 +20,18 @@ use postroad_cluster::balancer::database::{
 };
 use postroad_runtime::locks::lock;
 use postroad_transport::splice::Splice;
-use serde::{Deserialize, Serialize};
 use tokio::{sync::Notify, task::AbortHandle};
 
 pub(super) use self::carried::Carried;
 
-/// The counters of a port.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Totals {
-    /// Connections that were routed to a node.
-    pub passed: u64,
-    /// Connections that were refused, since there was no node for them.
-    pub refused: u64,
+const fn both_ports(counts: Counts) -> u64 {
+    counts.rw + counts.ro
 }
 
-/// Open connections to one node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Counts {
-    /// Through the write port.
-    pub rw: u64,
-    /// Through the read port.
-    pub ro: u64,
-}
-
-impl Counts {
-    const fn all(self) -> u64 {
-        self.rw + self.ro
-    }
-
-    fn of(&mut self, port: Port) -> &mut u64 {
-        match port {
-            Port::Rw => &mut self.rw,
-            Port::Ro => &mut self.ro,
-        }
+fn of_port(counts: &mut Counts, port: Port) -> &mut u64 {
+    match port {
+        Port::Rw => &mut counts.rw,
+        Port::Ro => &mut counts.ro,
     }
 }
 
@@ -190,7 +170,7 @@ impl Inner {
     /// Counts a connection to the node.
     fn count(&mut self, port: Port, target: &Target) {
         let count = |of: &mut OfNode| {
-            *of.counts.of(port) += 1;
+            *of_port(&mut of.counts, port) += 1;
             of.address = Some(target.address);
         };
         match self.nodes.get_mut(&target.node) {
@@ -203,10 +183,10 @@ impl Inner {
     fn discount(&mut self, bound: &RoutedConnection) {
         let node = &bound.target.node;
         let unused = self.nodes.get_mut(node).is_some_and(|of| {
-            let count = of.counts.of(bound.port);
+            let count = of_port(&mut of.counts, bound.port);
             *count = count.saturating_sub(1);
-            of.counted = of.counted.min(of.counts.all());
-            of.counts.all() == 0
+            of.counted = of.counted.min(both_ports(of.counts));
+            both_ports(of.counts) == 0
         });
         // Nodes that left the list are forgotten with their last connection.
         let is_node = |target: &Target| target.node == *node;
@@ -251,7 +231,7 @@ impl Connections {
             let of = inner.nodes.entry(reader.target.node.clone()).or_default();
             if of.answer != reader.answer {
                 of.answer = reader.answer;
-                of.counted = of.counts.all();
+                of.counted = both_ports(of.counts);
             }
         }
         inner.targets.clear();
@@ -278,7 +258,12 @@ impl Connections {
     /// Open connections to each node.
     pub fn counts(&self) -> BTreeMap<String, Counts> {
         let inner = lock(&self.inner);
-        inner.nodes.iter().map(|(node, of)| (node.clone(), of.counts)).filter(|(_, counts)| counts.all() > 0).collect()
+        inner
+            .nodes
+            .iter()
+            .map(|(node, of)| (node.clone(), of.counts))
+            .filter(|(_, counts)| both_ports(*counts) > 0)
+            .collect()
     }
 
     /// Write connections that are still open to a former primary (DB-22).
@@ -370,7 +355,7 @@ impl ConnectionGuard {
         let nodes = &inner.nodes;
         let load = |node: &str| {
             let of = nodes.get(node);
-            let open = of.map_or(0, |of| of.counts.all());
+            let open = of.map_or(0, |of| both_ports(of.counts));
             Load { open, since: open.saturating_sub(of.map_or(0, |of| of.counted)) }
         };
         let last = inner.last_reader.as_ref().map(|target| target.node.as_str());

@@ -9,12 +9,9 @@ use std::{
     },
 };
 
+pub use postroad_api::status::balancer::{BalancerRoleStatus, BalancerState};
 use postroad_cluster::{
-    balancer::{
-        epochs::KnownEpochs,
-        limits::ERROR_CHARACTERS_MAX,
-        view::{BalancerReport, BalancerView},
-    },
+    balancer::{epochs::KnownEpochs, view::BalancerView},
     command::Action,
     id::{Name, Version},
     report::FleetReport,
@@ -26,7 +23,6 @@ use postroad_runtime::{
     locks::lock,
     supervisor::{AddError, ChildSpec, SupervisorHandle},
 };
-use serde::{Deserialize, Serialize};
 
 use super::{
     BalancerConfig, BalancerHandle, PARCEL_KIND, Shared, children, memory::MemoryStore, status::BalancerStatus,
@@ -60,45 +56,6 @@ struct Running {
 impl fmt::Debug for Balancers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(lock(&self.running).keys()).finish()
-    }
-}
-
-/// The state of a balancer that is assigned to this node or configured on it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum BalancerState {
-    /// It runs.
-    Running,
-    /// Assigned to this node, but not configured on this host.
-    NotConfigured,
-    /// Configured on this host, but not assigned to this node.
-    NotListed,
-}
-
-/// A balancer as its node shows it.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct BalancerRoleStatus {
-    pub name: String,
-    /// Its state.
-    pub standing: BalancerState,
-    /// The log entry that last changed it.
-    pub changed: Option<u64>,
-    /// What is wrong, in a sentence.
-    pub error: Option<String>,
-    /// Its full status, while it runs.
-    pub status: Option<BalancerStatus>,
-}
-
-impl BalancerRoleStatus {
-    /// The same as reported to control nodes; `None` for one that is not assigned to this node.
-    #[must_use]
-    pub fn report(&self) -> Option<BalancerReport> {
-        let short = |text: &String| text.chars().take(ERROR_CHARACTERS_MAX).collect();
-        (self.standing != BalancerState::NotListed).then(|| BalancerReport {
-            changed: self.changed.map(Version),
-            primary: self.status.as_ref().and_then(|status| status.primary.clone()),
-            error: self.error.as_ref().map(short),
-        })
     }
 }
 
@@ -351,7 +308,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use postroad_cluster::{
-        balancer::view::{BalancerRecord, BalancerSpec},
+        balancer::view::{BalancerRecord, BalancerReport, BalancerSpec},
         id::NodeId,
         state::ClusterState,
     };

@@ -1,7 +1,8 @@
 //! The certificate of each host name as people see it: where it comes from, when it ends, and what is wrong.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+pub use postroad_api::status::certificate::{CertificateStatus, NodeCertificate};
 use postroad_cluster::{
     capability::{ClusterInfo as _, SecureHost},
     certificate::{
@@ -10,47 +11,15 @@ use postroad_cluster::{
         schedule::{Obstacle, Situation},
         view::{Shown, Source},
     },
-    id::{Name, NodeId},
+    id::NodeId,
     printable::cleaned,
 };
 use postroad_core::time::WallTime;
-use serde::{Deserialize, Serialize};
 
 use crate::{
     component::StatusInput,
     problem::{Kind, ProblemCollector, Severity, at_once, lasting, plural, some},
 };
-
-/// A host name of an `https://` address.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CertificateStatus {
-    pub name: String,
-    pub workloads: BTreeSet<Name>,
-    /// The nodes that serve it.
-    pub nodes: Vec<NodeCertificate>,
-    /// The earliest end of the certificates that those nodes show.
-    pub expires: Option<WallTime>,
-    /// The control node that orders a certificate for it now.
-    pub ordered_by: Option<String>,
-    /// When the next order begins; nothing while one is under way, or if none will.
-    pub next_attempt: Option<WallTime>,
-    /// The orders that have failed since the last success.
-    pub failures: u32,
-    pub last_error: Option<String>,
-    /// What is wrong, as a sentence without a full stop.
-    pub problem: Option<String>,
-    /// What to do about it.
-    pub hint: Option<String>,
-}
-
-/// The certificate that one node shows for a name.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeCertificate {
-    pub node: String,
-    /// Nothing while the node has not reported it.
-    pub source: Option<Source>,
-    pub expires: Option<WallTime>,
-}
 
 /// All names, on control nodes.
 #[derive(Default)]
@@ -206,6 +175,8 @@ fn time_left(expires: WallTime, now: WallTime) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use postroad_cluster::certificate::{
         record::{Authority, CertificateRecords, FailureCause, Validity},
         view::CertificateReport,

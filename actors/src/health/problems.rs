@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use postroad_api::status::health::{describe_failures, own_failure};
 use postroad_cluster::{
     health::{
         limits::CERTIFICATE_ENDS_SOON,
@@ -14,7 +15,7 @@ use postroad_cluster::{
 };
 use postroad_core::time::WallTime;
 
-use super::status::{HealthSummary, describe_failures, own_failure};
+use super::status::HealthSummary;
 use crate::{
     component::StatusInput,
     problem::{ProblemCollector, Severity, at_once, some},

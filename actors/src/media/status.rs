@@ -2,93 +2,34 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
+pub use postroad_api::status::media::{AgentStatus, BalancerStatus, RelayStatus, VersionStatus};
 use postroad_cluster::{
-    id::{Name, Version},
+    id::Name,
     media::{
         agent::{Agent, Heard, Rollout},
-        placement::{Findings, RelayState},
-        record::{Arrival, MediaRecords, Published},
+        placement::Findings,
+        record::{MediaRecords, Published},
         table::Table,
         view::{BalancerReport, NamespaceLoad},
     },
     printable::some,
 };
 use postroad_core::time::{MonotonicTime, WallTime};
-use serde::{Deserialize, Serialize};
 
 /// Namespaces in a status, which has to fit into one message.
 const NAMESPACES_MAX: usize = 256;
 
-/// What the agent knows.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AgentStatus {
-    /// The leader's time.
-    pub now: WallTime,
-    /// The table, if one was published.
-    pub table: Option<Table>,
-    /// The last versions, the newest first.
-    pub versions: Vec<VersionStatus>,
-    /// The table's relays.
-    pub relays: Vec<RelayStatus>,
-    /// The table's balancers.
-    pub balancers: Vec<BalancerStatus>,
-    /// The namespaces with the most subscriptions, over all balancers that report.
-    pub namespaces: Vec<NamespaceLoad>,
-    /// How many namespaces the bound on load keeps away from their relay.
-    pub overflow: usize,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VersionStatus {
-    pub version: Version,
-    /// When it was published.
-    pub at: WallTime,
-    pub reason: String,
-    /// The balancers that have last reported it.
-    pub used_by: Vec<Name>,
-    /// By balancer, how long it took there; nothing for one that has not taken it. Empty if an earlier leader published it.
-    pub after_ms: BTreeMap<Name, Option<u64>>,
-    /// The last balancer to take it, once all have.
-    pub slowest: Option<Arrival>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RelayStatus {
-    pub name: Name,
-    pub address: String,
-    /// Its state; nothing while no balancer reports on it.
-    pub state: Option<RelayState>,
-    /// Why it is not up for all balancers.
-    pub reason: Option<String>,
-    /// The subscriptions of the namespaces that balancers report.
-    pub subscriptions: u64,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BalancerStatus {
-    /// Its node.
-    pub name: Name,
-    /// How long ago it has reported to this leader.
-    pub heard_ms: Option<u64>,
-    /// Whether that is too long ago to say anything about the present.
-    pub is_silent: bool,
-    /// What it has said then, without its namespaces.
-    pub report: Option<BalancerReport>,
-}
-
-impl AgentStatus {
-    pub(super) fn new(records: &MediaRecords, agent: &Agent, now: MonotonicTime, wall: WallTime) -> Self {
-        let Some((current, table)) = records.current() else { return Self { now: wall, ..Self::default() } };
-        let fresh: Vec<_> = agent.heard.values().filter(|it| it.is_fresh(now, table)).map(|it| &it.report).collect();
-        Self {
-            now: wall,
-            table: Some(table.clone()),
-            versions: records.history.iter().rev().map(|published| version(published, agent)).collect(),
-            relays: relays(table, &current.findings, &fresh),
-            balancers: table.balancers.iter().map(|name| balancer(name, agent.heard.get(name), table, now)).collect(),
-            namespaces: namespaces(&fresh),
-            overflow: current.findings.overflow.len(),
-        }
+pub(super) fn collect(records: &MediaRecords, agent: &Agent, now: MonotonicTime, wall: WallTime) -> AgentStatus {
+    let Some((current, table)) = records.current() else { return AgentStatus { now: wall, ..AgentStatus::default() } };
+    let fresh: Vec<_> = agent.heard.values().filter(|it| it.is_fresh(now, table)).map(|it| &it.report).collect();
+    AgentStatus {
+        now: wall,
+        table: Some(table.clone()),
+        versions: records.history.iter().rev().map(|published| version(published, agent)).collect(),
+        relays: relays(table, &current.findings, &fresh),
+        balancers: table.balancers.iter().map(|name| balancer(name, agent.heard.get(name), table, now)).collect(),
+        namespaces: namespaces(&fresh),
+        overflow: current.findings.overflow.len(),
     }
 }
 

@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeSet, fmt, future::Future, pin::Pin, sync::Arc};
 
+pub use postroad_api::types::Held;
 use postroad_cluster::{
     archive::{Archive, Digest},
     refusal::Refusal,
@@ -12,14 +13,6 @@ use postroad_cluster::{
 use serde::{Deserialize, Serialize};
 
 pub type ReleaseFuture<T> = Pin<Box<dyn Future<Output = Result<T, Refusal>> + Send>>;
-
-/// How much of an archive a node has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Held {
-    pub bytes: u64,
-    /// Whether that is all of it, and the hash is right.
-    pub is_whole: bool,
-}
 
 /// One try to replace the program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+pub use postroad_api::status::workload::StopKill;
 use postroad_cluster::{
     id::Name,
     workload::{
@@ -20,20 +21,18 @@ use postroad_cluster::{
         lease::{
             Epoch,
             claimant::Cause,
-            keeper::{Deadline, Order, Phase},
+            keeper::{Deadline, Order},
         },
         record::ProgramSpec,
         settings::ProcessSignal,
-        view::KILLED,
     },
 };
-use postroad_core::time::MonotonicTime;
-use serde::{Deserialize, Serialize};
 
 use super::{
     containers::{ContainerHandle, ContainerSetup, Preparation},
     engine::{Engine, EngineFuture},
 };
+
 pub use super::{
     output::{OutputFuture, OutputPart},
     secret::{ReplicaSecret, SecretPlace},
@@ -165,29 +164,4 @@ pub struct ReplicaEnd {
     pub failure: Option<String>,
     /// Whether it was told to stop, and had to be killed.
     pub kill: Option<StopKill>,
-}
-
-/// A planned stop that ended in a kill.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StopKill {
-    /// How long the replica had.
-    pub after: Duration,
-    /// Whether that was its whole stop timeout. Otherwise its deadline came first.
-    pub is_timeout: bool,
-}
-
-impl StopKill {
-    /// The kill that a keeper has decided on by this change of its phase, if that ended a planned stop.
-    #[must_use]
-    pub fn of(before: Phase, after: Phase, now: MonotonicTime) -> Option<Self> {
-        let Phase::Stopping { since, by } = before else { return None };
-        (after == Phase::Killing).then(|| Self { after: now.min(by).duration_since(since), is_timeout: now >= by })
-    }
-}
-
-impl fmt::Display for StopKill {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let why = if self.is_timeout { "at the end of its stop timeout" } else { "since its lease ended first" };
-        write!(f, "{KILLED} {:.0} s after its stop signal, {why}", self.after.as_secs_f64())
-    }
 }

@@ -1,142 +1,17 @@
 //! A run as people see it, and its problems. All of it is in the log, so every control node says the same.
 
+pub use postroad_api::status::update::{NodeStep, RunStatus, UpdateStatus};
 use postroad_cluster::{
     control::update::kind,
-    id::{Name, NodeId, Version},
     printable::some,
     state::ClusterState,
-    update::{
-        fleet::Kind,
-        record::{Phase, RunState, has_gone_back},
-    },
+    update::record::{Phase, RunState, has_gone_back},
 };
-use postroad_core::{level::Level, time::WallTime};
-use serde::{Deserialize, Serialize};
 
 use crate::{
     component::StatusInput,
     problem::{ProblemCollector, Severity, at_once},
 };
-
-/// The answer of `update status`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UpdateStatus {
-    pub now: WallTime,
-    /// The cluster's format level.
-    pub level: Level,
-    /// The latest run.
-    pub run: Option<RunStatus>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RunStatus {
-    /// The log entry that began it.
-    pub id: Version,
-    /// The log entry that changed it last.
-    pub changed: Version,
-    pub began: WallTime,
-    /// The release that it installs, or that a restore removes.
-    pub version: String,
-    pub state: RunState,
-    pub is_restore: bool,
-    /// Whether `update restore` would take some node back.
-    pub can_restore: bool,
-    /// The format level that `update confirm` would bring.
-    pub next_level: Option<Level>,
-    /// Relays, other nodes, then control nodes.
-    pub nodes: Vec<NodeStep>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeStep {
-    pub id: NodeId,
-    pub name: Name,
-    pub kind: Kind,
-    pub phase: Phase,
-    pub since: WallTime,
-    /// The version that it ran before the update, once its turn has begun.
-    pub previous: Option<String>,
-    /// The version that it is to run.
-    pub goal: String,
-    pub note: String,
-}
-
-impl RunStatus {
-    #[must_use]
-    pub fn title(&self) -> String {
-        format!("{} {}", if self.is_restore { "restore from" } else { "update to" }, self.version)
-    }
-
-    #[must_use]
-    pub fn done(&self) -> usize {
-        self.nodes.iter().filter(|node| node.phase == Phase::Done).count()
-    }
-
-    /// Whether anything still happens without an operator.
-    #[must_use]
-    pub fn is_active(&self) -> bool {
-        self.state == RunState::Running || self.nodes.iter().any(|node| node.phase.is_under_way())
-    }
-
-    /// Whether it has not ended yet.
-    #[must_use]
-    pub const fn is_open(&self) -> bool {
-        !matches!(self.state, RunState::Finished | RunState::Abandoned)
-    }
-
-    /// One line: `update to 0.3.0 is running: 2 of 5 nodes done, fra-1 draining`. An update that has stopped halfway
-    /// names the nodes that it has reached.
-    #[must_use]
-    pub fn summary(&self) -> String {
-        let busy = self.nodes.iter().filter(|node| node.phase.is_under_way());
-        let busy = some(busy.map(|node| format!("{} {}", node.name, node.phase.as_str())));
-        let verb = if matches!(self.state, RunState::Failed | RunState::Finished) { "has" } else { "is" };
-        let (title, state, done, all) = (self.title(), self.state.as_str(), self.done(), self.nodes.len());
-        let is_halfway = !self.is_restore && !matches!(self.state, RunState::Running | RunState::Finished);
-        let reached = self.nodes.iter().filter(|node| matches!(node.phase, Phase::Done | Phase::Unobserved));
-        let reached = some(reached.filter(|_| is_halfway).map(|node| node.name.as_str()));
-        let after = |lead: &str, names: String| if names.is_empty() { names } else { format!("{lead}{names}") };
-        let (busy, reached) = (after(", ", busy), after("; the release runs on ", reached));
-        format!("{title} {verb} {state}: {done} of {all} nodes done{busy}{reached}")
-    }
-
-    /// The node at which the run has failed, with the reason.
-    #[must_use]
-    pub fn failure(&self) -> Option<String> {
-        let node = self.nodes.iter().find(|node| node.phase == Phase::Failed)?;
-        Some(format!("the {} has failed at {}: {}", self.title(), node.name, node.note))
-    }
-
-    /// What an operator can do next, if anything.
-    #[must_use]
-    pub fn advice(&self) -> Option<String> {
-        let has_left_some = self.nodes.iter().any(|node| node.phase != Phase::Done);
-        let mut advice = match self.state {
-            RunState::Running => return Some("To stop after the present node: postroad update pause".to_owned()),
-            RunState::Paused => vec!["To continue: postroad update retry".to_owned()],
-            RunState::Failed => {
-                let failed = self.nodes.iter().find(|node| node.phase == Phase::Failed);
-                let skip =
-                    failed.map(|node| format!("to leave the node out: postroad update retry --skip {}", node.name));
-                ["To try again: postroad update retry".to_owned()].into_iter().chain(skip).collect()
-            }
-            RunState::Finished if has_left_some => {
-                vec![
-                    "For the remaining nodes, remove the reason in their notes, then: postroad update retry".to_owned(),
-                ]
-            }
-            RunState::Finished | RunState::Abandoned => Vec::new(),
-        };
-        let to = |advice: &[String]| if advice.is_empty() { "To" } else { "to" };
-        if self.can_restore {
-            advice.push(format!("{} go back: postroad update restore", to(&advice)));
-        }
-        if let Some(level) = self.next_level.filter(|_| self.state == RunState::Finished) {
-            advice.push(format!("{} raise the format level to {level}: postroad update confirm", to(&advice)));
-        }
-        (!advice.is_empty()).then(|| advice.join("; "))
-    }
-}
 
 /// The latest run, without the nodes that have been removed since.
 #[must_use]

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use postroad_actors::{control::client::propose_own, relays::status::RelayState};
+use postroad_api::endpoint;
 use postroad_cluster::{
     command::Action,
     id::{CircuitId, Name, NodeId},
@@ -21,18 +22,18 @@ use tokio::{sync::Semaphore, task::JoinSet, time::sleep};
 
 use super::{
     ApiResult, ApiState,
-    request::{ApiRequest, OpenTo, Route, data, get, post},
+    request::{ApiRequest, OpenTo, Route, data, serve},
     types,
 };
 use crate::model::query::{Query, decode};
 
 pub(super) const ROUTES: &[Route] = &[
-    get("audit", &ApiState::audit),
-    post("restart/{*path}", &ApiState::restart).open_to(OpenTo::Consoles),
-    post("relays/rebalance", &ApiState::rebalance).open_to(OpenTo::ThisHost),
+    serve(endpoint::AUDIT.pattern, &ApiState::audit),
+    serve(endpoint::RESTART.pattern, &ApiState::restart).open_to(OpenTo::Consoles),
+    serve(endpoint::REBALANCE.pattern, &ApiState::rebalance).open_to(OpenTo::ThisHost),
     // Planned by a control node.
-    post("moves/{circuit}", &ApiState::move_circuit).open_to(OpenTo::ControlNodes),
-    post("rebalance/retry", &ApiState::retry_moves).open_to(OpenTo::ControlNodes),
+    serve(endpoint::MOVE_CIRCUIT.pattern, &ApiState::move_circuit).open_to(OpenTo::ControlNodes),
+    serve(endpoint::RETRY_MOVES.pattern, &ApiState::retry_moves).open_to(OpenTo::ControlNodes),
 ];
 
 /// The error of an actor that is restarted by an operator.
@@ -68,7 +69,7 @@ impl ApiState {
             by: name(line.by),
             action: line.what.clone(),
         });
-        Ok(data(types::Audit { now: self.context().wall(), lines: lines.collect() }))
+        Ok(endpoint::AUDIT.answer(&types::Audit { now: self.context().wall(), lines: lines.collect() }))
     }
 
     /// Has the cluster commit an audit entry before the action it describes.
@@ -157,7 +158,7 @@ impl ApiState {
 
     /// Plans which circuits to move so that flows are spread, and moves them unless only the plan was requested.
     async fn rebalance(&self, call: &ApiRequest) -> ApiResult {
-        let wanted: types::Rebalance = call.read()?;
+        let wanted = call.read(endpoint::REBALANCE)?;
         let (moves, mut warnings) = self.rebalance_plan().await?;
         let state = self.consensus()?.state();
         let name = |id: NodeId| state.nodes.get(&id).map_or_else(|| id.to_string(), |record| record.name.to_string());
@@ -184,7 +185,9 @@ impl ApiState {
             });
         }
         let retried = if wanted.dry_run { Vec::new() } else { self.retry_failed_moves(&mut warnings, name).await };
-        Ok(data(types::RebalanceResult { dry_run: wanted.dry_run, moves: told, retried }).warn(warnings))
+        Ok(endpoint::REBALANCE
+            .answer(&types::RebalanceResult { dry_run: wanted.dry_run, moves: told, retried })
+            .warn(warnings))
     }
 
     /// Has each node whose automatic moves have failed try them again, and returns the names of those that do (RP-17).

@@ -1,5 +1,6 @@
 //! The handlers of this node's actors: `/api/actors`, from the registry, and the pages of the console.
 
+use postroad_api::endpoint;
 use postroad_core::time::Clock as _;
 use postroad_host::output::errors::Failure;
 use postroad_runtime::journal::ReplayError;
@@ -7,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::{
     ApiResult, ApiState,
-    request::{ApiRequest, Route, data, get},
+    request::{ApiRequest, Route, data, serve},
     unknown,
 };
 use crate::model::{
@@ -18,11 +19,11 @@ use crate::model::{
 };
 
 pub(super) const ROUTES: &[Route] = &[
-    get("actors/{*path}", &ApiState::actor_show),
-    get("console/tree", &ApiState::tree_page),
-    get("console/actors", &ApiState::actors_page),
-    get("console/actor/{*path}", &ApiState::actor_page),
-    get("console/recording/{*path}", &ApiState::recording_page),
+    serve(endpoint::ACTOR_SHOW.pattern, &ApiState::actor_show),
+    serve(endpoint::TREE_PAGE.pattern, &ApiState::tree_page),
+    serve(endpoint::ACTORS_PAGE.pattern, &ApiState::actors_page),
+    serve(endpoint::ACTOR_PAGE.pattern, &ApiState::actor_page),
+    serve(endpoint::RECORDING_PAGE.pattern, &ApiState::recording_page),
 ];
 
 /// Events of an actor's journal that are shown.

@@ -1,18 +1,19 @@
 //! The handlers of `/api/alert` and `/api/console/alerts`: the open alerts, and a test of the integrations.
 
 use postroad_actors::alert::status::Alerts;
+use postroad_api::endpoint;
 use postroad_host::output::errors::Failure;
 
 use super::{
     ApiResult, ApiState,
-    request::{ApiRequest, OpenTo, Route, data, get, post},
+    request::{ApiRequest, OpenTo, Route, serve},
 };
 use crate::model::alerts::{RecentProblems, alerts_of_each};
 
 pub(super) const ROUTES: &[Route] = &[
-    get("console/alerts", &ApiState::alerts_page),
-    get("leader/alerts", &ApiState::alerts_of_leader).open_to(OpenTo::ControlNodes),
-    post("alert/test", &ApiState::alert_test).open_to(OpenTo::ThisHost),
+    serve(endpoint::ALERTS_PAGE.pattern, &ApiState::alerts_page),
+    serve(endpoint::ALERTS_OF_LEADER.pattern, &ApiState::alerts_of_leader).open_to(OpenTo::ControlNodes),
+    serve(endpoint::ALERT_TEST.pattern, &ApiState::alert_test).open_to(OpenTo::ThisHost),
 ];
 
 impl ApiState {
@@ -47,7 +48,7 @@ impl ApiState {
         let alerts = self.alerts()?;
         let warning =
             alerts.integrations.is_none().then_some("the leader did not answer, so failed deliveries are not shown");
-        Ok(data(alerts).warn(warning.map(str::to_owned)))
+        Ok(endpoint::ALERTS_PAGE.answer(&alerts).warn(warning.map(str::to_owned)))
     }
 
     fn alerts(&self) -> Result<Alerts, Failure> {
@@ -60,7 +61,7 @@ impl ApiState {
         if alerts.integrations.is_none() {
             return Err(Failure::unreachable("this node does not lead"));
         }
-        Ok(data(alerts))
+        Ok(endpoint::ALERTS_OF_LEADER.answer(&alerts))
     }
 
     /// Sends a test message through every integration of this node.
@@ -72,6 +73,6 @@ impl ApiState {
             return Err(Failure::refused("ALERT_NOT_CONFIGURED", message)
                 .hint("Set one in [alert] of its postroad.toml and restart it; see postroad config example"));
         }
-        Ok(data(tests))
+        Ok(endpoint::ALERT_TEST.answer(&tests))
     }
 }

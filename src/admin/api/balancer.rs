@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_actors::balancer::role::BalancerRoleStatus;
+use postroad_api::endpoint;
 use postroad_cluster::{
     balancer::view::{BalancerRecord, BalancerSpec},
     command::Action,
@@ -11,20 +12,19 @@ use postroad_cluster::{
     state::ClusterState,
 };
 use postroad_host::output::errors::Failure;
-use serde_json::json;
 
 use super::{
     ApiResult, ApiState, node_of,
-    request::{ApiRequest, Route, data, delete, get, post},
+    request::{ApiRequest, Route, serve},
     types, unknown,
 };
 
 pub(super) const ROUTES: &[Route] = &[
-    get("balancers", &ApiState::balancer_list),
-    post("balancers", &ApiState::balancer_add),
-    get("balancers/{name}", &ApiState::balancer_show),
-    post("balancers/{name}", &ApiState::balancer_set),
-    delete("balancers/{name}", &ApiState::balancer_remove),
+    serve(endpoint::BALANCER_LIST.pattern, &ApiState::balancer_list),
+    serve(endpoint::BALANCER_ADD.pattern, &ApiState::balancer_add),
+    serve(endpoint::BALANCER_SHOW.pattern, &ApiState::balancer_show),
+    serve(endpoint::BALANCER_SET.pattern, &ApiState::balancer_set),
+    serve(endpoint::BALANCER_REMOVE.pattern, &ApiState::balancer_remove),
 ];
 
 type Reports = BTreeMap<NodeId, FleetReport>;
@@ -102,7 +102,7 @@ impl ApiState {
 
     async fn balancer_list(&self, _: &ApiRequest) -> ApiResult {
         let (balancers, warnings) = self.balancers().await?;
-        Ok(data(json!({ "balancers": balancers })).warn(warnings))
+        Ok(endpoint::BALANCER_LIST.answer(&types::BalancerList { balancers }).warn(warnings))
     }
 
     async fn balancer_show(&self, call: &ApiRequest) -> ApiResult {
@@ -111,22 +111,22 @@ impl ApiState {
         let found = balancers.iter().find(|balancer| balancer.name == name);
         let balancer = found.ok_or_else(|| missing(name, balancers.iter().map(|it| it.name.as_str())))?.clone();
         let here = self.roles().into_iter().find(|role| role.name == name);
-        Ok(data(types::BalancerDetails { balancer, here }).warn(warnings))
+        Ok(endpoint::BALANCER_SHOW.answer(&types::BalancerDetails { balancer, here }).warn(warnings))
     }
 
     async fn balancer_add(&self, call: &ApiRequest) -> ApiResult {
-        let wanted: types::BalancerAdd = call.read()?;
+        let wanted = call.read(endpoint::BALANCER_ADD)?;
         let (state, _) = self.state().await?;
         let name: Name = wanted.name.parse().map_err(|error| Failure::usage(format!("{error}")))?;
         let spec = BalancerSpec { databases: wanted.to, on: nodes(&state, &wanted.on)? };
         self.propose(Action::BalancerAdd { name: name.clone(), spec }).await?;
         let (state, warnings) = self.state().await?;
         let (name, record) = balancer_of(&state, name.as_str())?;
-        Ok(data(row(&state, name, record, &Reports::new())).warn(warnings))
+        Ok(endpoint::BALANCER_ADD.answer(&row(&state, name, record, &Reports::new())).warn(warnings))
     }
 
     async fn balancer_set(&self, call: &ApiRequest) -> ApiResult {
-        let wanted: types::BalancerSet = call.read()?;
+        let wanted = call.read(endpoint::BALANCER_SET)?;
         let (state, _) = self.state().await?;
         let (name, record) = balancer_of(&state, &call.parameter)?;
         let before = row(&state, name, record, &Reports::new());
@@ -153,7 +153,7 @@ impl ApiState {
         let (name, record) = balancer_of(&after, name.as_str())?;
         let balancer = row(&after, name, record, &Reports::new());
         let changed = record.changed != changed;
-        Ok(data(types::BalancerSetResult { balancer, before, changed }).warn(warnings))
+        Ok(endpoint::BALANCER_SET.answer(&types::BalancerSetResult { balancer, before, changed }).warn(warnings))
     }
 
     async fn balancer_remove(&self, call: &ApiRequest) -> ApiResult {
@@ -161,7 +161,7 @@ impl ApiState {
         let (name, record) = balancer_of(&state, &call.parameter)?;
         let row = row(&state, name, record, &Reports::new());
         self.propose(Action::BalancerRemove { name: name.clone() }).await?;
-        Ok(data(row))
+        Ok(endpoint::BALANCER_REMOVE.answer(&row))
     }
 }
 

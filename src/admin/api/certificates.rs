@@ -1,6 +1,10 @@
 //! The handlers of `/api/certificates`: the certificates of the ingress, and whether the cluster orders them.
 
 use data_encoding::BASE64;
+use postroad_api::{
+    endpoint,
+    types::{CertificateEnable, CertificatePage},
+};
 use postroad_cluster::{
     certificate::{CertificateAction, record::Authority, schedule::Obstacle, view::Source},
     command::Action,
@@ -9,15 +13,14 @@ use postroad_host::output::errors::Failure;
 
 use super::{
     ApiResult, ApiState,
-    request::{ApiRequest, Route, data, get, post},
-    types::{CertificateEnable, CertificatePage, CertificateRenew},
+    request::{ApiRequest, Route, serve},
 };
 
 pub(super) const ROUTES: &[Route] = &[
-    get("console/certificates", &ApiState::certificate_page),
-    post("certificates/enable", &ApiState::certificate_enable),
-    post("certificates/disable", &ApiState::certificate_disable),
-    post("certificates/renew", &ApiState::certificate_renew),
+    serve(endpoint::CERTIFICATE_PAGE.pattern, &ApiState::certificate_page),
+    serve(endpoint::CERTIFICATE_ENABLE.pattern, &ApiState::certificate_enable),
+    serve(endpoint::CERTIFICATE_DISABLE.pattern, &ApiState::certificate_disable),
+    serve(endpoint::CERTIFICATE_RENEW.pattern, &ApiState::certificate_renew),
 ];
 
 impl ApiState {
@@ -39,7 +42,9 @@ impl ApiState {
         let status = self.status().await.into_inner();
         let files = status.problems.iter().filter(|problem| problem.code == "HTTPS_FILE_UNUSABLE");
         warnings.extend(files.map(|problem| format!("{}. {}", problem.message, problem.hint)));
-        Ok(data(CertificatePage { now: status.now, directory, certificates: status.certificates }).warn(warnings))
+        Ok(endpoint::CERTIFICATE_PAGE
+            .answer(&CertificatePage { now: status.now, directory, certificates: status.certificates })
+            .warn(warnings))
     }
 
     async fn change_certificates(&self, action: CertificateAction) -> ApiResult {
@@ -48,7 +53,7 @@ impl ApiState {
     }
 
     async fn certificate_enable(&self, call: &ApiRequest) -> ApiResult {
-        let CertificateEnable { directory, roots_base64, agree_terms } = call.read()?;
+        let CertificateEnable { directory, roots_base64, agree_terms } = call.read(endpoint::CERTIFICATE_ENABLE)?;
         if !agree_terms {
             return Err(Failure::usage("the authority issues certificates only to those who agree to its terms")
                 .hint("Read its terms of service, and then add --agree-terms"));
@@ -63,7 +68,7 @@ impl ApiState {
     }
 
     async fn certificate_renew(&self, call: &ApiRequest) -> ApiResult {
-        let host = call.read::<CertificateRenew>()?.name.trim_end_matches('.').to_ascii_lowercase();
+        let host = call.read(endpoint::CERTIFICATE_RENEW)?.name.trim_end_matches('.').to_ascii_lowercase();
         let (state, _) = self.state().await?;
         let status = self.status().await.into_inner();
         // The cluster's rules know nothing of files, and would accept a request that then has no effect.

@@ -16,6 +16,7 @@ use postroad_actors::{
     control::{remote, service::ControlService},
     status::{self, Status},
 };
+use postroad_api::endpoint;
 use postroad_cluster::{
     id::{NodeId, Role},
     limits::{PAGE_PART_BYTES_MAX, REASON_BYTES_MAX},
@@ -32,7 +33,7 @@ use tokio::{task::JoinSet, time::timeout};
 use self::survey::{ASKED_MAX, FLEET_AGE, Survey};
 use super::{
     ApiResult, ApiState, compat,
-    request::{ApiRequest, Route, data, get},
+    request::{ApiRequest, Route, data, serve},
     unknown,
 };
 use crate::model::{
@@ -46,19 +47,19 @@ use crate::model::{
 
 /// The pages of the fleet; the others are in the file of their subject.
 pub(super) const ROUTES: &[Route] = &[
-    get("console/overview", &ApiState::overview_page),
-    get("console/stats", &ApiState::stats_page),
-    get("console/links", &ApiState::links_page),
-    get("console/node-links", &ApiState::node_links_page),
-    get("console/balancers", &ApiState::balancers_page),
-    get("console/node-balancers", &ApiState::node_balancers_page),
-    get("console/topology", &ApiState::topology_page),
-    get("console/control", &ApiState::control_page),
-    get("console/audit", &ApiState::audit),
-    get("console/explain", &ApiState::explain_page),
-    get("console/circuits", &ApiState::circuits_page),
-    get("console/trace/{id}", &ApiState::trace_page),
-    get("console/steps", &ApiState::steps_page),
+    serve(endpoint::OVERVIEW_PAGE.pattern, &ApiState::overview_page),
+    serve(endpoint::STATS_PAGE.pattern, &ApiState::stats_page),
+    serve(endpoint::LINKS_PAGE.pattern, &ApiState::links_page),
+    serve(endpoint::NODE_LINKS_PAGE.pattern, &ApiState::node_links_page),
+    serve(endpoint::BALANCERS_PAGE.pattern, &ApiState::balancers_page),
+    serve(endpoint::NODE_BALANCERS_PAGE.pattern, &ApiState::node_balancers_page),
+    serve(endpoint::TOPOLOGY_PAGE.pattern, &ApiState::topology_page),
+    serve(endpoint::CONTROL_PAGE.pattern, &ApiState::control_page),
+    serve(endpoint::AUDIT_PAGE.pattern, &ApiState::audit),
+    serve(endpoint::EXPLAIN_PAGE.pattern, &ApiState::explain_page),
+    serve(endpoint::CIRCUITS_PAGE.pattern, &ApiState::circuits_page),
+    serve(endpoint::TRACE_PAGE.pattern, &ApiState::trace_page),
+    serve(endpoint::STEPS_PAGE.pattern, &ApiState::steps_page),
 ];
 
 /// The greatest age of a status on a page.
@@ -294,7 +295,7 @@ impl ApiState {
     }
 
     async fn stats_page(&self, _: &ApiRequest) -> ApiResult {
-        Ok(data(self.stats().await))
+        Ok(endpoint::STATS_PAGE.answer(&self.stats().await))
     }
 
     pub(super) async fn stats(&self) -> NodeStats {
@@ -372,18 +373,18 @@ impl ApiState {
             self.hear_all().await;
         } else if !carried {
             match self.fleet_by_control().await {
-                Ok(overview) => return Ok(data(overview)),
+                Ok(overview) => return Ok(endpoint::OVERVIEW_PAGE.answer(&overview)),
                 Err(refusal) => {
                     self.cache.note(context.me, context.now(), Ok(self.stats().await));
                     let warning = format!(
                         "no control node answers, so this is what {} knows by itself: {}",
                         context.name, refusal.message
                     );
-                    return Ok(data(self.own_overview().await).warn([warning]));
+                    return Ok(endpoint::OVERVIEW_PAGE.answer(&self.own_overview().await).warn([warning]));
                 }
             }
         }
-        Ok(data(self.own_overview().await))
+        Ok(endpoint::OVERVIEW_PAGE.answer(&self.own_overview().await))
     }
 
     async fn overview_page(&self, call: &ApiRequest) -> ApiResult {

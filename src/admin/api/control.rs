@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use postroad_actors::control::secret_keys;
+use postroad_api::endpoint;
 use postroad_cluster::{
     command::{Action, Command, Outcome},
     control::wire::control::{ControlRequest, ControlResponse},
@@ -19,17 +20,17 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     ApiResult, ApiState, node_of,
-    request::{ApiRequest, Route, data, delete, get, post},
+    request::{ApiRequest, Route, data, serve},
     types,
 };
 
 pub(super) const ROUTES: &[Route] = &[
-    get("control", &ApiState::control_list),
-    delete("control/{name}", &ApiState::control_remove),
-    post("control/promote", &ApiState::control_promote),
-    post("control/step-down", &ApiState::control_step_down),
-    post("control/voters/{name}", &ApiState::voter_add),
-    delete("control/voters/{name}", &ApiState::voter_remove),
+    serve(endpoint::CONTROL_LIST.pattern, &ApiState::control_list),
+    serve(endpoint::CONTROL_REMOVE.pattern, &ApiState::control_remove),
+    serve(endpoint::CONTROL_PROMOTE.pattern, &ApiState::control_promote),
+    serve(endpoint::CONTROL_STEP_DOWN.pattern, &ApiState::control_step_down),
+    serve(endpoint::VOTER_ADD.pattern, &ApiState::voter_add),
+    serve(endpoint::VOTER_REMOVE.pattern, &ApiState::voter_remove),
 ];
 
 /// How long a change is retried during an election or while a new member still receives the log.
@@ -72,7 +73,7 @@ impl ApiState {
         if call.forwarded {
             return Err(Failure::usage("a control node must be promoted on its own host"));
         }
-        let wanted: types::Promote = call.read()?;
+        let wanted = call.read(endpoint::CONTROL_PROMOTE)?;
         self.check_promotes_itself(&wanted.name)?;
         let service = self.service()?;
         let certified = !self.is_certified();
@@ -207,7 +208,7 @@ impl ApiState {
         let after = self.consensus()?.leadership().get().leader;
         let state = self.consensus()?.state();
         let name = |node: Option<NodeId>| Some(state.nodes.get(&node?)?.name.to_string());
-        Ok(data(json!({ "before": name(before), "leader": name(after) })))
+        Ok(endpoint::CONTROL_STEP_DOWN.answer(&types::SteppedDown { before: name(before), leader: name(after) }))
     }
 
     /// Makes a change here if this node leads, and otherwise through the leader of the moment.

@@ -6,6 +6,7 @@ mod servers;
 use std::{collections::BTreeMap, sync::Arc};
 
 use postroad_actors::health::status::servers;
+use postroad_api::endpoint;
 use postroad_cluster::{
     health::{judge::Agreed, prober::Prober, server::ServerRecord},
     id::Name,
@@ -16,20 +17,20 @@ use postroad_raft::Consensus;
 
 use super::{
     ApiResult, ApiState,
-    request::{ApiRequest, OpenTo, Route, data, delete, get, post},
+    request::{ApiRequest, OpenTo, Route, serve},
 };
 use crate::model::health::{Mesh, past::bounded};
 
 pub(super) const ROUTES: &[Route] = &[
-    get("console/health", &ApiState::health_page),
-    get("leader/health", &ApiState::judged_health).open_to(OpenTo::ControlNodes),
-    get("health/routes", &ApiState::route_list).of_snapshot(),
-    get("health/routes/{name}", &ApiState::route_show).of_snapshot(),
-    get("health/servers", &ApiState::server_list),
-    post("health/servers", &ApiState::server_add),
-    get("health/servers/{name}", &ApiState::server_show),
-    post("health/servers/{name}", &ApiState::server_set),
-    delete("health/servers/{name}", &ApiState::server_remove),
+    serve(endpoint::HEALTH_PAGE.pattern, &ApiState::health_page),
+    serve(endpoint::JUDGED_HEALTH.pattern, &ApiState::judged_health).open_to(OpenTo::ControlNodes),
+    serve(endpoint::ROUTE_LIST.pattern, &ApiState::route_list).of_snapshot(),
+    serve(endpoint::ROUTE_SHOW.pattern, &ApiState::route_show).of_snapshot(),
+    serve(endpoint::SERVER_LIST.pattern, &ApiState::server_list),
+    serve(endpoint::SERVER_ADD.pattern, &ApiState::server_add),
+    serve(endpoint::SERVER_SHOW.pattern, &ApiState::server_show),
+    serve(endpoint::SERVER_SET.pattern, &ApiState::server_set),
+    serve(endpoint::SERVER_REMOVE.pattern, &ApiState::server_remove),
 ];
 
 impl ApiState {
@@ -45,7 +46,7 @@ impl ApiState {
             });
         };
         if let Some(mesh) = self.judged(with_past) {
-            return Ok(data(mesh));
+            return Ok(endpoint::HEALTH_PAGE.answer(&mesh));
         }
         if let Some(Ok(page)) = self.get_from_leader(&format!("/api/leader/health?past={}", u8::from(with_past))).await
         {
@@ -53,13 +54,14 @@ impl ApiState {
         }
         let warning = "the leader did not answer: these are the states that the cluster last agreed on, without the \
                        latest probe results";
-        Ok(data(self.mesh(consensus, with_past)).warn([warning.to_owned()]))
+        Ok(endpoint::HEALTH_PAGE.answer(&self.mesh(consensus, with_past)).warn([warning.to_owned()]))
     }
 
     /// The same for other control nodes, if this node leads.
     async fn judged_health(&self, call: &ApiRequest) -> ApiResult {
         let mesh = self.judged(call.filters().get("past") == "1");
-        mesh.map(data).ok_or_else(|| Failure::unreachable("this node does not lead"))
+        mesh.map(|mesh| endpoint::JUDGED_HEALTH.answer(&mesh))
+            .ok_or_else(|| Failure::unreachable("this node does not lead"))
     }
 
     fn judged(&self, with_past: bool) -> Option<Mesh> {

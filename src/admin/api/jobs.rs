@@ -11,6 +11,10 @@ use postroad_actors::{
     control::secrets,
     ports::engine::{EngineError, EngineErrorKind},
 };
+use postroad_api::{
+    endpoint,
+    types::{EngineHost, EnginePage, ExecResult, Job, JobCall, JobRequest, Task},
+};
 use postroad_cluster::{
     command::Action,
     id::{NodeId, Role},
@@ -24,19 +28,19 @@ use postroad_trust::SecretValue;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-pub(super) use self::table::Jobs;
 use self::table::Work;
 use super::{
     ApiResult, ApiState, node_of,
-    request::{ApiRequest, OpenTo, Route, data, get, post},
-    types::{EngineHost, EnginePage, ExecResult, Job, JobCall, JobRequest, Task},
+    request::{ApiRequest, OpenTo, Route, serve},
 };
 
+pub(super) use self::table::Jobs;
+
 pub(super) const ROUTES: &[Route] = &[
-    get("engines", &ApiState::engine_list),
-    post("jobs", &ApiState::job_begin).open_to(OpenTo::ThisHost),
-    post("jobs/{id}", &ApiState::job_follow).open_to(OpenTo::ThisHost),
-    post("job", &ApiState::job_here).open_to(OpenTo::ControlNodes),
+    serve(endpoint::ENGINE_LIST.pattern, &ApiState::engine_list),
+    serve(endpoint::JOB_BEGIN.pattern, &ApiState::job_begin).open_to(OpenTo::ThisHost),
+    serve(endpoint::JOB_FOLLOW.pattern, &ApiState::job_follow).open_to(OpenTo::ThisHost),
+    serve(endpoint::JOB_HERE.pattern, &ApiState::job_here).open_to(OpenTo::ControlNodes),
 ];
 
 /// How long a host holds a request for a job that still runs. The answer must be back within the caller's timeout.
@@ -59,12 +63,12 @@ impl ApiState {
             Some(EngineHost { id: *id, node: record.name.to_string(), engine: EngineReport { problem, ..engine } })
         });
         let relays = state.nodes.values().filter(|record| record.roles.contains(&Role::Relay)).count();
-        Ok(data(EnginePage { hosts: hosts.collect(), relays }).warn(warnings))
+        Ok(endpoint::ENGINE_LIST.answer(&EnginePage { hosts: hosts.collect(), relays }).warn(warnings))
     }
 
     /// Gives a host a job. A command in a replica is in the audit before it runs.
     async fn job_begin(&self, call: &ApiRequest) -> ApiResult {
-        let JobRequest { node, task } = call.read()?;
+        let JobRequest { node, task } = call.read(endpoint::JOB_BEGIN)?;
         let (state, _) = self.state().await?;
         let (node, _) = node_of(&state, &node)?;
         secrets::require_level_2(self.control()).await?;
@@ -80,7 +84,7 @@ impl ApiState {
         match self.ask_host(node, JobCall { id: id.clone(), task: Some(task) }).await {
             // The host may have begun the job, and the command finds that out when it asks again.
             Err(failure) if failure.code == code::NODE_SILENT.as_str() => {
-                Ok(data(Job { id, is_done: false, result: Value::Null }))
+                Ok(endpoint::JOB_BEGIN.answer(&Job { id, is_done: false, result: Value::Null }))
             }
             answer => answer,
         }
@@ -100,7 +104,7 @@ impl ApiState {
     }
 
     async fn job_here(&self, call: &ApiRequest) -> ApiResult {
-        let JobCall { id, task } = call.read()?;
+        let JobCall { id, task } = call.read(endpoint::JOB_HERE)?;
         if let Some(task) = task {
             let (limit, work, counted) =
                 (task.time_limit(), self.work(task)?, self.node.components().workload.count_job());
@@ -111,7 +115,7 @@ impl ApiState {
             self.jobs.begin(&id, limit, Box::pin(work))?;
         }
         let result = self.jobs.result(&id, HELD_MAX).await?;
-        Ok(data(Job { id, is_done: result.is_some(), result: result.unwrap_or_default() }))
+        Ok(endpoint::JOB_HERE.answer(&Job { id, is_done: result.is_some(), result: result.unwrap_or_default() }))
     }
 
     fn work(&self, task: Task) -> Result<Work, Failure> {

@@ -1,6 +1,7 @@
 //! The handler of `/api/leave`: this node removes itself from the cluster and stops.
 
 use postroad_actors::control::client::propose_own;
+use postroad_api::endpoint;
 use postroad_cluster::{
     command::Action,
     refusal::{Refusal, code},
@@ -11,11 +12,11 @@ use serde_json::json;
 use super::{
     ApiResult, ApiState,
     control::says_removed,
-    request::{ApiRequest, OpenTo, Route, data, post},
+    request::{ApiRequest, OpenTo, Route, data, serve},
 };
 
 /// The route. A node leaves by its own command line only.
-pub(super) const ROUTES: &[Route] = &[post("leave", &ApiState::leave).open_to(OpenTo::ThisHost)];
+pub(super) const ROUTES: &[Route] = &[serve(endpoint::LEAVE.pattern, &ApiState::leave).open_to(OpenTo::ThisHost)];
 
 impl ApiState {
     async fn leave(&self, call: &ApiRequest) -> ApiResult {

@@ -5,6 +5,7 @@ mod behind;
 use std::{collections::BTreeMap, time::Duration};
 
 use postroad_actors::relays::flow::link_test::{self, LinkTestError};
+use postroad_api::endpoint;
 use postroad_cluster::{
     address::localhost_port,
     command::{Action, LinkChange, LinkSpec, Outcome},
@@ -20,19 +21,19 @@ use super::{
     ApiResult, ApiState,
     lookup::pick,
     node_of,
-    request::{ApiRequest, OpenTo, Route, data, delete, get, post},
+    request::{ApiRequest, OpenTo, Route, data, serve},
     types, unknown,
 };
 
 pub(super) const ROUTES: &[Route] = &[
-    get("links", &ApiState::link_list),
-    post("links", &ApiState::link_add),
-    get("links/{name}", &ApiState::link_show),
-    post("links/{name}", &ApiState::link_set),
-    delete("links/{name}", &ApiState::link_remove),
-    post("links/{name}/target", &ApiState::link_retarget),
+    serve(endpoint::LINK_LIST.pattern, &ApiState::link_list),
+    serve(endpoint::LINK_ADD.pattern, &ApiState::link_add),
+    serve(endpoint::LINK_SHOW.pattern, &ApiState::link_show),
+    serve(endpoint::LINK_SET.pattern, &ApiState::link_set),
+    serve(endpoint::LINK_REMOVE.pattern, &ApiState::link_remove),
+    serve(endpoint::LINK_RETARGET.pattern, &ApiState::link_retarget),
     // It drops packets of this node.
-    post("links/{name}/test", &ApiState::link_test).open_to(OpenTo::ThisHost),
+    serve(endpoint::LINK_TEST.pattern, &ApiState::link_test).open_to(OpenTo::ThisHost),
 ];
 
 fn row(state: &ClusterState, id: LinkId, record: &LinkRecord) -> types::Link {
@@ -89,7 +90,7 @@ impl ApiState {
 
     async fn link_list(&self, _: &ApiRequest) -> ApiResult {
         let (links, warnings) = self.links().await?;
-        Ok(data(json!({ "links": links })).warn(warnings))
+        Ok(endpoint::LINK_LIST.answer(&types::LinkList { links }).warn(warnings))
     }
 
     async fn link_show(&self, call: &ApiRequest) -> ApiResult {
@@ -98,11 +99,11 @@ impl ApiState {
         let link = pick(name, links.iter().map(|link| (link.id, link.name.as_str(), link)));
         let link = link.ok_or_else(|| missing(name, links.iter().map(|link| link.name.as_str())))?;
         let problems = self.link_problems(call, &link.name).await;
-        Ok(data(link).warn(warnings).warn(problems))
+        Ok(endpoint::LINK_SHOW.answer(&link).warn(warnings).warn(problems))
     }
 
     async fn link_add(&self, call: &ApiRequest) -> ApiResult {
-        let wanted: types::LinkAdd = call.read()?;
+        let wanted = call.read(endpoint::LINK_ADD)?;
         let (state, _) = self.state().await?;
         let name: Name = wanted.name.parse().map_err(|error| Failure::usage(format!("{error}")))?;
         let (consumers, mut warnings) = consumers(&state, wanted.from)?;
@@ -124,7 +125,7 @@ impl ApiState {
 
     // RP-10: open flows go on where they are, unless their consumer is removed or their target changes.
     async fn link_set(&self, call: &ApiRequest) -> ApiResult {
-        let wanted: types::LinkSet = call.read()?;
+        let wanted = call.read(endpoint::LINK_SET)?;
         if wanted == types::LinkSet::default() {
             return Err(Failure::usage(
                 "there is nothing to change: give from, no_from, to, address, spread or reserved",
@@ -153,12 +154,12 @@ impl ApiState {
         let (state, outdated) = self.state().await?;
         let (_, record) = link_of(&state, name)?;
         let result = types::LinkSetResult { link: row(&state, link, record), before, previous };
-        Ok(data(result).warn(warnings).warn(outdated))
+        Ok(endpoint::LINK_SET.answer(&result).warn(warnings).warn(outdated))
     }
 
     // RP-31, RP-35: a new generation of the route; flows of the old one end.
     async fn link_retarget(&self, call: &ApiRequest) -> ApiResult {
-        let wanted: types::LinkRetarget = call.read()?;
+        let wanted = call.read(endpoint::LINK_RETARGET)?;
         let name = call.parameter.as_str();
         let (state, _) = self.state().await?;
         let (link, record) = link_of(&state, name)?;
@@ -169,7 +170,10 @@ impl ApiState {
         let (state, warnings) = self.state().await?;
         let (_, record) = link_of(&state, name)?;
         let link = row(&state, link, record);
-        Ok(data(types::LinkRetargetResult { link, before, changed }).warn(warnings).warn(behind))
+        Ok(endpoint::LINK_RETARGET
+            .answer(&types::LinkRetargetResult { link, before, changed })
+            .warn(warnings)
+            .warn(behind))
     }
 
     async fn link_remove(&self, call: &ApiRequest) -> ApiResult {
@@ -177,7 +181,7 @@ impl ApiState {
         let (link, record) = link_of(&state, &call.parameter)?;
         let row = row(&state, link, record);
         self.propose(Action::LinkRemove { link }).await?;
-        Ok(data(row))
+        Ok(endpoint::LINK_REMOVE.answer(&row))
     }
 }
 
@@ -229,7 +233,7 @@ fn link_of<'a>(state: &'a ClusterState, name: &str) -> Result<(LinkId, &'a LinkR
 impl ApiState {
     /// Measures a link for which this node listens.
     async fn link_test(&self, call: &ApiRequest) -> ApiResult {
-        let wanted: types::LinkTest = call.read()?;
+        let wanted = call.read(endpoint::LINK_TEST)?;
         let name = call.parameter.as_str();
         let context = self.context();
         let links = context.snapshot().map(|accepted| accepted.content.links.clone()).unwrap_or_default();

@@ -1,5 +1,9 @@
 //! The handlers of `/api/media` and `/api/console/media`: the versions of the media table, and what the agent knows.
 
+use postroad_api::{
+    endpoint,
+    types::{MediaChange, MediaContent, MediaPublish, MediaVersion},
+};
 use postroad_cluster::{
     capability::{Capability as _, Entry},
     command::{Action, Outcome},
@@ -15,18 +19,17 @@ use tokio::time::timeout;
 
 use super::{
     ApiResult, ApiState,
-    request::{ApiRequest, OpenTo, Route, data, get, post},
+    request::{ApiRequest, OpenTo, Route, serve},
     status::FACTS_TIMEOUT,
-    types::{MediaChange, MediaContent, MediaPublish, MediaVersion},
 };
 use crate::model::media::own_status;
 
 pub(super) const ROUTES: &[Route] = &[
-    get("console/media", &ApiState::media_page),
-    get("leader/media", &ApiState::agent_status).open_to(OpenTo::ControlNodes),
-    get("media/current", &ApiState::media_current),
-    get("media/versions/{number}", &ApiState::media_version),
-    post("media/versions", &ApiState::media_publish),
+    serve(endpoint::MEDIA_PAGE.pattern, &ApiState::media_page),
+    serve(endpoint::AGENT_STATUS.pattern, &ApiState::agent_status).open_to(OpenTo::ControlNodes),
+    serve(endpoint::MEDIA_CURRENT.pattern, &ApiState::media_current),
+    serve(endpoint::MEDIA_VERSION.pattern, &ApiState::media_version),
+    serve(endpoint::MEDIA_PUBLISH.pattern, &ApiState::media_publish),
 ];
 
 impl ApiState {
@@ -34,7 +37,7 @@ impl ApiState {
     async fn media_page(&self, call: &ApiRequest) -> ApiResult {
         let (media, context) = (&self.node.components().media, self.context());
         let answer = match media.agent_status() {
-            Some(status) => return Ok(data(status)),
+            Some(status) => return Ok(endpoint::MEDIA_PAGE.answer(&status)),
             None if call.forwarded || self.consensus().is_ok() => self.get_from_leader("/api/leader/media").await,
             // The control node has to ask the leader in turn.
             None => timeout(2 * FACTS_TIMEOUT, self.of_control("/api/console/media")).await.ok().flatten(),
@@ -48,14 +51,17 @@ impl ApiState {
         })?;
         let status =
             own_status(context.name.clone(), report, media.balancer.routing().table().cloned(), context.wall());
-        Ok(data(status)
+        Ok(endpoint::MEDIA_PAGE
+            .answer(&status)
             .warn([format!("no leader answers, so this is only what the balancer on {} knows", context.name)]))
     }
 
     /// The same for other control nodes, if this node leads.
     async fn agent_status(&self, _: &ApiRequest) -> ApiResult {
         let status = self.node.components().media.agent_status();
-        status.map(data).ok_or_else(|| Failure::unreachable("this node does not lead"))
+        status
+            .map(|status| endpoint::AGENT_STATUS.answer(&status))
+            .ok_or_else(|| Failure::unreachable("this node does not lead"))
     }
 
     async fn media_current(&self, _: &ApiRequest) -> ApiResult {
@@ -64,17 +70,17 @@ impl ApiState {
             let hint = "For a template: postroad balancer example --media";
             Refusal::new(code::MEDIA_VERSION_UNKNOWN, "no media table was published yet", hint)
         })?;
-        Ok(data(MediaVersion::from(current)).warn(warnings))
+        Ok(endpoint::MEDIA_CURRENT.answer(&MediaVersion::from(current)).warn(warnings))
     }
 
     async fn media_version(&self, call: &ApiRequest) -> ApiResult {
         let number = call.parameter.parse().map_err(|_| Failure::usage("a version must be a whole number"))?;
         let (state, warnings) = self.state().await?;
-        Ok(data(MediaVersion::from(state.media.get(Version(number))?)).warn(warnings))
+        Ok(endpoint::MEDIA_VERSION.answer(&MediaVersion::from(state.media.get(Version(number))?)).warn(warnings))
     }
 
     async fn media_publish(&self, call: &ApiRequest) -> ApiResult {
-        let MediaPublish { content, reason, dry_run } = call.read()?;
+        let MediaPublish { content, reason, dry_run } = call.read(endpoint::MEDIA_PUBLISH)?;
         let action = match content {
             MediaContent::Table(table) => MediaAction::Publish { table, reason },
             MediaContent::Version(version) => MediaAction::Restore { version, reason },
@@ -83,13 +89,13 @@ impl ApiState {
         if dry_run {
             let (mut records, version) = (before.media.clone(), Version(before.version.0 + 1));
             Media::apply(&mut records, Entry { version, at: self.context().wall() }, action, &*before)?;
-            return Ok(data(change(&before.media, &records, version)).warn(warnings));
+            return Ok(endpoint::MEDIA_PUBLISH.answer(&change(&before.media, &records, version)).warn(warnings));
         }
         let outcome = self.propose(Action::Capability(action.into())).await?;
         let (after, warnings) = self.state().await?;
         match outcome {
             Outcome::Done { version } if version <= after.version => {
-                Ok(data(change(&before.media, &after.media, version)).warn(warnings))
+                Ok(endpoint::MEDIA_PUBLISH.answer(&change(&before.media, &after.media, version)).warn(warnings))
             }
             _ => Err(Failure::timed_out("the leader has accepted the table, and has not answered since")
                 .hint("See what is in force: postroad media history")),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use postroad_actors::control::status::{LeaderFacts, known_releases};
+use postroad_api::endpoint;
 use postroad_cluster::{
     capability::ClusterInfo as _,
     command::Action,
@@ -14,18 +15,18 @@ use serde_json::json;
 
 use super::{
     ApiResult, ApiState, node_of,
-    request::{ApiRequest, OpenTo, Route, data, delete, get, post},
+    request::{ApiRequest, OpenTo, Route, data, serve},
     types,
 };
 
 pub(super) const ROUTES: &[Route] = &[
-    get("nodes", &ApiState::node_list),
-    get("nodes/{name}", &ApiState::node_show),
-    delete("nodes/{name}", &ApiState::node_remove),
-    get("nodes/{name}/forced-removal", &ApiState::forced_removal_show),
-    post("nodes/{name}/forced-removal", &ApiState::forced_removal),
-    post("level/raise", &ApiState::level_raise),
-    post("time/reset", &ApiState::time_reset).open_to(OpenTo::ThisHost),
+    serve(endpoint::NODE_LIST.pattern, &ApiState::node_list),
+    serve(endpoint::NODE_SHOW.pattern, &ApiState::node_show),
+    serve(endpoint::NODE_REMOVE.pattern, &ApiState::node_remove),
+    serve(endpoint::FORCED_REMOVAL_SHOW.pattern, &ApiState::forced_removal_show),
+    serve(endpoint::FORCED_REMOVAL.pattern, &ApiState::forced_removal),
+    serve(endpoint::LEVEL_RAISE.pattern, &ApiState::level_raise),
+    serve(endpoint::TIME_RESET.pattern, &ApiState::time_reset).open_to(OpenTo::ThisHost),
 ];
 
 /// What nodes have reported of themselves.
@@ -72,31 +73,34 @@ impl ApiState {
     async fn level_raise(&self, _: &ApiRequest) -> ApiResult {
         let (_, warnings) = self.state().await?;
         let (before, level) = self.service()?.raise_level().await?;
-        Ok(data(json!({ "before": before, "level": level })).warn(warnings))
+        Ok(endpoint::LEVEL_RAISE.answer(&types::LevelRaised { before, level }).warn(warnings))
     }
 
     async fn node_list(&self, _: &ApiRequest) -> ApiResult {
         let (state, warnings) = self.state().await?;
         let heard = self.heard_of_nodes(&state).await;
         let nodes: Vec<types::Node> = state.nodes.iter().map(|(id, record)| row(&state, *id, record, &heard)).collect();
-        Ok(data(json!({ "nodes": nodes, "level": state.level })).warn(warnings))
+        Ok(endpoint::NODE_LIST.answer(&types::NodeList { nodes, level: state.level }).warn(warnings))
     }
 
     async fn node_show(&self, call: &ApiRequest) -> ApiResult {
         let (state, warnings) = self.state().await?;
         let (id, record) = node_of(&state, &call.parameter)?;
-        Ok(data(row(&state, id, record, &self.heard_of_nodes(&state).await)).warn(warnings))
+        Ok(endpoint::NODE_SHOW.answer(&row(&state, id, record, &self.heard_of_nodes(&state).await)).warn(warnings))
     }
 
     /// Trusts this host's clock again.
     async fn time_reset(&self, _: &ApiRequest) -> ApiResult {
         let reset = self.node.reset_time().await?;
-        Ok(data(json!({ "ahead_ms": reset.ahead.as_millis() as u64, "cluster": reset.cluster })))
+        Ok(endpoint::TIME_RESET
+            .answer(&types::TimeReset { ahead_ms: reset.ahead.as_millis() as u64, cluster: reset.cluster }))
     }
 
     async fn forced_removal_show(&self, call: &ApiRequest) -> ApiResult {
         let (state, warnings) = self.state().await?;
-        Ok(data(state.forced_removal(node_of(&state, &call.parameter)?.0)).warn(warnings))
+        Ok(endpoint::FORCED_REMOVAL_SHOW
+            .answer(&state.forced_removal(node_of(&state, &call.parameter)?.0))
+            .warn(warnings))
     }
 
     /// Removes a node whatever depends on it, and answers with what it could read.
@@ -106,7 +110,7 @@ impl ApiState {
         let action = Action::NodeRemoveForced { node };
         // A leader of level 1 would take a forwarded request for an ordinary removal.
         state.check_level(action.needs_level())?;
-        let mut output = data(state.forced_removal(node));
+        let mut output = endpoint::FORCED_REMOVAL.answer(&state.forced_removal(node));
         if record.roles.contains(&Role::Control) {
             self.remove_control_forced(call, node).await?;
         } else {

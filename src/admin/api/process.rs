@@ -1,29 +1,22 @@
 //! The handlers of `/api/process` and `/api/reload`: this node's supervisor and its worker.
 
+use postroad_api::{endpoint, types::ReloadRequest};
 use postroad_host::{
     output::errors::Failure,
     system::handover::{message::Request, worker},
 };
-use serde::Deserialize;
 use serde_json::json;
 
 use super::{
     ApiResult, ApiState,
-    request::{ApiRequest, OpenTo, Route, data, get, post},
+    request::{ApiRequest, OpenTo, Route, data, serve},
 };
 
 /// The files that a reload reads are on this host, and so is whoever has changed them.
 pub(super) const ROUTES: &[Route] = &[
-    get("process", &ApiState::process_show).open_to(OpenTo::ThisHost),
-    post("reload", &ApiState::process_reload).open_to(OpenTo::ThisHost),
+    serve(endpoint::PROCESS_SHOW.pattern, &ApiState::process_show).open_to(OpenTo::ThisHost),
+    serve(endpoint::PROCESS_RELOAD.pattern, &ApiState::process_reload).open_to(OpenTo::ThisHost),
 ];
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct ReloadRequest {
-    #[serde(default)]
-    force: bool,
-}
 
 #[allow(clippy::unused_async, clippy::unused_self, reason = "every handler has this signature")]
 impl ApiState {
@@ -35,7 +28,7 @@ impl ApiState {
 
     /// The reload ends this worker, so the answer is only the tag under which `/api/process` has the outcome.
     async fn process_reload(&self, call: &ApiRequest) -> ApiResult {
-        let ReloadRequest { force } = call.read()?;
+        let ReloadRequest { force } = call.read(endpoint::PROCESS_RELOAD)?;
         let tag = format!("command {:08x}", self.context().entropy.next_u64() as u32);
         worker::replace(Request { force, tag: tag.clone() })?;
         Ok(data(json!({ "tag": tag })))

@@ -4,6 +4,13 @@ use postroad_actors::{
     recovery::{backup::Backup, reenrol},
     setup::Invitation,
 };
+use postroad_api::{
+    endpoint,
+    types::{
+        TokenCreate,
+        recovery::{BackupDocument, ConnectControl, ReEnroll, RestoreReport},
+    },
+};
 use postroad_cluster::{
     address::host_and_port,
     command::{Action, VerifierBytes, evidence::Finding},
@@ -17,22 +24,18 @@ use serde_json::json;
 
 use super::{
     ApiResult, ApiState, node_of,
-    request::{ApiRequest, OpenTo, Route, data, get, post},
+    request::{ApiRequest, OpenTo, Route, data, serve},
     tokens,
-    types::{
-        TokenCreate,
-        recovery::{BackupDocument, ConnectControl, ReEnroll, ReEnrollToken, RestoreReport},
-    },
 };
 
 pub(super) const ROUTES: &[Route] = &[
-    post("backup", &ApiState::backup).open_to(OpenTo::ThisHost),
-    get("restore", &ApiState::restore_report),
-    post("restore/accept", &ApiState::restore_accept),
-    post("control/connect", &ApiState::control_connect).open_to(OpenTo::ThisHost),
-    post("nodes/{name}/re-enroll", &ApiState::reenroll_token),
-    post("re-enroll", &ApiState::reenroll).open_to(OpenTo::ThisHost),
-    get("console/log", &ApiState::recent_log).open_to(OpenTo::Operators),
+    serve(endpoint::BACKUP.pattern, &ApiState::backup).open_to(OpenTo::ThisHost),
+    serve(endpoint::RESTORE_REPORT.pattern, &ApiState::restore_report),
+    serve(endpoint::RESTORE_ACCEPT.pattern, &ApiState::restore_accept),
+    serve(endpoint::CONTROL_CONNECT.pattern, &ApiState::control_connect).open_to(OpenTo::ThisHost),
+    serve(endpoint::REENROLL_TOKEN.pattern, &ApiState::reenroll_token),
+    serve(endpoint::REENROLL.pattern, &ApiState::reenroll).open_to(OpenTo::ThisHost),
+    serve(endpoint::RECENT_LOG.pattern, &ApiState::recent_log).open_to(OpenTo::Operators),
 ];
 
 fn latest_restore(state: &ClusterState) -> Result<&Restore, Failure> {
@@ -85,12 +88,12 @@ impl ApiState {
             time: backup.state.time,
             content: SecretValue::new(backup.encode()).to_base64(),
         };
-        Ok(data(document).warn(warnings))
+        Ok(endpoint::BACKUP.answer(&document).warn(warnings))
     }
 
     async fn restore_report(&self, _: &ApiRequest) -> ApiResult {
         let (state, warnings) = self.state().await?;
-        Ok(data(report(&state, latest_restore(&state)?)).warn(warnings))
+        Ok(endpoint::RESTORE_REPORT.answer(&report(&state, latest_restore(&state)?)).warn(warnings))
     }
 
     /// Answers with what was accepted, which is not accepted if a node has shown more meanwhile.
@@ -101,13 +104,13 @@ impl ApiState {
     }
 
     async fn control_connect(&self, call: &ApiRequest) -> ApiResult {
-        let ConnectControl { address } = call.read()?;
+        let ConnectControl { address } = call.read(endpoint::CONTROL_CONNECT)?;
         let controls = self.node.connect_control(&address).await?;
         Ok(data(json!({ "controls": controls })))
     }
 
     async fn reenroll_token(&self, call: &ApiRequest) -> ApiResult {
-        let wanted: ReEnrollToken = call.read()?;
+        let wanted = call.read(endpoint::REENROLL_TOKEN)?;
         let (state, _) = self.state().await?;
         let (node, record) = node_of(&state, &call.parameter)?;
         state.check_reenrolment(node)?;
@@ -136,7 +139,7 @@ impl ApiState {
         let mut token = tokens::invitation(&state, &secret, &created, expires);
         let release = context.settings.release.version.split('+').next().unwrap_or_default();
         token.command.extend([" --re-enroll ", release]);
-        let mut output = data(token);
+        let mut output = endpoint::REENROLL_TOKEN.answer(&token);
         for (key, value) in [("node", json!(record.name)), ("from", json!(host)), ("release", json!(release))] {
             output.data[key] = value;
         }
@@ -155,7 +158,7 @@ impl ApiState {
     }
 
     async fn reenroll(&self, call: &ApiRequest) -> ApiResult {
-        let ReEnroll { seeds, fingerprint, token, name } = call.read()?;
+        let ReEnroll { seeds, fingerprint, token, name } = call.read(endpoint::REENROLL)?;
         let invalid = || Failure::usage("the fingerprint or the token is invalid");
         let (fingerprint, secret) = (fingerprint.parse().map_err(|_| invalid())?, JoinSecret::parse(&token));
         let invitation = Invitation { seeds, fingerprint, secret: secret.map_err(|_| invalid())?, name };

@@ -5,6 +5,7 @@ mod load;
 use std::time::Duration;
 
 use postroad_actors::{control::renewal, relays::status::Relay};
+use postroad_api::endpoint;
 use postroad_cluster::{
     command::Action,
     id::{NodeId, Role},
@@ -17,27 +18,27 @@ use super::{
     ApiResult, ApiState,
     lookup::pick,
     node_of,
-    request::{ApiRequest, OpenTo, Route, data, delete, get, post},
+    request::{ApiRequest, OpenTo, Route, data, serve},
     types, unknown,
 };
 
 pub(super) const ROUTES: &[Route] = &[
-    get("relays", &ApiState::relay_list),
-    get("relays/{name}", &ApiState::relay_show),
-    post("relays/{name}/drain", &ApiState::relay_drain),
-    post("relays/{name}/resume", &ApiState::relay_resume),
-    post("relays/{name}/disconnect", &ApiState::relay_disconnect),
-    delete("relays/{name}", &ApiState::relay_remove),
-    post("relays/{name}/renew-certificate", &ApiState::relay_renew),
-    post("relays/{name}/load", &ApiState::relay_load).open_to(OpenTo::ThisHost),
-    post("load/{relay}", &ApiState::load_for_control).open_to(OpenTo::ControlNodes),
-    post("certificate/renew", &ApiState::renew_here).open_to(OpenTo::ControlNodes),
+    serve(endpoint::RELAY_LIST.pattern, &ApiState::relay_list),
+    serve(endpoint::RELAY_SHOW.pattern, &ApiState::relay_show),
+    serve(endpoint::RELAY_DRAIN.pattern, &ApiState::relay_drain),
+    serve(endpoint::RELAY_RESUME.pattern, &ApiState::relay_resume),
+    serve(endpoint::RELAY_DISCONNECT.pattern, &ApiState::relay_disconnect),
+    serve(endpoint::RELAY_REMOVE.pattern, &ApiState::relay_remove),
+    serve(endpoint::RELAY_RENEW.pattern, &ApiState::relay_renew),
+    serve(endpoint::RELAY_LOAD.pattern, &ApiState::relay_load).open_to(OpenTo::ThisHost),
+    serve(endpoint::LOAD_FOR_CONTROL.pattern, &ApiState::load_for_control).open_to(OpenTo::ControlNodes),
+    serve(endpoint::RENEW_HERE.pattern, &ApiState::renew_here).open_to(OpenTo::ControlNodes),
 ];
 
 impl ApiState {
     async fn relay_list(&self, _: &ApiRequest) -> ApiResult {
         let found = self.status().await;
-        Ok(data(found.relays()))
+        Ok(endpoint::RELAY_LIST.answer(found.relays()))
     }
 
     async fn relay_show(&self, call: &ApiRequest) -> ApiResult {
@@ -49,12 +50,12 @@ impl ApiState {
             unknown("RELAY_UNKNOWN", "relay", name, names, "See them all: postroad relay list")
         })?;
         let shared = found.relays().shared.iter().filter(|pair| pair.one == relay.name || pair.other == relay.name);
-        let shared: Vec<_> = shared.collect();
-        let session = found.session(relay.id);
+        let shares = shared.cloned().collect();
+        let session = found.session(relay.id).cloned();
         let named = Some(&relay.name);
         let circuits = found.relays().circuits.iter().filter(|circuit| circuit.relay.as_ref() == named);
-        let circuits: Vec<_> = circuits.collect();
-        Ok(data(json!({ "relay": relay, "shares": shared, "session": session, "carries": circuits })))
+        let carries = circuits.cloned().collect();
+        Ok(endpoint::RELAY_SHOW.answer(&types::RelayDetails { relay: relay.clone(), shares, session, carries }))
     }
 
     /// The relay of a name, and its state; the log says whether there is one.
@@ -80,7 +81,9 @@ impl ApiState {
             warnings.push(format!("{name} is not connected to the control nodes: it drains as soon as it reconnects"));
         }
         let changed = before.is_none_or(|relay| relay.drain.is_none());
-        Ok(data(types::RelayDrainResult { id, name: name.to_owned(), changed, connected }).warn(warnings))
+        Ok(endpoint::RELAY_DRAIN
+            .answer(&types::RelayDrainResult { id, name: name.to_owned(), changed, connected })
+            .warn(warnings))
     }
 
     async fn relay_resume(&self, call: &ApiRequest) -> ApiResult {
@@ -88,7 +91,9 @@ impl ApiState {
         let (id, before, warnings) = self.connected_relay(name, "resume").await?;
         self.propose(Action::RelayDrain { relay: id, draining: false }).await?;
         let changed = before.drain.is_some();
-        Ok(data(types::RelayDrainResult { id, name: name.to_owned(), changed, connected: Some(true) }).warn(warnings))
+        Ok(endpoint::RELAY_RESUME
+            .answer(&types::RelayDrainResult { id, name: name.to_owned(), changed, connected: Some(true) })
+            .warn(warnings))
     }
 
     async fn relay_disconnect(&self, call: &ApiRequest) -> ApiResult {
@@ -97,7 +102,9 @@ impl ApiState {
         self.propose(Action::RelayDisconnect { relay: id }).await?;
         let now = self.context().wall();
         let changed = before.drain.is_some_and(|drain| drain.ends > now);
-        Ok(data(types::RelayDrainResult { id, name: name.to_owned(), changed, connected: Some(true) }).warn(warnings))
+        Ok(endpoint::RELAY_DISCONNECT
+            .answer(&types::RelayDrainResult { id, name: name.to_owned(), changed, connected: Some(true) })
+            .warn(warnings))
     }
 
     // RP-48, RP-49
@@ -143,7 +150,7 @@ impl ApiState {
             Failure::failed("CERTIFICATE_RENEWAL_FAILED", format!("{name} has no new certificate: {reason}"))
                 .hint("It must reach a promoted control node. See which there are: postroad control list")
         })?;
-        Ok(data(json!({ "name": name, "expires": certificate.expires })))
+        Ok(endpoint::RENEW_HERE.answer(&types::RelayRenewed { name: name.clone(), expires: certificate.expires }))
     }
 
     // RP-41

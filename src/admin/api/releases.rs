@@ -8,20 +8,23 @@ use postroad_actors::{
     control::archives,
     ports::release::{Held, ReleaseStore},
 };
+use postroad_api::{
+    endpoint,
+    types::{ArchiveHolder, ArchiveHolders},
+};
 use postroad_cluster::archive::{Archive, Digest, unknown_key};
 use postroad_host::output::errors::Failure;
 
 use super::{
     ApiResult, ApiState,
-    request::{ApiRequest, OpenTo, Route, data, post},
-    types::{ArchiveHolder, ArchiveHolders, UploadPart},
+    request::{ApiRequest, OpenTo, Route, serve},
 };
 
 pub(super) const ROUTES: &[Route] = &[
-    post("releases", &ApiState::release_begin).open_to(OpenTo::ThisHost),
-    post("releases/{id}/parts", &ApiState::release_part).open_to(OpenTo::ThisHost),
-    post("releases/{id}/verify", &ApiState::release_verify).open_to(OpenTo::ThisHost),
-    post("releases/{id}/spread", &ApiState::release_spread).open_to(OpenTo::ThisHost),
+    serve(endpoint::RELEASE_BEGIN.pattern, &ApiState::release_begin).open_to(OpenTo::ThisHost),
+    serve(endpoint::RELEASE_PART.pattern, &ApiState::release_part).open_to(OpenTo::ThisHost),
+    serve(endpoint::RELEASE_VERIFY.pattern, &ApiState::release_verify).open_to(OpenTo::ThisHost),
+    serve(endpoint::RELEASE_SPREAD.pattern, &ApiState::release_spread).open_to(OpenTo::ThisHost),
 ];
 
 fn id_of(call: &ApiRequest) -> Result<Digest, Failure> {
@@ -36,27 +39,27 @@ impl ApiState {
 
     /// Says where the upload goes on. An archive by an unknown key is refused before it takes any space.
     async fn release_begin(&self, call: &ApiRequest) -> ApiResult {
-        let (store, archive) = (self.release_store()?, call.read::<Archive>()?);
+        let (store, archive) = (self.release_store()?, call.read(endpoint::RELEASE_BEGIN)?);
         archive.check()?;
         let keys = store.keys();
         if !keys.contains(&archive.key) {
             return Err(unknown_key(&archive.key, keys).into());
         }
-        Ok(data(store.held(archive.id).await?))
+        Ok(endpoint::RELEASE_BEGIN.answer(&store.held(archive.id).await?))
     }
 
     async fn release_part(&self, call: &ApiRequest) -> ApiResult {
-        let (store, part) = (self.release_store()?, call.read::<UploadPart>()?);
+        let (store, part) = (self.release_store()?, call.read(endpoint::RELEASE_PART)?);
         let bytes = BASE64.decode(part.bytes_base64.as_bytes());
         let bytes = bytes.map_err(|_| Failure::usage("bytes_base64 is not valid Base64"))?;
-        Ok(data(store.append(id_of(call)?, part.total, part.offset, bytes).await?))
+        Ok(endpoint::RELEASE_PART.answer(&store.append(id_of(call)?, part.total, part.offset, bytes).await?))
     }
 
     async fn release_verify(&self, call: &ApiRequest) -> ApiResult {
-        let archive = Archive { id: id_of(call)?, ..call.read()? };
+        let archive = Archive { id: id_of(call)?, ..call.read(endpoint::RELEASE_VERIFY)? };
         archive.check()?;
         self.release_store()?.verify(archive.clone()).await?;
-        Ok(data(archive))
+        Ok(endpoint::RELEASE_VERIFY.answer(&archive))
     }
 
     /// Has the other control nodes fetch the archive, without waiting for them.
@@ -70,6 +73,6 @@ impl ApiState {
             let Held { bytes, is_whole } = held.clone().unwrap_or(Held { bytes: 0, is_whole: false });
             Some(ArchiveHolder { node: state.nodes.get(&node)?.name.clone(), bytes, is_whole, error: held.err() })
         };
-        Ok(data(ArchiveHolders { controls: all.into_iter().filter_map(holder).collect() }))
+        Ok(endpoint::RELEASE_SPREAD.answer(&ArchiveHolders { controls: all.into_iter().filter_map(holder).collect() }))
     }
 }

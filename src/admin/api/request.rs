@@ -2,6 +2,7 @@
 
 use std::pin::Pin;
 
+use postroad_api::request::{Endpoint, Pattern};
 use postroad_host::output::{errors::Failure, result::Output};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -11,10 +12,7 @@ use crate::model::query::Query;
 
 /// A route and its handler.
 pub(super) struct Route {
-    pub(super) method: &'static str,
-    /// The path below `/api/`. `{name}` matches one part of it, and `{*path}` at its end all further parts, perhaps
-    /// none. Below `console/` are pages: any node may request them, and `?node=` selects those of another node.
-    pub(super) path: &'static str,
+    pub(super) pattern: Pattern,
     pub(super) open_to: OpenTo,
     /// Whether its answer changes with the node's snapshot alone, so that a client can wait for that.
     pub(super) of_snapshot: bool,
@@ -36,19 +34,9 @@ pub(super) enum OpenTo {
     Operators,
 }
 
-/// A route that reads.
-pub(super) const fn get(path: &'static str, handler: &'static dyn Handler) -> Route {
-    Route { method: "GET", path, open_to: OpenTo::Commands, of_snapshot: false, handler }
-}
-
-/// A route that changes something.
-pub(super) const fn post(path: &'static str, handler: &'static dyn Handler) -> Route {
-    Route { method: "POST", path, open_to: OpenTo::Commands, of_snapshot: false, handler }
-}
-
-/// A route that removes something.
-pub(super) const fn delete(path: &'static str, handler: &'static dyn Handler) -> Route {
-    Route { method: "DELETE", path, open_to: OpenTo::Commands, of_snapshot: false, handler }
+/// The route that answers an endpoint for commands.
+pub(super) const fn serve(pattern: Pattern, handler: &'static dyn Handler) -> Route {
+    Route { pattern, open_to: OpenTo::Commands, of_snapshot: false, handler }
 }
 
 impl Route {
@@ -64,7 +52,7 @@ impl Route {
 
     /// The parameter in the path, if the route matches it.
     pub(super) fn parameter<'a>(&self, path: &'a str) -> Option<&'a str> {
-        compat::parameter(self.path, path)
+        compat::parameter(self.pattern.path, path)
     }
 
     pub(super) const fn is_for(&self, forwarded: bool) -> bool {
@@ -144,8 +132,8 @@ impl ApiRequest {
         }
     }
 
-    /// The body as what the handler takes.
-    pub(super) fn read<T: DeserializeOwned>(&self) -> Result<T, Failure> {
+    /// The body, as the type that the endpoint takes.
+    pub(super) fn read<P, T: DeserializeOwned, A>(&self, _: Endpoint<P, T, A>) -> Result<T, Failure> {
         // The parser's message may quote the body, which may hold a passphrase, so only the position is reported.
         serde_json::from_slice(&self.body).map_err(|error| {
             let at = format!("line {}, column {}", error.line(), error.column());
@@ -170,7 +158,7 @@ impl ApiRequest {
     }
 }
 
-/// Data that serializes.
+/// The answer of an endpoint that names no type for it.
 pub(super) fn data(value: impl serde::Serialize) -> Output {
     // All answers are plain structs, and maps with text or numbers as keys, which JSON always holds.
     Output { data: serde_json::to_value(value).unwrap_or(Value::Null), ..Output::default() }

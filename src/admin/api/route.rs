@@ -36,18 +36,13 @@ const ROUTES: &[&[Route]] = &[
 
 /// The method of every route, and its path below `/api/`.
 pub fn routes() -> impl Iterator<Item = (&'static str, &'static str)> {
-    ROUTES.iter().copied().flatten().map(|route| (route.method, route.path)).chain(compat::old_routes())
-}
-
-/// Whether this release has a route for a request.
-pub(super) fn exists(method: &str, address: &str) -> bool {
-    find(&ApiRequest::new(method, address, Vec::new())).is_some()
+    ROUTES.iter().copied().flatten().map(|route| (route.pattern.method, route.pattern.path)).chain(compat::old_routes())
 }
 
 /// The route that a request is for, with its parameter.
 fn find(call: &ApiRequest) -> Option<(&'static Route, &str)> {
     let path = call.route_path()?;
-    let mut routes = ROUTES.iter().copied().flatten().filter(|route| route.method == call.method);
+    let mut routes = ROUTES.iter().copied().flatten().filter(|route| route.pattern.method == call.method);
     routes.find_map(|route| Some((route, route.parameter(path)?)))
 }
 
@@ -55,8 +50,9 @@ fn find(call: &ApiRequest) -> Option<(&'static Route, &str)> {
 /// of their consoles.
 pub(super) fn is_open_to_nodes(method: &str, path: &str) -> bool {
     let call = ApiRequest::new(method, path, Vec::new());
-    let is_action =
-        |route: &Route| route.method == "POST" && matches!(route.open_to, OpenTo::Consoles | OpenTo::ControlNodes);
+    let is_action = |route: &Route| {
+        route.pattern.method == "POST" && matches!(route.open_to, OpenTo::Consoles | OpenTo::ControlNodes)
+    };
     call.page().is_some() || find(&call).is_some_and(|(route, _)| is_action(route))
 }
 
@@ -108,13 +104,27 @@ mod tests {
     }
 
     #[test]
+    fn every_endpoint_has_one_route() {
+        let served: Vec<_> = ROUTES.iter().copied().flatten().map(|route| route.pattern).collect();
+        for pattern in postroad_api::endpoint::ALL {
+            assert_eq!(served.iter().filter(|it| *it == pattern).count(), 1, "{pattern:?}");
+        }
+    }
+
+    #[test]
     fn no_request_is_for_two_routes() {
         let routes: Vec<&Route> = ROUTES.iter().copied().flatten().collect();
         for (at, one) in routes.iter().enumerate() {
-            let parts: Vec<&str> = one.path.split('/').collect();
-            for other in routes[at + 1..].iter().filter(|other| other.method == one.method) {
-                let others: Vec<&str> = other.path.split('/').collect();
-                assert!(!meet(&parts, &others), "{} {} and {}", one.method, one.path, other.path);
+            let parts: Vec<&str> = one.pattern.path.split('/').collect();
+            for other in routes[at + 1..].iter().filter(|other| other.pattern.method == one.pattern.method) {
+                let others: Vec<&str> = other.pattern.path.split('/').collect();
+                assert!(
+                    !meet(&parts, &others),
+                    "{} {} and {}",
+                    one.pattern.method,
+                    one.pattern.path,
+                    other.pattern.path
+                );
             }
         }
     }
@@ -137,7 +147,11 @@ mod tests {
             ("GET", "/", None),
         ] {
             let call = ApiRequest::new(method, path, Vec::new());
-            assert_eq!(find(&call).map(|(route, parameter)| (route.path, parameter)), expected, "{method} {path}");
+            assert_eq!(
+                find(&call).map(|(route, parameter)| (route.pattern.path, parameter)),
+                expected,
+                "{method} {path}"
+            );
         }
     }
 

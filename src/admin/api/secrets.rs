@@ -1,6 +1,10 @@
 //! The handlers of `/api/secrets`. A value goes in, and no route gives one out.
 
 use postroad_actors::control::secrets;
+use postroad_api::{
+    endpoint,
+    types::{Secret, SecretChange, SecretList, SecretRollout},
+};
 use postroad_cluster::{
     command::Action,
     id::{Name, Version},
@@ -13,27 +17,26 @@ use serde_json::json;
 
 use super::{
     ApiResult, ApiState,
-    request::{ApiRequest, Route, data, delete, get, post},
-    types::{Secret, SecretChange, SecretList, SecretRollout, SecretSet},
+    request::{ApiRequest, Route, data, serve},
     unknown,
 };
 
 pub(super) const ROUTES: &[Route] = &[
-    get("secrets", &ApiState::secret_list),
-    post("secrets/{name}", &ApiState::secret_set),
-    delete("secrets/{name}", &ApiState::secret_remove),
+    serve(endpoint::SECRET_LIST.pattern, &ApiState::secret_list),
+    serve(endpoint::SECRET_SET.pattern, &ApiState::secret_set),
+    serve(endpoint::SECRET_REMOVE.pattern, &ApiState::secret_remove),
 ];
 
 impl ApiState {
     async fn secret_list(&self, _: &ApiRequest) -> ApiResult {
         let (state, warnings) = self.state().await?;
         let secrets = state.workloads.secrets.0.keys().filter_map(|name| described(&state, name)).collect();
-        Ok(data(SecretList { secrets }).warn(warnings))
+        Ok(endpoint::SECRET_LIST.answer(&SecretList { secrets }).warn(warnings))
     }
 
     async fn secret_set(&self, call: &ApiRequest) -> ApiResult {
         let name: Name = call.parameter.parse().map_err(|error| Failure::usage(format!("{error}")))?;
-        let wanted: SecretSet = call.read()?;
+        let wanted = call.read(endpoint::SECRET_SET)?;
         let value = SecretValue::from_base64(&wanted.value_base64)
             .ok_or_else(|| Failure::usage("value_base64 is not valid Base64"))?;
         // The value is compared with the newest one, so this node must have applied all that was acknowledged.
@@ -57,7 +60,9 @@ impl ApiState {
                 None => {}
             }
         }
-        Ok(data(SecretChange { name, version: set.version.0, changed: set.is_new, rollouts, stopped }).warn(warnings))
+        Ok(endpoint::SECRET_SET
+            .answer(&SecretChange { name, version: set.version.0, changed: set.is_new, rollouts, stopped })
+            .warn(warnings))
     }
 
     async fn secret_remove(&self, call: &ApiRequest) -> ApiResult {

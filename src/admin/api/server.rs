@@ -20,6 +20,7 @@ use postroad_actors::{
     control::service, problem::ProblemAges, start::NodeHandle, trace::TraceSpan,
     workload::routing::requests::RequestCounts,
 };
+use postroad_api::request::TIMEOUT as REQUEST_TIMEOUT;
 use postroad_cluster::{
     health::prober::Prober, id::Name, media::view::BalancerReport, vote::Verdict, workload::view::ReplicaUsage,
 };
@@ -35,7 +36,7 @@ use postroad_runtime::inspect::ROWS_SECONDS;
 use tokio::{net::UnixListener, sync::oneshot, task::JoinHandle, time::timeout};
 
 use super::{
-    ApiResult, ApiState, REQUEST_TIMEOUT, compat, conditional,
+    ApiResult, ApiState, compat, conditional,
     console::{FleetCache, Rows},
     jobs::Jobs,
     request::ApiRequest,

@@ -1,23 +1,23 @@
 //! The handlers of `/api/settings`: settings of the whole cluster.
 
+use postroad_api::endpoint;
 use postroad_cluster::{
     command::Action,
     setting::{self, Setting, SettingInfo},
     state::ClusterState,
 };
 use postroad_host::output::errors::Failure;
-use serde_json::json;
 
 use super::{
     ApiResult, ApiState,
-    request::{ApiRequest, Route, data, get, post},
+    request::{ApiRequest, Route, serve},
     types, unknown,
 };
 
 pub(super) const ROUTES: &[Route] = &[
-    get("settings", &ApiState::setting_list),
-    get("settings/{name}", &ApiState::setting_show),
-    post("settings/{name}", &ApiState::setting_set),
+    serve(endpoint::SETTING_LIST.pattern, &ApiState::setting_list),
+    serve(endpoint::SETTING_SHOW.pattern, &ApiState::setting_show),
+    serve(endpoint::SETTING_SET.pattern, &ApiState::setting_set),
 ];
 
 fn row(state: &ClusterState, known: &SettingInfo) -> types::Setting {
@@ -42,17 +42,17 @@ impl ApiState {
     async fn setting_list(&self, _: &ApiRequest) -> ApiResult {
         let (state, warnings) = self.state().await?;
         let settings: Vec<types::Setting> = setting::ALL.iter().map(|known| row(&state, known)).collect();
-        Ok(data(json!({ "settings": settings })).warn(warnings))
+        Ok(endpoint::SETTING_LIST.answer(&types::SettingList { settings }).warn(warnings))
     }
 
     async fn setting_show(&self, call: &ApiRequest) -> ApiResult {
         let known = find(&call.parameter)?;
         let (state, warnings) = self.state().await?;
-        Ok(data(row(&state, known)).warn(warnings))
+        Ok(endpoint::SETTING_SHOW.answer(&row(&state, known)).warn(warnings))
     }
 
     async fn setting_set(&self, call: &ApiRequest) -> ApiResult {
-        let wanted: types::SettingSet = call.read()?;
+        let wanted = call.read(endpoint::SETTING_SET)?;
         let name = call.parameter.as_str();
         let known = find(name)?;
         let (state, _) = self.state().await?;
@@ -60,6 +60,10 @@ impl ApiState {
         let setting = Setting::parse(name, &wanted.value)
             .map_err(|message| Failure::refused("SETTING_OUT_OF_BOUNDS", message).hint(format!("It stays {before}")))?;
         self.propose(Action::SettingSet { setting }).await?;
-        Ok(data(json!({ "name": known.name, "value": setting.describe().1, "before": before })))
+        Ok(endpoint::SETTING_SET.answer(&types::SettingChange {
+            name: known.name.to_owned(),
+            value: setting.describe().1,
+            before,
+        }))
     }
 }

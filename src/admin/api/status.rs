@@ -8,6 +8,7 @@ use postroad_actors::{
     relays::status::{Relays, Session},
     status::{self, Status},
 };
+use postroad_api::endpoint;
 use postroad_cluster::{
     control::wire::control::{ControlRequest, ControlResponse},
     id::NodeId,
@@ -19,14 +20,14 @@ use tokio::time::timeout;
 
 use super::{
     ApiResult, ApiState,
-    request::{ApiRequest, Route, data, get},
+    request::{ApiRequest, Route, serve},
 };
 use crate::api::compat::tolerant;
 
 pub(super) const ROUTES: &[Route] = &[
-    get("status", &ApiState::status_show),
-    get("leader", &ApiState::leader),
-    get("console/problems", &ApiState::problems_page),
+    serve(endpoint::STATUS_SHOW.pattern, &ApiState::status_show),
+    serve(endpoint::LEADER.pattern, &ApiState::leader),
+    serve(endpoint::PROBLEMS_PAGE.pattern, &ApiState::problems_page),
 ];
 
 /// How long the leader may take to answer: `status` must work also when it does not.
@@ -58,7 +59,7 @@ impl ApiState {
     /// be seen on every host.
     async fn status_show(&self, call: &ApiRequest) -> ApiResult {
         let (status, warning) = self.status_with_fleet(call).await;
-        let mut output = data(status).warn(warning);
+        let mut output = endpoint::STATUS_SHOW.answer(&status).warn(warning);
         output.data["process"] = serde_json::json!(worker::report());
         Ok(output)
     }
@@ -89,7 +90,7 @@ impl ApiState {
     /// The problems of the fleet, without those of this node alone.
     async fn problems_page(&self, _: &ApiRequest) -> ApiResult {
         let status = self.recent_status().await;
-        Ok(data(status.problems.iter().filter(|problem| !problem.local).collect::<Vec<_>>()))
+        Ok(endpoint::PROBLEMS_PAGE.answer(&status.problems.iter().filter(|problem| !problem.local).cloned().collect()))
     }
 
     /// The state of this node, and on a control node that of the fleet.
@@ -105,7 +106,9 @@ impl ApiState {
     async fn leader(&self, call: &ApiRequest) -> ApiResult {
         let find = if call.filters().get("reports") == "none" { leader_summary } else { leader_facts };
         let facts = find(self.control(), &self.seen);
-        facts.map(data).ok_or_else(|| Failure::unreachable("this node does not lead"))
+        facts
+            .map(|facts| endpoint::LEADER.answer(&facts))
+            .ok_or_else(|| Failure::unreachable("this node does not lead"))
     }
 
     /// What only the leader knows, from any control node; nothing if it does not answer.

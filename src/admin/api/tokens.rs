@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, fmt::Write as _, time::Duration};
 
+use postroad_api::endpoint;
 use postroad_cluster::{
     command::{Action, VerifierBytes},
     id::{Name, TokenId},
@@ -17,14 +18,14 @@ use serde_json::json;
 
 use super::{
     ApiResult, ApiState,
-    request::{ApiRequest, Route, data, delete, get, post},
+    request::{ApiRequest, Route, data, serve},
     types,
 };
 
 pub(super) const ROUTES: &[Route] = &[
-    get("tokens", &ApiState::token_list),
-    post("tokens", &ApiState::token_create),
-    delete("tokens/{id}", &ApiState::token_revoke),
+    serve(endpoint::TOKEN_LIST.pattern, &ApiState::token_list),
+    serve(endpoint::TOKEN_CREATE.pattern, &ApiState::token_create),
+    serve(endpoint::TOKEN_REVOKE.pattern, &ApiState::token_revoke),
 ];
 
 /// The command for the joiner's host. The token is in the environment, which other users of a host cannot see.
@@ -102,7 +103,7 @@ fn row(state: &ClusterState, id: TokenId, now: WallTime) -> Option<types::TokenR
 
 impl ApiState {
     async fn token_create(&self, call: &ApiRequest) -> ApiResult {
-        let wanted: types::TokenCreate = call.read()?;
+        let wanted = call.read(endpoint::TOKEN_CREATE)?;
         if let Some(address) = &wanted.advertise {
             refuse_impossible(address)?;
             Kind::HostPort.check_text(address).map_err(|wrong| Failure::usage(format!("advertise {wrong}")))?;
@@ -117,7 +118,7 @@ impl ApiState {
             None => Action::TokenCreate { token, verifier, roles, expires },
         };
         self.propose(action).await?;
-        Ok(data(invitation(&state, &secret, &wanted, expires)))
+        Ok(endpoint::TOKEN_CREATE.answer(&invitation(&state, &secret, &wanted, expires)))
     }
 
     async fn token_list(&self, _: &ApiRequest) -> ApiResult {
@@ -125,7 +126,7 @@ impl ApiState {
         let now = self.context().clock.wall();
         let mut rows: Vec<types::TokenRow> = state.tokens.keys().filter_map(|id| row(&state, *id, now)).collect();
         rows.sort_by_key(|row| (row.state != "open", row.expires));
-        Ok(data(json!({ "tokens": rows })).warn(warnings))
+        Ok(endpoint::TOKEN_LIST.answer(&types::TokenList { tokens: rows }).warn(warnings))
     }
 
     async fn token_revoke(&self, call: &ApiRequest) -> ApiResult {

@@ -6,6 +6,10 @@ use postroad_actors::{
     control::status::LeaderFacts,
     update::status::{self, UpdateStatus},
 };
+use postroad_api::{
+    endpoint,
+    types::{UpdateConfirmed, UpdateRetry, UpdateStart},
+};
 use postroad_cluster::{
     command::{Action, Command, Outcome},
     control::update,
@@ -26,19 +30,18 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     ApiResult, ApiState, node_of,
-    request::{ApiRequest, Route, data, get, post},
-    types::{UpdateConfirmed, UpdateRetry, UpdateStart},
+    request::{ApiRequest, Route, serve},
 };
 
 pub(super) const ROUTES: &[Route] = &[
-    get("console/updates", &ApiState::update_page),
-    post("update/plan", &ApiState::update_plan),
-    post("update/start", &ApiState::update_start),
-    post("update/pause", &ApiState::update_pause),
-    post("update/retry", &ApiState::update_retry),
-    post("update/abandon", &ApiState::update_abandon),
-    post("update/restore", &ApiState::update_restore),
-    post("update/confirm", &ApiState::update_confirm),
+    serve(endpoint::UPDATE_PAGE.pattern, &ApiState::update_page),
+    serve(endpoint::UPDATE_PLAN.pattern, &ApiState::update_plan),
+    serve(endpoint::UPDATE_START.pattern, &ApiState::update_start),
+    serve(endpoint::UPDATE_PAUSE.pattern, &ApiState::update_pause),
+    serve(endpoint::UPDATE_RETRY.pattern, &ApiState::update_retry),
+    serve(endpoint::UPDATE_ABANDON.pattern, &ApiState::update_abandon),
+    serve(endpoint::UPDATE_RESTORE.pattern, &ApiState::update_restore),
+    serve(endpoint::UPDATE_CONFIRM.pattern, &ApiState::update_confirm),
 ];
 
 /// How long the page waits for the leader. A small cluster has none while a control node is replaced.
@@ -63,7 +66,7 @@ impl ApiState {
         };
         let is_current = matches!(timeout(PAGE_TIMEOUT, consensus.read_index()).await, Ok(Ok(_)));
         let warning = (!is_current).then(|| "this may be outdated, since the leader did not answer".to_owned());
-        Ok(data(self.update_status(&consensus.state())).warn(warning))
+        Ok(endpoint::UPDATE_PAGE.answer(&self.update_status(&consensus.state())).warn(warning))
     }
 
     /// What the leader knows of the fleet.
@@ -108,7 +111,7 @@ impl ApiState {
 
     /// The plan for a request, and the action that starts it.
     async fn planned(&self, call: &ApiRequest) -> Result<(Plan, UpdateAction), Failure> {
-        let UpdateStart { archives, batch, observe_seconds, force } = call.read()?;
+        let UpdateStart { archives, batch, observe_seconds, force } = call.read(endpoint::UPDATE_START)?;
         let (state, _) = self.state().await?;
         let target = Target::of(archives)?;
         let observe_seconds = observe_seconds.unwrap_or(OBSERVE_DEFAULT.as_secs());
@@ -131,7 +134,7 @@ impl ApiState {
     }
 
     async fn update_plan(&self, call: &ApiRequest) -> ApiResult {
-        Ok(data(self.planned(call).await?.0))
+        Ok(endpoint::UPDATE_PLAN.answer(&self.planned(call).await?.0))
     }
 
     async fn update_start(&self, call: &ApiRequest) -> ApiResult {
@@ -149,7 +152,7 @@ impl ApiState {
         let unchanged = state.updates.run.as_ref().filter(|run| !run.is_active() && state.updates == before.updates);
         let unchanged =
             unchanged.map(|run| format!("nothing has changed, because {} had stopped already", run.title()));
-        Ok(data(self.update_status(&state)).warn(warnings).warn(unchanged))
+        Ok(endpoint::UPDATE_START.answer(&self.update_status(&state)).warn(warnings).warn(unchanged))
     }
 
     async fn update_pause(&self, _: &ApiRequest) -> ApiResult {
@@ -157,7 +160,7 @@ impl ApiState {
     }
 
     async fn update_retry(&self, call: &ApiRequest) -> ApiResult {
-        let UpdateRetry { skip, force } = call.read()?;
+        let UpdateRetry { skip, force } = call.read(endpoint::UPDATE_RETRY)?;
         let (state, _) = self.state().await?;
         let find = |name: &String| -> Result<NodeId, Failure> { Ok(node_of(&state, name)?.0) };
         let skip = skip.iter().map(find).collect::<Result<_, _>>()?;
@@ -169,7 +172,7 @@ impl ApiState {
     }
 
     async fn update_restore(&self, call: &ApiRequest) -> ApiResult {
-        let UpdateRetry { force, .. } = call.read()?;
+        let UpdateRetry { force, .. } = call.read(endpoint::UPDATE_RESTORE)?;
         self.change_run(UpdateAction::Restore { force }).await
     }
 
@@ -183,6 +186,6 @@ impl ApiState {
         let (before, level) =
             if is_finished { self.service()?.raise_level().await? } else { (state.level, state.level) };
         self.propose(Action::Capability(UpdateAction::Confirm.into())).await?;
-        Ok(data(UpdateConfirmed { before, level }).warn(warnings))
+        Ok(endpoint::UPDATE_CONFIRM.answer(&UpdateConfirmed { before, level }).warn(warnings))
     }
 }

@@ -5,6 +5,10 @@ use postroad_actors::{
     status::Status,
     workload::status::{RolloutStatus, WorkloadState, WorkloadStatus},
 };
+use postroad_api::{
+    endpoint,
+    types::{RolloutRecord, Workload, WorkloadHistory, WorkloadOrder, WorkloadOutput, WorkloadPage, WorkloadRevision},
+};
 use postroad_cluster::{
     command::{Action, Outcome},
     id::{Name, NodeId, Version},
@@ -24,29 +28,26 @@ use serde_json::json;
 
 use super::{
     ApiResult, ApiState, node_of,
-    request::{ApiRequest, OpenTo, Route, data, delete, get, post},
-    types::{
-        self, RolloutRecord, Workload, WorkloadAdd, WorkloadDefinition, WorkloadHistory, WorkloadOrder, WorkloadOutput,
-        WorkloadPage, WorkloadRevision, WorkloadRollback, WorkloadSet,
-    },
-    unknown,
+    request::{ApiRequest, OpenTo, Route, data, serve},
+    types, unknown,
 };
 
 pub(super) const ROUTES: &[Route] = &[
-    get("console/workloads", &ApiState::workload_page),
-    post("workloads", &ApiState::workload_add),
-    get("console/workloads/{name}", &ApiState::workload_show),
-    get("console/workloads/{name}/output", &ApiState::workload_output).open_to(OpenTo::Operators),
-    get("console/rollouts/{name}", &ApiState::workload_history),
-    get("console/rollouts/{name}/output", &ApiState::workload_history_with_output).open_to(OpenTo::Operators),
-    post("workloads/{name}/rollback", &ApiState::workload_rollback),
-    post("workloads/{name}", &ApiState::workload_set),
-    delete("workloads/{name}", &ApiState::workload_remove),
-    post("workloads/{name}/order", &ApiState::workload_order),
-    post("workloads/{name}/give-back", &ApiState::workload_give_back),
-    post("workloads/{name}/compare", &ApiState::workload_compare).open_to(OpenTo::ThisHost),
-    post("nodes/{name}/drain", &ApiState::node_drain),
-    post("nodes/{name}/resume", &ApiState::node_resume),
+    serve(endpoint::WORKLOAD_PAGE.pattern, &ApiState::workload_page),
+    serve(endpoint::WORKLOAD_ADD.pattern, &ApiState::workload_add),
+    serve(endpoint::WORKLOAD_SHOW.pattern, &ApiState::workload_show),
+    serve(endpoint::WORKLOAD_OUTPUT.pattern, &ApiState::workload_output).open_to(OpenTo::Operators),
+    serve(endpoint::WORKLOAD_HISTORY.pattern, &ApiState::workload_history),
+    serve(endpoint::WORKLOAD_HISTORY_WITH_OUTPUT.pattern, &ApiState::workload_history_with_output)
+        .open_to(OpenTo::Operators),
+    serve(endpoint::WORKLOAD_ROLLBACK.pattern, &ApiState::workload_rollback),
+    serve(endpoint::WORKLOAD_SET.pattern, &ApiState::workload_set),
+    serve(endpoint::WORKLOAD_REMOVE.pattern, &ApiState::workload_remove),
+    serve(endpoint::WORKLOAD_ORDER.pattern, &ApiState::workload_order),
+    serve(endpoint::WORKLOAD_GIVE_BACK.pattern, &ApiState::workload_give_back),
+    serve(endpoint::WORKLOAD_COMPARE.pattern, &ApiState::workload_compare).open_to(OpenTo::ThisHost),
+    serve(endpoint::NODE_DRAIN.pattern, &ApiState::node_drain),
+    serve(endpoint::NODE_RESUME.pattern, &ApiState::node_resume),
 ];
 
 impl ApiState {
@@ -66,7 +67,7 @@ impl ApiState {
         }
         let (_, warnings) = self.state().await?;
         let workloads = self.status().await.into_inner().workloads;
-        Ok(data(WorkloadPage { now: self.context().wall(), workloads }).warn(warnings))
+        Ok(endpoint::WORKLOAD_PAGE.answer(&WorkloadPage { now: self.context().wall(), workloads }).warn(warnings))
     }
 
     async fn workload_show(&self, call: &ApiRequest) -> ApiResult {
@@ -128,11 +129,11 @@ impl ApiState {
             rollouts: rollouts.collect(),
             status,
         };
-        Ok(data(page).warn(warnings))
+        Ok(endpoint::WORKLOAD_HISTORY.answer(&page).warn(warnings))
     }
 
     async fn workload_rollback(&self, call: &ApiRequest) -> ApiResult {
-        let wanted: WorkloadRollback = call.read()?;
+        let wanted = call.read(endpoint::WORKLOAD_ROLLBACK)?;
         let (state, _) = self.state().await?;
         let (name, record) = find(&state, &call.parameter)?;
         let Some(revision) = wanted.revision.or_else(|| record.history().rollback_target()) else {
@@ -148,7 +149,11 @@ impl ApiState {
         let name: Name = call.parameter.parse().map_err(|error| Failure::usage(format!("{error}")))?;
         let node = self.context().name.to_string();
         match self.node.components().workload.output(&name, call.filters().number("after")).await {
-            Ok(Some(part)) => Ok(data(WorkloadOutput { node, position: part.position, lines: part.lines })),
+            Ok(Some(part)) => Ok(endpoint::WORKLOAD_OUTPUT.answer(&WorkloadOutput {
+                node,
+                position: part.position,
+                lines: part.lines,
+            })),
             Ok(None) => {
                 Err(Failure::not_found("LOGS_ABSENT", format!("no replica of {name} has written anything on {node}"))
                     .hint(format!("See where it runs: postroad workload show {name}")))
@@ -159,7 +164,7 @@ impl ApiState {
     }
 
     async fn workload_add(&self, call: &ApiRequest) -> ApiResult {
-        let wanted: WorkloadAdd = call.read()?;
+        let wanted = call.read(endpoint::WORKLOAD_ADD)?;
         let name: Name = wanted.name.parse().map_err(|error| Failure::usage(format!("{error}")))?;
         let (state, _) = self.state().await?;
         let spec = stored(&state, wanted.spec)?;
@@ -167,7 +172,7 @@ impl ApiState {
     }
 
     async fn workload_set(&self, call: &ApiRequest) -> ApiResult {
-        let wanted: WorkloadSet = call.read()?;
+        let wanted = call.read(endpoint::WORKLOAD_SET)?;
         let (state, _) = self.state().await?;
         let (name, _) = find(&state, &call.parameter)?;
         let spec = stored(&state, wanted.spec)?;
@@ -197,7 +202,7 @@ impl ApiState {
 
     /// Whether a definition is the one that a workload has. No route gives a stored definition out.
     async fn workload_compare(&self, call: &ApiRequest) -> ApiResult {
-        let wanted = definition(&call.read::<WorkloadDefinition>()?.definition_base64)?;
+        let wanted = definition(&call.read(endpoint::WORKLOAD_COMPARE)?.definition_base64)?;
         let (state, _) = self.state().await?;
         let (_, record) = find(&state, &call.parameter)?;
         let is_same = match record.spec.program.definition().and_then(|at| state.workloads.definitions.get(&at)) {
@@ -218,7 +223,7 @@ impl ApiState {
     }
 
     async fn workload_order(&self, call: &ApiRequest) -> ApiResult {
-        let wanted: WorkloadOrder = call.read()?;
+        let wanted = call.read(endpoint::WORKLOAD_ORDER)?;
         let (state, _) = self.state().await?;
         let (name, _) = find(&state, &call.parameter)?;
         let order = match wanted {
@@ -284,7 +289,7 @@ impl ApiState {
             }
         }
         self.propose(Action::Capability(WorkloadAction::Drain { node, is_drained: true }.into())).await?;
-        Ok(data(WorkloadPage { now, workloads }))
+        Ok(endpoint::NODE_DRAIN.answer(&WorkloadPage { now, workloads }))
     }
 
     async fn node_resume(&self, call: &ApiRequest) -> ApiResult {
@@ -331,7 +336,7 @@ impl ApiState {
             as_of: state.version.0,
             entry,
         };
-        Ok(data(workload).warn(warnings))
+        Ok(endpoint::WORKLOAD_SHOW.answer(&workload).warn(warnings))
     }
 
     async fn workload_status(&self, name: &Name) -> Option<WorkloadStatus> {

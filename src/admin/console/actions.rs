@@ -9,6 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use postroad_api::endpoint;
 use postroad_cluster::{id::Name, limits::REASON_BYTES_MAX};
 use postroad_core::{
     recording::RecordingFile,
@@ -116,16 +117,13 @@ impl OperatorAction {
 
     /// The API path of the action.
     pub fn path(&self) -> String {
-        let address = |path: String| Query::default().address(&path);
         match self {
-            Self::Drain(relay) => address(format!("/api/relays/{relay}/drain")),
-            Self::Resume(relay) => address(format!("/api/relays/{relay}/resume")),
-            Self::Remove(relay) => address(format!("/api/relays/{relay}")),
-            Self::Rebalance => "/api/relays/rebalance".to_owned(),
-            Self::StepDown => "/api/control/step-down".to_owned(),
-            Self::Restart { node, path } => {
-                Query::default().with("node", node).address(&format!("/api/restart/{path}"))
-            }
+            Self::Drain(relay) => endpoint::RELAY_DRAIN.pattern.path_with(relay),
+            Self::Resume(relay) => endpoint::RELAY_RESUME.pattern.path_with(relay),
+            Self::Remove(relay) => endpoint::RELAY_REMOVE.pattern.path_with(relay),
+            Self::Rebalance => endpoint::REBALANCE.pattern.path_with(""),
+            Self::StepDown => endpoint::CONTROL_STEP_DOWN.pattern.path_with(""),
+            Self::Restart { node, path } => endpoint::RESTART.request(path).query("node", node).call.address(),
         }
     }
 

@@ -2,44 +2,12 @@
 //! each member, the policy of each node, and the relays that some node does not reach.
 
 use postroad_actors::control::status::ControlView;
+pub use postroad_api::page::node_stats::{MemberStatus, Term};
 use postroad_cluster::id::NodeId;
 use postroad_core::time::WallTime;
 use serde::{Deserialize, Serialize};
 
 use super::overview::{NodeCard, Overview};
-
-/// A member of the group, as it reports itself with its stats.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MemberStatus {
-    /// `leader`, `follower`, `candidate`, `learner` or `stopped`.
-    pub role: String,
-    /// The term that it knows.
-    pub term: u64,
-    /// The node that it gave its vote to in that term.
-    pub voted_for: NodeId,
-    /// The last entry of its log.
-    pub log: u64,
-    /// How far it knows the log to be committed.
-    pub committed: u64,
-    /// How far it has applied it.
-    pub applied: u64,
-    /// The last entry in its snapshot.
-    pub snapshot: Option<u64>,
-    /// The last entry that it has removed from its log.
-    pub purged: Option<u64>,
-}
-
-/// A term that this node has seen.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Term {
-    /// Its number.
-    pub term: u64,
-    pub leader: Option<String>,
-    /// Why it began, if the node saw that.
-    pub cause: Option<String>,
-    /// When the node saw it first.
-    pub since: WallTime,
-}
 
 /// A member of the group, as the leader and the member itself report it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,11 +1,9 @@
 //! Whether the other relays could carry the load of any one relay (RP-70).
 
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
-};
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use postroad_actors::relays::status::{Relay, RelayState};
+pub use postroad_api::types::{LoadRequest, MeasuredLoad};
 use postroad_cluster::{printable::some, refusal::code};
 use serde::{Deserialize, Serialize};
 
@@ -16,22 +14,6 @@ use super::{
 
 /// A relay refuses often from this many refusals under load, if they are also one in a hundred of its tunnels.
 const OFTEN: u64 = 10;
-
-/// What a load test of one relay asks for.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct LoadRequest {
-    /// The nodes that send at the same time.
-    pub from: BTreeSet<String>,
-}
-
-/// The result of a load test of one relay, by node.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MeasuredLoad {
-    pub bits_per_second: BTreeMap<String, u64>,
-    /// Why a node has measured nothing.
-    pub failures: BTreeMap<String, String>,
-}
 
 /// What relays can forward.
 #[derive(Clone, Debug, PartialEq, Eq)]

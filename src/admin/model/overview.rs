@@ -3,110 +3,15 @@
 use std::collections::BTreeMap;
 
 use postroad_actors::{
-    control::status::ControlView,
-    health::status::HealthSummary,
     problem::{Problem, Severity},
-    relays::status::{Flows, Relays, Stall},
+    relays::status::Stall,
     status::{CanLose, Status},
 };
+pub use postroad_api::page::overview::{LastReport, NodeCard, Overview};
 use postroad_cluster::id::{NodeId, Role};
 use postroad_core::time::WallTime;
-use serde::{Deserialize, Serialize};
 
-use super::{alerts, fleet_checks::lints, node_stats::NodeStats};
-
-/// The last report of a node, and its age.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct LastReport {
-    /// The report; nothing if there was none.
-    pub stats: Option<NodeStats>,
-    /// Its age, in milliseconds.
-    pub age_ms: Option<u64>,
-    /// Why the last request got no answer, if it got none.
-    pub silence: Option<String>,
-    /// Bytes a second that its relay forwarded between the last two reports.
-    #[serde(default)]
-    pub forwards: Option<u64>,
-}
-
-impl LastReport {
-    /// How far its clock is ahead of this node's, which shows `now`, in milliseconds, up to the round trip.
-    pub fn clock_ahead_ms(&self, now: WallTime) -> Option<i64> {
-        let stats = self.stats.as_ref()?;
-        // Both clocks have continued since its report.
-        let then = now.0.cast_signed() - self.age_ms?.cast_signed();
-        Some(stats.clock.unwrap_or(stats.now).0.cast_signed().saturating_sub(then))
-    }
-}
-
-/// A member of the fleet.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct NodeCard {
-    /// Its number.
-    pub id: NodeId,
-    pub name: String,
-    pub roles: Vec<Role>,
-    /// Whether it leads the control plane.
-    pub leads: bool,
-    /// Its last report.
-    pub heard: LastReport,
-    /// The severity of its own problems. Consequences of a problem of the fleet, such as a dead relay, are shown once
-    /// and not for every node.
-    #[serde(default)]
-    pub severity: Severity,
-    /// The workloads of which it runs a replica, as far as the leader knows.
-    #[serde(default)]
-    pub workloads: Vec<String>,
-}
-
-impl NodeCard {
-    /// Whether it has not answered lately, though it was asked.
-    pub fn silent(&self) -> bool {
-        self.heard.silence.is_some()
-    }
-
-    /// Its last report, unless it has stopped answering: the figures of then are not those of now.
-    pub fn current(&self) -> Option<&NodeStats> {
-        self.heard.stats.as_ref().filter(|_| !self.silent())
-    }
-}
-
-/// The page.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Overview {
-    pub cluster: String,
-    /// The node that made the page.
-    pub node: String,
-    /// The time of the page.
-    pub now: WallTime,
-    /// The worst of the problems.
-    pub severity: Severity,
-    /// The state in one sentence.
-    pub sentence: String,
-    /// What may still be lost.
-    pub can_lose: CanLose,
-    /// What is wrong, worst first.
-    pub problems: Vec<Problem>,
-    /// The control plane, if it is known.
-    pub control: Option<ControlView>,
-    pub relays: Relays,
-    /// How many links there are.
-    pub links: usize,
-    /// How many servers there are in which state.
-    #[serde(default)]
-    pub health: HealthSummary,
-    pub flows: Flows,
-    /// The fleet.
-    pub cards: Vec<NodeCard>,
-}
-
-impl Overview {
-    /// The reasons for tunnels refused at this node, as end, reason and count.
-    pub fn refusals(&self) -> impl Iterator<Item = (&str, &str, u64)> {
-        let ends = self.flows.refused_by_reason.iter();
-        ends.flat_map(|(end, reasons)| reasons.iter().map(move |(code, count)| (end.as_str(), code.as_str(), *count)))
-    }
-}
+use super::{alerts, fleet_checks::lints};
 
 /// A percentile of the stalls, as text.
 pub fn within(stall: &Stall, percent: u64) -> String {

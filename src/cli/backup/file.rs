@@ -10,7 +10,7 @@ use std::{
 
 use age::{DecryptError, Decryptor, Encryptor, pq, scrypt, secrecy::SecretString, x25519};
 use postroad_actors::recovery::backup::Backup;
-use postroad_admin::api::types::recovery::BackupDocument;
+use postroad_api::types::recovery::BackupDocument;
 use postroad_cluster::limits::{BACKUP_BYTES_MAX, BACKUP_WORK_FACTOR, BACKUP_WORK_FACTOR_MAX};
 use postroad_core::codec::{self, WireError};
 use postroad_host::{input, output::errors::Failure};

@@ -9,10 +9,10 @@ use std::{
     process::{Command, Stdio},
 };
 
-use axum::http::Method;
-use postroad_admin::model::{
-    diagnosis::{Diagnosis, Verdict},
-    overview::{NodeCard, Overview},
+use postroad_admin::model::diagnosis::{Diagnosis, Verdict};
+use postroad_api::{
+    endpoint,
+    page::overview::{NodeCard, Overview},
 };
 use postroad_host::output::{errors::Failure, shell::quoted_path};
 use serde_json::{Map, Value, json};
@@ -41,14 +41,14 @@ pub(super) fn write(
     warnings: &[String],
 ) -> Result<(), Failure> {
     let mut bundle = report.clone();
-    bundle["status"] = context.ask(Method::GET, "/api/status", None)?.data;
+    bundle["status"] = context.send(endpoint::STATUS_SHOW.request())?.data;
     bundle["warnings"] = json!(warnings);
     let log = |card: &NodeCard| {
         // Each request to a silent node would wait for its timeout.
         if let Some(silence) = &card.heard.silence {
             return json!({ "unreadable": silence });
         }
-        let page = context.ask(Method::GET, &format!("/api/console/log?node={}", card.name), None);
+        let page = context.send(endpoint::RECENT_LOG.request().query("node", &card.name));
         page.map_or_else(|failure| json!({ "unreadable": failure.message }), |page| page.data)
     };
     bundle["logs"] =

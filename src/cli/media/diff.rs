@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use postroad_admin::api::types::MediaVersion;
+use postroad_api::types::MediaVersion;
 use postroad_cluster::{
     id::Name,
     media::{

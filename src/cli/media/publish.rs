@@ -6,12 +6,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use axum::http::Method;
-use postroad_actors::media::status::AgentStatus;
-use postroad_admin::{
-    api::types::{MediaChange, MediaPublish, MediaVersion},
-    console::grid::media::refusals,
-    model::media::is_own_status,
+use postroad_admin::{console::grid::media::refusals, model::media::is_own_status};
+use postroad_api::{
+    endpoint,
+    status::media::AgentStatus,
+    types::{MediaChange, MediaPublish, MediaVersion},
 };
 use postroad_cluster::{
     id::Name,
@@ -25,7 +24,7 @@ use super::{
     diff::{self, Move},
     status,
 };
-use crate::cli::{Context, read};
+use crate::cli::Context;
 
 /// How long balancers are waited for. One that is connected takes a fraction of a second.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(4);
@@ -35,8 +34,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) fn run(context: &Context, request: &MediaPublish) -> Result<Output, Failure> {
     // Afterwards they have moved already.
     let in_use = of_leader(context).map(|status| status.namespaces);
-    let mut output = context.ask(Method::POST, "/api/media/versions", Some(&json!(request)))?;
-    let MediaChange { before, after } = read(&output)?;
+    let (MediaChange { before, after }, mut output) = context.call(endpoint::MEDIA_PUBLISH.with(request))?;
     let (previous, before) = (before.as_ref().map(|it| it.version), before.unwrap_or_default());
     let Some(after) = after else {
         let human = format!("Nothing changes: {} has this table already", before.version);

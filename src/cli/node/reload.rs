@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use axum::http::Method;
+use postroad_api::{endpoint, types::ReloadRequest};
 use postroad_core::time::WallTime;
 use postroad_host::{
     output::{
@@ -33,11 +33,11 @@ const TIMEOUT: Duration = Duration::from_mins(4);
 pub(super) fn run(context: &Context, force: bool) -> Result<Output, Failure> {
     // The configuration names the socket. If it has an error, the reload would be refused for the same one.
     let client = context.client()?;
-    let asked = context.block_on(client.request(Method::POST, "/api/reload", Some(&json!({ "force": force }))))?;
+    let asked = context.block_on(client.fetch(&endpoint::PROCESS_RELOAD.with(&ReloadRequest { force })))?;
     let (tag, began, mut failures) = (asked.data["tag"].as_str().unwrap_or_default(), Instant::now(), 0);
     while began.elapsed() < TIMEOUT {
         sleep(POLL_INTERVAL);
-        match context.block_on(client.request(Method::GET, "/api/process", None)) {
+        match client.send(endpoint::PROCESS_SHOW.request()) {
             Ok(output) => {
                 let report: Report = read(&output)?;
                 match report.reload(tag) {

@@ -5,10 +5,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use axum::http::Method;
 use clap::Args;
-use postroad_actors::relays::status::{CircuitLoad, DrainView, Relay, RelayState, Relays};
-use postroad_admin::api::types;
+use postroad_api::{
+    endpoint,
+    status::relays::{CircuitLoad, DrainView, Relay, RelayState, Relays},
+};
 use postroad_cluster::{refusal::Kind, relays::drain::Phase};
 use postroad_core::time::WallTime;
 use postroad_host::output::{
@@ -43,7 +44,7 @@ pub(super) struct Drain {
 impl Drain {
     pub(super) fn run(&self, context: &Context) -> Result<Output, Failure> {
         let name = segment(&self.name)?;
-        let before: Relays = read(&context.ask(Method::GET, "/api/relays", None)?)?;
+        let (before, _) = context.call(endpoint::RELAY_LIST.request())?;
         let other = before.list.iter().any(|relay| relay.state == RelayState::Ready && relay.name != name);
         let drains = before.list.iter().any(|relay| relay.name == name && relay.drain.is_some());
         if !other && !drains {
@@ -52,8 +53,7 @@ impl Drain {
                 &format!("{name} is the only ready relay: until it is resumed, links open no new connections"),
             )?;
         }
-        let mut output = context.ask(Method::POST, &format!("/api/relays/{name}/drain"), Some(&json!({})))?;
-        let begun: types::RelayDrainResult = read(&output)?;
+        let (begun, mut output) = context.call(endpoint::RELAY_DRAIN.request(name))?;
         let undo = format!("To undo: postroad relay resume {name}");
         let progress = ProgressOutput::new(context.style, context.global.json);
         if begun.connected == Some(false) || self.no_wait {
@@ -84,11 +84,11 @@ impl Drain {
     /// Checks repeatedly and shows what has moved, until nothing is left or the time is up.
     fn watch(&self, context: &Context, progress: &ProgressOutput, mut watched: Watched) -> Result<Watched, Failure> {
         let client = context.client()?;
-        let path = "/api/relays";
+        let request = endpoint::RELAY_LIST.request();
         let until = Instant::now() + self.wait;
         context.block_on(async {
             loop {
-                let relays: Relays = read(&client.request(Method::GET, path, None).await?)?;
+                let relays: Relays = read(&client.fetch(&request).await?)?;
                 watched.update(&relays, progress);
                 if watched.over || Instant::now() >= until {
                     progress.end_progress();
@@ -229,8 +229,7 @@ pub(super) fn describe(drain: &DrainView, now: WallTime) -> String {
 }
 
 pub(super) fn resume(context: &Context, name: &str) -> Result<Output, Failure> {
-    let mut output = context.ask(Method::POST, &format!("/api/relays/{}/resume", segment(name)?), Some(&json!({})))?;
-    let done: types::RelayDrainResult = read(&output)?;
+    let (done, mut output) = context.call(endpoint::RELAY_RESUME.request(segment(name)?))?;
     output.human = if done.changed {
         format!("{name} is back in service\nTo undo: postroad relay drain {name}")
     } else {
@@ -241,9 +240,7 @@ pub(super) fn resume(context: &Context, name: &str) -> Result<Output, Failure> {
 
 pub(super) fn disconnect(context: &Context, name: &str, yes: bool) -> Result<Output, Failure> {
     confirm(yes, &format!("flows that could not leave {name} lose their relay at once"))?;
-    let path = format!("/api/relays/{}/disconnect", segment(name)?);
-    let mut output = context.ask(Method::POST, &path, Some(&json!({})))?;
-    let done: types::RelayDrainResult = read(&output)?;
+    let (done, mut output) = context.call(endpoint::RELAY_DISCONNECT.request(segment(name)?))?;
     output.human = if done.changed {
         format!(
             "{name} disconnects its remaining flows; this cannot be undone\n\

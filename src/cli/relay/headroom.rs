@@ -2,13 +2,16 @@
 
 use std::{collections::BTreeMap, thread, time::Duration};
 
-use axum::http::Method;
 use clap::Args;
-use postroad_actors::relays::status::RelayState;
-use postroad_admin::model::{
-    headroom::{self, Bandwidth, LoadRequest, MeasuredLoad, PoolTest},
-    node_stats::NodeStats,
-    overview::{NodeCard, Overview},
+use postroad_admin::model::headroom::{self, Bandwidth, PoolTest};
+use postroad_api::{
+    endpoint,
+    page::{
+        node_stats::NodeStats,
+        overview::{NodeCard, Overview},
+    },
+    status::relays::RelayState,
+    types::{LoadRequest, MeasuredLoad},
 };
 use postroad_cluster::refusal::{Kind, code};
 use postroad_host::output::{
@@ -40,7 +43,7 @@ pub(super) struct Test {
 
 impl Test {
     pub(super) fn run(&self, context: &Context) -> Result<Output, Failure> {
-        let ask = || context.ask(Method::GET, "/api/console/overview", None);
+        let ask = || context.send(endpoint::OVERVIEW_PAGE.request());
         ask()?;
         thread::sleep(BETWEEN_ANSWERS);
         let answer = ask()?;
@@ -61,15 +64,15 @@ impl Test {
     /// Loads one relay after the other, since the nodes' own uplinks would limit them all together.
     fn measure(&self, context: &Context, overview: &Overview) -> Result<Bandwidth, Failure> {
         let ready: Vec<_> = overview.relays.list.iter().filter(|relay| relay.state == RelayState::Ready).collect();
-        let body = json!(LoadRequest { from: self.from.iter().cloned().collect() });
+        let body = LoadRequest { from: self.from.iter().cloned().collect() };
         let progress = ProgressOutput::new(context.style, context.global.json);
         let mut measured = BTreeMap::<String, MeasuredLoad>::new();
         for relay in &ready {
-            let path = format!("/api/relays/{}/load", segment(&relay.name)?);
+            let request = endpoint::RELAY_LOAD.with(segment(&relay.name)?, &body);
             progress.progress(measured.len() as f64 / ready.len() as f64, &format!("loading {}", relay.name));
-            let answer = context.ask(Method::POST, &path, Some(&body));
+            let answer = context.call(request);
             progress.end_progress();
-            measured.insert(relay.name.clone(), read(&answer?)?);
+            measured.insert(relay.name.clone(), answer?.0);
         }
         if measured.values().all(|load| load.bits_per_second.is_empty())
             && let Some((node, why)) = measured.values().find_map(|load| load.failures.first_key_value())

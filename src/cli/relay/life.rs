@@ -1,21 +1,18 @@
 //! `postroad relay remove|renew-certificate`.
 
-use axum::http::Method;
-use postroad_core::time::WallTime;
+use postroad_api::{endpoint, types::RelayRenewed};
 use postroad_host::output::{
     errors::Failure,
     format::{now, relative_time},
     result::Output,
 };
-use serde::Deserialize;
-use serde_json::json;
 
-use crate::cli::{Context, confirm, read, segment};
+use crate::cli::{Context, confirm, segment};
 
 pub(super) fn remove(context: &Context, name: &str, yes: bool) -> Result<Output, Failure> {
-    let path = format!("/api/relays/{}", segment(name)?);
+    let request = endpoint::RELAY_REMOVE.request(segment(name)?);
     confirm(yes, &format!("{name} is removed for good, and its certificates are revoked"))?;
-    let mut output = context.ask(Method::DELETE, &path, None)?;
+    let mut output = context.send(request)?;
     // RP-49
     output.human = format!(
         "{name} is removed, and its certificates are revoked; this cannot be undone\n\
@@ -25,14 +22,7 @@ pub(super) fn remove(context: &Context, name: &str, yes: bool) -> Result<Output,
 }
 
 pub(super) fn renew_certificate(context: &Context, name: &str) -> Result<Output, Failure> {
-    #[derive(Deserialize)]
-    struct Renewed {
-        expires: WallTime,
-    }
-
-    let path = format!("/api/relays/{}/renew-certificate", segment(name)?);
-    let mut output = context.ask(Method::POST, &path, Some(&json!({})))?;
-    let Renewed { expires } = read(&output)?;
+    let (RelayRenewed { expires, .. }, mut output) = context.call(endpoint::RELAY_RENEW.request(segment(name)?))?;
     output.human = format!("{name} has a new certificate, which expires {}", relative_time(expires, now()));
     Ok(output)
 }

@@ -5,10 +5,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use axum::http::Method;
 use clap::Args;
-use postroad_actors::update::status::{NodeStep, RunStatus, UpdateStatus};
-use postroad_admin::api::client::Client;
+use postroad_api::{
+    endpoint,
+    status::update::{NodeStep, RunStatus, UpdateStatus},
+};
+use postroad_client::Client;
 use postroad_cluster::{
     id::NodeId,
     refusal::Kind,
@@ -21,8 +23,6 @@ use postroad_host::output::{errors::Failure, progress::ProgressOutput, result::O
 use serde_json::json;
 
 use crate::cli::{Context, read, token};
-
-pub(super) const STATUS: &str = "/api/console/updates";
 
 /// How long the node may fail to answer. It outlasts a handover and the rollback of a program that hangs.
 const SILENCE_MAX: Duration = Duration::from_mins(2);
@@ -80,7 +80,7 @@ impl Follow {
                 return Ok(output);
             }
             tokio::time::sleep(CHECK_INTERVAL).await;
-            let answer = client.request(Method::GET, STATUS, None).await;
+            let answer = client.fetch(&endpoint::UPDATE_PAGE.request()).await;
             match answer.and_then(|answer| Ok((run_of(&answer)?, answer))) {
                 Ok((next, _)) if next.id > run.id => {
                     let message = format!("the {} has taken the place of the {}", next.title(), run.title());

@@ -2,9 +2,9 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use axum::http::Method;
 use clap::Args;
-use postroad_admin::{api::types::UpdateStart, console::grid};
+use postroad_admin::console::grid;
+use postroad_api::{endpoint, types::UpdateStart};
 use postroad_cluster::{
     printable::some,
     update::plan::{Plan, PlannedAction},
@@ -13,10 +13,10 @@ use postroad_host::output::{errors::Failure, format::plural, progress::ProgressO
 use serde_json::json;
 
 use super::{
-    follow::{Follow, STATUS},
+    follow::Follow,
     upload::{self, LocalArchive},
 };
-use crate::cli::{Context, read, token};
+use crate::cli::{Context, token};
 
 #[derive(Debug, Args)]
 pub(super) struct Release {
@@ -69,7 +69,7 @@ impl Start {
         let (_, plan) = accepted_plan(context, &request)?;
         if !plan.nodes.iter().any(|node| node.action.replaces()) {
             // The last update stays, and with it the way back.
-            let output = context.ask(Method::GET, STATUS, None)?;
+            let output = context.send(endpoint::UPDATE_PAGE.request())?;
             return Ok(Output { human: describe(&plan).join("\n"), ..output });
         }
         let progress = ProgressOutput::new(context.style, context.global.json);
@@ -78,15 +78,14 @@ impl Start {
         for line in describe(&plan) {
             progress.line(line);
         }
-        let started = context.ask(Method::POST, "/api/update/start", Some(&json!(request)))?;
+        let started = context.send(endpoint::UPDATE_START.with(&request))?;
         Ok(self.follow.run(context, started)?.warn(warnings))
     }
 }
 
 /// The plan, unless it says that the update cannot start.
 fn accepted_plan(context: &Context, request: &UpdateStart) -> Result<(Output, Plan), Failure> {
-    let output = context.ask(Method::POST, "/api/update/plan", Some(&json!(request)))?;
-    let plan: Plan = read(&output)?;
+    let (plan, output) = context.call(endpoint::UPDATE_PLAN.with(request))?;
     match plan.refusal {
         Some(refusal) => Err(Failure::from(refusal).details(json!({ "plan": output.data }))),
         None => Ok((output, plan)),

@@ -9,10 +9,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use axum::http::Method;
 use data_encoding::BASE64;
-use postroad_actors::ports::release::Held;
-use postroad_admin::api::types::{ArchiveHolder, ArchiveHolders, UploadPart};
+use postroad_api::{
+    endpoint,
+    types::{ArchiveHolder, ArchiveHolders, Held, UploadPart},
+};
 use postroad_cluster::{
     archive::Archive,
     limits::{ARCHIVE_BYTES_MAX, SIGNATURE_BYTES_MAX},
@@ -26,7 +27,6 @@ use postroad_services::release::{
     archive,
     signature::{self, Signature},
 };
-use serde_json::json;
 
 use crate::cli::context::{self, Context};
 
@@ -127,27 +127,26 @@ fn upload(context: &Context, local: &LocalArchive, progress: &ProgressOutput) ->
     let (LocalArchive { path, archive }, client) = (local, context.client()?);
     let (file, id, total) = (open(path)?, archive.id, archive.bytes);
     context.block_on(async {
-        let post = async |path: &str, body| client.request(Method::POST, path, Some(&body)).await;
-        let mut held: Held = context::read(&post("/api/releases", json!(archive)).await?)?;
+        let mut held: Held = context::read(&client.fetch(&endpoint::RELEASE_BEGIN.with(archive)).await?)?;
         while !held.is_whole {
             let offset = held.bytes;
             progress.progress(offset as f64 / total as f64, &format!("uploading {}", path.display()));
             let mut bytes = vec![0; total.saturating_sub(offset).min(UploadPart::BYTES_MAX) as usize];
             file.read_exact_at(&mut bytes, offset).map_err(|error| unreadable(path, error))?;
             let part = UploadPart { total, offset, bytes_base64: BASE64.encode(&bytes) };
-            held = context::read(&post(&format!("/api/releases/{id}/parts"), json!(part)).await?)?;
+            held = context::read(&client.fetch(&endpoint::RELEASE_PART.with(id, &part)).await?)?;
         }
-        post(&format!("/api/releases/{id}/verify"), json!(archive)).await.map(drop)
+        client.fetch(&endpoint::RELEASE_VERIFY.with(id, archive)).await.map(drop)
     })
 }
 
 /// Waits until every control node that answers has the archive. A majority must, so that an update goes on as long as
 /// the cluster does.
 fn spread(context: &Context, local: &LocalArchive, progress: &ProgressOutput) -> Result<Vec<String>, Failure> {
-    let (route, name) = (format!("/api/releases/{}/spread", local.archive.id), local.path.display());
+    let name = local.path.display();
     let (mut furthest, mut progressed) = (0, Instant::now());
     loop {
-        let ArchiveHolders { controls } = context::read(&context.ask(Method::POST, &route, None)?)?;
+        let (ArchiveHolders { controls }, _) = context.call(endpoint::RELEASE_SPREAD.request(local.archive.id))?;
         let bytes = controls.iter().fold(0, |sum: u64, control| sum + control.bytes.min(local.archive.bytes));
         if bytes > furthest {
             (furthest, progressed) = (bytes, Instant::now());

@@ -2,8 +2,7 @@
 
 use std::{collections::BTreeMap, fmt::Write as _, path::Path, process::Command};
 
-use postroad_actors::media::status::AgentStatus;
-use postroad_admin::api::compat::tolerant;
+use postroad_api::{compat::tolerant, status::media::AgentStatus};
 use postroad_cluster::media::{
     namespace::Namespace,
     placement::{Findings, RelayHealth, RelayState},

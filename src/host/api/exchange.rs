@@ -1,20 +1,15 @@
 //! One request to an API of Postroad, and the data or the failure in its answer.
 
-use std::borrow::Cow;
-
 use axum::http::{Method, Request, Response, StatusCode, header};
 use bytes::Bytes;
 use http_body_util::Full;
-use postroad_cluster::{printable::printable, refusal::Kind};
+pub use postroad_api::envelope::parse;
 use serde_json::Value;
 
 use crate::{
-    output::{errors::Failure, result::Output},
+    output::errors::Failure,
     system::http::{self, Stream},
 };
-
-/// The largest answer that is read: every link of a full cluster, with room to spare.
-const ANSWER_BYTES_MAX: usize = 32 << 20;
 
 /// A request; `known` is the tag of an answer that need not come again.
 pub fn request(method: Method, path: &str, body: Option<&Value>, known: &str) -> Result<Request<Full<Bytes>>, Failure> {
@@ -34,71 +29,12 @@ pub async fn exchange(
     stream: impl Stream,
     request: Request<Full<Bytes>>,
 ) -> Result<Response<Bytes>, Box<dyn std::error::Error + Send + Sync>> {
-    http::send(stream, request).await?.read(ANSWER_BYTES_MAX).await
-}
-
-/// Replaces what would control a terminal. Answers quote what any node of the fleet has reported, and all that commands
-/// and consoles show of it comes through here.
-fn make_printable(value: &mut Value) {
-    match value {
-        Value::String(text) => {
-            if let Cow::Owned(clean) = printable(text) {
-                *text = clean;
-            }
-        }
-        Value::Array(items) => items.iter_mut().for_each(make_printable),
-        Value::Object(fields) => {
-            // Names of nodes and links are keys, too.
-            if fields.keys().any(|key| matches!(printable(key), Cow::Owned(_))) {
-                let all = std::mem::take(fields).into_iter();
-                *fields = all.map(|(key, value)| (printable(&key).into_owned(), value)).collect();
-            }
-            fields.values_mut().for_each(make_printable);
-        }
-        Value::Null | Value::Bool(_) | Value::Number(_) => {}
-    }
-}
-
-/// Takes the data or the failure out of an answer.
-///
-/// # Errors
-/// The failure in it, or that it is no valid answer.
-pub fn parse(status: u16, body: &[u8]) -> Result<Output, Failure> {
-    let malformed = || Failure::failed("ANSWER_MALFORMED", "the answer does not come from a postroad node");
-    let mut envelope: Value = serde_json::from_slice(body).map_err(|_| malformed())?;
-    make_printable(&mut envelope);
-    let text = |value: &Value| value.as_str().map(str::to_owned);
-    if let Some(error) = envelope.get_mut("error").map(Value::take) {
-        let code = text(&error["code"]).ok_or_else(malformed)?;
-        let message = text(&error["message"]).ok_or_else(malformed)?;
-        return Err(Failure {
-            code: code.into(),
-            message,
-            hint: text(&error["hint"]),
-            details: error["details"].clone(),
-            kind: kind_of(status),
-        });
-    }
-    let warnings = envelope["warnings"].as_array().into_iter().flatten().filter_map(text).collect();
-    let trace = envelope["trace"].as_str().and_then(|trace| trace.parse().ok());
-    let data = envelope.get_mut("data").map(Value::take).ok_or_else(malformed)?;
-    Ok(Output { data, warnings, trace, ..Output::default() })
+    http::send(stream, request).await?.read(postroad_api::envelope::BYTES_MAX).await
 }
 
 /// The HTTP status of a failure.
 pub fn status_of(failure: &Failure) -> StatusCode {
     StatusCode::from_u16(failure.kind.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
-}
-
-const fn kind_of(status: u16) -> Kind {
-    match status {
-        400 | 405 | 413 => Kind::Usage,
-        404 => Kind::NotFound,
-        409 => Kind::Refused,
-        503 => Kind::Unreachable,
-        504 => Kind::TimedOut,
-        _ => Kind::Failed,
-    }
 }
 
 #[cfg(test)]
@@ -108,6 +44,7 @@ mod tests {
     use postroad_cluster::{id::NodeId, report::FleetReport};
 
     use super::*;
+    use crate::output::result::Output;
 
     #[test]
     fn an_answer_comes_back_as_it_was_given() {

@@ -3,6 +3,7 @@
 
 use std::{error::Error, fmt, sync::Arc, time::Duration};
 
+pub use postroad_api::types::{Latency, RelayLoss, Throughput};
 use postroad_cluster::{
     id::LinkId,
     limits::{LINK_TEST_BLOCK_DURATION, LINK_TEST_DURATION_MAX, LINK_TEST_MESSAGE_BYTES, LINK_TEST_MESSAGES_MAX},
@@ -13,7 +14,6 @@ use postroad_transport::{
     flow::{Receiver, Sender},
     node_socket::CircuitKey,
 };
-use serde::{Deserialize, Serialize};
 
 use super::{
     opening::{OpenRequest, OpenTunnel},
@@ -35,50 +35,6 @@ const BEFORE_LOSS: Duration = Duration::from_secs(1);
 
 /// How long they are exchanged after it.
 const AFTER_LOSS: Duration = Duration::from_secs(4);
-
-/// Round trips, in microseconds.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Latency {
-    /// Messages that were answered.
-    pub exchanges: u64,
-    /// The median.
-    pub p50_us: u64,
-    /// The 99th percentile.
-    pub p99_us: u64,
-    pub max_us: u64,
-    /// The relay that carried them.
-    pub relay: Option<String>,
-}
-
-/// The throughput of one flow to the target node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Throughput {
-    /// Bytes that arrived.
-    pub bytes: u64,
-    /// How long that took, in microseconds.
-    pub took_us: u64,
-    /// The relay that carried them.
-    pub relay: Option<String>,
-}
-
-/// How a flow survives the loss of its relay. The loss is simulated: this node drops all packets to and from the relay
-/// for a while.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RelayLoss {
-    pub relay: String,
-    /// The relay that took over, if one did.
-    pub to: Option<String>,
-    /// The longest time without an answer, in microseconds.
-    pub stall_us: u64,
-    /// Messages sent and answered, which are the same or this would be an error.
-    pub messages: u64,
-    /// The time between two messages, in microseconds.
-    pub interval_us: u64,
-    /// The number of the message at which the relay was lost.
-    pub loss_at: u64,
-    /// The round trip of every message in its order, in microseconds.
-    pub round_trips_us: Vec<u64>,
-}
 
 /// Why a test failed.
 #[derive(Debug)]

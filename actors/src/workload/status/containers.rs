@@ -1,48 +1,16 @@
 //! What people see of a workload's containers: the engines and images of its hosts, and its original.
 
+use postroad_api::status::workload::OriginalStatus;
 use postroad_cluster::{
     id::{Name, NodeId},
     limits::REASON_BYTES_MAX,
     printable::cleaned,
-    workload::{
-        container::{
-            original::{AdoptionState, OriginalState},
-            preparation::Prepared,
-        },
-        record::WorkloadRecord,
-        view::WorkloadReport,
-    },
+    workload::{container::preparation::Prepared, record::WorkloadRecord, view::WorkloadReport},
 };
-use serde::{Deserialize, Serialize};
 
 use super::View;
 
 const NO_ENGINE: &str = "it has no container engine: set engine in [workload] of its postroad.toml";
-
-/// The container or Compose project that a workload has adopted.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OriginalStatus {
-    /// The name of its node.
-    pub node: String,
-    /// The name of the container, or of the project.
-    pub name: String,
-    pub state: AdoptionState,
-    /// What its node has found; nothing while that node is unreachable or has not looked yet.
-    pub found: Option<OriginalState>,
-    /// What needs attention, as a sentence without a full stop.
-    pub problem: Option<String>,
-    /// Why its node could not take it over or give it back now, if so.
-    #[serde(default)]
-    pub obstacle: Option<String>,
-}
-
-impl OriginalStatus {
-    /// Whether its engine no longer has it. That is no problem, because clones run in its place.
-    #[must_use]
-    pub fn is_lost(&self) -> bool {
-        self.found == Some(OriginalState::Lost)
-    }
-}
 
 /// Why a host could not start a revision now.
 pub(super) struct Unprepared {

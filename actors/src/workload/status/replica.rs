@@ -1,59 +1,14 @@
 //! The running replicas of a workload: which revision each runs, and whether it is healthy.
 
+use postroad_api::status::workload::ABOUT_TO_STOP;
+use postroad_api::status::workload::ReplicaStatus;
 use postroad_cluster::{
     id::{Name, NodeId, Version},
     printable::cleaned,
-    workload::{
-        condition::ReplicaCondition,
-        limits::END_BYTES_MAX,
-        record::WorkloadRecord,
-        view::{ReplicaUsage, RunningReport},
-    },
+    workload::{condition::ReplicaCondition, limits::END_BYTES_MAX, record::WorkloadRecord, view::RunningReport},
 };
-use postroad_core::time::WallTime;
-use serde::{Deserialize, Serialize};
 
 use super::View;
-
-/// Why a replica that is not wanted gets no connections.
-const ABOUT_TO_STOP: &str = "it is about to stop";
-
-/// A replica that runs.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReplicaStatus {
-    /// The name of its node.
-    pub node: String,
-    pub epoch: u64,
-    pub since: WallTime,
-    /// What its host cannot promise of it.
-    pub gap: Option<String>,
-    /// Why it does not count as healthy, if so.
-    pub obstacle: Option<String>,
-    /// Whether it runs what the workload did before, and is to be replaced.
-    pub is_old: bool,
-    /// What it uses of its host.
-    pub usage: ReplicaUsage,
-    /// The revision that it runs. That is unknown once its node has been told to replace it.
-    #[serde(default)]
-    pub revision: Option<u32>,
-    /// Why its latest health check failed, if it did.
-    #[serde(default)]
-    pub failed_check: Option<String>,
-    /// The index of the log entry of the latest reload that needs nothing more from this replica.
-    #[serde(default)]
-    pub reloaded: u64,
-    /// How far its successor in a deployment's other slot has come, while this replica still gets the connections.
-    #[serde(default)]
-    pub next_slot: Option<String>,
-}
-
-impl ReplicaStatus {
-    /// Whether it is being stopped, or is going to be.
-    #[must_use]
-    pub fn is_stopping(&self) -> bool {
-        self.obstacle.as_deref() == Some(ABOUT_TO_STOP)
-    }
-}
 
 impl View<'_> {
     pub(super) fn replicas(&self, name: &Name, record: &WorkloadRecord) -> Vec<ReplicaStatus> {

@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 
 use postroad_cluster::{
@@ -19,7 +20,7 @@ use postroad_cluster::{
         view::{PlacementReport, RunningReport, WorkloadReport},
     },
 };
-use postroad_core::level::Level;
+use postroad_core::{level::Level, time::WallTime};
 
 use super::*;
 use crate::problem::ProblemAges;

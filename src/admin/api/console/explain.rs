@@ -3,18 +3,14 @@
 
 use std::collections::BTreeSet;
 
+use postroad_api::endpoint;
 use postroad_cluster::id::NodeId;
 use postroad_host::output::errors::Failure;
 use tokio::task::JoinSet;
 
 use super::part_of;
-use crate::api::compat::tolerant;
 use crate::{
-    api::{
-        ApiResult, ApiState,
-        request::{ApiRequest, data},
-        unknown,
-    },
+    api::{ApiResult, ApiState, compat::tolerant, request::ApiRequest, unknown},
     model::{
         assignment,
         explain::{self, CircuitExplanation, Explanation},
@@ -25,7 +21,7 @@ use crate::{
 
 impl ApiState {
     pub(super) async fn circuits_page(&self, call: &ApiRequest) -> ApiResult {
-        Ok(data(self.circuits(&call.filters())))
+        Ok(endpoint::CIRCUITS_PAGE.answer(&self.circuits(&call.filters())))
     }
 
     /// This node's circuits on their relays, of one link if the query names one.
@@ -114,7 +110,7 @@ impl ApiState {
         let now = overview.now;
         let page =
             Explanation { now, about, relay: state, assignment, price, relay_loss, circuits, links, relays, silent };
-        Ok(data(page).warn(output.warnings))
+        Ok(endpoint::EXPLAIN_PAGE.answer(&page).warn(output.warnings))
     }
 
     fn link_names(&self) -> Vec<String> {

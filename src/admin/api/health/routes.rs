@@ -1,26 +1,22 @@
 //! The handlers of `/api/health/routes`: the servers that clients connect to. Every node answers from its own snapshot,
 //! also while no control node does.
 
-use std::collections::BTreeMap;
-
+use postroad_api::{
+    endpoint,
+    types::{RouteList, ServedRoute},
+};
 use postroad_cluster::id::Name;
 use postroad_host::output::errors::Failure;
-use serde_json::json;
 
-use crate::api::{
-    ApiResult, ApiState,
-    request::{ApiRequest, data},
-    types::ServedRoute,
-    unknown,
-};
+use crate::api::{ApiResult, ApiState, request::ApiRequest, unknown};
 
 impl ApiState {
     pub(super) async fn route_list(&self, _: &ApiRequest) -> ApiResult {
         self.has_snapshot()?;
         let health = &self.node.components().health;
-        let routes: BTreeMap<Name, _> =
-            health.routes().into_iter().filter_map(|name| Some((name.clone(), health.route(&name)?))).collect();
-        Ok(data(json!({ "routes": routes })))
+        let routes =
+            health.routes().into_iter().filter_map(|name| Some((name.to_string(), health.route(&name)?))).collect();
+        Ok(endpoint::ROUTE_LIST.answer(&RouteList { routes }))
     }
 
     pub(super) async fn route_show(&self, call: &ApiRequest) -> ApiResult {
@@ -32,7 +28,7 @@ impl ApiState {
             let names = names.iter().map(Name::as_str);
             unknown("ROUTE_UNKNOWN", "route", text, names, "See them all: postroad health route list")
         })?;
-        Ok(data(ServedRoute { route: text.clone(), servers }))
+        Ok(endpoint::ROUTE_SHOW.answer(&ServedRoute { route: text.clone(), servers }))
     }
 
     /// A node that has just joined knows no route yet, which is not the same as that there is none.

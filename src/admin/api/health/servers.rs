@@ -1,5 +1,9 @@
 //! The handlers of `/api/health/servers`: servers as operators describe them.
 
+use postroad_api::{
+    endpoint,
+    types::{Server, ServerList},
+};
 use postroad_cluster::{
     command::Action,
     health::{
@@ -10,30 +14,24 @@ use postroad_cluster::{
     state::ClusterState,
 };
 use postroad_host::output::errors::Failure;
-use serde_json::json;
 
-use crate::api::{
-    ApiResult, ApiState, node_of,
-    request::{ApiRequest, data},
-    types::{self, Server, ServerAdd, ServerSet},
-    unknown,
-};
+use crate::api::{ApiResult, ApiState, node_of, request::ApiRequest, types, unknown};
 
 impl ApiState {
     pub(super) async fn server_list(&self, _: &ApiRequest) -> ApiResult {
         let (state, warnings) = self.state().await?;
         let servers: Vec<Server> =
             state.health.servers.iter().map(|(name, record)| described(&state, name, record)).collect();
-        Ok(data(json!({ "servers": servers })).warn(warnings))
+        Ok(endpoint::SERVER_LIST.answer(&ServerList { servers }).warn(warnings))
     }
 
     pub(super) async fn server_show(&self, call: &ApiRequest) -> ApiResult {
         let (state, warnings) = self.state().await?;
-        Ok(data(find(&state, &call.parameter)?).warn(warnings))
+        Ok(endpoint::SERVER_SHOW.answer(&find(&state, &call.parameter)?).warn(warnings))
     }
 
     pub(super) async fn server_add(&self, call: &ApiRequest) -> ApiResult {
-        let wanted: ServerAdd = call.read()?;
+        let wanted = call.read(endpoint::SERVER_ADD)?;
         let name: Name = wanted.name.parse().map_err(|error| Failure::usage(format!("{error}")))?;
         let (state, _) = self.state().await?;
         let spec = stored(&state, wanted.spec)?;
@@ -41,7 +39,7 @@ impl ApiState {
     }
 
     pub(super) async fn server_set(&self, call: &ApiRequest) -> ApiResult {
-        let wanted: ServerSet = call.read()?;
+        let wanted = call.read(endpoint::SERVER_SET)?;
         let (state, _) = self.state().await?;
         let name = name_of(&state, &call.parameter)?;
         let action = HealthAction::Set {
@@ -57,14 +55,14 @@ impl ApiState {
         let server = find(&state, &call.parameter)?;
         let name = name_of(&state, &call.parameter)?.clone();
         self.propose(Action::Capability(HealthAction::Remove { name }.into())).await?;
-        Ok(data(server))
+        Ok(endpoint::SERVER_REMOVE.answer(&server))
     }
 
     /// Changes a server, and returns it as it is then.
     async fn change_server(&self, action: HealthAction, name: &Name) -> ApiResult {
         self.propose(Action::Capability(action.into())).await?;
         let (state, warnings) = self.state().await?;
-        Ok(data(find(&state, name.as_str())?).warn(warnings))
+        Ok(endpoint::SERVER_SHOW.answer(&find(&state, name.as_str())?).warn(warnings))
     }
 }
 

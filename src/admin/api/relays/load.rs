@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use postroad_actors::relays::flow::load_test;
+use postroad_api::endpoint;
 use postroad_cluster::{id::NodeId, limits::LOAD_TEST_NODES_MAX};
 use postroad_host::{api::exchange, output::errors::Failure};
 use serde_json::json;
@@ -19,7 +20,7 @@ use crate::{
 
 impl ApiState {
     pub(super) async fn relay_load(&self, call: &ApiRequest) -> ApiResult {
-        let LoadRequest { from } = call.read()?;
+        let LoadRequest { from } = call.read(endpoint::RELAY_LOAD)?;
         if !(1..=LOAD_TEST_NODES_MAX).contains(&from.len()) {
             return Err(Failure::usage(format!("a load test takes 1 to {LOAD_TEST_NODES_MAX} nodes")));
         }
@@ -38,7 +39,7 @@ impl ApiState {
                 Err(failure) => _ = measured.failures.insert(name, failure.message),
             }
         }
-        Ok(data(measured))
+        Ok(endpoint::RELAY_LOAD.answer(&measured))
     }
 
     fn relay_by_name(&self, name: &str) -> Result<NodeId, Failure> {

@@ -1,8 +1,9 @@
 //! The JSON of the ingress's certificates. No answer holds a key.
 
-use postroad_actors::certificate::status::CertificateStatus;
 use postroad_core::time::WallTime;
 use serde::{Deserialize, Serialize};
+
+use crate::status::certificate::CertificateStatus;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificatePage {

@@ -32,3 +32,11 @@ pub struct ArchiveHolder {
     /// Why it has not answered.
     pub error: Option<String>,
 }
+
+/// How much of an archive a node has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Held {
+    pub bytes: u64,
+    /// Whether that is all of it, and the hash is right.
+    pub is_whole: bool,
+}

@@ -58,7 +58,9 @@ impl WorkloadStatus {
         silent.filter_map(|candidate| Some((&candidate.node, candidate.obstacle.as_ref()?)))
     }
 
-    pub(super) fn why(&self, now: WallTime) -> Option<String> {
+    /// Why it is not in its desired state, if it is not.
+    #[doc(hidden)]
+    pub fn why(&self, now: WallTime) -> Option<String> {
         if let Some(adoption) = self.why_adopting().filter(|_| self.state != WorkloadState::Unknown) {
             return Some(adoption);
         }

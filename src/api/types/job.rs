@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use postroad_actors::ports::original::OriginalQuery;
 use postroad_cluster::{
     id::{Name, NodeId},
     workload::container::EngineReport,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+
+use super::OriginalQuery;
 
 /// The hosts that run workloads and have a container engine in their configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,10 +5,6 @@ use std::{
     time::Duration,
 };
 
-use postroad_actors::{
-    certificate::status::CertificateStatus,
-    workload::status::{RolloutStatus, WorkloadStatus},
-};
 use postroad_cluster::{
     id::Name,
     workload::{
@@ -26,6 +22,11 @@ use postroad_cluster::{
 };
 use postroad_core::time::WallTime;
 use serde::{Deserialize, Serialize};
+
+use crate::status::{
+    certificate::CertificateStatus,
+    workload::{RolloutStatus, WorkloadStatus},
+};
 
 /// A workload as its operator described it. Newer settings are fields of this struct and are left out while unset, so
 /// that an older node refuses them instead of dropping them.

@@ -3,8 +3,7 @@
 //! Unknown fields are ignored, even by types that refuse them in a request. An unknown value of an enum becomes its
 //! variant `unknown` if it has one, and is left out of a list, a map or an option.
 //!
-//! Every answer is read here: the code that reads a type is compiled once for each kind of reader, and it is half of
-//! this crate.
+//! Every answer is read here: the code that reads a type is compiled once for each kind of reader.
 
 use std::{cell::RefCell, collections::BTreeSet, ptr, slice};
 
@@ -356,12 +355,12 @@ impl<'a> Deserializer<'a> for Key<'a> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use postroad_actors::{problem::Severity, workload::status::WorkloadState};
     use postroad_cluster::id::{NodeId, Role};
     use serde::{Deserialize, Serialize};
     use serde_json::json;
 
     use super::*;
+    use crate::status::{problem::Severity, workload::WorkloadState};
 
     #[derive(Debug, Default, Serialize, Deserialize)]
     #[serde(default, deny_unknown_fields)]

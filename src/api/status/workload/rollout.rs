@@ -1,4 +1,4 @@
-//! Rollouts as people see them: how far a rollout has come, what each node does in it, and why it has failed.
+//! The state of a rollout, and the sentences that describe it.
 
 use std::collections::BTreeMap;
 
@@ -34,23 +34,6 @@ pub struct RolloutStatus {
     pub has_failed: bool,
     /// Whether an operator has accepted the failure.
     pub is_dismissed: bool,
-}
-
-/// Why an attempt of a rollout failed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RolloutError {
-    pub kind: FailureKind,
-    /// The name of the failed replica's node.
-    pub node: Option<String>,
-    pub at: WallTime,
-    pub reason: String,
-}
-
-impl RolloutError {
-    fn sentence(&self) -> String {
-        let place = self.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
-        format!("{place}: {}", self.reason)
-    }
 }
 
 impl RolloutStatus {
@@ -111,6 +94,23 @@ impl RolloutStatus {
             RolloutState::Superseded if self.has_failed => format!("{cause}; a later change superseded the rollout"),
             RolloutState::Superseded => format!("a later change superseded the rollout of revision {target}"),
         }
+    }
+}
+
+/// Why an attempt of a rollout failed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RolloutError {
+    pub kind: FailureKind,
+    /// The name of the failed replica's node.
+    pub node: Option<String>,
+    pub at: WallTime,
+    pub reason: String,
+}
+
+impl RolloutError {
+    fn sentence(&self) -> String {
+        let place = self.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
+        format!("{place}: {}", self.reason)
     }
 }
 

@@ -1,0 +1,260 @@
+//! How the API serves scripts and commands of earlier releases, and how it reads nodes of other releases.
+//!
+//! - `names`: the table of old names
+//! - [`tolerant`]: reading an answer that has more than this release knows
+
+mod names;
+pub mod tolerant;
+
+use postroad_cluster::refusal::Kind;
+use serde_json::{Map, Value};
+
+use self::names::{ANSWERS, COMMANDS, OLD_METRICS, OLD_PAGES, OLD_PATHS, OLD_REQUEST_VALUES, Rule};
+use crate::Failure;
+
+/// How a node begins the refusal of a route, a page or a body that it does not know. The first releases have no code of
+/// their own for these, so the words are all that tells them from other wrong use, and they must stay.
+#[doc(hidden)]
+pub const NO_ROUTE: &str = "the API has no";
+#[doc(hidden)]
+pub const NO_PAGE: &str = "the console has no page";
+#[doc(hidden)]
+pub const BAD_BODY: &str = "the body of";
+
+const PACKET_TEXT: &str = "fabric.packet_bytes_max of the two nodes bounds the size of packets";
+
+/// The parameter in a path, if a route's pattern matches it.
+#[doc(hidden)]
+pub fn parameter<'a>(pattern: &str, path: &'a str) -> Option<&'a str> {
+    let Some((before, braces)) = pattern.split_once('{') else { return (pattern == path).then_some("") };
+    if braces.starts_with('*') {
+        let rest = path.strip_prefix(before.trim_end_matches('/'))?;
+        return if rest.is_empty() { Some(rest) } else { rest.strip_prefix('/') };
+    }
+    let (_, after) = braces.split_once('}')?;
+    path.strip_prefix(before)?.strip_suffix(after).filter(|part| !part.contains('/'))
+}
+
+/// The path of an address in the form of the routes, and its query.
+pub(crate) fn split(address: &str) -> (&str, &str) {
+    let (path, query) = address.split_at(address.find('?').unwrap_or(address.len()));
+    (path.trim_matches('/').strip_prefix("api/").unwrap_or_default(), query)
+}
+
+fn rewritten(address: &str, from: &str, to: &str) -> Option<String> {
+    let (path, query) = split(address);
+    Some(format!("/api/{}{query}", to.replace("{name}", parameter(from, path)?)))
+}
+
+/// The present address of a request, if it has an old one.
+#[doc(hidden)]
+pub fn new_address(method: &str, address: &str) -> Option<String> {
+    OLD_PATHS.iter().filter(|(of, ..)| *of == method).find_map(|(_, old, new)| rewritten(address, old, new))
+}
+
+/// The address under which an older node has what it has just refused as unknown.
+#[doc(hidden)]
+pub fn old_address(method: &str, address: &str, refused: &Failure) -> Option<String> {
+    let mut paths = OLD_PATHS.iter().filter(|(of, ..)| *of == method && is_unknown_request(refused));
+    paths.find_map(|(_, old, new)| rewritten(address, new, old))
+}
+
+/// The body of a request to an old address with the present values.
+#[doc(hidden)]
+pub fn new_body(body: Vec<u8>) -> Vec<u8> {
+    // The handler refuses what is no JSON.
+    let Ok(old) = serde_json::from_slice::<Value>(&body) else { return body };
+    with_values(old, OLD_REQUEST_VALUES.iter().copied()).to_string().into_bytes()
+}
+
+/// The body of a request with the values that its old address takes.
+#[doc(hidden)]
+pub fn old_body(body: &Value) -> Value {
+    with_values(body.clone(), OLD_REQUEST_VALUES.iter().map(|&(field, old, new)| (field, new, old)))
+}
+
+fn with_values<'a>(mut body: Value, changes: impl Iterator<Item = (&'a str, &'a str, &'a str)>) -> Value {
+    for (field, from, to) in changes {
+        if let Some(value) = body.get_mut(field).filter(|value| *value == from) {
+            *value = to.into();
+        }
+    }
+    body
+}
+
+/// The method and the path of every old route.
+#[doc(hidden)]
+pub fn old_routes() -> impl Iterator<Item = (&'static str, &'static str)> {
+    OLD_PATHS.iter().map(|(method, old, _)| (*method, *old))
+}
+
+/// The present address of a page in a browser.
+#[doc(hidden)]
+pub fn new_page(path: &str) -> &str {
+    OLD_PAGES.iter().find(|(old, _)| *old == path.trim_end_matches('/')).map_or(path, |(_, new)| new)
+}
+
+/// Whether a node has refused a request because it does not know its route or its form.
+#[doc(hidden)]
+pub fn is_unknown_request(failure: &Failure) -> bool {
+    failure.kind == Kind::Usage && [NO_ROUTE, NO_PAGE, BAD_BODY].iter().any(|start| failure.message.starts_with(start))
+}
+
+fn rules_at(address: &str) -> &'static [Rule] {
+    let (path, _) = split(address);
+    ANSWERS.iter().find(|(pattern, _)| parameter(pattern, path).is_some()).map_or(&[], |(_, rules)| rules)
+}
+
+/// Adds the old names to the answer for an address. Only a node knows its `packet_bytes`, and a command does not.
+#[doc(hidden)]
+pub fn add_old_names(address: &str, data: &mut Value, packet_bytes: Option<u32>) {
+    add_old(rules_at(address), data, packet_bytes);
+}
+
+/// Adds the old names to the JSON of the command that begins with `noun`.
+pub fn add_old_names_of_command(noun: &str, data: &mut Value) {
+    for (_, rules) in COMMANDS.iter().filter(|(of, _)| *of == noun) {
+        add_old(rules, data, None);
+    }
+}
+
+/// Adds the new names to what an older node has answered for an address.
+#[doc(hidden)]
+pub fn add_new_names(address: &str, data: &mut Value) {
+    add_new(rules_at(address), data);
+}
+
+fn add_old(rules: &[Rule], value: &mut Value, packet_bytes: Option<u32>) {
+    for rule in rules {
+        match (rule, &mut *value, packet_bytes) {
+            (Rule::Within(path, rules), value, _) => each(path, value, &mut |it| add_old(rules, it, packet_bytes)),
+            (Rule::Renamed(old, new), Value::Object(fields), _) => copy(fields, new, old, None),
+            (Rule::Severity(old, new), Value::Object(fields), _) => copy(fields, new, old, Some(("ok", "well"))),
+            (Rule::PacketBytes(old), Value::Object(fields), Some(bytes)) => {
+                fields.entry(*old).or_insert(bytes.into());
+            }
+            (Rule::PacketText(old), Value::Object(fields), Some(_)) => {
+                fields.entry(*old).or_insert(PACKET_TEXT.into());
+            }
+            _ => {}
+        }
+    }
+}
+
+fn add_new(rules: &[Rule], value: &mut Value) {
+    for rule in rules.iter().rev() {
+        match (rule, &mut *value) {
+            (Rule::Within(path, rules), value) => each(path, value, &mut |it| add_new(rules, it)),
+            (Rule::Renamed(old, new), Value::Object(fields)) => copy(fields, old, new, None),
+            (Rule::Severity(old, new), Value::Object(fields)) => copy(fields, old, new, Some(("well", "ok"))),
+            (Rule::SeverityReused(old, new), Value::Object(fields))
+                if fields.get(*old).is_some_and(Value::is_string) =>
+            {
+                copy(fields, old, new, Some(("well", "ok")));
+                fields.remove(*old);
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Gives a field that is missing the value of another one, in which one word may be replaced.
+fn copy(fields: &mut Map<String, Value>, from: &str, to: &str, replaced: Option<(&str, &str)>) {
+    let Some(value) = fields.get(from).filter(|_| !fields.contains_key(to)) else { return };
+    let value = replaced.filter(|(word, _)| value == word).map_or_else(|| value.clone(), |(_, word)| word.into());
+    fields.insert(to.to_owned(), value);
+}
+
+fn each(path: &str, value: &mut Value, visit: &mut dyn FnMut(&mut Value)) {
+    match (path.split_once('/').unwrap_or((path, "")), value) {
+        (("", _), value) => visit(value),
+        (("*", rest), Value::Array(items)) => items.iter_mut().for_each(|item| each(rest, item, visit)),
+        (("*", rest), Value::Object(items)) => items.values_mut().for_each(|item| each(rest, item, visit)),
+        ((name, rest), value) => value.get_mut(name).into_iter().for_each(|field| each(rest, field, visit)),
+    }
+}
+
+/// The families of a page of metrics that have an old name, under that name.
+pub fn old_metrics(page: &str) -> String {
+    let mut text = String::new();
+    for ([old, old_label, old_value], [new, new_label, new_value]) in OLD_METRICS {
+        let starts = [format!("# HELP {new} "), format!("# TYPE {new} "), format!("{new}{{")];
+        for line in page.lines().filter(|line| starts.iter().any(|start| line.starts_with(start))) {
+            let line = line.replacen(new, old, 1).replace(&format!("{new_label}=\""), &format!("{old_label}=\""));
+            text.extend([&line.replace(&format!("=\"{new_value}\""), &format!("=\"{old_value}\"")), "\n"]);
+        }
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn old_names_stand_beside_the_new_ones_with_their_old_values() {
+        let problem = json!({ "severity": "at-risk", "hint": "Wait" });
+        let mut overview = json!({
+            "severity": "ok", "health": { "servers": 0 }, "problems": [problem],
+            "cards": [{ "severity": "ok", "heard": { "stats": { "version": "2" } } }, { "heard": { "stats": null } }],
+        });
+        add_old_names("/api/console/overview?node=web", &mut overview, None);
+        let stats = json!({ "version": "2", "release": "2" });
+        let expected = json!({
+            "severity": "ok", "health": { "servers": 0 },
+            "problems": [{ "severity": "at-risk", "health": "at-risk", "hint": "Wait", "next": "Wait" }],
+            "cards": [
+                { "severity": "ok", "stands": "well", "heard": { "stats": stats, "vitals": stats } },
+                { "heard": { "stats": null, "vitals": null } },
+            ],
+        });
+        assert_eq!(overview, expected);
+        add_new_names("/api/console/overview", &mut overview);
+        assert_eq!(overview, expected, "an answer of this release is read as it is");
+        let mut status = json!({ "circuits": [{}] });
+        add_old_names("/api/status", &mut status, Some(1_200));
+        assert_eq!(status["circuits"][0], json!({ "packet_bytes": 1_200, "packet_words": PACKET_TEXT }));
+    }
+
+    #[test]
+    fn an_older_answer_gets_the_new_names() {
+        let mut overview = json!({ "health": "well", "cards": [{ "heard": { "vitals": { "health": "failing" } } }] });
+        add_new_names("/api/console/overview", &mut overview);
+        assert_eq!((&overview["severity"], overview.get("health")), (&json!("ok"), None));
+        assert_eq!(overview["cards"][0]["heard"]["stats"]["severity"], "failing");
+        for mut hostile in [json!(7), json!([1]), json!({ "cards": "x", "problems": [null, []] })] {
+            let before = hostile.clone();
+            add_new_names("/api/console/overview", &mut hostile);
+            assert_eq!(hostile, before);
+        }
+    }
+
+    #[test]
+    fn an_address_has_its_old_and_its_new_form() {
+        let unknown = Failure::usage("the console has no page \"explain\"");
+        for (method, old, new) in [
+            ("GET", "/api/console/why?link=db", "/api/console/explain?link=db"),
+            ("POST", "/api/links/trial/trial", "/api/links/trial/test"),
+        ] {
+            assert_eq!(new_address(method, old).as_deref(), Some(new));
+            assert_eq!(old_address(method, new, &unknown).as_deref(), Some(old));
+            assert_eq!(old_address(method, new, &Failure::usage("a test takes 1 to 30 s")), None);
+        }
+        assert_eq!(new_address("GET", "/api/links/db/trial"), None);
+        let (old, new) = (json!({ "kind": "death", "seconds": 5 }), json!({ "kind": "relay-loss", "seconds": 5 }));
+        assert_eq!(new_body(old.to_string().into_bytes()), new.to_string().into_bytes());
+        assert_eq!((old_body(&new), new_body(b"{".to_vec())), (old, b"{".to_vec()));
+        assert_eq!([new_page("/why/"), new_page("/tree")], ["/explain", "/tree"]);
+    }
+
+    #[test]
+    fn the_old_metric_has_its_old_label_and_values() {
+        let page = "# HELP postroad_severity It.\n# TYPE postroad_severity gauge\npostroad_severity{severity=\"ok\"} 0\n\
+                    postroad_severity{severity=\"at risk\"} 1\npostroad_flows 3\n";
+        let old = "# HELP postroad_health It.\n# TYPE postroad_health gauge\npostroad_health{state=\"well\"} 0\n\
+                   postroad_health{state=\"at risk\"} 1\n";
+        assert_eq!(old_metrics(page), old);
+    }
+}

@@ -1,0 +1,70 @@
+//! The data or the failure in the body of an answer.
+
+use std::borrow::Cow;
+
+use postroad_cluster::{printable::printable, refusal::Kind};
+use serde_json::Value;
+
+use crate::{Failure, Output};
+
+/// The largest answer that is read: every link of a full cluster, with room to spare.
+pub const BYTES_MAX: usize = 32 << 20;
+
+/// Takes the data or the failure out of an answer.
+///
+/// # Errors
+/// The failure in it, or that it is no valid answer.
+pub fn parse(status: u16, body: &[u8]) -> Result<Output, Failure> {
+    let malformed = || Failure::failed("ANSWER_MALFORMED", "the answer does not come from a postroad node");
+    let mut envelope: Value = serde_json::from_slice(body).map_err(|_| malformed())?;
+    make_printable(&mut envelope);
+    let text = |value: &Value| value.as_str().map(str::to_owned);
+    if let Some(error) = envelope.get_mut("error").map(Value::take) {
+        let code = text(&error["code"]).ok_or_else(malformed)?;
+        let message = text(&error["message"]).ok_or_else(malformed)?;
+        return Err(Failure {
+            code: code.into(),
+            message,
+            hint: text(&error["hint"]),
+            details: error["details"].clone(),
+            kind: kind_of(status),
+        });
+    }
+    let warnings = envelope["warnings"].as_array().into_iter().flatten().filter_map(text).collect();
+    let trace = envelope["trace"].as_str().and_then(|trace| trace.parse().ok());
+    let data = envelope.get_mut("data").map(Value::take).ok_or_else(malformed)?;
+    Ok(Output { data, warnings, trace, ..Output::default() })
+}
+
+/// Replaces what would control a terminal. Answers quote what any node of the fleet has reported, and all that commands
+/// and consoles show of it comes through here.
+fn make_printable(value: &mut Value) {
+    match value {
+        Value::String(text) => {
+            if let Cow::Owned(clean) = printable(text) {
+                *text = clean;
+            }
+        }
+        Value::Array(items) => items.iter_mut().for_each(make_printable),
+        Value::Object(fields) => {
+            // Names of nodes and links are keys, too.
+            if fields.keys().any(|key| matches!(printable(key), Cow::Owned(_))) {
+                let all = std::mem::take(fields).into_iter();
+                *fields = all.map(|(key, value)| (printable(&key).into_owned(), value)).collect();
+            }
+            fields.values_mut().for_each(make_printable);
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) => {}
+    }
+}
+
+const fn kind_of(status: u16) -> Kind {
+    match status {
+        400 | 405 | 413 => Kind::Usage,
+        404 => Kind::NotFound,
+        409 => Kind::Refused,
+        503 => Kind::Unreachable,
+        504 => Kind::TimedOut,
+        _ => Kind::Failed,
+    }
+}

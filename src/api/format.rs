@@ -1,0 +1,167 @@
+//! Times and numbers as commands and pages write them: `3 min ago`, `71 h 58 min`, `4.1 ms`, `48,212`, `256 MiB`.
+
+use std::time::Duration;
+
+use postroad_cluster::failure_domain::FailureDomain;
+use postroad_core::time::WallTime;
+
+/// A duration in its two largest useful units.
+pub fn duration(duration: Duration) -> String {
+    let seconds = duration.as_secs();
+    match seconds {
+        0 => format!("{} ms", duration.as_millis()),
+        1..60 => format!("{seconds} s"),
+        60..3_600 => format!("{} min", seconds / 60),
+        3_600..345_600 => match seconds % 3_600 / 60 {
+            0 => format!("{} h", seconds / 3_600),
+            minutes => format!("{} h {minutes} min", seconds / 3_600),
+        },
+        _ => format!("{} d", seconds / 86_400),
+    }
+}
+
+/// The time from `now` to a wall time, before or after it.
+pub fn relative_time(time: WallTime, now: WallTime) -> String {
+    match (now.since(time), time.since(now)) {
+        (past, future) if past < Duration::from_secs(1) && future < Duration::from_secs(1) => "now".to_owned(),
+        (past, future) if past > future => format!("{} ago", duration(past)),
+        (_, future) => format!("in {}", duration(future)),
+    }
+}
+
+/// The time of day in UTC.
+pub fn time_of_day(time: WallTime) -> String {
+    let seconds = time.0 / 1_000 % 86_400;
+    format!("{:02}:{:02}:{:02} UTC", seconds / 3_600, seconds / 60 % 60, seconds % 60)
+}
+
+/// A whole number with separated thousands.
+pub fn count(number: u64) -> String {
+    let digits = number.to_string();
+    let groups: Vec<&str> =
+        digits.as_bytes().rchunks(3).rev().map(|group| str::from_utf8(group).unwrap_or("")).collect();
+    groups.join(",")
+}
+
+/// A number of things: `1 relay`, `2 relays`.
+pub fn plural(number: u64, one: &str) -> String {
+    format!("{} {one}{}", count(number), if number == 1 { "" } else { "s" })
+}
+
+/// Bytes in binary units.
+pub fn bytes(bytes: u64) -> String {
+    const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
+    if bytes < 1_024 {
+        return format!("{bytes} B");
+    }
+    let mut value = bytes as f64 / 1_024.0;
+    let mut unit = 0;
+    while value >= 1_024.0 && unit + 1 < UNITS.len() {
+        value /= 1_024.0;
+        unit += 1;
+    }
+    if value < 10.0 && value.fract() >= 0.05 {
+        format!("{value:.1} {}", UNITS[unit])
+    } else {
+        format!("{value:.0} {}", UNITS[unit])
+    }
+}
+
+/// Nanoseconds, for people; what is too short to matter is shown as such.
+pub fn nanoseconds(ns: u64) -> String {
+    match ns {
+        0..1_000 => "<1 µs".to_owned(),
+        1_000..1_000_000 => format!("{} µs", ns / 1_000),
+        1_000_000..1_000_000_000 => format!("{}.{} ms", ns / 1_000_000, ns % 1_000_000 / 100_000),
+        _ => duration(Duration::from_nanos(ns)),
+    }
+}
+
+/// Microseconds, in the same way. Any number of them: other nodes report some.
+pub fn microseconds(us: u64) -> String {
+    nanoseconds(us.saturating_mul(1_000))
+}
+
+pub fn rate(rate: f64) -> String {
+    match rate {
+        _ if rate <= 0.0 => "·".to_owned(),
+        _ if rate < 9.95 => format!("{rate:.1}"),
+        _ => count(rate.round() as u64),
+    }
+}
+
+/// A share in per cent, without the sign.
+pub fn percent(share: f64) -> String {
+    match share * 100.0 {
+        share if share <= 0.0 => "·".to_owned(),
+        share if share < 0.1 => "<0.1".to_owned(),
+        share if share < 9.95 => format!("{share:.1}"),
+        share => format!("{share:.0}"),
+    }
+}
+
+/// A number, or a dot if it is zero.
+pub fn nonzero(number: u64) -> String {
+    if number == 0 { "·".to_owned() } else { count(number) }
+}
+
+/// A failure domain, for people.
+pub fn describe_domain(domain: &FailureDomain) -> String {
+    let parts =
+        [("host", &domain.host), ("power", &domain.power), ("network", &domain.network), ("zone", &domain.zone)];
+    let said = parts.iter().filter_map(|(word, name)| Some(format!("{word} {}", name.as_ref()?)));
+    let said = said.collect::<Vec<_>>().join(", ");
+    if said.is_empty() { "not declared".to_owned() } else { said }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_have_two_units() {
+        let cases = [
+            (0, "0 ms"),
+            (58, "58 ms"),
+            (1_500, "1 s"),
+            (240_000, "4 min"),
+            (3_600_000, "1 h"),
+            (71 * 3_600_000 + 58 * 60_000, "71 h 58 min"),
+            (12 * 86_400_000, "12 d"),
+        ];
+        for (ms, expected) in cases {
+            assert_eq!(duration(Duration::from_millis(ms)), expected);
+        }
+    }
+
+    #[test]
+    fn times_are_relative_in_both_directions() {
+        let now = WallTime(1_000_000_000);
+        assert_eq!(relative_time(now.before(Duration::from_mins(3)), now), "3 min ago");
+        assert_eq!(relative_time(now.after(Duration::from_secs(30)), now), "in 30 s");
+        assert_eq!(relative_time(now, now), "now");
+        assert_eq!(
+            [0, 86_399_999, 1_000_000_000].map(|ms| time_of_day(WallTime(ms))),
+            ["00:00:00 UTC", "23:59:59 UTC", "13:46:40 UTC"]
+        );
+    }
+
+    #[test]
+    fn numbers_are_grouped_and_bytes_are_binary() {
+        assert_eq!([0, 999, 1_000, 48_212, 1_234_567].map(count), ["0", "999", "1,000", "48,212", "1,234,567"]);
+        assert_eq!(
+            [1_023, 1_024, 1_536, 256 << 20, 5 << 30].map(bytes),
+            ["1023 B", "1 KiB", "1.5 KiB", "256 MiB", "5 GiB"]
+        );
+    }
+
+    #[test]
+    fn numbers_are_short_and_a_dot_when_they_are_zero() {
+        assert_eq!([999, 84_500, 1_250_000, 3_000_000_000].map(nanoseconds), ["<1 µs", "84 µs", "1.2 ms", "3 s"]);
+        assert_eq!([0, 128, 8_192].map(microseconds), ["<1 µs", "128 µs", "8.1 ms"]);
+        assert_eq!(microseconds(u64::MAX), "213503 d", "the most that is shown");
+        assert_eq!([0.0, 2.04, 1_234.4].map(rate), ["·", "2.0", "1,234"]);
+        assert_eq!([0.0, 0.000_2, 0.025, 0.8].map(percent), ["·", "<0.1", "2.5", "80"]);
+        assert_eq!([0, 12_345].map(nonzero), ["·", "12,345"]);
+    }
+}

@@ -1,0 +1,6 @@
+//! The pages of the console that commands also read. The node computes them.
+
+pub mod explain;
+pub mod health;
+pub mod node_stats;
+pub mod overview;

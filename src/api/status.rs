@@ -1,0 +1,13 @@
+//! What a node reports of each capability. The actors fill these types, and commands and pages read them.
+
+pub mod alert;
+pub mod balancer;
+pub mod certificate;
+pub mod control;
+pub mod health;
+pub mod media;
+pub mod node;
+pub mod problem;
+pub mod relays;
+pub mod update;
+pub mod workload;

@@ -1,0 +1,11 @@
+//! The state of relays, and of what a node carries through them.
+
+pub use self::{
+    flows::{AvoidedPath, Flows, Lanes, Stall, UsedPath},
+    local::{Channel, Circuit, CircuitFlows, Link, RelayService, Session},
+    pool::{CircuitLoad, DrainView, PendingRevocations, Relay, RelayState, Relays, SharedDomain, relay_state},
+};
+
+mod flows;
+mod local;
+mod pool;

@@ -1,0 +1,286 @@
+//! The state of a workload, of the nodes that may run it, and of the voters of its lease.
+
+use std::time::Duration;
+
+use postroad_cluster::{
+    id::Name,
+    workload::{
+        container::{
+            ContainerKind,
+            original::{AdoptionState, OriginalState},
+        },
+        record::FailoverSpeed,
+    },
+};
+use postroad_core::time::WallTime;
+use serde::{Deserialize, Serialize};
+
+pub use self::{
+    replica::{ABOUT_TO_STOP, ReplicaStatus, StopKill},
+    rollout::{RolloutError, RolloutStatus},
+};
+
+mod reason;
+mod replica;
+mod rollout;
+
+/// A replica that is replaced by another one is back within this.
+const REPLACED_WITHIN: Duration = Duration::from_mins(1);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkloadStatus {
+    pub name: Name,
+    pub state: WorkloadState,
+    /// Why it is in that state, as a sentence without a full stop; nothing where all is as it should be.
+    pub reason: Option<String>,
+    /// The replicas that run.
+    #[serde(rename = "copies")]
+    pub replicas: Vec<ReplicaStatus>,
+    /// The nodes that are about to start one.
+    #[serde(default)]
+    pub starting: Vec<String>,
+    /// How many are to run.
+    pub wanted: u32,
+    /// Whether the only replica goes without a lease, and may overlap with the next one.
+    #[serde(default)]
+    pub available_mode: bool,
+    /// How soon another node takes over the lease.
+    pub failover: FailoverSpeed,
+    /// The nodes that may run it, the preferred one first.
+    pub candidates: Vec<CandidateStatus>,
+    /// The node that gets a replica if one is lost.
+    pub next: Option<String>,
+    /// The relays that vote on who has the lease.
+    pub voters: Vec<VoterStatus>,
+    /// The nodes that accept nothing for it although they should, and why.
+    #[serde(default)]
+    pub closed: Vec<(String, String)>,
+    /// The replicas that were killed during a planned stop, the last one of each node.
+    #[serde(default)]
+    pub killed: Vec<KilledReplica>,
+    /// The nodes that had a replica last, where none runs now.
+    #[serde(default)]
+    pub ran_last: Vec<String>,
+    /// The nodes that run it or vote on it and hear of no change, each with the reason.
+    #[serde(default)]
+    pub unreached: Vec<(String, String)>,
+    /// The nodes whose hosts would take along the majority that a takeover needs, each with what would be left.
+    #[serde(default)]
+    pub single_points: Vec<(String, String)>,
+    /// The revision that its specification describes. Nodes of earlier releases name none.
+    #[serde(default)]
+    pub revision: Option<u32>,
+    /// The latest rollout, whether it is under way or has ended.
+    #[serde(default)]
+    pub rollout: Option<RolloutStatus>,
+    /// Whether a restart waits for the end of that rollout.
+    #[serde(default)]
+    pub is_restart_queued: bool,
+    /// The kind of its containers; nothing for a process.
+    #[serde(default)]
+    pub kind: Option<ContainerKind>,
+    /// The hosts that do not have the images for an update or a move yet, each with the reason.
+    #[serde(default)]
+    pub preparing: Vec<(String, String)>,
+    /// The nodes whose containers cannot reach one of their links, each with the reason.
+    #[serde(default)]
+    pub unlinked: Vec<(String, String)>,
+    #[serde(default)]
+    pub original: Option<OriginalStatus>,
+}
+
+impl WorkloadStatus {
+    /// The relays that vote now.
+    #[must_use]
+    pub fn voting(&self) -> usize {
+        self.voters.iter().filter(|voter| voter.obstacle.is_none()).count()
+    }
+
+    /// How many of them have to agree.
+    #[must_use]
+    pub const fn majority(&self) -> usize {
+        self.voters.len() / 2 + 1
+    }
+
+    /// The healthy replicas, which get connections.
+    pub fn serving(&self) -> impl Iterator<Item = &ReplicaStatus> {
+        self.replicas.iter().filter(|replica| replica.obstacle.is_none())
+    }
+
+    /// The nodes that could take over the only replica; of several replicas, the node that gets the next one.
+    pub fn spares(&self) -> impl Iterator<Item = &str> {
+        let has_lease = !self.voters.is_empty();
+        let is_next = move |candidate: &&CandidateStatus| has_lease || self.next.as_ref() == Some(&candidate.node);
+        let free = self.candidates.iter().filter(|candidate| candidate.obstacle.is_none()).filter(is_next);
+        free.map(|candidate| candidate.node.as_str())
+            .filter(|node| self.replicas.iter().all(|replica| replica.node != *node))
+    }
+
+    /// Whether relays are to vote on who runs the only replica.
+    #[must_use]
+    pub const fn needs_lease(&self) -> bool {
+        self.wanted == 1 && !self.available_mode
+    }
+
+    /// Whether it is to run, as far as that is known.
+    #[must_use]
+    pub const fn is_wanted(&self) -> bool {
+        !matches!(self.state, WorkloadState::Stopping | WorkloadState::Stopped)
+    }
+
+    /// Whether it runs as it was asked to, with a lease or without.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        self.state == WorkloadState::Running && self.needs_lease() != self.voters.is_empty()
+    }
+
+    /// Whether replicas are missing although all that could run do.
+    #[must_use]
+    pub fn has_no_node_left(&self) -> bool {
+        self.state == WorkloadState::Degraded
+            && self.voters.is_empty()
+            && self.next.is_none()
+            && self.starting.is_empty()
+            && !self.others().any(|candidate| candidate.is_preparing)
+            && self.replicas.iter().all(|replica| replica.obstacle.is_none() && !replica.is_old)
+            && (self.replicas.len() as u32) < self.wanted
+    }
+
+    /// When a replica has stopped by itself last.
+    #[must_use]
+    pub fn last_failure(&self) -> Option<WallTime> {
+        self.candidates.iter().filter_map(|candidate| Some(candidate.failure.as_ref()?.0)).max()
+    }
+
+    /// Whether a replica is missing only because all are being replaced, one after the other.
+    #[doc(hidden)]
+    pub fn is_changing(&self, now: WallTime) -> bool {
+        let hangs = |replica: &ReplicaStatus| replica.obstacle.is_some() && now.since(replica.since) > REPLACED_WITHIN;
+        self.replicas.iter().any(|replica| replica.is_old)
+            && !self.replicas.iter().any(hangs)
+            && self.last_failure().is_none_or(|at| now.since(at) > REPLACED_WITHIN)
+    }
+}
+
+/// A replica that was told to stop, and had to be killed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KilledReplica {
+    /// The name of its node.
+    pub node: String,
+    pub at: WallTime,
+    /// After how long, and why then.
+    pub reason: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum WorkloadState {
+    /// As many replicas run as are to.
+    Running,
+    /// Some run, and fewer than are to.
+    Degraded,
+    /// None runs, and some are to.
+    Down,
+    /// It is being stopped.
+    Stopping,
+    /// Nothing of it runs.
+    Stopped,
+    /// No control node knows: the leader was not reached.
+    Unknown,
+}
+
+impl WorkloadState {
+    /// The name that people read.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Running => "running",
+            Self::Degraded => "degraded",
+            Self::Down => "down",
+            Self::Stopping => "stopping",
+            Self::Stopped => "stopped",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+/// A node that may run a workload.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "scripts read these facts as fields")]
+pub struct CandidateStatus {
+    /// Its name.
+    pub node: String,
+    /// Why it cannot take the workload over now, if so.
+    pub obstacle: Option<String>,
+    /// Whether its drain is the obstacle. Such a node still reports what runs on it.
+    #[serde(default)]
+    pub is_drained: bool,
+    /// When its last replica stopped by itself, and why.
+    pub failure: Option<(WallTime, String)>,
+    /// Whether the obstacle is one that may pass by itself, such as a pull or an engine that restarts.
+    #[serde(default)]
+    pub is_preparing: bool,
+    /// Whether the obstacle is an error of its engine or of a pull.
+    #[serde(default)]
+    pub is_stuck: bool,
+    /// Whether it runs workloads and says what runs on it, whatever its obstacle.
+    #[serde(default)]
+    pub is_reporting: bool,
+    /// The product and version of its container engine, for a workload of containers.
+    #[serde(default)]
+    pub engine: Option<String>,
+    /// What is wrong with that engine, if anything.
+    #[serde(default)]
+    pub engine_problem: Option<String>,
+}
+
+/// A relay that votes on a workload.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VoterStatus {
+    /// The name of its node.
+    pub relay: String,
+    /// The name of the node that has its promise.
+    pub supports: Option<String>,
+    /// How long that promise still lasted when it was reported.
+    #[serde(default)]
+    pub left_ms: u64,
+    /// Why it does not vote now, if so.
+    pub obstacle: Option<String>,
+}
+
+impl VoterStatus {
+    /// Whom it supports and for how long, or why it does not vote.
+    #[must_use]
+    pub fn vote(&self) -> String {
+        match (&self.obstacle, &self.supports) {
+            (Some(obstacle), _) => obstacle.clone(),
+            (None, Some(node)) => format!("supports {node} for {} s more", self.left_ms.div_ceil(1_000)),
+            (None, None) => "supports nobody".to_owned(),
+        }
+    }
+}
+
+/// The container or Compose project that a workload has adopted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OriginalStatus {
+    /// The name of its node.
+    pub node: String,
+    /// The name of the container, or of the project.
+    pub name: String,
+    pub state: AdoptionState,
+    /// What its node has found; nothing while that node is unreachable or has not looked yet.
+    pub found: Option<OriginalState>,
+    /// What needs attention, as a sentence without a full stop.
+    pub problem: Option<String>,
+    /// Why its node could not take it over or give it back now, if so.
+    #[serde(default)]
+    pub obstacle: Option<String>,
+}
+
+impl OriginalStatus {
+    /// Whether its engine no longer has it. That is no problem, because clones run in its place.
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        self.found == Some(OriginalState::Lost)
+    }
+}

@@ -1,0 +1,76 @@
+//! The state of one replica.
+
+use std::{fmt, time::Duration};
+
+use postroad_cluster::workload::{
+    lease::keeper::Phase,
+    view::{KILLED, ReplicaUsage},
+};
+use postroad_core::time::{MonotonicTime, WallTime};
+use serde::{Deserialize, Serialize};
+
+/// Why a replica that is not wanted gets no connections.
+#[doc(hidden)]
+pub const ABOUT_TO_STOP: &str = "it is about to stop";
+
+/// A replica that runs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaStatus {
+    /// The name of its node.
+    pub node: String,
+    pub epoch: u64,
+    pub since: WallTime,
+    /// What its host cannot promise of it.
+    pub gap: Option<String>,
+    /// Why it does not count as healthy, if so.
+    pub obstacle: Option<String>,
+    /// Whether it runs what the workload did before, and is to be replaced.
+    pub is_old: bool,
+    /// What it uses of its host.
+    pub usage: ReplicaUsage,
+    /// The revision that it runs. That is unknown once its node has been told to replace it.
+    #[serde(default)]
+    pub revision: Option<u32>,
+    /// Why its latest health check failed, if it did.
+    #[serde(default)]
+    pub failed_check: Option<String>,
+    /// The index of the log entry of the latest reload that needs nothing more from this replica.
+    #[serde(default)]
+    pub reloaded: u64,
+    /// How far its successor in a deployment's other slot has come, while this replica still gets the connections.
+    #[serde(default)]
+    pub next_slot: Option<String>,
+}
+
+impl ReplicaStatus {
+    /// Whether it is being stopped, or is going to be.
+    #[must_use]
+    pub fn is_stopping(&self) -> bool {
+        self.obstacle.as_deref() == Some(ABOUT_TO_STOP)
+    }
+}
+
+/// A planned stop that ended in a kill.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StopKill {
+    /// How long the replica had.
+    pub after: Duration,
+    /// Whether that was its whole stop timeout. Otherwise its deadline came first.
+    pub is_timeout: bool,
+}
+
+impl StopKill {
+    /// The kill that a keeper has decided on by this change of its phase, if that ended a planned stop.
+    #[must_use]
+    pub fn of(before: Phase, after: Phase, now: MonotonicTime) -> Option<Self> {
+        let Phase::Stopping { since, by } = before else { return None };
+        (after == Phase::Killing).then(|| Self { after: now.min(by).duration_since(since), is_timeout: now >= by })
+    }
+}
+
+impl fmt::Display for StopKill {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let why = if self.is_timeout { "at the end of its stop timeout" } else { "since its lease ended first" };
+        write!(f, "{KILLED} {:.0} s after its stop signal, {why}", self.after.as_secs_f64())
+    }
+}

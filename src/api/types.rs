@@ -1,0 +1,47 @@
+//! The JSON of requests, lists and single items: a node writes these types and commands read them.
+
+pub use self::{
+    audit::{Audit, AuditEntry},
+    balancer::{Balancer, BalancerAdd, BalancerDetails, BalancerList, BalancerNode, BalancerSet, BalancerSetResult},
+    certificate::{CertificateEnable, CertificatePage, CertificateRenew},
+    job::{EngineHost, EnginePage, ExecResult, Job, JobCall, JobRequest, Task},
+    link::{
+        Consumer, Link, LinkAdd, LinkList, LinkRetarget, LinkRetargetResult, LinkSet, LinkSetResult, LinkTest, Target,
+    },
+    link_test::{Latency, RelayLoss, Throughput},
+    load::{LoadRequest, MeasuredLoad},
+    media::{MediaChange, MediaContent, MediaPublish, MediaVersion},
+    node::{LevelRaised, Node, NodeList, Promote, ReloadRequest, SteppedDown, TimeReset},
+    original::{Definition, Description, Obstacle, OriginalQuery, RunningOriginal, UsedImage},
+    relay::{CircuitMove, Rebalance, RebalanceResult, RelayDetails, RelayDrainResult, RelayRenewed},
+    release::{ArchiveHolder, ArchiveHolders, Held, UploadPart},
+    secret::{Secret, SecretChange, SecretList, SecretRollout, SecretSet},
+    server::{RouteList, ServedRoute, Server, ServerAdd, ServerList, ServerSet, ServerSpec},
+    setting::{Setting, SettingChange, SettingList, SettingSet},
+    token::{Token, TokenCreate, TokenList, TokenRow},
+    update::{UpdateConfirmed, UpdateRetry, UpdateStart},
+    workload::{
+        Program, RolloutRecord, Workload, WorkloadAdd, WorkloadDefinition, WorkloadHistory, WorkloadOrder,
+        WorkloadOutput, WorkloadPage, WorkloadRevision, WorkloadRollback, WorkloadSet, WorkloadSpec,
+    },
+};
+
+mod audit;
+mod balancer;
+mod certificate;
+mod job;
+mod link;
+mod link_test;
+mod load;
+mod media;
+mod node;
+mod original;
+pub mod recovery;
+mod relay;
+mod release;
+mod secret;
+mod server;
+mod setting;
+mod token;
+mod update;
+mod workload;

@@ -1,0 +1,54 @@
+//! Reading an answer as a type of this release, whichever release the node runs.
+
+use std::{cell::RefCell, collections::BTreeSet};
+
+use postroad_api::{Failure, Output, Request, compat::tolerant};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+thread_local! {
+    /// The values in answers that this release does not know, and that the command's text therefore lacks.
+    static UNKNOWN_VALUES: RefCell<BTreeSet<String>> = const { RefCell::new(BTreeSet::new()) };
+}
+
+/// An answer as a type, without what a newer node has added.
+pub fn read<T: DeserializeOwned>(output: &Output) -> Result<T, Failure> {
+    let (read, unknown) = tolerant::read(&output.data).map_err(|error| malformed(&error, &output.data))?;
+    note(unknown.values);
+    Ok(read)
+}
+
+/// The answer to a request, as the type of its endpoint.
+pub fn read_for<A: DeserializeOwned>(_: &Request<A>, output: &Output) -> Result<A, Failure> {
+    read(output)
+}
+
+fn malformed(error: &serde_json::Error, answer: &Value) -> Failure {
+    Failure::failed("ANSWER_MALFORMED", format!("the node's answer has an unknown format: {error}"))
+        .hint("Use the same release of postroad as the node; with --json, the error's details have the answer")
+        .details(serde_json::json!({ "answer": answer }))
+}
+
+fn note(unknown_values: BTreeSet<String>) {
+    UNKNOWN_VALUES.with_borrow_mut(|values| values.extend(unknown_values));
+}
+
+/// A warning if [`read`] has met unknown values since the last call.
+pub fn unknown_values() -> Option<String> {
+    let values = Vec::from_iter(UNKNOWN_VALUES.take()).join(", ");
+    (!values.is_empty()).then(|| format!("the node is newer than this command, so the output leaves out: {values}"))
+}
+
+/// An answer whose `spec` is to be changed and sent back as a whole, which would delete what this release does not know.
+pub fn read_to_change<T: DeserializeOwned, Spec: DeserializeOwned>(output: &Output) -> Result<T, Failure> {
+    let unknown = tolerant::read::<Spec>(&output.data["spec"]).map(|(_, unknown)| unknown).unwrap_or_default();
+    let lost = unknown.fields.into_iter().chain(unknown.values).collect::<Vec<_>>().join(", ");
+    if !lost.is_empty() {
+        return Err(Failure::refused(
+            "COMMAND_TOO_OLD",
+            format!("the node is newer than this command, which would drop: {lost}"),
+        )
+        .hint("Use the same release of postroad as the node"));
+    }
+    read(output)
+}

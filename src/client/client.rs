@@ -1,0 +1,180 @@
+//! Requests to a node of any release: one connection, one request, one JSON answer.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use hyper::Method;
+use postroad_api::{
+    Failure, Output, Request, compat, endpoint,
+    request::{self, Call},
+};
+use postroad_core::trace::TraceId;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::{runtime::Runtime, time::timeout};
+
+use crate::{answer::read, connect::Connector, exchange::exchange};
+
+/// How long a command waits: a little longer than the node does, so that the node's own error arrives.
+const TIMEOUT: Duration = Duration::from_secs(request::TIMEOUT.as_secs() + 5);
+
+/// An answer with its tag; nothing if the client knows it already.
+type Tagged = Option<(Output, String)>;
+
+/// The trace of the last change that some clients have asked for. Its clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct LastChange(Arc<Mutex<Option<TraceId>>>);
+
+impl LastChange {
+    /// The trace, if there was a change.
+    pub fn trace(&self) -> Option<TraceId> {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Keeps the trace of an answer, if it has one.
+    pub fn note(&self, output: &Output) {
+        if output.trace.is_some() {
+            *self.0.lock().unwrap_or_else(PoisonError::into_inner) = output.trace;
+        }
+    }
+}
+
+/// The connection to a node.
+#[derive(Clone, Debug)]
+pub struct Client {
+    connector: Connector,
+    last_change: Option<LastChange>,
+}
+
+impl Client {
+    /// A client of the node behind `socket`, which is started by `start`.
+    pub const fn new(socket: PathBuf, start: String) -> Self {
+        Self { connector: Connector::Socket { path: socket, start }, last_change: None }
+    }
+
+    /// The same client, whose [`call`](Self::call) and [`send`](Self::send) note the trace of each change.
+    #[must_use]
+    pub fn noting(self, last_change: LastChange) -> Self {
+        Self { last_change: Some(last_change), ..self }
+    }
+
+    /// The API's socket on the node's host.
+    pub fn socket(&self) -> &Path {
+        self.connector.socket()
+    }
+
+    /// Sends a request, blocks until it is answered, and reads the answer. Async code uses [`Client::fetch`].
+    ///
+    /// # Errors
+    /// Those of [`Client::send`], or that the answer has an unknown format.
+    pub fn call<A: DeserializeOwned>(&self, request: Request<A>) -> Result<(A, Output), Failure> {
+        let output = self.send(request)?;
+        Ok((read(&output)?, output))
+    }
+
+    /// Sends a request and blocks until it is answered. The output has no text for people yet.
+    ///
+    /// # Errors
+    /// That the node does not run or does not answer, or what it answered.
+    #[allow(clippy::needless_pass_by_value, reason = "a request is made for one call")]
+    pub fn send<A>(&self, request: Request<A>) -> Result<Output, Failure> {
+        self.block_on(&request.call)
+    }
+
+    fn block_on(&self, call: &Call) -> Result<Output, Failure> {
+        let output = runtime()?.block_on(self.fetch_call(call))?;
+        if let Some(last_change) = &self.last_change {
+            last_change.note(&output);
+        }
+        Ok(output)
+    }
+
+    /// Sends a request from async code.
+    ///
+    /// # Errors
+    /// Those of [`Client::send`].
+    pub fn fetch<'a, A>(&'a self, request: &'a Request<A>) -> impl Future<Output = Result<Output, Failure>> {
+        self.fetch_call(&request.call)
+    }
+
+    /// Reads an answer with its tag, unless it is still the one that `known` is the tag of.
+    ///
+    /// # Errors
+    /// Those of [`Client::send`].
+    pub fn fetch_changed<'a, A>(
+        &'a self,
+        request: &'a Request<A>,
+        known: &'a str,
+    ) -> impl Future<Output = Result<Option<(Output, String)>, Failure>> {
+        self.fetch_tagged(&request.call, known)
+    }
+
+    async fn fetch_call(&self, call: &Call) -> Result<Output, Failure> {
+        Ok(self.fetch_tagged(call, "").await?.map(|(output, _)| output).unwrap_or_default())
+    }
+
+    async fn fetch_tagged(&self, call: &Call, known: &str) -> Result<Tagged, Failure> {
+        self.ask(call.method, &call.address(), call.body.as_ref(), known).await
+    }
+
+    /// Sends a request to any path. The output has no text for people yet.
+    ///
+    /// # Errors
+    /// Those of [`Client::send`].
+    pub async fn request(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Output, Failure> {
+        Ok(self.ask(method.as_str(), path, body, "").await?.map(|(output, _)| output).unwrap_or_default())
+    }
+
+    /// Reads the page at any path with its tag, unless it is still the one that `known` is the tag of.
+    ///
+    /// # Errors
+    /// Those of [`Client::send`].
+    pub async fn changed(&self, path: &str, known: &str) -> Result<Option<(Output, String)>, Failure> {
+        self.ask("GET", path, None, known).await
+    }
+
+    /// Asks a node of any release, and returns its answer with both the old and the new names.
+    async fn ask(&self, method: &str, path: &str, body: Option<&Value>, known: &str) -> Result<Tagged, Failure> {
+        let mut answer = self.ask_once(method, path, body, known).await;
+        if let Some(old) = answer.as_ref().err().and_then(|failure| compat::old_address(method, path, failure)) {
+            answer = self.ask_once(method, &old, body.map(compat::old_body).as_ref(), known).await;
+        }
+        match &mut answer {
+            Ok(Some((output, _))) => {
+                compat::add_new_names(path, &mut output.data);
+                compat::add_old_names(path, &mut output.data, None);
+            }
+            // No release drops a route or a field of a request, so a node that lacks one of this release is older.
+            Err(failure) if compat::is_unknown_request(failure) && endpoint::exists(method, path) => {
+                let message = format!("the node runs an older release than this command: {}", failure.message);
+                let hint = "Upgrade the node, or use the same release of postroad as the node";
+                *failure = Failure::refused("NODE_TOO_OLD", message).hint(hint);
+            }
+            Ok(None) | Err(_) => {}
+        }
+        answer
+    }
+
+    async fn ask_once(&self, method: &str, path: &str, body: Option<&Value>, known: &str) -> Result<Tagged, Failure> {
+        match timeout(TIMEOUT, exchange(&self.connector, method, path, body, known)).await {
+            Ok(answer) => answer,
+            Err(_) => Err(Failure::timed_out(format!("the node did not answer within {} s", TIMEOUT.as_secs()))
+                .hint("The request may have succeeded: check before you try again")),
+        }
+    }
+}
+
+/// A runtime on this thread, for code that sends requests and ends.
+///
+/// # Errors
+/// When the system refuses.
+pub fn runtime() -> Result<Runtime, Failure> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|error| Failure::failed("NO_RUNTIME", format!("could not start the command's runtime: {error}")))
+}
+
+#[cfg(test)]
+mod tests;
