@@ -1,6 +1,5 @@
 //! `postroad workload`: programs that the cluster keeps running.
 
-mod addresses;
 mod adopt;
 mod change;
 mod check;
@@ -18,9 +17,8 @@ mod jobs;
 mod logs;
 mod mcp;
 mod request;
-mod settings;
+mod show;
 mod text;
-mod undo;
 mod wait;
 
 use std::path::PathBuf;
@@ -29,6 +27,7 @@ use axum::http::Method;
 use clap::{Args, Subcommand};
 use postroad_actors::workload::status::{WorkloadState, WorkloadStatus};
 use postroad_admin::api::types::{Workload, WorkloadOrder, WorkloadPage};
+use postroad_client::options::workload::command_line;
 use postroad_cluster::id::Name;
 use postroad_host::output::{errors::Failure, result::Output};
 use serde_json::json;
@@ -36,12 +35,11 @@ use serde_json::json;
 pub use self::file::SCHEMA;
 pub(super) use self::follow::{Following, follow_all};
 use self::{
-    flags::{Flags, Removals},
     follow::Follower,
     request::{at, present},
     wait::{is_replaced, runs, wait},
 };
-use super::{Context, confirm, read};
+use super::{Context, confirm, options::Parsed, read};
 
 /// Run programs and containers that restart on another node when their node fails
 #[derive(Debug, Args)]
@@ -68,25 +66,22 @@ enum Verb {
         /// The workload's name
         workload: Name,
         #[command(flatten)]
-        flags: Flags,
+        flags: Parsed<flags::Add>,
         /// Return once the cluster has accepted the workload, without waiting until it runs
         #[arg(long)]
         detach: bool,
     },
     /// Make a running container or Compose project a workload, without restarting it
-    #[command(
-        after_help = "Example: postroad workload adopt shop --on any\n\n\
+    #[command(after_help = "Example: postroad workload adopt shop --on any\n\n\
                       What runs becomes the first replica, and other nodes get its images. To see the obstacles \
-                      first: postroad workload check shop",
-        mut_args(adopt::hide_program_flag)
-    )]
+                      first: postroad workload check shop")]
     Adopt {
         /// The workload's name
         workload: Name,
         #[command(flatten)]
         which: adopt::Which,
         #[command(flatten)]
-        flags: Flags,
+        flags: Parsed<flags::Adopt>,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
@@ -104,9 +99,7 @@ enum Verb {
         /// The workload's name
         workload: Name,
         #[command(flatten)]
-        flags: Flags,
-        #[command(flatten)]
-        removals: Removals,
+        flags: Parsed<flags::Set>,
         #[command(flatten)]
         following: Following,
     },
@@ -275,13 +268,11 @@ impl Command {
     /// Why it was not done.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         match &self.verb {
-            Verb::Add { workload, flags, detach } => change::add(context, workload, flags, *detach),
+            Verb::Add { workload, flags, detach } => change::add(context, workload, &flags.flags(), *detach),
             Verb::Adopt { workload, which, flags, yes, detach } => {
-                adopt::adopt(context, workload, which, flags, *yes, *detach)
+                adopt::adopt(context, workload, which, &flags.flags(), *yes, *detach)
             }
-            Verb::Set { workload, flags, removals, following } => {
-                change::set(context, workload, flags, removals, following)
-            }
+            Verb::Set { workload, flags, following } => change::set(context, workload, &flags.flags(), following),
             Verb::Apply { file, yes, following } => change::apply(context, file, *yes, following),
             Verb::Wait { workload, timeout } => change::await_rollout(context, workload, *timeout),
             Verb::History { workload } => history(context, workload),
@@ -313,13 +304,13 @@ impl Command {
 fn list(context: &Context) -> Result<Output, Failure> {
     let mut output = context.ask(Method::GET, "/api/console/workloads", None)?;
     let page: WorkloadPage = read(&output)?;
-    output.human = text::list(&page, context.style);
+    output.human = show::list(&page, context.style);
     Ok(output)
 }
 
 fn show(context: &Context, name: &Name) -> Result<Output, Failure> {
     let mut output = present(context, name)?;
-    output.human = text::show(&read(&output)?, context.style);
+    output.human = show::show(&read(&output)?, context.style);
     Ok(output)
 }
 
@@ -387,7 +378,7 @@ fn remove(context: &Context, name: &Name, yes: bool, force: bool) -> Result<Outp
         }
         // No flag brings a definition back.
         None if is_defined => String::new(),
-        None => format!("\nTo add it again: {}", text::command_line(name, &workload.spec)),
+        None => format!("\nTo add it again: {}", command_line(name, &workload.spec)),
     };
     output.human = format!("workload {name} is removed{rest}");
     Ok(output.warn(warnings))

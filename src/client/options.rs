@@ -2,6 +2,8 @@
 //! the difference, the undo and the lines of `show`. Values are texts, written as on the command line.
 
 mod field;
+pub mod link;
+pub mod workload;
 
 use std::path::{Path, PathBuf};
 
@@ -211,6 +213,24 @@ pub fn lines<R>(fields: &[Field<R>], resource: &R) -> Vec<Line> {
         }
     }
     lines
+}
+
+/// How many options these parts of a table have.
+const fn count<R>(groups: &[&[Field<R>]]) -> usize {
+    match groups {
+        [] => 0,
+        [first, rest @ ..] => first.len() + count(rest),
+    }
+}
+
+/// The parts of a table, one after the other.
+const fn joined<R, const N: usize>(mut groups: &[&[Field<R>]]) -> [Field<R>; N] {
+    let (mut fields, mut count) = ([groups[0][0]; N], 0);
+    while let [group, rest @ ..] = groups {
+        fields.split_at_mut(count).1.split_at_mut(group.len()).0.copy_from_slice(group);
+        (groups, count) = (rest, count + group.len());
+    }
+    fields
 }
 
 /// A table in another order. `order` names flags, and has one `*` for all that it does not name.

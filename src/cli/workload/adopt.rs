@@ -1,12 +1,16 @@
 //! `postroad workload adopt`, and `workload check` before it: a running container or Compose project becomes the first
 //! replica of a workload, as it runs (AV-10).
 
-use clap::{Arg, Args};
+use clap::Args;
 use postroad_actors::ports::{
     engine::Obstacle,
     original::{Description, OriginalQuery},
 };
-use postroad_admin::api::types::{EngineHost, EnginePage, Task, WorkloadSpec};
+use postroad_admin::api::types::{EngineHost, EnginePage, Task};
+use postroad_client::options::{
+    Argument,
+    workload::{Flags, written},
+};
 use postroad_cluster::{
     id::Name,
     printable::{printable, some},
@@ -24,36 +28,11 @@ use postroad_services::workload::docker::definition::privileges;
 use super::{
     change,
     check::{self, Report, finding},
-    flags::Flags,
     images::{self, Wanted},
     jobs::{self, Hosts},
     request::present,
-    text,
 };
 use crate::cli::{Context, confirm, read};
-
-/// The flags that would make replicas differ from the original, by their ids.
-const PROGRAM_FLAGS: [&str; 14] = [
-    "run",
-    "image",
-    "compose",
-    "env",
-    "memory",
-    "cpu",
-    "tasks",
-    "user",
-    "group",
-    "workdir",
-    "env_file",
-    "stop_signal",
-    "secret_file",
-    "secret_env",
-];
-
-/// Keeps the flags that `adopt` refuses out of its help.
-pub(super) fn hide_program_flag(flag: Arg) -> Arg {
-    if PROGRAM_FLAGS.contains(&flag.get_id().as_str()) { flag.hide(true) } else { flag }
-}
 
 /// What is to be adopted.
 #[derive(Clone, Debug, Args)]
@@ -199,7 +178,8 @@ pub(super) fn check(context: &Context, name: &Name, host: Option<&str>, which: &
     };
     let mut output = report.output(name, context.style);
     if output.exit.is_none() {
-        let flag = text::flag(if description.is_project { "project" } else { "container" }, description.name.clone());
+        let flag =
+            written(&[Argument::new(if description.is_project { "project" } else { "container" }, &description.name)]);
         let flags = if is_named { format!(" --host {}{flag}", found.host.node) } else { String::new() };
         output.human = format!("{}\nTo adopt it: postroad workload adopt {name} --on any{flags}", output.human);
     }
@@ -219,23 +199,23 @@ pub(super) fn adopt(
     yes: bool,
     detach: bool,
 ) -> Result<Output, Failure> {
-    let plain = flags.new_spec(None);
-    refuse_changes(name, flags, &plain)?;
+    let plain = flags.new_spec(None)?;
+    flags.refuse_restart(name, &plain)?;
     change::require_nodes(name, flags)?;
     if present(context, name).is_ok() {
         return Err(taken(name));
     }
     let page = jobs::engines(context)?;
-    let found = which.find(context, name, Hosts::choose(&page, flags.containers.host.as_deref(), &plain.on)?)?;
+    let found = which.find(context, name, Hosts::choose(&page, flags.host(), &plain.on)?)?;
     let description = &found.description;
-    let kind = if description.is_project { ContainerKind::Compose } else { flags.containers.kind.unwrap_or_default() };
-    flags.containers.check(name, Some(kind))?;
+    let kind = if description.is_project { ContainerKind::Compose } else { flags.kind().unwrap_or_default() };
+    flags.check_kind(name, Some(kind))?;
     let lack = found.lack_of_spare(&page, &plain.on, |_| true);
     let obstacles: Vec<Obstacle> = description.obstacles.iter().cloned().chain(lack).collect();
     if !obstacles.is_empty() {
         return Err(images::refusal(&obstacles));
     }
-    let mut wanted = Wanted::from(flags.new_spec(Some(kind)));
+    let mut wanted = Wanted::from(flags.new_spec(Some(kind))?);
     wanted.define(description, flags)?;
     let notes = description.warnings.iter().map(|note| format!("{} ({})", note.message, note.code));
     let progress = ProgressOutput::new(context.style, context.global.json);
@@ -254,15 +234,4 @@ pub(super) fn adopt(
     let output = change::add_as(context, name, wanted, Some(found.original()), detach)?;
     let undo = format!("To undo: postroad workload disable {name} --on {}", found.host.node);
     Ok(Output { human: format!("{}\n{undo}", output.human), ..output })
-}
-
-/// The original is the first replica, so it could not have what these flags ask for.
-fn refuse_changes(name: &Name, flags: &Flags, spec: &WorkloadSpec) -> Result<(), Failure> {
-    let given = text::flags(spec).into_iter().map(|(flag, _)| flag);
-    let sources = [("image", flags.containers.image.is_some()), ("compose", !flags.containers.compose.is_empty())];
-    let mut given = given.chain(sources.into_iter().filter_map(|(flag, is_given)| is_given.then_some(flag)));
-    given.find(|flag| PROGRAM_FLAGS.contains(&flag.replace('-', "_").as_str())).map_or(Ok(()), |flag| {
-        Err(Failure::usage(format!("--{flag} would need a restart, and adopt takes {name} as it runs"))
-            .hint(format!("Adopt it without --{flag}, and then make that change with postroad workload set {name}")))
-    })
 }

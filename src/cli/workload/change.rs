@@ -5,6 +5,7 @@ use std::path::Path;
 use axum::http::Method;
 use postroad_actors::workload::status::WorkloadStatus;
 use postroad_admin::api::types::{Workload, WorkloadAdd, WorkloadRollback, WorkloadSet, WorkloadSpec};
+use postroad_client::options::workload::{Flags, addresses, changes::changes, undo};
 use postroad_cluster::{
     id::Name,
     workload::{
@@ -16,19 +17,18 @@ use postroad_host::output::{errors::Failure, progress::ProgressOutput, result::O
 use serde_json::json;
 
 use super::{
-    addresses, file,
-    flags::{Flags, Removals},
+    file,
     follow::{Follower, Following, Outcome, Subject},
     images::{self, Wanted},
     request::{at, present},
-    text, undo,
+    text,
     wait::{has_moved, is_replaced, runs, wait},
 };
 use crate::cli::{Context, certificate, confirm, read, read_to_change};
 
 pub(super) fn add(context: &Context, name: &Name, flags: &Flags, detach: bool) -> Result<Output, Failure> {
-    let spec = flags.new_spec(flags.containers.new_kind());
-    if spec.containers.is_none() && flags.run.is_none() {
+    let spec = flags.new_spec(flags.new_kind())?;
+    if spec.containers.is_none() && !flags.has("run") {
         return Err(Failure::usage(format!("{name} has no program to run")).hint(format!(
             "Name the program: postroad workload add {name} --run \"/srv/{name} --port 8080\" --on any; or its \
              containers, with --image or --compose"
@@ -42,7 +42,7 @@ pub(super) fn add(context: &Context, name: &Name, flags: &Flags, detach: bool) -
 }
 
 pub(super) fn require_nodes(name: &Name, flags: &Flags) -> Result<(), Failure> {
-    if flags.on.is_empty() {
+    if !flags.has("on") {
         return Err(Failure::usage(format!("{name} has no node that may run it")).hint(
             "Name the nodes in order of preference: --on NODE --on NODE; or allow every node that runs workloads: \
              --on any",
@@ -53,7 +53,7 @@ pub(super) fn require_nodes(name: &Name, flags: &Flags) -> Result<(), Failure> {
 
 /// A warning if a new workload is in available mode although no flag has said so (AV-15).
 pub(super) fn default_mode(flags: &Flags, spec: &WorkloadSpec) -> Option<String> {
-    (flags.mode.is_none() && spec.policy.available_mode).then(|| {
+    (!flags.has("mode") && spec.policy.available_mode).then(|| {
         "a deployment is in available mode, so two replicas may run at once; --mode strict rules that out, at the \
          cost of a short gap in each update"
             .to_owned()
@@ -119,18 +119,12 @@ pub(super) fn waited(output: Output) -> Output {
     if output.exit.is_some() { Outcome::TimedOut.mark(output) } else { Outcome::Done.mark(output) }
 }
 
-pub(super) fn set(
-    context: &Context,
-    name: &Name,
-    flags: &Flags,
-    removals: &Removals,
-    following: &Following,
-) -> Result<Output, Failure> {
+pub(super) fn set(context: &Context, name: &Name, flags: &Flags, following: &Following) -> Result<Output, Failure> {
     let before: Workload = read_to_change::<_, WorkloadSpec>(&present(context, name)?)?;
     let mut spec = before.spec.clone();
-    removals.apply_with(flags, name, &mut spec)?;
+    flags.change(name, &mut spec)?;
     flags.check(name, &spec)?;
-    let is_deploy = flags.run.is_some() || flags.containers.has_source() || spec == before.spec;
+    let is_deploy = flags.has("run") || flags.has_source() || spec == before.spec;
     let mut wanted = images::resolve(context, name, flags, spec, before.spec.containers.as_ref())?;
     wanted.warnings.extend(addresses::replaced(&before.spec.from, &wanted.spec.from));
     set_to(context, &before, wanted, following, if is_deploy { Subject::deploy } else { Subject::change })
@@ -194,7 +188,7 @@ fn without_rollout(
 
 pub(super) fn apply(context: &Context, path: &Path, yes: bool, following: &Following) -> Result<Output, Failure> {
     let (name, flags) = file::read(path)?;
-    let spec = flags.new_spec(flags.containers.new_kind());
+    let spec = flags.new_spec(flags.new_kind())?;
     flags.check(&name, &spec)?;
     let before: Option<(Workload, Output)> = match present(context, &name) {
         Ok(answer) => Some((read_to_change::<_, WorkloadSpec>(&answer)?, answer)),
@@ -221,7 +215,7 @@ pub(super) fn apply(context: &Context, path: &Path, yes: bool, following: &Follo
         }
     }
     let what = if before.is_some() { "changes" } else { "is added" };
-    let changes = text::changes(old, &wanted.spec, wanted.definition_base64.is_some());
+    let changes = changes(old, &wanted.spec, wanted.definition_base64.is_some());
     let progress = ProgressOutput::new(context.style, context.global.json);
     progress.line(format!("workload {name} {what}:\n{changes}"));
     confirm(yes, &format!("workload {name} {what}"))?;

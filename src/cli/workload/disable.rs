@@ -8,6 +8,7 @@ use std::{
 use axum::http::Method;
 use postroad_actors::workload::status::{OriginalStatus, WorkloadStatus};
 use postroad_admin::api::types::{Workload, WorkloadSpec};
+use postroad_client::options::workload::undo;
 use postroad_cluster::{id::Name, printable::printable, workload::policy::Policy};
 use postroad_host::output::{errors::Failure, progress::ProgressOutput, result::Output};
 
@@ -15,7 +16,7 @@ use super::{
     change::{set_to, waited},
     follow::{Following, Outcome, Subject},
     request::{at, present},
-    text, undo,
+    text,
     wait::{has_moved, wait},
 };
 use crate::cli::{Context, confirm_by, read, read_to_change};

@@ -5,15 +5,11 @@ mod values;
 
 use std::path::Path;
 
-use postroad_cluster::{
-    id::Name,
-    printable::cleaned,
-    workload::{
-        limits::NODES_MAX,
-        record::FailoverSpeed,
-        secret::{SecretTarget, SecretUse},
-    },
+use postroad_client::options::{
+    Given, KeyKind, Kind,
+    workload::{Entry, Flags, TABLE, values::command},
 };
+use postroad_cluster::{id::Name, printable::cleaned};
 use postroad_host::{
     config::{
         ConfigError, Location,
@@ -25,13 +21,7 @@ use postroad_host::{
 };
 
 pub use self::keys::SCHEMA;
-use super::{
-    containers::{self, ContainerFlags},
-    flags::Flags,
-    settings::{self, SettingFlags},
-    text,
-};
-use crate::cli::link::End;
+use self::keys::SECTION;
 
 /// How to get a valid file.
 const EXAMPLE: &str = "postroad workload example";
@@ -50,57 +40,26 @@ fn parse(path: &Path, content: &str) -> Result<(Name, Flags), Failure> {
     let content = &content.replace("\r\n", "\n");
     let read = values::read(&SCHEMA, path, content).map_err(|error| invalid(&[error], EXAMPLE))?;
     let mut reader = Reader { path, text: content, is_read: read.errors.is_empty(), content: read };
-    let name = reader.required("name", |text| text.parse::<Name>().map_err(|error| error.to_string()));
-    let containers = reader.containers();
-    let has_containers = ["image", "compose"].iter().any(|key| reader.content.values.contains_key(&("workload", *key)));
-    let run = if has_containers { reader.parsed("run", text::split) } else { reader.required("run", text::command) };
-    let on = reader.required("on", nodes);
-    let memory = reader.parsed("memory", text::size);
-    let failover = reader.parsed("failover", |text| {
-        FailoverSpeed::ALL.into_iter().find(|speed| speed.as_str() == text).ok_or_else(String::new)
-    });
-    let mode = reader.parsed("mode", |text| Ok(text == text::MODES[1]));
-    let settings = reader.settings();
-    let usual = |number| text::OrUsual(Some(number));
-    let flags = Flags {
-        run,
-        on: on.unwrap_or_default(),
-        containers,
-        env: reader.list("environment").collect(),
-        memory,
-        cpu: reader.number("cpu_percent"),
-        tasks: reader.number("tasks"),
-        port: reader.number("port").map(|port| port as u16),
-        from: reader.list("from").map(|(node, address)| End { node, address: address.trim().to_owned() }).collect(),
-        failover,
-        replicas: reader.number("replicas"),
-        mode,
-        failback: reader.number("failback_seconds").map(usual),
-        replace_after: reader.number("replace_after_seconds").map(usual),
-        max_unavailable: reader.number("max_unavailable").map(usual),
-        surge: reader.number("max_surge").map(usual),
-        drain: reader.number("drain_seconds").map(usual),
-        stop_timeout: reader.number("stop_timeout_seconds").map(usual),
-        settings,
-    };
+    reader.require("name");
+    let name = reader.parsed("name", |text| text.parse::<Name>().map_err(|error| error.to_string()));
+    let is_process = !reader.has("image") && !reader.has("compose");
+    if is_process {
+        reader.require("run");
+    }
+    reader.require("on");
+    let mut given = Given::default();
+    for field in &TABLE {
+        reader.option(field, &mut given);
+    }
+    if is_process && given.has("run") {
+        reader.parsed("run", command);
+    }
     match name {
-        Some(name) if reader.content.errors.is_empty() => Ok((name, flags)),
+        Some(name) if reader.content.errors.is_empty() => Ok((name, given.into())),
         _ => {
             reader.content.errors.sort_by_key(|error| values::start(&error.location));
             Err(invalid(&reader.content.errors, EXAMPLE))
         }
-    }
-}
-
-/// Names of nodes with commas or spaces between them.
-fn nodes(text: &str) -> Result<Vec<String>, String> {
-    let words = text.split(|letter: char| letter == ',' || letter.is_whitespace()).filter(|word| !word.is_empty());
-    let nodes: Vec<String> = words.map(str::to_ascii_lowercase).collect();
-    match nodes.len() {
-        0 => Err("list the nodes, or write \"any\"".to_owned()),
-        count if count > NODES_MAX => Err(format!("this list has {count} nodes, and the limit is {NODES_MAX}")),
-        2.. if nodes.iter().any(|node| node == "any") => Err("\"any\" cannot be combined with node names".to_owned()),
-        _ => Ok(nodes),
     }
 }
 
@@ -113,69 +72,43 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn containers(&mut self) -> ContainerFlags {
-        let directory = self.path.parent().unwrap_or(self.path);
-        let files = |text: &str| match &text::split(text)?.0[..] {
-            [] => Err("name at least one file".to_owned()),
-            files => Ok(files.iter().map(|file| directory.join(file.trim_end_matches(','))).collect()),
+    /// Gives an option's flag the values that its key has.
+    fn option(&mut self, field: &Entry, given: &mut Given) {
+        let Some(key) = field.key else { return };
+        let value = self.content.values.get(&(SECTION, key.name)).map(|(value, _)| value);
+        let values = match (key.kind, value) {
+            (KeyKind::Section(section), _) => {
+                let entries = self.content.lists.get(key.name).into_iter().flatten();
+                entries.map(|(name, value)| (section.join)(name, &value.to_string())).collect()
+            }
+            (_, Some(Value::Flag(is_on))) if field.kind == Kind::Switch => {
+                is_on.then(String::new).into_iter().collect()
+            }
+            (_, Some(Value::Flag(is_on))) => vec![if *is_on { "on" } else { "off" }.to_owned()],
+            _ => {
+                let read = |text: &str| {
+                    let values = key.read.map_or_else(|| Ok(vec![text.to_owned()]), |read| read(text))?;
+                    values.iter().try_for_each(|value| field.validate(value)).map(|()| values)
+                };
+                self.parsed(key.name, read).unwrap_or_default()
+            }
         };
-        let links = |text: &str| {
-            let words = text.split(|letter: char| letter == ',' || letter.is_whitespace());
-            words.filter(|word| !word.is_empty()).map(containers::link).collect()
-        };
-        ContainerFlags {
-            image: self.parsed("image", containers::image),
-            compose: self.parsed("compose", files).unwrap_or_default(),
-            kind: self.parsed("kind", |text| Ok(containers::kind(text))),
-            service: self.parsed("service", |text| Ok(text.trim().to_owned())),
-            link: self.parsed("link", links).unwrap_or_default(),
-            host: self.parsed("host", |text| Ok(text.trim().to_ascii_lowercase())),
-            tie: self.flag("tie"),
+        for value in values {
+            if field.kind == Kind::Paths {
+                given.push_path(field.flag, self.path.parent().unwrap_or(self.path).join(value));
+            } else {
+                given.push(field.flag, value);
+            }
         }
     }
 
-    fn settings(&mut self) -> SettingFlags {
-        let [user, group, workdir, env_file, health] = ["user", "group", "workdir", "env_file", "health"]
-            .map(|name| self.parsed(name, |text| Ok(text.trim().to_owned())));
-        let [stop_signal, reload_signal] =
-            ["stop_signal", "reload_signal"].map(|name| self.parsed(name, settings::signal));
-        let health_command = self.parsed("health_command", text::command);
-        let protocol = self.parsed("protocol", settings::protocol);
-        let number = |name| self.number(name).map(|number| text::OrUsual(Some(number)));
-        SettingFlags {
-            user,
-            group,
-            workdir,
-            env_file,
-            stop_signal,
-            reload_signal,
-            restart_delay: number("restart_delay_seconds"),
-            restart_delay_max: number("restart_delay_max_seconds"),
-            health,
-            health_tcp: self.flag("health_tcp").unwrap_or_default(),
-            health_command,
-            health_interval: number("health_interval_seconds"),
-            health_timeout: number("health_timeout_seconds"),
-            health_threshold: number("health_threshold"),
-            health_start_period: number("health_start_period_seconds"),
-            prove_after: number("prove_after_seconds"),
-            protocol,
-            reserved: self.flag("reserved"),
-            secret_file: self.secrets("secret_files", SecretTarget::File),
-            secret_env: self.secrets("secret_env", SecretTarget::Variable),
-        }
-    }
-
-    /// The schema has refused every value of these sections that is no name.
-    fn secrets(&self, section: &str, target: fn(String) -> SecretTarget) -> Vec<SecretUse> {
-        self.list(section)
-            .filter_map(|(place, name)| Some(SecretUse::newest(name.parse().ok()?, target(place))))
-            .collect()
+    fn has(&self, name: &'static str) -> bool {
+        self.content.values.contains_key(&(SECTION, name))
     }
 
     /// Parses a value as its flag would. Returns nothing if the value is missing or invalid.
     fn parsed<T>(&mut self, name: &'static str, parse: impl FnOnce(&str) -> Result<T, String>) -> Option<T> {
-        let (value, location) = self.content.values.get(&("workload", name))?;
+        let (value, location) = self.content.values.get(&(SECTION, name))?;
         match parse(&value.to_string()) {
             Ok(parsed) => Some(parsed),
             Err(reason) => {
@@ -186,42 +119,31 @@ impl Reader<'_> {
         }
     }
 
-    fn required<T>(&mut self, name: &'static str, parse: impl FnOnce(&str) -> Result<T, String>) -> Option<T> {
-        if !self.content.values.contains_key(&("workload", name)) && self.is_read {
+    fn require(&mut self, name: &'static str) {
+        if !self.has(name) && self.is_read {
             let section = self.text.find("[workload]").unwrap_or_default();
             let location = Location::in_file(self.path, self.text, &(section..section + 10));
-            let reason = SCHEMA.find("workload", name).map_or("", |key| key.reason).to_owned();
+            let reason = SCHEMA.find(SECTION, name).map_or("", |key| key.reason).to_owned();
             let message = format!("workload.{name} is missing, and it is required");
             self.content.errors.push(ConfigError::new(location, message, reason));
         }
-        self.parsed(name, parse)
-    }
-
-    fn number(&self, name: &'static str) -> Option<u32> {
-        match self.content.values.get(&("workload", name)) {
-            Some((Value::Number(number), _)) => u32::try_from(*number).ok(),
-            _ => None,
-        }
-    }
-
-    fn flag(&self, name: &'static str) -> Option<bool> {
-        self.content.values.get(&("workload", name)).map(|(value, _)| matches!(value, Value::Flag(true)))
-    }
-
-    fn list(&self, section: &str) -> impl Iterator<Item = (String, String)> + use<> {
-        let list = self.content.lists.get(section).cloned().unwrap_or_default();
-        list.into_iter().map(|(name, value)| (name, value.to_string()))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use postroad_admin::api::types::WorkloadSpec;
+    use postroad_api::types::WorkloadSpec;
+    use postroad_client::options::{
+        Argument, Key,
+        workload::{command_line, export, undo, written},
+    };
+    use postroad_cluster::workload::record::FailoverSpeed;
+
+    use super::{super::flags, *};
 
     fn parsed(text: &str) -> Result<(Name, WorkloadSpec), String> {
         let (name, flags) = parse(Path::new("api.toml"), text).map_err(|failure| failure.to_string())?;
-        Ok((name, flags.new_spec(flags.containers.new_kind())))
+        Ok((name, flags.new_spec(flags.new_kind()).unwrap()))
     }
 
     #[test]
@@ -229,14 +151,15 @@ mod tests {
         let head = "[workload]\nname = \"shop\"\non = \"any\"\n";
         let text = format!("{head}compose = [\"compose.yaml\", \"/etc/a b.yaml\"]\nlink = [\"db\", \"api:81\"]\n");
         let (_, flags) = parse(Path::new("/srv/shop.toml"), &text).unwrap();
-        assert_eq!(flags.containers.compose, ["/srv/compose.yaml", "/etc/a b.yaml"].map(Path::new));
-        assert_eq!(flags.containers.link.iter().map(|(_, port)| *port).collect::<Vec<_>>(), [None, Some(81)]);
+        assert_eq!(flags.compose(), ["/srv/compose.yaml", "/etc/a b.yaml"].map(Path::new));
+        let links = flags.new_spec(flags.new_kind()).unwrap().links;
+        assert_eq!(links, [("db".parse().unwrap(), None), ("api".parse().unwrap(), Some(81))].into());
         let (_, spec) =
             parsed(&format!("{head}image = \"a:1\"\nkind = \"deployment\"\nrun = \"httpd\"\ntie = false\n")).unwrap();
         assert!(spec.policy.available_mode && spec.containers.unwrap().is_untied);
         let (_, flags) = parse(Path::new("a.toml"), &format!("{head}compose = \"a, b\"\nhost = \"AMS-1\"\n")).unwrap();
-        assert_eq!(flags.containers.compose, ["a", "b"].map(Path::new));
-        assert_eq!(flags.containers.host.as_deref(), Some("ams-1"));
+        assert_eq!(flags.compose(), ["a", "b"].map(Path::new));
+        assert_eq!(flags.host(), Some("ams-1"));
         assert!(parsed(&format!("{head}compose = []\n")).unwrap_err().contains("name at least one file"));
         assert!(parsed(&format!("{head}image = \"a b\"\n")).unwrap_err().contains("api.toml:4:9"));
     }
@@ -247,7 +170,7 @@ mod tests {
                     memory = \"512M\"\nport = 8080\n[environment]\nGREETING = \"hello\"\n[from]\nams-1 = \"127.0.0.1:9000\"\n";
         let (name, spec) = parsed(text).unwrap();
         assert_eq!(
-            text::command_line(&name, &spec),
+            command_line(&name, &spec),
             "postroad workload add api --run '/srv/api --port 8080' --on web-1 --on web-2 --env 'GREETING=hello' --memory \
              536870912 --port 8080 --from 'ams-1=127.0.0.1:9000' --replicas 2"
         );
@@ -263,7 +186,7 @@ mod tests {
                     [secret_files]\n\"key.pem\" = \"key\"\n[secret_env]\nPASSWORD = \"db\"\n";
         let (name, spec) = parsed(text).unwrap();
         assert_eq!(
-            text::command_line(&name, &spec),
+            command_line(&name, &spec),
             "postroad workload add api --run /a --on any --health-tcp --health-command '/c 1' --health-interval 4 \
              --health-timeout 5 --health-threshold 6 --health-start-period 7 --user 33 --group www --workdir /srv \
              --env-file /a.env --stop-signal SIGQUIT --reload-signal SIGHUP --restart-delay 2 --restart-delay-max 3 \
@@ -347,6 +270,84 @@ mod tests {
     fn every_example_is_valid() {
         let text: String = SCHEMA.example().lines().map(uncommented).collect();
         parsed(&text).unwrap();
+    }
+
+    #[test]
+    fn every_option_survives_its_flag_the_export_and_a_file_and_can_be_undone() {
+        let name: Name = "api".parse().unwrap();
+        let flags = |line: &str| flags::tests::parse(shlex::split(line).unwrap().into_iter()).expect(line);
+        let added = |flags: Flags| flags.new_spec(flags.new_kind()).unwrap();
+        for field in &TABLE {
+            let (flag, example) = (field.flag, example(field));
+            // These three go to the host that pins the images, and change no workload by themselves.
+            let is_for_host = ["image", "compose", "host"].contains(&flag);
+            let (source, before) = [("run", "/srv/a"), ("image", "a:1"), ("compose", "a.yaml")]
+                .map(|(flag, value)| vec![Argument::new(flag, value), Argument::new("on", "any")])
+                .map(|source| (source.clone(), added(flags(&written(&source)))))
+                .into_iter()
+                .find(|(_, spec)| (field.applies)(spec))
+                .expect(flag);
+
+            let mut after = before.clone();
+            flags(&written(&example)).change(&name, &mut after).unwrap();
+            assert_eq!(after == before, is_for_host, "{flag}");
+            assert_eq!(field.only_in(&after, &before).is_empty(), is_for_host, "{flag}");
+
+            let mut exported = export(&after);
+            exported.extend(source.into_iter().filter(|it| ![flag, "run", "on"].contains(&it.flag)));
+            exported.extend(example.into_iter().filter(|_| is_for_host));
+            let (from_file, from_flags) =
+                (parse(Path::new("a.toml"), &file(&exported)).unwrap().1, flags(&written(&exported)));
+            assert!(from_file.has(flag) && from_flags.has(flag), "{flag}");
+            assert_eq!([added(from_file), added(from_flags)], [after.clone(), after.clone()], "{flag}");
+
+            if !is_for_host {
+                let undo = undo::command(&name, &before, &after).expect(flag);
+                flags(undo.strip_prefix("postroad workload set api").unwrap()).change(&name, &mut after).unwrap();
+                assert_eq!(after, before, "{undo}");
+            }
+        }
+    }
+
+    /// Arguments that give an option another value than its default.
+    fn example(field: &Entry) -> Vec<Argument> {
+        let Key { kind, example, read, .. } = field.key.expect("a file can say all that flags say");
+        let values = match kind {
+            _ if field.kind == Kind::Switch => return vec![Argument { flag: field.flag, value: None }],
+            KeyKind::Boolean => vec![if example == "true" { "on" } else { "off" }.to_owned()],
+            // Some examples are the default.
+            KeyKind::Number(_, max) => vec![max.to_string()],
+            KeyKind::Section(section) => {
+                let (name, value) = example.trim_start_matches('#').split_once(" = ").unwrap();
+                vec![(section.join)(name, value.trim().trim_matches('"'))]
+            }
+            _ => read.map_or_else(|| vec![example.to_owned()], |read| read(example).unwrap()),
+        };
+        values.iter().map(|value| Argument::new(field.flag, value)).collect()
+    }
+
+    /// The file that says what these arguments say.
+    fn file(arguments: &[Argument]) -> String {
+        let (mut keys, mut sections) = (vec!["[workload]\nname = \"api\"".to_owned()], Vec::new());
+        for field in &TABLE {
+            let values: Vec<&str> = arguments.iter().filter(|it| it.flag == field.flag).map(Argument::text).collect();
+            let (Some(Key { name, kind, .. }), Some(value)) = (field.key, values.first()) else { continue };
+            match kind {
+                KeyKind::Number(..) | KeyKind::TextOrNumber if value.parse::<u64>().is_ok() => {
+                    keys.push(format!("{name} = {value}"))
+                }
+                KeyKind::Boolean => keys.push(format!("{name} = {}", *value != "off")),
+                KeyKind::Items => keys.push(format!("{name} = {values:?}")),
+                KeyKind::Section(section) => {
+                    let (left, right) = value.split_once('=').unwrap();
+                    let (entry, text) =
+                        if (section.join)(left, right) == *value { (left, right) } else { (right, left) };
+                    sections.push(format!("[{name}]\n{entry} = {text:?}"));
+                }
+                _ => keys.push(format!("{name} = {value:?}")),
+            }
+        }
+        [keys, sections].concat().join("\n")
     }
 
     /// Keys that are only shown, as if somebody had removed the # before them.

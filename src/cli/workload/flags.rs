@@ -1,255 +1,233 @@
-//! The flags that describe a workload, and how they change its definition.
+//! The flags that each verb takes from the table of a workload's options.
 
-use std::collections::BTreeMap;
-
-use clap::{
-    Args,
-    builder::{PossibleValue, PossibleValuesParser, TypedValueParser},
+use clap::Arg;
+use postroad_client::options::{
+    Given, Rule, arranged,
+    workload::{Flags, REMOVAL_ORDER, TABLE},
 };
-use postroad_admin::api::types::WorkloadSpec;
-use postroad_cluster::{
-    id::Name,
-    workload::{
-        container::{ContainerKind, ContainerSpec},
-        limits::STOP_TIMEOUT_SECONDS,
-        policy::Policy,
-        record::FailoverSpeed,
-    },
-};
-use postroad_host::output::errors::Failure;
 
-use super::{addresses, containers::ContainerFlags, settings::SettingFlags, text};
-use crate::cli::link::End;
+use crate::cli::options::{Parsed, Table, argument, removal};
 
-/// What a workload is.
-#[derive(Clone, Debug, Default, Args)]
-pub(super) struct Flags {
-    /// The program's absolute path and its arguments, quoted as in a shell. For a container, it replaces the image's
-    /// command, and needs no absolute path
-    #[arg(long, value_name = "COMMAND", value_parser = text::split)]
-    pub(super) run: Option<text::Words>,
-    /// A node that may run the workload; repeat in order of preference. `any` allows every node that runs workloads
-    #[arg(long, value_name = "NODE")]
-    pub(super) on: Vec<String>,
-    #[command(flatten)]
-    pub(super) containers: ContainerFlags,
-    /// An environment variable; can be repeated. Everyone who can read the console sees the value, so use
-    /// --secret-env for passwords
-    #[arg(long, value_name = "NAME=VALUE", value_parser = text::variable)]
-    pub(super) env: Vec<(String, String)>,
-    /// The memory limit of each replica, such as 512M or 1.5G [default: no limit]
-    #[arg(long, value_name = "SIZE", value_parser = text::size)]
-    pub(super) memory: Option<u64>,
-    /// The CPU time limit of each replica, in percent of one core [default: no limit]
-    #[arg(long, value_name = "PERCENT", value_parser = text::number)]
-    pub(super) cpu: Option<u32>,
-    /// The limit on processes and threads of each replica [default: no limit]
-    #[arg(long, value_name = "COUNT", value_parser = text::number)]
-    pub(super) tasks: Option<u32>,
-    /// The port on 127.0.0.1 that the program listens on, inside its container if it has one; --from and --health use it
-    #[arg(long, value_name = "PORT", value_parser = text::port)]
-    pub(super) port: Option<u16>,
-    /// A node that accepts connections for the workload, and the address that it listens on; can be repeated. With a
-    /// URL such as <https://example.org/shop>, the node is an HTTP ingress, as configured under [http] in its
-    /// postroad.toml. The addresses given for a node replace all that it had
-    #[arg(long, value_name = "NODE=ADDRESS", value_parser = addresses::parse)]
-    pub(super) from: Vec<End>,
-    /// How soon another node takes over the only replica: after 8, 15 or 40 s. With faster failover, a shorter network
-    /// outage is enough to stop the replica [default: fast]
-    #[arg(long, value_name = "SPEED", value_parser = speed())]
-    pub(super) failover: Option<FailoverSpeed>,
-    /// How many replicas run at a time, each on a different node [default: 1, in strict mode]
-    #[arg(long, alias = "copies", value_name = "COUNT", value_parser = text::number)]
-    pub(super) replicas: Option<u32>,
-    /// For a single replica. `strict` never runs two at once, so the workload is down briefly when it moves.
-    /// `available` starts the new replica before the old one stops, and two may run while a node is cut off [default:
-    /// strict]
-    #[arg(long, value_name = "MODE", value_parser = mode())]
-    pub(super) mode: Option<bool>,
-    /// Move back to a node that is earlier in --on, once that node has been healthy for this many seconds [default:
-    /// never]
-    #[arg(long, value_name = "SECONDS", value_parser = text::or_usual)]
-    pub(super) failback: Option<text::OrUsual>,
-    /// In available mode or with several replicas: how many seconds a node may be unreachable before its replica is
-    /// replaced [default: 15]
-    #[arg(long, alias = "grace", value_name = "SECONDS", value_parser = text::or_usual)]
-    pub(super) replace_after: Option<text::OrUsual>,
-    /// With several replicas: how many may be out of service at once during a change [default: 1]
-    #[arg(long, value_name = "COUNT", value_parser = text::or_usual)]
-    pub(super) max_unavailable: Option<text::OrUsual>,
-    /// With several replicas: how many extra replicas a change may start on free nodes before it stops old ones
-    /// [default: 0]
-    #[arg(long, value_name = "COUNT", value_parser = text::or_usual)]
-    pub(super) surge: Option<text::OrUsual>,
-    /// In available mode or with several replicas: how many seconds a replica keeps serving its open connections before
-    /// it stops [default: 5]
-    #[arg(long, value_name = "SECONDS", value_parser = text::or_usual)]
-    pub(super) drain: Option<text::OrUsual>,
-    /// How many seconds a replica has between its stop signal and SIGKILL when it is stopped, restarted or moved [default: 30]
-    #[arg(long, value_name = "SECONDS", value_parser = text::or_usual)]
-    pub(super) stop_timeout: Option<text::OrUsual>,
-    #[command(flatten)]
-    pub(super) settings: SettingFlags,
+/// Every option.
+#[derive(Debug)]
+pub(super) struct Add;
+
+impl Table for Add {
+    fn arguments() -> Vec<Arg> {
+        TABLE.iter().map(argument).collect()
+    }
 }
 
-fn speed() -> impl TypedValueParser<Value = FailoverSpeed> {
-    let value = |speed: FailoverSpeed| {
-        PossibleValue::new(speed.as_str()).aliases((speed == FailoverSpeed::Slow).then_some("calm"))
+/// Every option, of which the help hides those that `adopt` refuses.
+#[derive(Debug)]
+pub(super) struct Adopt;
+
+impl Table for Adopt {
+    fn arguments() -> Vec<Arg> {
+        TABLE.iter().map(|field| argument(field).hide(field.rules.contains(&Rule::NeedsRestart))).collect()
+    }
+}
+
+/// Every option, and then the flags that take values away.
+#[derive(Debug)]
+pub(super) struct Set;
+
+impl Table for Set {
+    fn arguments() -> Vec<Arg> {
+        let mut arguments = Add::arguments();
+        arguments.extend(arranged(&TABLE, REMOVAL_ORDER).iter().filter_map(removal));
+        arguments
+    }
+}
+
+impl<T> Parsed<T> {
+    pub(super) fn flags(&self) -> Flags {
+        Given::clone(self).into()
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use clap::{Args as _, FromArgMatches as _};
+    use postroad_api::types::{Workload, WorkloadSpec};
+    use postroad_client::options::workload::{
+        command_line, lines,
+        undo::{advice, command},
     };
-    PossibleValuesParser::new(FailoverSpeed::ALL.map(value)).map(move |text| {
-        FailoverSpeed::ALL.into_iter().find(|known| value(*known).matches(&text, false)).unwrap_or_default()
-    })
-}
+    use postroad_cluster::{
+        id::Name,
+        workload::container::{ContainerSpec, PinnedImage},
+    };
 
-/// Whether the mode is the one called available.
-fn mode() -> impl TypedValueParser<Value = bool> {
-    PossibleValuesParser::new(text::MODES).map(|text| text == text::MODES[1])
-}
+    use super::*;
 
-impl Flags {
-    /// A new workload as the flags describe it: one of containers if it has a kind, and still without its images.
-    pub(super) fn new_spec(&self, kind: Option<ContainerKind>) -> WorkloadSpec {
-        let containers = kind.map(|kind| ContainerSpec { kind, ..ContainerSpec::default() });
-        let mut spec = WorkloadSpec { containers, ..WorkloadSpec::default() };
-        // Two slots are two replicas, which strict mode does not allow (AV-12).
-        spec.policy.available_mode = kind == Some(ContainerKind::Deployment);
-        self.apply(&mut spec);
+    /// What these words of `workload set` say.
+    pub(in crate::cli::workload) fn parse(words: impl Iterator<Item = String>) -> Option<Flags> {
+        let parser = Parsed::<Set>::augment_args(clap::Command::new("set")).no_binary_name(true);
+        Some(Parsed::<Set>::from_arg_matches(&parser.try_get_matches_from(words).ok()?).ok()?.flags())
+    }
+
+    /// Does to the workload what these words would.
+    fn apply(words: impl Iterator<Item = String>, name: &Name, spec: &mut WorkloadSpec) -> Option<()> {
+        parse(words)?.change(name, spec).ok()
+    }
+
+    fn spec(line: &str) -> WorkloadSpec {
+        let mut spec = WorkloadSpec::default();
+        let flags = line.split(' ').map(str::to_owned);
+        apply(flags, &"api".parse().unwrap(), &mut spec).unwrap_or_else(|| panic!("{line}"));
         spec
     }
 
-    /// Refuses the flags that do not fit the workload's kind.
-    pub(super) fn check(&self, name: &Name, spec: &WorkloadSpec) -> Result<(), Failure> {
-        self.containers.check(name, spec.kind())?;
-        let Some(run) = self.run.as_ref().filter(|_| spec.containers.is_none()) else { return Ok(()) };
-        run.check_path().map_err(|reason| Failure::usage(format!("the value of --run is invalid: {reason}")))
-    }
-
-    /// Changes a workload to what the flags say.
-    pub(super) fn apply(&self, spec: &mut WorkloadSpec) {
-        let program = &mut spec.program;
-        if let Some(text::Words(command)) = &self.run {
-            program.command.clone_from(command);
-        }
-        program.environment.extend(self.env.iter().cloned());
-        let limits = &mut program.limits;
-        // Zero is what an empty value is read as.
-        limits.memory_bytes = self.memory.or(limits.memory_bytes).filter(|limit| *limit > 0);
-        limits.cpu_percent = self.cpu.or(limits.cpu_percent).filter(|limit| *limit > 0);
-        limits.tasks = self.tasks.or(limits.tasks).filter(|limit| *limit > 0);
-        spec.failover = self.failover.unwrap_or(spec.failover);
-        self.apply_policy(&mut spec.policy);
-        if let Some(text::OrUsual(seconds)) = self.stop_timeout {
-            // The default is not stored, so that a cluster at format level 1 takes it too.
-            spec.stop_timeout_seconds = seconds.filter(|seconds| *seconds != STOP_TIMEOUT_SECONDS);
-        }
-        spec.port = self.port.or(spec.port).filter(|port| *port > 0);
-        self.settings.apply(spec);
-        self.containers.apply(spec);
-        let mut from = BTreeMap::<String, Vec<&str>>::new();
-        self.from.iter().for_each(|end| from.entry(end.node.clone()).or_default().push(&end.address));
-        // A node accepts requests at several addresses, and connections at one: the cluster refuses more.
-        spec.from.extend(from.into_iter().map(|(node, addresses)| (node, addresses.join(" "))));
-        for node in &self.on {
-            match node.as_str() {
-                "any" => spec.on.clear(),
-                _ if !spec.on.contains(node) => spec.on.push(node.clone()),
-                _ => {}
-            }
-        }
-    }
-
-    fn apply_policy(&self, policy: &mut Policy) {
-        let replicas = self.replicas.unwrap_or(policy.replicas);
-        let available_mode = self.mode.unwrap_or(policy.available_mode && replicas == 1);
-        if replicas == 1 {
-            // What is for several goes with them, and nearly all of the rest with the lease.
-            let single =
-                Policy { available_mode, failback_delay_seconds: policy.failback_delay_seconds, ..Policy::STRICT };
-            let Policy { replace_after_seconds, drain_seconds, .. } = *policy;
-            *policy = if available_mode { Policy { replace_after_seconds, drain_seconds, ..single } } else { single };
-        }
-        (policy.replicas, policy.available_mode) = (replicas, available_mode);
-        let usual = Policy::default();
-        if let Some(text::OrUsual(delay)) = self.failback {
-            policy.failback_delay_seconds = delay;
-        }
-        for (given, value, usual) in [
-            (self.replace_after, &mut policy.replace_after_seconds, usual.replace_after_seconds),
-            (self.max_unavailable, &mut policy.max_unavailable, usual.max_unavailable),
-            (self.surge, &mut policy.max_surge, usual.max_surge),
-            (self.drain, &mut policy.drain_seconds, usual.drain_seconds),
-        ] {
-            if let Some(text::OrUsual(given)) = given {
-                *value = given.unwrap_or(usual);
-            }
-        }
-    }
-}
-
-/// What is taken from a workload.
-#[derive(Clone, Debug, Args)]
-pub(super) struct Removals {
-    /// Take this node off the workload's list of nodes; can be repeated
-    #[arg(long, value_name = "NODE")]
-    off: Vec<String>,
-    /// Remove this environment variable; can be repeated
-    #[arg(long, value_name = "NAME")]
-    no_env: Vec<String>,
-    /// Stop accepting connections for the workload on this node; can be repeated
-    #[arg(long, value_name = "NODE")]
-    no_from: Vec<String>,
-    /// Stop giving this secret to the replicas; can be repeated
-    #[arg(long, value_name = "NAME")]
-    no_secret: Vec<Name>,
-    /// Take this link away from the containers; can be repeated
-    #[arg(long, value_name = "NAME")]
-    no_link: Vec<Name>,
-}
-
-impl Removals {
-    /// Changes a workload by the flags and these removals. Secrets go first, so that one command can give a secret
-    /// another file or variable.
-    pub(super) fn apply_with(&self, flags: &Flags, name: &Name, spec: &mut WorkloadSpec) -> Result<(), Failure> {
-        let absent = |what: String| {
-            Err(Failure::usage(format!("{name} {what}"))
-                .hint(format!("See its definition: postroad workload show {name}")))
+    #[test]
+    fn a_change_during_a_rollout_is_undone_by_a_rollback_to_the_proven_revision() {
+        let workload = |run: &str, revision: u32| -> Workload {
+            let rollout = serde_json::json!({
+                "id": revision, "state": "proving", "revision": revision, "fallback": 1, "is_manual_rollback": false,
+                "began": 0, "since": 0, "has_failed": false, "is_dismissed": false,
+            });
+            let spec = spec(&format!("--on any --run {run}"));
+            let workload = serde_json::json!({
+                "name": "api", "spec": spec, "made": 0, "changed": 1, "rollouts": [rollout], "as_of": 9,
+            });
+            serde_json::from_value(workload).unwrap()
         };
-        if let Some(secret) = self.no_secret.iter().find(|secret| spec.secrets.iter().all(|used| used.name != **secret))
-        {
-            return absent(format!("does not use the secret {secret}"));
-        }
-        spec.secrets.retain(|used| !self.no_secret.contains(&used.name));
-        flags.apply(spec);
-        for node in &self.off {
-            if spec.on.is_empty() {
-                return Err(Failure::usage(format!("any node may run {name}, so none can be taken off"))
-                    .hint(format!("List the nodes that may run it: postroad workload set {name} --on NODE")));
-            }
-            if !spec.on.contains(node) {
-                return absent(format!("is not limited to {node}"));
-            }
-            spec.on.retain(|known| known != node);
-        }
-        if spec.on.is_empty() && !self.off.is_empty() {
-            return Err(Failure::usage(format!("no node would be left that may run {name}")).hint(format!(
-                "Let any node run it: postroad workload set {name} --on any; or another one: --on NODE"
-            )));
-        }
-        for variable in &self.no_env {
-            if spec.program.environment.remove(variable).is_none() {
-                return absent(format!("has no variable {variable}"));
-            }
-        }
-        for link in &self.no_link {
-            if spec.links.remove(link).is_none() {
-                return absent(format!("has no link {link}"));
+        let before = workload("/srv/b", 2);
+        assert_eq!(advice(&before, &workload("/srv/c", 3)).unwrap(), "postroad workload rollback api 1");
+        let undo = advice(&before, &workload("/srv/b --stop-timeout 9", 2)).unwrap();
+        assert_eq!(undo, "postroad workload set api --stop-timeout=");
+    }
+
+    #[test]
+    fn a_shell_reads_printed_commands_as_they_were_meant() {
+        let name: Name = "api".parse().unwrap();
+        let plain = spec("--run /srv/a --on any");
+        for text in ["a b", "a\nb", "$(echo x)", "`echo x`", "it's \"so\"", "-x", "#", "~", "*", "a;b", "\\", "!", ""] {
+            let mut odd = plain.clone();
+            odd.program.command = vec![format!("/srv/{text}"), text.to_owned()];
+            odd.program.environment = [(format!("{text}N"), text.to_owned())].into();
+            let added = command_line(&name, &odd).replace(" add ", " set ");
+            let [back, forth] = [(&plain, &odd), (&odd, &plain)].map(|(to, from)| command(&name, to, from).unwrap());
+            for (line, from, to) in [(added, &plain, &odd), (back, &odd, &plain), (forth, &plain, &odd)] {
+                let script = line.replacen("postroad workload set api", r"printf '%s\0'", 1);
+                let words = std::process::Command::new("sh").args(["-c", &script]).output().unwrap().stdout;
+                let (words, mut changed) = (String::from_utf8(words).unwrap(), from.clone());
+                assert_eq!(
+                    apply(words.split_terminator('\0').map(str::to_owned), &name, &mut changed),
+                    Some(()),
+                    "{line}"
+                );
+                assert_eq!(&changed, to, "{line}");
             }
         }
-        for node in &self.no_from {
-            if spec.from.remove(node).is_none() {
-                return absent(format!("is not reached from {node}"));
+    }
+
+    #[test]
+    fn every_setting_can_be_set_shown_exported_and_cleared() {
+        let name: Name = "api".parse().unwrap();
+        let plain = spec("--run /srv/a --on any");
+        for (setting, shown) in [
+            ("--user www", "user www"),
+            ("--group 33", "group 33"),
+            ("--workdir /srv", "workdir /srv"),
+            ("--env-file=-/etc/a.env", "env file -/etc/a.env"),
+            ("--stop-signal SIGQUIT", "stop SIGQUIT, then"),
+            ("--reload-signal SIGHUP", "reload SIGHUP"),
+            ("--restart-delay 7", "restart 7 s after a failure"),
+            ("--restart-delay-max 9", "up to 9 s"),
+            ("--port 80 --health /up", "health GET /up"),
+            ("--port 80 --health-tcp", "a connection to port 80"),
+            ("--health-command /bin/true", "health /bin/true"),
+            ("--port 80 --health-interval 7", "every 7 s"),
+            ("--port 80 --health-timeout 7", "timeout 7 s"),
+            ("--port 80 --health-threshold 7", "threshold 7"),
+            ("--port 80 --health-start-period 7", "start period 7 s"),
+            ("--prove-after 0", "healthy for 0 s"),
+            ("--protocol h2c", "protocol HTTP/2"),
+            ("--reserved on", "reserved an overloaded relay"),
+            ("--secret-file db", "secret db as the file db"),
+            ("--secret-file db=key.pem", "secret db as the file key.pem"),
+            ("--secret-env PASSWORD=db", "secret db as the variable PASSWORD"),
+        ] {
+            let changed = spec(&format!("--run /srv/a --on any {setting}"));
+            let lines = lines(&changed);
+            assert!(lines.iter().any(|(label, text)| format!("{label} {text}").contains(shown)), "{lines:?}");
+            let exported = command_line(&name, &changed).replace('\'', "");
+            assert_eq!(exported, format!("postroad workload add api --run /srv/a --on any {setting}"));
+            assert!(command(&name, &plain, &changed).is_some(), "{setting} cannot be cleared");
+        }
+    }
+
+    #[test]
+    fn the_flags_of_containers_are_exported_and_undone() {
+        let name: Name = "api".parse().unwrap();
+        let mut plain = spec("--on any");
+        let image = PinnedImage { reference: "api:1".to_owned(), ..PinnedImage::default() };
+        plain.containers = Some(ContainerSpec { images: [(String::new(), image)].into(), ..ContainerSpec::default() });
+        for (change, exported, undo) in [
+            ("--link db:5432", "--link db:5432 --on any", "--no-link db"),
+            ("--tie off", "--tie off --on any", "--tie on"),
+            ("--run httpd", "--run httpd --on any", "--run="),
+            ("--kind deployment", "--kind deployment --on any --mode strict", "--kind container --mode strict"),
+        ] {
+            let mut changed = plain.clone();
+            apply(change.split(' ').map(str::to_owned), &name, &mut changed).unwrap();
+            let line = command_line(&name, &changed).replace('\'', "");
+            assert_eq!(line, format!("postroad workload add api --image api:1 {exported}"));
+            assert_eq!(command(&name, &plain, &changed), Some(format!("postroad workload set api {undo}")));
+        }
+    }
+
+    #[test]
+    fn a_kind_of_check_replaces_the_previous_kind_and_keeps_its_timing() {
+        let mut changed = spec("--run /srv/a --on any --health /up --health-interval 5");
+        for (flag, expected) in [
+            ("--health-tcp", "--health-tcp --health-interval 5"),
+            ("--health-command=/bin/true", "--health-command /bin/true --health-interval 5"),
+            ("--health=/up", "--health /up --health-interval 5"),
+            ("--health=", "--health="),
+        ] {
+            apply([flag.to_owned()].into_iter(), &"api".parse().unwrap(), &mut changed).unwrap();
+            assert_eq!(changed, spec(&format!("--run /srv/a --on any {expected}")), "{flag}");
+        }
+        assert_eq!((changed.check, changed.health), (None, None));
+    }
+
+    #[test]
+    fn a_change_is_undone_by_the_command_that_is_advised() {
+        let name: Name = "api".parse().unwrap();
+        for (before, after, expected) in [
+            ("--run /srv/a --on web-1", "--run /srv/b --on web-1", Some("--run /srv/a")),
+            ("--run /srv/a --on any", "--run /srv/a --on any --replicas 3 --drain 9", Some("--replicas 1 --drain=")),
+            ("--run /srv/a --on any --replicas 3", "--run /srv/a --on any", Some("--replicas 3")),
+            (
+                "--run /srv/a --on any --replicas 3",
+                "--run /srv/a --on any --replicas 4 --drain 9",
+                Some("--replicas 3 --drain="),
+            ),
+            ("--run /srv/a --on any", "--run /srv/a --on a --mode available", Some("--on any --mode strict")),
+            ("--run /srv/a --on any --replicas 3", "--run /srv/a --on any --replicas 3 --surge 1", Some("--surge=")),
+            ("--run /srv/a --on any --env A=1 --env B=2", "--run /srv/a --on any --env A=2 --env C=3", None),
+            ("--run /srv/a --on a --port 80", "--run /srv/a --on a --on b --port 81", Some("--port 80 --off b")),
+            ("--run /srv/a --on a --memory 1M", "--run /srv/a --on a --cpu 50", Some("--memory 1048576 --cpu=")),
+            ("--run /srv/a --on a", "--run /srv/a --on a --stop-timeout 90", Some("--stop-timeout=")),
+            ("--run /srv/a --on a", "--run /srv/a --on a --reserved on", Some("--reserved off")),
+            ("--run /srv/a --on a --reserved on", "--run /srv/a --on a --reserved off", Some("--reserved on")),
+            ("--run /srv/a --on a --on b", "--run /srv/a --on b --on a", None),
+        ] {
+            let undo = command(&name, &spec(before), &spec(after));
+            match expected {
+                Some(expected) => assert_eq!(undo, Some(format!("postroad workload set api {expected}")), "{before}"),
+                None if before.contains("env") => assert!(undo.unwrap().contains("--no-env C")),
+                None => assert_eq!(undo, None, "{before}"),
             }
         }
-        Ok(())
+    }
+
+    #[test]
+    fn a_secret_with_two_targets_is_taken_back() {
+        let (plain, changed) = (spec("--on any"), spec("--on any --secret-file db --secret-env A=db"));
+        let undo = command(&"api".parse().unwrap(), &plain, &changed);
+        assert_eq!(undo.unwrap(), "postroad workload set api --no-secret db --no-secret db");
     }
 }

@@ -8,6 +8,7 @@ use postroad_actors::ports::{
     original::{Description, UsedImage},
 };
 use postroad_admin::api::types::{EngineHost, Task, WorkloadDefinition, WorkloadSpec};
+use postroad_client::options::workload::{Flags, containers::pinned as pinned_text};
 use postroad_cluster::{
     id::{Name, NodeId},
     printable::{printable, some},
@@ -23,7 +24,6 @@ use serde_json::json;
 
 use super::{
     containers,
-    flags::Flags,
     jobs::{self, Hosts},
     request::at,
 };
@@ -51,20 +51,20 @@ pub(super) fn resolve(
     spec: WorkloadSpec,
     before: Option<&ContainerSpec>,
 ) -> Result<Wanted, Failure> {
-    let (given, mut wanted) = (&flags.containers, Wanted::from(spec));
-    let images = if let Some(reference) = &given.image {
-        BTreeMap::from([(ONLY_SERVICE.to_owned(), UsedImage { reference: reference.clone(), id: None })])
-    } else if !given.compose.is_empty() {
+    let (files, mut wanted) = (flags.compose(), Wanted::from(spec));
+    let images = if let Some(reference) = flags.image() {
+        BTreeMap::from([(ONLY_SERVICE.to_owned(), UsedImage { reference: reference.to_owned(), id: None })])
+    } else if !files.is_empty() {
         let tool = Tool::new(context.load_config()?.config.workload.compose);
-        let project = context.block_on(async { Ok(tool.read_files(&given.compose).await) })?;
+        let project = context.block_on(async { Ok(tool.read_files(&files).await) })?;
         wanted.define(&project, flags)?;
         wanted.warnings.extend(project.warnings.iter().map(sentence));
         project.images
-    } else if given.host.is_some() {
+    } else if flags.host().is_some() {
         return Err(Failure::usage("--host says where an image is, and the command names no image")
             .hint("Add --image or --compose; or choose the nodes that run the workload with --on"));
     } else {
-        if let (Some(service), Some(before)) = (&given.service, before) {
+        if let (Some(service), Some(before)) = (flags.service(), before) {
             containers::check_service(service, &before.images)?;
         }
         return Ok(wanted);
@@ -80,7 +80,7 @@ pub(super) fn resolve(
             containers.uses_host_network = before.uses_host_network;
         }
     }
-    let mut hosts = Hosts::choose(&jobs::engines(context)?, given.host.as_deref(), &wanted.spec.on)?;
+    let mut hosts = Hosts::choose(&jobs::engines(context)?, flags.host(), &wanted.spec.on)?;
     let host = source(context, &mut hosts, &images, before.and_then(|before| before.pinned_on))?;
     wanted.pin(context, &host, &images)?;
     wanted.warnings.extend(hosts.warnings);
@@ -96,12 +96,12 @@ impl Wanted {
             return Err(refusal(&description.obstacles));
         };
         self.definition_base64 = Some(SecretValue::new(bytes.clone()).to_base64());
-        if let (None, Some(seconds)) = (flags.stop_timeout, description.stop_timeout_seconds) {
+        if let (false, Some(seconds)) = (flags.has("stop-timeout"), description.stop_timeout_seconds) {
             let seconds = seconds.clamp(1, STOP_TIMEOUT_SECONDS_MAX);
             self.spec.stop_timeout_seconds = (seconds != STOP_TIMEOUT_SECONDS).then_some(seconds);
         }
         let containers = self.spec.containers.get_or_insert_default();
-        if let (None, [only]) = (&flags.containers.service, &description.images.keys().collect::<Vec<_>>()[..]) {
+        if let (None, [only]) = (flags.service(), &description.images.keys().collect::<Vec<_>>()[..]) {
             containers.service.clone_from(only);
         }
         containers::check_service(&containers.service, &description.images)?;
@@ -135,7 +135,7 @@ impl Wanted {
                 progress.line(printable(&format!("pinning {} on {}", image.reference, host.node)));
                 jobs::run(context, &host.node, Task::Pin { reference: image.reference.clone(), id: image.id.clone() })?
             };
-            progress.line(printable(&format!("  pinned {}", containers::pinned(service, &pin))));
+            progress.line(printable(&format!("  pinned {}", pinned_text(service, &pin))));
             pinned.insert(service.clone(), pin);
         }
         let containers = self.spec.containers.get_or_insert_default();

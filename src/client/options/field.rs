@@ -145,8 +145,8 @@ pub struct Section {
     pub values: SectionValues,
     /// The most entries, if the file's reader counts them.
     pub entries_max: Option<usize>,
-    /// Checks the name of an entry. An error says what it must be.
-    pub name: Check,
+    /// Checks the name of an entry. An error says what it must be. Without a check, it is the name of a resource.
+    pub name: Option<Check>,
     /// The flag's value for an entry's name and value.
     pub join: fn(&str, &str) -> String,
 }

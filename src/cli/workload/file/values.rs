@@ -6,13 +6,15 @@ use std::{
     path::Path,
 };
 
-use postroad_cluster::workload::limits::{CONSUMERS_MAX, VARIABLES_MAX};
+use postroad_client::options::{KeyKind, Section, SectionValues, workload::TABLE};
 use postroad_host::config::{
     ConfigError, Location,
     file::{self, Content},
     keys::{Schema, Value},
 };
 use toml_edit::{Document, Item, TableLike, Value as Toml};
+
+use super::keys::SECTION;
 
 /// Reads a file by its schema, which takes these values only as texts, and puts their texts in the place of its errors.
 ///
@@ -24,11 +26,12 @@ pub(super) fn read(schema: &'static Schema, path: &Path, source: &str) -> Result
         return Ok(file::read(schema, path, source));
     };
     let locate = |item: &Item| Location::in_file(path, source, &item.span().unwrap_or(0..0));
-    for (section, limit) in [("environment", VARIABLES_MAX), ("from", CONSUMERS_MAX)] {
-        if let Some(item) = document.get(section)
+    for key in TABLE.iter().filter_map(|field| field.key) {
+        if let KeyKind::Section(Section { entries_max: Some(limit), .. }) = key.kind
+            && let Some(item) = document.get(key.name)
             && let Some(count) = item.as_table_like().map(TableLike::len).filter(|count| *count > limit)
         {
-            let message = format!("[{section}] has {count} entries, and the limit is {limit}");
+            let message = format!("[{}] has {count} entries, and the limit is {limit}", key.name);
             return Err(ConfigError::new(locate(item), message, String::new()));
         }
     }
@@ -58,11 +61,20 @@ pub(super) const fn start(location: &Location) -> (usize, usize) {
 /// The text that a value stands for; nothing where the schema's reader is right.
 fn text(section: &str, name: &str, value: &Toml, source: &str) -> Option<String> {
     let words = || value.as_array()?.iter().map(|word| word_of(word, source)).collect::<Option<Vec<_>>>();
-    match (section, name) {
-        ("workload", "run" | "health_command" | "compose") => shlex::try_join(words()?.iter().map(String::as_str)).ok(),
-        ("workload", "on" | "link") | ("from", _) => Some(words()?.join(" ")),
-        ("workload", "memory" | "user" | "group") => value.as_integer().map(|number| number.to_string()),
-        ("environment", _) if value.as_str().is_none_or(str::is_empty) => word_of(value, source),
+    let is_section = section != SECTION;
+    let key =
+        TABLE.iter().filter_map(|field| field.key).find(|key| key.name == if is_section { section } else { name })?;
+    match (key.kind, is_section) {
+        (KeyKind::Words, _) => shlex::try_join(words()?.iter().map(String::as_str)).ok(),
+        (KeyKind::Items, _) | (KeyKind::Section(Section { values: SectionValues::Items, .. }), true) => {
+            Some(words()?.join(" "))
+        }
+        (KeyKind::TextOrNumber, _) => value.as_integer().map(|number| number.to_string()),
+        (KeyKind::Section(Section { values: SectionValues::Literal, .. }), true)
+            if value.as_str().is_none_or(str::is_empty) =>
+        {
+            word_of(value, source)
+        }
         _ => None,
     }
 }

@@ -1,11 +1,14 @@
 //! The tool `manage_docker_availability`: the operations on containers with typed fields, under the names of AV-26.
 
+use postroad_client::options::{
+    Parameter,
+    ParameterKind::{self, Boolean, List, Number, Text},
+    workload::TABLE,
+};
 use postroad_cluster::id::Name;
 use postroad_host::output::errors::Failure;
 use rmcp::model::{Tool, ToolAnnotations, object};
 use serde_json::{Value, json};
-
-use self::Field::{Boolean, List, Number, Text};
 
 pub(super) const NAME: &str = "manage_docker_availability";
 
@@ -26,58 +29,40 @@ const OPERATIONS: [(&str, &str); 10] = [
     ("disable", "disable"),
 ];
 
-#[derive(Clone, Copy)]
-enum Field {
-    Text,
-    Number,
-    Boolean,
-    List,
-}
+const SWITCH: ParameterKind = Boolean("false", "true");
 
-/// Each field with its type, its flag and its description.
-const FIELDS: [(&str, Field, &str, &str); 22] = [
+/// The parameters that are not in the table of a workload's options, each with its type, its flag and its description.
+const OF_VERBS: [(&str, ParameterKind, &str, &str); 6] = [
     ("confirm", Text, "yes", "For disable, and for enable without image or compose: the workload's name again"),
-    ("host", Text, "host", "The node that runs the container or project, or that has the image"),
     ("container", Text, "container", "The running container to check or adopt, if it has another name"),
     ("project", Text, "project", "The running Compose project to check or adopt, if it has another name"),
-    ("image", Text, "image", "The image to run"),
-    ("compose", List, "compose", "The Compose files to run, as paths on the server's host"),
-    ("kind", Text, "kind", "container, or deployment for updates without a gap"),
-    ("service", Text, "service", "The service of a project that listens on the port"),
-    ("port", Number, "port", "The port inside the container"),
-    ("from", List, "from", "Where clients reach the workload, each as NODE=ADDRESS or NODE=URL"),
-    ("links", List, "link", "The links and workloads that the containers reach by name"),
-    ("replicas", Number, "replicas", "How many replicas run, each on another node"),
-    ("nodePriority", List, "on", "The nodes that may run it, the primary first; for enable, by default all"),
-    ("priorityMode", Boolean, "failback", "Whether it returns to an earlier node of nodePriority"),
-    ("failbackDelaySeconds", Number, "failback", "How long that node must be healthy first; by default 300"),
-    ("replacementGraceSeconds", Number, "replace-after", "How long a node may be unreachable, without a lease"),
-    ("maxUnavailable", Number, "max-unavailable", "How many replicas an update may take out at once"),
-    ("maxSurge", Number, "surge", "How many extra replicas an update may start"),
-    ("drainSeconds", Number, "drain", "How long a replica serves open connections before it stops"),
-    ("availableMode", Boolean, "mode", "Whether a single replica may overlap with the next"),
+    ("priorityMode", SWITCH, "failback", "Whether it returns to an earlier node of nodePriority"),
     ("survivor", Text, "on", "For disable: the node that keeps the workload"),
-    ("detach", Boolean, "detach", "Whether to answer at once, instead of at the end of the rollout"),
+    ("detach", SWITCH, "detach", "Whether to answer at once, instead of at the end of the rollout"),
 ];
 
-impl Field {
-    fn schema(self) -> Value {
-        match self {
-            Text => json!({ "type": "string" }),
-            Number => json!({ "type": "integer", "minimum": 0 }),
-            Boolean => json!({ "type": "boolean" }),
-            List => json!({ "type": "array", "items": { "type": "string" } }),
-        }
-    }
+/// Every parameter with its flag.
+fn parameters() -> impl Iterator<Item = (Parameter, &'static str)> {
+    let of_verbs = OF_VERBS.map(|(name, kind, flag, description)| (Parameter { name, kind, description }, flag));
+    TABLE.iter().filter_map(|field| Some((field.parameter?, field.flag))).chain(of_verbs)
+}
 
-    /// The values for a flag; nothing if the argument has another type.
-    fn values(self, argument: &Value) -> Option<Vec<String>> {
-        match self {
-            Text => Some(vec![argument.as_str()?.to_owned()]),
-            Number => Some(vec![argument.as_u64()?.to_string()]),
-            Boolean => Some(vec![argument.as_bool()?.to_string()]),
-            List => argument.as_array()?.iter().map(|item| item.as_str().map(str::to_owned)).collect(),
-        }
+fn schema(kind: ParameterKind) -> Value {
+    match kind {
+        Text => json!({ "type": "string" }),
+        Number => json!({ "type": "integer", "minimum": 0 }),
+        Boolean(..) => json!({ "type": "boolean" }),
+        List => json!({ "type": "array", "items": { "type": "string" } }),
+    }
+}
+
+/// The values for a flag; nothing if the argument has another type.
+fn values(kind: ParameterKind, argument: &Value) -> Option<Vec<String>> {
+    match kind {
+        Text => Some(vec![argument.as_str()?.to_owned()]),
+        Number => Some(vec![argument.as_u64()?.to_string()]),
+        Boolean(no, yes) => Some(vec![if argument.as_bool()? { yes } else { no }.to_owned()]),
+        List => argument.as_array()?.iter().map(|item| item.as_str().map(str::to_owned)).collect(),
     }
 }
 
@@ -86,8 +71,8 @@ pub(super) fn tool() -> Tool {
         "operation": { "type": "string", "enum": OPERATIONS.map(|(operation, _)| operation) },
         "workload": { "type": "string", "description": "The workload's name" },
     });
-    for (name, field, _, description) in FIELDS {
-        properties[name] = field.schema();
+    for (Parameter { name, kind, description }, _) in parameters() {
+        properties[name] = schema(kind);
         properties[name]["description"] = json!(description);
     }
     let required = ["operation", "workload"];
@@ -122,11 +107,10 @@ pub(super) fn words(arguments: &Value) -> Result<Vec<String>, Failure> {
     for (key, argument) in
         given.filter(|(key, value)| !value.is_null() && !matches!(key.as_str(), "operation" | "workload"))
     {
-        let (_, field, flag, _) = FIELDS
-            .iter()
-            .find(|(name, ..)| name == key)
+        let (parameter, flag) = parameters()
+            .find(|(parameter, _)| parameter.name == key)
             .ok_or_else(|| wrong(format!("there is no argument {key:?}")))?;
-        for value in field.values(argument).ok_or_else(|| wrong(format!("{key} has the wrong type")))? {
+        for value in values(parameter.kind, argument).ok_or_else(|| wrong(format!("{key} has the wrong type")))? {
             words.push(match (key.as_str(), value.as_str()) {
                 ("confirm", _) if value != name.as_str() => return Err(wrong(format!("confirm must be {name}"))),
                 ("confirm", _) if !matches!(verb, "adopt" | "disable") => continue,
@@ -136,8 +120,6 @@ pub(super) fn words(arguments: &Value) -> Result<Vec<String>, Failure> {
                     return Err(wrong("failbackDelaySeconds needs priorityMode".to_owned()));
                 }
                 ("priorityMode", _) => format!("--{flag}="),
-                ("availableMode", "true") => format!("--{flag}=available"),
-                ("availableMode", _) => format!("--{flag}=strict"),
                 ("detach", "false") => continue,
                 ("confirm" | "detach", _) => format!("--{flag}"),
                 _ => format!("--{flag}={value}"),

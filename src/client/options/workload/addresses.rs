@@ -1,0 +1,177 @@
+//! The options for where a workload is reached, and what is probably a mistake in its addresses.
+
+use std::collections::BTreeMap;
+
+use postroad_api::types::WorkloadSpec;
+use postroad_cluster::{
+    id::Name,
+    workload::{
+        ingress::{HttpAddress, Ingress},
+        limits::CONSUMERS_MAX,
+    },
+};
+
+use super::{
+    Entry,
+    values::{name_of, one, put},
+};
+use crate::options::{Key, KeyKind, Kind, Line, ParameterKind, Removal, Section, SectionValues, Show, link::end};
+
+pub(super) const OPTIONS: &[Entry] = &[
+    Entry::new(
+        "port",
+        "PORT",
+        Kind::Text,
+        "The port on 127.0.0.1 that the program listens on, inside its container if it has one; --from and --health \
+         use it",
+        |spec| one(spec.port),
+        |spec, text| put(&mut spec.port, port(text)),
+    )
+    .show(Show::Values("port"))
+    .key(Key::new(
+        "port",
+        KeyKind::Number(1, u16::MAX as u32),
+        "8080",
+        "The port on 127.0.0.1 that the program listens on.",
+        "connections from the nodes in [from] are forwarded to this port",
+    ))
+    .parameter("port", ParameterKind::Number, "The port inside the container"),
+    Entry::new(
+        "from",
+        "NODE=ADDRESS",
+        Kind::List,
+        "A node that accepts connections for the workload, and the address that it listens on; can be repeated. With a \
+         URL such as <https://example.org/shop>, the node is an HTTP ingress, as configured under [http] in its \
+         postroad.toml. The addresses given for a node replace all that it had",
+        |spec| spec.from.iter().map(|(node, addresses)| format!("{node}={addresses}")).collect(),
+        add,
+    )
+    .check(check)
+    .displace(|spec, text| _ = spec.from.remove(name_of(text)))
+    .removal(Removal {
+        flag: "no-from",
+        value_name: "NODE",
+        help: "Stop accepting connections for the workload on this node; can be repeated",
+        check: |_| Ok(()),
+        key: name_of,
+        remove: |spec, node| spec.from.remove(node).map(drop).ok_or_else(|| format!("is not reached from {node}")),
+    })
+    .show(Show::Lines(show))
+    .key(Key::new(
+        "from",
+        KeyKind::Section(Section {
+            values: SectionValues::Items,
+            entries_max: Some(CONSUMERS_MAX),
+            name: None,
+            join: |node, addresses| format!("{node}={}", addresses.trim()),
+        }),
+        "#ams-1 = \"127.0.0.1:9000\"\n",
+        "The nodes that accept connections for the workload, each with the address that it listens on, or with HTTP \
+         URLs separated by spaces.",
+        "each of these nodes forwards its connections to wherever the workload runs",
+    ))
+    .parameter("from", ParameterKind::List, "Where clients reach the workload, each as NODE=ADDRESS or NODE=URL"),
+];
+
+const FORMS: &str =
+    "write it as NODE=ADDRESS:PORT or NODE=URL, such as web-1=127.0.0.1:5432 or web-1=https://example.org";
+
+fn port(text: &str) -> Result<Option<u16>, String> {
+    match text.parse() {
+        Ok(port @ 1..) => Ok(Some(port)),
+        _ if text.is_empty() => Ok(None),
+        _ => Err("it must be a number from 1 to 65535".to_owned()),
+    }
+}
+
+fn check(text: &str) -> Result<(), String> {
+    let (node, address) = text.split_once('=').ok_or(FORMS)?;
+    node.parse::<Name>().map_err(|error| error.to_string())?;
+    if Ingress::is_http(address) {
+        return Ingress::parse(address).map(drop).map_err(|refusal| refusal.to_string());
+    }
+    end(text).map(drop).map_err(|_| format!("{address:?} is not an address with a port, and not a URL; {FORMS}"))
+}
+
+/// A node accepts requests at several addresses, and connections at one. The cluster refuses more.
+fn add(spec: &mut WorkloadSpec, text: &str) -> Result<(), String> {
+    let (node, address) = text.split_once('=').ok_or(FORMS)?;
+    let all = spec.from.get(node).map_or_else(|| address.to_owned(), |known| format!("{known} {address}"));
+    spec.from.insert(node.to_owned(), all);
+    Ok(())
+}
+
+/// A line for each node, in the order of the nodes' names.
+fn show(spec: &WorkloadSpec) -> Vec<Line> {
+    let line = |(node, listen): (&String, &String)| {
+        let how = if Ingress::is_http(listen) { "HTTP requests" } else { "programs" };
+        ("from", format!("{node}: {how} reach it at {listen}"))
+    };
+    spec.from.iter().map(line).collect()
+}
+
+fn http(text: &str) -> Vec<HttpAddress> {
+    Ingress::parse(text).map(|ingress| ingress.http().to_vec()).unwrap_or_default()
+}
+
+/// Paths that are valid, and hardly do what their writer meant.
+pub fn odd_paths(from: &BTreeMap<String, String>) -> Vec<String> {
+    let warning = |(node, address): (&String, HttpAddress)| {
+        let advice = if address.path.contains(",http") {
+            "a comma does not separate addresses; repeat --from for each"
+        } else if address.path.ends_with('*') {
+            "a * in a path matches only a *; leave it out, since an address also matches everything below its path"
+        } else {
+            return None;
+        };
+        Some(format!("{node} has the address {address}, but {advice}"))
+    };
+    let all = from.iter().flat_map(|(node, text)| http(text).into_iter().map(move |address| (node, address)));
+    all.filter_map(warning).collect()
+}
+
+/// `--from` replaces all addresses of its node, and people who mean to add one would take a site down unawares.
+pub fn replaced(before: &BTreeMap<String, String>, after: &BTreeMap<String, String>) -> Vec<String> {
+    let warning = |(node, old): (&String, &String)| {
+        let kept = http(after.get(node)?);
+        let lost = http(old).into_iter().filter(|old| !kept.iter().any(|address| address.conflicts(old)));
+        let lost: Vec<String> = lost.map(|address| address.to_string()).collect();
+        (!lost.is_empty()).then(|| {
+            format!(
+                "{node} no longer serves {}: --from replaces all addresses of a node, so repeat it for each address \
+                 that is to stay",
+                lost.join(", ")
+            )
+        })
+    };
+    before.iter().filter_map(warning).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn from(addresses: &str) -> BTreeMap<String, String> {
+        [("edge".to_owned(), addresses.to_owned())].into()
+    }
+
+    #[test]
+    fn a_mistyped_address_is_shown_both_forms() {
+        for text in ["https://a.org", "edge=a.org"] {
+            assert!(check(text).is_err_and(|error| error.ends_with(FORMS)), "{text}");
+        }
+        assert!(check("edge=https://a.org").is_ok() && check("edge=127.0.0.1:80").is_ok());
+    }
+
+    #[test]
+    fn addresses_that_are_lost_or_odd_cause_a_warning() {
+        let before = from("http://a.org https://*.b.org");
+        let lost = replaced(&before, &from("https://A.org/ https://c.org"));
+        assert!(lost.len() == 1 && lost[0].starts_with("edge no longer serves https://*.b.org: "), "{lost:?}");
+        assert!(replaced(&before, &BTreeMap::new()).is_empty(), "--no-from says what it does");
+        assert!(replaced(&from("127.0.0.1:80"), &from("127.0.0.1:81")).is_empty());
+
+        let odd = odd_paths(&from("http://* http://a.org/api/* http://a.org/b,https://c.org http://a.org/d,e"));
+        assert!(odd.len() == 2 && odd[0].contains("only a *") && odd[1].contains("repeat --from"), "{odd:?}");
+    }
+}

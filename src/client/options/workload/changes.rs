@@ -1,0 +1,60 @@
+//! Describes what differs between two versions of a workload.
+
+use postroad_api::types::WorkloadSpec;
+use postroad_cluster::printable::printable;
+
+use super::{TABLE, containers::pinned, export, table::EXPORT_ORDER, values::name_of};
+use crate::options::{Argument, Difference, arranged, difference};
+
+/// A line for each change. `is_redefined` says that the containers get a new definition with them.
+pub fn changes(before: Option<&WorkloadSpec>, after: &WorkloadSpec, is_redefined: bool) -> String {
+    let Difference { gone, new } = match before {
+        Some(before) => difference(&arranged(&TABLE, EXPORT_ORDER), before, after),
+        None => Difference { gone: Vec::new(), new: export(after) },
+    };
+    let mut lines = Vec::new();
+    for (sign, arguments) in [('-', gone), ('+', new)] {
+        lines.extend(arguments.iter().map(|argument| format!("  {sign} {} {}", argument.flag, argument.text())));
+    }
+    lines.extend(of_containers(before, after).iter().map(|change| format!("  + {change}")));
+    lines.extend(is_redefined.then(|| "  + the definition in its Compose files".to_owned()));
+    if lines.is_empty() {
+        return "  the order of its nodes".to_owned();
+    }
+    lines.iter().map(|line| printable(line)).collect::<Vec<_>>().join("\n")
+}
+
+/// What differs between two revisions, in one line.
+pub fn summary(before: &WorkloadSpec, after: &WorkloadSpec) -> String {
+    let (old, new) = (export(before), export(after));
+    let key = |argument: &Argument| match argument.flag {
+        "env" => format!("env {}", name_of(argument.text())),
+        flag @ ("secret-file" | "secret-env") => format!("{flag} {}", argument.text()),
+        flag => flag.to_owned(),
+    };
+    // The line of a new pin names its image.
+    let set = new.iter().filter(|argument| !old.contains(argument) && argument.flag != "image");
+    let set = set.map(|argument| format!("{} {}", argument.flag, argument.text()).trim_end().to_owned());
+    let gone = old.iter().map(key).filter(|gone| new.iter().all(|argument| key(argument) != *gone));
+    let renewed = after.secrets.iter().filter(|new| {
+        before
+            .secrets
+            .iter()
+            .any(|old| (&old.name, &old.target) == (&new.name, &new.target) && old.version != new.version)
+    });
+    let renewed = renewed.map(|used| format!("another value of the secret {}", used.name));
+    let pins = of_containers(Some(before), after);
+    let all: Vec<String> = set.chain(gone.map(|gone| format!("no {gone}"))).chain(renewed).chain(pins).collect();
+    if all.is_empty() { "rolled out again".to_owned() } else { all.join(", ") }
+}
+
+/// What differs in the containers, and has no flag.
+fn of_containers(before: Option<&WorkloadSpec>, after: &WorkloadSpec) -> Vec<String> {
+    let Some(after) = &after.containers else { return Vec::new() };
+    let before = before.and_then(|before| before.containers.as_ref());
+    let old = |service: &String| before?.images.get(service).map(|image| &image.digest);
+    let images = after.images.iter().filter(|(service, image)| old(service) != Some(&image.digest));
+    let is_redefined = before.is_some_and(|before| before.definition != after.definition);
+    let definition = is_redefined.then(|| "another definition of its containers".to_owned());
+    images.map(|(service, image)| format!("pinned {}", pinned(service, image))).chain(definition).collect()
+}

@@ -1,0 +1,285 @@
+//! The options for a workload of containers. Images and a project's definition take a host's help, so the command that
+//! sends the workload resolves `--image`, `--compose` and `--host`.
+
+use postroad_api::{format::bytes, types::WorkloadSpec};
+use postroad_cluster::{
+    id::Name,
+    workload::container::{ContainerKind, PinnedImage},
+};
+
+use super::{
+    Entry,
+    values::{filled, items, line, one, trimmed, words},
+};
+use crate::options::{Key, KeyKind, Kind, Line, ParameterKind, Removal, Rule, Show};
+
+/// The kinds that `--kind` chooses between. `--compose` makes the third.
+const KINDS: [&str; 2] = [ContainerKind::Container.as_str(), ContainerKind::Deployment.as_str()];
+
+pub(super) const OPTIONS: &[Entry] = &[
+    Entry::new(
+        "image",
+        "IMAGE",
+        Kind::Text,
+        "Run a container from this image. The image is pinned by its digest now, so a later change of the tag has no \
+         effect",
+        |spec| {
+            let image = spec.containers.as_ref().and_then(|containers| containers.images.values().next());
+            one(image.filter(|_| is_single(spec)).map(|image| &image.reference))
+        },
+        |_, text| check_image(text),
+    )
+    .rules(&[Rule::Conflicts("compose"), Rule::NeedsRestart])
+    .applies(is_single)
+    .show(Show::Lines(show_images))
+    .key(Key::new(
+        "image",
+        KeyKind::Text,
+        "nginx:1.27",
+        "The image of a container, which runs instead of a program of the host.",
+        "the image is pinned by its digest whenever the file is applied",
+    ))
+    .parameter("image", ParameterKind::Text, "The image to run"),
+    Entry::new(
+        "compose",
+        "FILE",
+        Kind::Paths,
+        "Run the Compose project in this file; repeat it for override files. The Compose tool on this host reads them",
+        |_| Vec::new(),
+        |_, _| Ok(()),
+    )
+    .rules(&[Rule::NeedsRestart])
+    .applies(is_project)
+    .key(
+        Key::new(
+            "compose",
+            KeyKind::Words,
+            "compose.yaml",
+            "The file of a Compose project, or a list of it and its override files, relative to this file.",
+            "each replica runs all services of the project on one host",
+        )
+        .read(files),
+    )
+    .parameter("compose", ParameterKind::List, "The Compose files to run, as paths on the server's host"),
+    Entry::new(
+        "kind",
+        "KIND",
+        Kind::Choice(&KINDS),
+        "A `deployment` is a container whose update becomes ready beside it on the same host, and then gets the \
+         connections. A new deployment defaults to --mode available [default: container]",
+        |spec| one((spec.kind() == Some(ContainerKind::Deployment)).then_some(KINDS[1])),
+        |spec, text| {
+            if is_single(spec)
+                && let Some(containers) = &mut spec.containers
+            {
+                containers.kind = kind(text);
+            }
+            Ok(())
+        },
+    )
+    .default(KINDS[0])
+    .applies(is_single)
+    .show(Show::Lines(show_kind))
+    .key(Key::new(
+        "kind",
+        KeyKind::Choice(&KINDS),
+        "deployment",
+        "With image: a deployment's update becomes ready beside the old container, and its mode defaults to available. \
+         If unset, it is container.",
+        "an update without a gap needs two containers for a while",
+    ))
+    .parameter("kind", ParameterKind::Text, "container, or deployment for updates without a gap"),
+    Entry::new(
+        "service",
+        "SERVICE",
+        Kind::Text,
+        "The service of a Compose project that listens on --port, and in which commands run [default: the only one]",
+        |spec| one(spec.containers.as_ref().and_then(|containers| filled(&containers.service))),
+        |spec, text| {
+            if let Some(containers) = &mut spec.containers {
+                text.clone_into(&mut containers.service);
+            }
+            Ok(())
+        },
+    )
+    .applies(is_project)
+    .show(Show::Values("service"))
+    .key(
+        Key::new(
+            "service",
+            KeyKind::Text,
+            "web",
+            "With compose: the service that listens on port, and in which commands run. If unset, it is the only one.",
+            "each service has ports of its own",
+        )
+        .read(trimmed),
+    )
+    .parameter("service", ParameterKind::Text, "The service of a project that listens on the port"),
+    Entry::new(
+        "link",
+        "NAME[:PORT]",
+        Kind::List,
+        "A link or a workload that the containers reach by this name, on its own port unless you give another; can be \
+         repeated",
+        links,
+        |spec, text| {
+            let (name, port) = link(text)?;
+            let known = spec.links.entry(name).or_default();
+            *known = port.or(*known);
+            Ok(())
+        },
+    )
+    .removal(Removal {
+        flag: "no-link",
+        value_name: "NAME",
+        help: "Take this link away from the containers; can be repeated",
+        check: |name| link_name(name).map(drop),
+        key: |link| link.split_once(':').map_or(link, |(name, _)| name),
+        remove: |spec, name| {
+            spec.links.remove(&link_name(name)?).map(drop).ok_or_else(|| format!("has no link {name}"))
+        },
+    })
+    .applies(has_containers)
+    .show(Show::Values("link"))
+    .key(
+        Key::new(
+            "link",
+            KeyKind::Items,
+            "db, api:8081",
+            "The links and workloads that the containers reach by name, each with an optional port.",
+            "such a name is the same on every host",
+        )
+        .read(|text| Ok(items(text))),
+    )
+    .parameter("links", ParameterKind::List, "The links and workloads that the containers reach by name"),
+    Entry::new(
+        "host",
+        "NODE",
+        Kind::Text,
+        "The node whose engine has the image, or runs what is adopted [default: whichever node of --on has it]",
+        |_| Vec::new(),
+        |_, _| Ok(()),
+    )
+    .applies(has_containers)
+    .key(
+        Key::new(
+            "host",
+            KeyKind::Text,
+            "web-1",
+            "The node whose engine has the images. If unset, it is whichever node in the list has them.",
+            "hosts can have different images under one name",
+        )
+        .read(|text| trimmed(&text.to_ascii_lowercase())),
+    )
+    .parameter("host", ParameterKind::Text, "The node that runs the container or project, or that has the image"),
+    Entry::new(
+        "tie",
+        "on|off",
+        Kind::Choice(&["on", "off"]),
+        "Whether the kernel ends the containers when their keeper is killed. `off` lets a debugger attach to them, and \
+         weakens strict mode [default: on]",
+        |spec| one(is_untied(spec).then_some("off")),
+        |spec, text| {
+            if let Some(containers) = &mut spec.containers {
+                containers.is_untied = text == "off";
+            }
+            Ok(())
+        },
+    )
+    .rules(&[Rule::HideChoices])
+    .default("on")
+    .applies(has_containers)
+    .show(Show::Lines(|spec| line("tie", is_untied(spec).then_some("off: the containers outlive a killed keeper"))))
+    .key(Key::new(
+        "tie",
+        KeyKind::Boolean,
+        "false",
+        "Whether the kernel ends the containers when their keeper is killed. If unset, it does.",
+        "the tie keeps debuggers off a container's first process",
+    )),
+];
+
+fn has_containers(spec: &WorkloadSpec) -> bool {
+    spec.containers.is_some()
+}
+
+fn is_project(spec: &WorkloadSpec) -> bool {
+    spec.kind() == Some(ContainerKind::Compose)
+}
+
+fn is_single(spec: &WorkloadSpec) -> bool {
+    has_containers(spec) && !is_project(spec)
+}
+
+fn is_untied(spec: &WorkloadSpec) -> bool {
+    spec.containers.as_ref().is_some_and(|containers| containers.is_untied)
+}
+
+pub(super) fn kind(text: &str) -> ContainerKind {
+    if text == KINDS[1] { ContainerKind::Deployment } else { ContainerKind::Container }
+}
+
+fn check_image(text: &str) -> Result<(), String> {
+    if PinnedImage::is_reference(text.trim()) {
+        Ok(())
+    } else {
+        Err("write it as nginx:1.27 or registry.example.org/shop/web:2".to_owned())
+    }
+}
+
+fn files(text: &str) -> Result<Vec<String>, String> {
+    match &words(text)?[..] {
+        [] => Err("name at least one file".to_owned()),
+        files => Ok(files.iter().map(|file| file.trim_end_matches(',').to_owned()).collect()),
+    }
+}
+
+fn link_name(text: &str) -> Result<Name, String> {
+    text.parse::<Name>().map_err(|error| error.to_string())
+}
+
+fn link(text: &str) -> Result<(Name, Option<u16>), String> {
+    let (name, port) = text.split_once(':').map_or((text, None), |(name, port)| (name, Some(port)));
+    let port = port.map(|port| port.parse().ok().filter(|port| *port > 0).ok_or("its port must be from 1 to 65535"));
+    Ok((link_name(name)?, port.transpose()?))
+}
+
+fn links(spec: &WorkloadSpec) -> Vec<String> {
+    let links = spec.links.iter().filter(|_| has_containers(spec));
+    links.map(|(name, port)| port.map_or_else(|| name.to_string(), |port| format!("{name}:{port}"))).collect()
+}
+
+/// An image with the beginning of its digest, and in a project with its service.
+pub fn pinned(service: &str, image: &PinnedImage) -> String {
+    let digest: String = image.digest.trim_start_matches("sha256:").chars().take(12).collect();
+    let service = if service.is_empty() { String::new() } else { format!("{service}: ") };
+    format!("{service}{} ({digest})", image.reference)
+}
+
+fn show_kind(spec: &WorkloadSpec) -> Vec<Line> {
+    let Some(containers) = &spec.containers else { return Vec::new() };
+    let stored = if containers.definition.is_some() { "; its definition is stored encrypted" } else { "" };
+    vec![("kind", format!("{}{stored}", containers.kind.as_str()))]
+}
+
+fn show_images(spec: &WorkloadSpec) -> Vec<Line> {
+    let Some(containers) = &spec.containers else { return Vec::new() };
+    let line = |(service, image): (&String, &PinnedImage)| {
+        let source = image.upstream.as_deref().unwrap_or("in no registry");
+        ("image", format!("{}, {}, {}; {source}", pinned(service, image), image.platform, bytes(image.size)))
+    };
+    containers.images.iter().map(line).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn links_and_images_are_checked_before_a_host_is_asked() {
+        assert_eq!(link("db:5432"), Ok(("db".parse().unwrap(), Some(5432))));
+        assert!(["db:", "db:0", "db:70000", ":80", "a b"].into_iter().all(|text| link(text).is_err()));
+        assert_eq!(check_image(" host:5000/a/b:1 "), Ok(()));
+        assert!(["", "-x", "a b", "a?b"].into_iter().all(|text| check_image(text).is_err()));
+    }
+}

@@ -1,0 +1,182 @@
+//! The options for a replica's health check, and for the proof of a new revision.
+
+use postroad_api::types::WorkloadSpec;
+use postroad_cluster::workload::{
+    check::{CheckSpec, PERIOD_SECONDS_MAX, Probe, THRESHOLD_MAX, TIMEOUT_SECONDS_MAX},
+    limits::{PROVE_AFTER_SECONDS, PROVE_AFTER_SECONDS_MAX},
+};
+
+use super::{
+    Entry,
+    values::{command, filled, line, number, number_unless, one, put, quoted, trimmed},
+};
+use crate::options::{Argument, Key, KeyKind, Kind, Line, Show};
+
+pub(super) const OPTIONS: &[Entry] = &[
+    Entry::new(
+        "health",
+        "PATH",
+        Kind::Text,
+        "Check a replica's health by a GET of this path on --port, which must answer with a status from 200 to 399. An \
+         empty value removes the health check of any kind, with its timing",
+        |spec| one(spec.health.as_ref()),
+        |spec, text| put(&mut spec.health, Ok(filled(text))),
+    )
+    .clear(|before, _| clear_kind(before, "health"))
+    .show(Show::Lines(show_check))
+    .key(
+        Key::new(
+            "health",
+            KeyKind::Text,
+            "/healthz",
+            "An HTTP path on that port. A healthy replica answers it with a status from 200 to 399.",
+            "a program that hangs still accepts connections",
+        )
+        .read(trimmed),
+    ),
+    Entry::new(
+        "health-tcp",
+        "",
+        Kind::Switch,
+        "Check a replica's health by a connection to --port",
+        |spec| one(check(spec).tcp.then_some("")),
+        |spec, _| put(&mut check_mut(spec).tcp, Ok(true)),
+    )
+    .clear(|before, _| clear_kind(before, "health"))
+    .key(Key::new(
+        "health_tcp",
+        KeyKind::Boolean,
+        "true",
+        "Whether the health check is a connection to that port, instead of an HTTP request.",
+        "not every program speaks HTTP",
+    )),
+    Entry::new(
+        "health-command",
+        "COMMAND",
+        Kind::Text,
+        "Check a replica's health by this command, which must exit with status 0. Give its absolute path",
+        |spec| one(check(spec).command.as_deref().map(quoted)),
+        |spec, text| put(&mut check_mut(spec).command, filled(text).as_deref().map(command).transpose()),
+    )
+    .clear(|before, _| clear_kind(before, "health-command"))
+    .key(
+        Key::new(
+            "health_command",
+            KeyKind::Words,
+            "/usr/bin/redis-cli -e ping",
+            "A health check by a command, which must exit with status 0. Write it like run, and set only one kind of \
+             check.",
+            "a program's own client knows best whether the program works",
+        )
+        .read(|text| command(text).map(|_| vec![text.to_owned()])),
+    ),
+    Entry::new(
+        "health-interval",
+        "SECONDS",
+        Kind::Text,
+        "The seconds between two checks of a healthy replica [default: 30]",
+        |spec| one(check(spec).interval_seconds),
+        |spec, text| put(&mut check_mut(spec).interval_seconds, number(text)),
+    )
+    .key(Key::new(
+        "health_interval_seconds",
+        KeyKind::Number(1, PERIOD_SECONDS_MAX),
+        "10",
+        "The seconds between two checks of a healthy replica. If unset, it is 30.",
+        "an unhealthy replica keeps getting requests until it is checked",
+    )),
+    Entry::new(
+        "health-timeout",
+        "SECONDS",
+        Kind::Text,
+        "The seconds after which a check has failed [default: 2]",
+        |spec| one(check(spec).timeout_seconds),
+        |spec, text| put(&mut check_mut(spec).timeout_seconds, number(text)),
+    )
+    .key(Key::new(
+        "health_timeout_seconds",
+        KeyKind::Number(1, TIMEOUT_SECONDS_MAX),
+        "5",
+        "The seconds after which a check has failed. If unset, it is 2.",
+        "a program that hangs never answers",
+    )),
+    Entry::new(
+        "health-threshold",
+        "COUNT",
+        Kind::Text,
+        "How many checks must fail in a row until the replica is restarted [default: 2]",
+        |spec| one(check(spec).threshold),
+        |spec, text| put(&mut check_mut(spec).threshold, number(text)),
+    )
+    .key(Key::new(
+        "health_threshold",
+        KeyKind::Number(1, THRESHOLD_MAX),
+        "3",
+        "How many checks must fail in a row until the replica is restarted. If unset, it is 2.",
+        "one slow answer should not restart a replica",
+    )),
+    Entry::new(
+        "health-start-period",
+        "SECONDS",
+        Kind::Text,
+        "How many seconds a new replica has to pass its first check [default: 120]",
+        |spec| one(check(spec).start_period_seconds),
+        |spec, text| put(&mut check_mut(spec).start_period_seconds, number(text)),
+    )
+    .key(Key::new(
+        "health_start_period_seconds",
+        KeyKind::Number(1, PERIOD_SECONDS_MAX),
+        "300",
+        "How many seconds a new replica has to pass its first check. If unset, it is 120.",
+        "a revision that hangs from its start is rolled back after this time",
+    )),
+    Entry::new(
+        "prove-after",
+        "SECONDS",
+        Kind::Text,
+        "How many seconds the first replica of a new revision must stay healthy before the others follow [default: 60]",
+        |spec| one(spec.prove_after_seconds),
+        |spec, text| put(&mut spec.prove_after_seconds, number_unless(PROVE_AFTER_SECONDS, text)),
+    )
+    .show(Show::Lines(|spec| {
+        vec![("proof", format!("a new revision must stay healthy for {} s", spec.prove_after().as_secs()))]
+    }))
+    .key(Key::new(
+        "prove_after_seconds",
+        KeyKind::Number(0, PROVE_AFTER_SECONDS_MAX),
+        "120",
+        "How many seconds the first replica of a new revision must stay healthy before the others follow. If unset, it \
+         is 60.",
+        "a revision that fails within this time reaches only one replica",
+    )),
+];
+
+fn check(spec: &WorkloadSpec) -> CheckSpec {
+    spec.check.clone().unwrap_or_default()
+}
+
+fn check_mut(spec: &mut WorkloadSpec) -> &mut CheckSpec {
+    spec.check.get_or_insert_default()
+}
+
+/// An earlier kind of check replaces the new one. Without one, an empty value of this flag removes the check.
+fn clear_kind(before: &WorkloadSpec, flag: &'static str) -> Option<Argument> {
+    let CheckSpec { tcp, command, .. } = check(before);
+    (before.health.is_none() && !tcp && command.is_none()).then(|| Argument::new(flag, ""))
+}
+
+fn show_check(spec: &WorkloadSpec) -> Vec<Line> {
+    let Some(plan) = spec.template().check_plan() else { return Vec::new() };
+    let probe = match &plan.probe {
+        Probe::Http(check) => format!("GET {}", check.path),
+        Probe::Tcp { port } => format!("a connection to port {port}"),
+        Probe::Command(words) => quoted(words),
+        Probe::Engine { port: None } => "the container's own health check, if it has one".to_owned(),
+        Probe::Engine { port: Some(port) } => {
+            format!("the container's own health check, or else a connection to port {port}")
+        }
+    };
+    let start = plan.start_period.map(|period| format!(", start period {} s", period.as_secs())).unwrap_or_default();
+    let (interval, timeout, threshold) = (plan.interval.as_secs(), plan.timeout.as_secs(), plan.threshold);
+    line("health", Some(format!("{probe}; every {interval} s, timeout {timeout} s, threshold {threshold}{start}")))
+}

@@ -1,0 +1,207 @@
+//! The options for how a replica's process is started, stopped and restarted.
+
+use postroad_api::types::WorkloadSpec;
+use postroad_cluster::workload::{
+    limits::{STOP_TIMEOUT_SECONDS, STOP_TIMEOUT_SECONDS_MAX},
+    restart::DELAY_SECONDS_MAX,
+    settings::ProcessSignal,
+};
+
+use super::{
+    Entry,
+    values::{filled, line, number, number_unless, one, put, trimmed},
+};
+use crate::options::{Key, KeyKind, Kind, Line, Rule, Show};
+
+pub(super) const OPTIONS: &[Entry] = &[
+    Entry::new(
+        "stop-timeout",
+        "SECONDS",
+        Kind::Text,
+        "How many seconds a replica has between its stop signal and SIGKILL when it is stopped, restarted or moved \
+         [default: 30]",
+        |spec| one(spec.stop_timeout_seconds),
+        |spec, text| put(&mut spec.stop_timeout_seconds, number_unless(STOP_TIMEOUT_SECONDS, text)),
+    )
+    .key(Key::new(
+        "stop_timeout_seconds",
+        KeyKind::Number(1, STOP_TIMEOUT_SECONDS_MAX),
+        "60",
+        "How many seconds a replica has between its stop signal and SIGKILL when it is stopped, restarted or moved. If \
+         unset, it is 30.",
+        "a database needs time to save its data, but in strict mode the next replica waits that long",
+    )),
+    Entry::new(
+        "user",
+        "USER",
+        Kind::Text,
+        "The user that runs each replica, by name or number [default: the node's user]",
+        |spec| one(spec.process.user.as_ref()),
+        |spec, text| put(&mut spec.process.user, Ok(filled(text))),
+    )
+    .rules(&[Rule::NeedsRestart])
+    .show(Show::Values("user"))
+    .key(
+        Key::new(
+            "user",
+            KeyKind::TextOrNumber,
+            "www-data",
+            "The user that runs each replica, by name or number. If unset, it is the node's user.",
+            "a program that is broken into then has only that user's rights",
+        )
+        .read(trimmed),
+    ),
+    Entry::new(
+        "group",
+        "GROUP",
+        Kind::Text,
+        "The group of each replica, by name or number [default: the user's primary group]",
+        |spec| one(spec.process.group.as_ref()),
+        |spec, text| put(&mut spec.process.group, Ok(filled(text))),
+    )
+    .rules(&[Rule::NeedsRestart])
+    .show(Show::Values("group"))
+    .key(
+        Key::new(
+            "group",
+            KeyKind::TextOrNumber,
+            "www-data",
+            "The group of each replica, by name or number. If unset, it is the user's primary group.",
+            "the group decides which shared files the program can use",
+        )
+        .read(trimmed),
+    ),
+    Entry::new(
+        "workdir",
+        "DIR",
+        Kind::Text,
+        "The working directory on each node, as an absolute path; '~' in quotes is the user's home [default: /]",
+        |spec| one(spec.process.workdir.as_ref()),
+        |spec, text| put(&mut spec.process.workdir, Ok(filled(text))),
+    )
+    .rules(&[Rule::NeedsRestart])
+    .show(Show::Values("workdir"))
+    .key(
+        Key::new(
+            "workdir",
+            KeyKind::Text,
+            "/srv/api",
+            "The working directory on each node, or ~ for the user's home. If unset, it is /.",
+            "many programs find their files by relative paths",
+        )
+        .read(trimmed),
+    ),
+    Entry::new(
+        "env-file",
+        "FILE",
+        Kind::Text,
+        "A file of variables on each node, which is read whenever a replica starts. With - before its path, the file \
+         may be missing",
+        |spec| one(spec.process.env_file.as_ref()),
+        |spec, text| put(&mut spec.process.env_file, Ok(filled(text))),
+    )
+    .rules(&[Rule::AllowHyphen, Rule::NeedsRestart])
+    .show(Show::Values("env file"))
+    .key(
+        Key::new(
+            "env_file",
+            KeyKind::Text,
+            "/etc/api.env",
+            "A file of variables on each node, which is read whenever a replica starts. With - before its path, the \
+             file may be missing.",
+            "its variables can differ from node to node",
+        )
+        .read(trimmed),
+    ),
+    Entry::new(
+        "stop-signal",
+        "SIGNAL",
+        Kind::Text,
+        "The signal that asks a replica to stop [default: TERM]",
+        |spec| one(spec.process.stop_signal),
+        // The default is not stored, so that naming it begins no rollout and works at format level 1.
+        |spec, text| put(&mut spec.process.stop_signal, Ok(signal(text)?.filter(|it| *it != ProcessSignal::default()))),
+    )
+    .rules(&[Rule::NeedsRestart])
+    .show(Show::Lines(show_stop))
+    .key(Key::new(
+        "stop_signal",
+        KeyKind::Text,
+        "QUIT",
+        "The signal that asks a replica to stop. If unset, it is TERM.",
+        "some programs finish their requests only on another signal",
+    )),
+    Entry::new(
+        "reload-signal",
+        "SIGNAL",
+        Kind::Text,
+        "The signal that `workload reload` sends, such as HUP [default: none]",
+        |spec| one(spec.process.reload_signal),
+        |spec, text| put(&mut spec.process.reload_signal, signal(text)),
+    )
+    .show(Show::Values("reload"))
+    .key(Key::new(
+        "reload_signal",
+        KeyKind::Text,
+        "HUP",
+        "The signal that postroad workload reload sends. If unset, the workload cannot be reloaded.",
+        "a signal that a program does not expect would kill it",
+    )),
+    Entry::new(
+        "restart-delay",
+        "SECONDS",
+        Kind::Text,
+        "How many seconds a failed replica waits for its restart; the wait doubles with each failure in a row \
+         [default: no wait the first time, then 1]",
+        |spec| one(spec.restart.delay_seconds),
+        |spec, text| put(&mut spec.restart.delay_seconds, number(text)),
+    )
+    .show(Show::Lines(show_restart))
+    .key(Key::new(
+        "restart_delay_seconds",
+        KeyKind::Number(1, DELAY_SECONDS_MAX),
+        "5",
+        "How many seconds a failed replica waits for its restart. The wait doubles with each failure in a row. If \
+         unset, the first restart is immediate, and the second waits 1 s.",
+        "a program that cannot run should not keep its host busy",
+    )),
+    Entry::new(
+        "restart-delay-max",
+        "SECONDS",
+        Kind::Text,
+        "The longest wait for a restart, in seconds [default: 60]",
+        |spec| one(spec.restart.delay_max_seconds),
+        |spec, text| put(&mut spec.restart.delay_max_seconds, number(text)),
+    )
+    .key(Key::new(
+        "restart_delay_max_seconds",
+        KeyKind::Number(1, DELAY_SECONDS_MAX),
+        "120",
+        "The longest wait for a restart, in seconds. If unset, it is 60.",
+        "a replica returns within this time once the cause of its failures is gone",
+    )),
+];
+
+fn signal(text: &str) -> Result<Option<ProcessSignal>, String> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let known = || format!("it must be one of {}", ProcessSignal::ALL.map(ProcessSignal::as_str).join(", "));
+    text.trim().parse().map(Some).map_err(|_| known())
+}
+
+fn show_stop(spec: &WorkloadSpec) -> Vec<Line> {
+    let signal = match spec.process.stop_signal {
+        None if spec.containers.is_some() => "the container's own stop signal".to_owned(),
+        signal => signal.unwrap_or_default().to_string(),
+    };
+    vec![("stop", format!("{signal}, then SIGKILL after {} s", spec.stop_timeout().as_secs()))]
+}
+
+fn show_restart(spec: &WorkloadSpec) -> Vec<Line> {
+    let text = |_| {
+        let (first, longest) = (spec.restart.wait(1).as_secs(), spec.restart.wait(u32::MAX).as_secs());
+        format!("{first} s after a failure, and up to {longest} s after several")
+    };
+    line("restart", spec.restart.delay_seconds.or(spec.restart.delay_max_seconds).map(text))
+}

@@ -1,0 +1,131 @@
+//! The options that give a workload's replicas secrets.
+
+use postroad_api::types::WorkloadSpec;
+use postroad_cluster::{
+    id::Name,
+    workload::secret::{SecretTarget, SecretUse},
+};
+
+use super::{
+    Entry,
+    values::{line, name_of},
+};
+use crate::options::{Argument, Key, KeyKind, Kind, Line, Removal, Rule, Section, SectionValues, Show};
+
+/// The flag that takes a secret away, however the replicas get it.
+pub(super) const REMOVAL: &str = "no-secret";
+
+pub(super) const OPTIONS: &[Entry] = &[
+    Entry::new(
+        "secret-file",
+        "NAME[=FILE]",
+        Kind::List,
+        "Give each replica a secret as a file, which has the secret's name unless you give another; can be repeated",
+        |spec| spec.secrets.iter().filter_map(file).collect(),
+        |spec, text| {
+            let (name, target) = as_file(text);
+            add(spec, name, target)
+        },
+    )
+    .displace(|spec, text| spec.secrets.retain(|used| used.target != as_file(text).1))
+    .rules(&[Rule::NeedsRestart])
+    .removal(Removal {
+        flag: REMOVAL,
+        value_name: "NAME",
+        help: "Stop giving this secret to the replicas; can be repeated",
+        check: |name| name.parse::<Name>().map(drop).map_err(|error| error.to_string()),
+        key: name_of,
+        remove,
+    })
+    .clear(|_, text| Some(Argument::new(REMOVAL, name_of(text))))
+    .show(Show::Lines(show))
+    .key(Key::new(
+        "secret_files",
+        KeyKind::Section(Section {
+            values: SectionValues::Name,
+            entries_max: None,
+            name: Some(|file| {
+                check(&SecretTarget::File(file.to_owned()), "a file name of letters, digits, _, - and .")
+            }),
+            join: |file, name| format!("{name}={file}"),
+        }),
+        "#password = \"db-password\"\n",
+        "The files in $CREDENTIALS_DIRECTORY, each with the name of the secret that it holds. Put a file name with a \
+         dot in quotes.",
+        "this file holds no secret values, which postroad secret set stores",
+    )),
+    Entry::new(
+        "secret-env",
+        "VARIABLE=NAME",
+        Kind::List,
+        "Give each replica a secret as an environment variable; can be repeated",
+        |spec| spec.secrets.iter().filter_map(variable).collect(),
+        |spec, text| {
+            let (variable, name) =
+                text.split_once('=').ok_or("write it as VARIABLE=NAME, with the name of a secret")?;
+            add(spec, name, SecretTarget::Variable(variable.to_owned()))
+        },
+    )
+    .displace(|spec, text| spec.secrets.retain(|used| used.target != SecretTarget::Variable(name_of(text).to_owned())))
+    .rules(&[Rule::NeedsRestart])
+    .clear(|_, text| text.rsplit('=').next().map(|name| Argument::new(REMOVAL, name)))
+    .key(Key::new(
+        "secret_env",
+        KeyKind::Section(Section {
+            values: SectionValues::Name,
+            entries_max: None,
+            name: Some(|name| {
+                check(&SecretTarget::Variable(name.to_owned()), "a variable name of letters, digits and _")
+            }),
+            join: |variable, name| format!("{variable}={name}"),
+        }),
+        "#PASSWORD = \"db-password\"\n",
+        "The environment variables that hold secrets, each with the name of its secret.",
+        "this file holds no secret values, which postroad secret set stores",
+    )),
+];
+
+fn file(SecretUse { name, target, .. }: &SecretUse) -> Option<String> {
+    match target {
+        SecretTarget::File(file) if file == name.as_str() => Some(file.clone()),
+        SecretTarget::File(file) => Some(format!("{name}={file}")),
+        SecretTarget::Variable(_) => None,
+    }
+}
+
+fn variable(SecretUse { name, target, .. }: &SecretUse) -> Option<String> {
+    match target {
+        SecretTarget::File(_) => None,
+        SecretTarget::Variable(variable) => Some(format!("{variable}={name}")),
+    }
+}
+
+/// The secret's name and its file, which has the same name unless the text gives another.
+fn as_file(text: &str) -> (&str, SecretTarget) {
+    let (name, file) = text.split_once('=').unwrap_or((text, text));
+    (name, SecretTarget::File(file.to_owned()))
+}
+
+/// Keeps the secrets in the order of their targets, so that the order of the flags makes no new revision.
+fn add(spec: &mut WorkloadSpec, name: &str, target: SecretTarget) -> Result<(), String> {
+    let name = name.parse().map_err(|_| "give the name of a secret, as postroad secret list shows it")?;
+    spec.secrets.push(SecretUse::newest(name, target));
+    spec.secrets.sort_by(|one, other| one.target.cmp(&other.target));
+    Ok(())
+}
+
+fn remove(spec: &mut WorkloadSpec, name: &str) -> Result<(), String> {
+    if spec.secrets.iter().all(|used| used.name.as_str() != name) {
+        return Err(format!("does not use the secret {name}"));
+    }
+    spec.secrets.retain(|used| used.name.as_str() != name);
+    Ok(())
+}
+
+fn check(target: &SecretTarget, expected: &str) -> Result<(), String> {
+    if target.is_valid() { Ok(()) } else { Err(format!("must be {expected}")) }
+}
+
+fn show(spec: &WorkloadSpec) -> Vec<Line> {
+    spec.secrets.iter().flat_map(|used| line("secret", Some(format!("{} as the {}", used.name, used.target)))).collect()
+}

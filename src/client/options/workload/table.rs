@@ -1,0 +1,70 @@
+//! Joins a workload's options into one table, and says in which order each output lists them.
+//!
+//! The help has the order of [`TABLE`]. Where another output has its own order, a new option takes the place of `*`.
+
+use postroad_api::types::WorkloadSpec;
+use postroad_cluster::id::Name;
+
+use super::{Entry, addresses, containers, health, policy, process, program, secrets, traffic, values};
+use crate::options::{self, Argument, Line, arranged};
+
+const GROUPS: [&[Entry]; 8] = [
+    containers::OPTIONS,
+    program::OPTIONS,
+    addresses::OPTIONS,
+    policy::OPTIONS,
+    process::OPTIONS,
+    health::OPTIONS,
+    traffic::OPTIONS,
+    secrets::OPTIONS,
+];
+
+/// Every option, in the order of the help.
+pub static TABLE: [Entry; options::count(&GROUPS)] = arranged(&options::joined(&GROUPS), &["run", "on", "*"]);
+
+/// The order of the removal flags in the help.
+pub const REMOVAL_ORDER: &[&str] = &["on", "env", "from", "*", "link"];
+
+/// The order of the keys in the example file.
+#[rustfmt::skip]
+pub const FILE_ORDER: &[&str] = &[
+    "run", "on", "image", "kind", "compose", "service", "link", "host", "tie", "replicas", "mode", "port", "health",
+    "health-tcp", "health-command", "health-interval", "health-timeout", "health-threshold", "health-start-period", "*",
+    "memory", "cpu", "tasks",
+];
+
+/// The order of the flags in an exported command, a difference and an undo.
+#[rustfmt::skip]
+pub(super) const EXPORT_ORDER: &[&str] = &[
+    "image", "kind", "service", "tie", "link", "run", "on", "env", "memory", "cpu", "tasks", "port", "from", "failover",
+    "stop-timeout", "replicas", "mode", "failback", "replace-after", "max-unavailable", "surge", "drain", "health",
+    "health-tcp", "health-command", "health-interval", "health-timeout", "health-threshold", "health-start-period", "*",
+];
+
+/// The order of the lines of `show`.
+#[rustfmt::skip]
+const SHOW_ORDER: &[&str] = &[
+    "kind", "image", "service", "link", "tie", "run", "env", "memory", "port", "replicas", "mode", "replace-after",
+    "max-unavailable", "surge", "drain", "health", "protocol", "reserved", "*", "failback", "from",
+];
+
+/// The arguments that describe a workload. Defaults are left out, and so are the files of a Compose project, whose
+/// names the cluster does not know.
+pub fn export(spec: &WorkloadSpec) -> Vec<Argument> {
+    options::export(&arranged(&TABLE, EXPORT_ORDER), spec)
+}
+
+/// The command that adds this workload.
+pub fn command_line(name: &Name, spec: &WorkloadSpec) -> String {
+    format!("postroad workload add {name}{}", written(&export(spec)))
+}
+
+/// Arguments as a shell reads them, each after a space.
+pub fn written(arguments: &[Argument]) -> String {
+    arguments.iter().map(|argument| argument.written(|value| values::quoted(&[value.to_owned()]))).collect()
+}
+
+/// The lines of `workload show` that describe the definition.
+pub fn lines(spec: &WorkloadSpec) -> Vec<Line> {
+    options::lines(&arranged(&TABLE, SHOW_ORDER), spec)
+}

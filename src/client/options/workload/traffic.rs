@@ -1,0 +1,63 @@
+//! The options for how ingresses and relays treat a workload's traffic.
+
+use postroad_api::types::WorkloadSpec;
+use postroad_cluster::workload::request::ReplicaProtocol;
+
+use super::{
+    Entry,
+    values::{line, one, put},
+};
+use crate::options::{Key, KeyKind, Kind, Show};
+
+pub(super) const OPTIONS: &[Entry] = &[
+    Entry::new(
+        "protocol",
+        "PROTOCOL",
+        Kind::Text,
+        "How HTTP requests reach a replica: auto is HTTP/1.1, and HTTP/2 for gRPC; h2c is always HTTP/2 [default: \
+         auto]",
+        |spec| one(is_h2c(spec).then_some("h2c")),
+        |spec, text| put(&mut spec.protocol, protocol(text)),
+    )
+    .show(Show::Lines(|spec| line("protocol", is_h2c(spec).then_some("HTTP/2 without TLS (h2c)"))))
+    .key(Key::new(
+        "protocol",
+        KeyKind::Choice(&["auto", "h2c"]),
+        "h2c",
+        "How HTTP requests reach a replica. With auto, or if unset, gRPC uses HTTP/2 and all else HTTP/1.1. With h2c, \
+         all but WebSockets use HTTP/2 without TLS.",
+        "some programs speak only HTTP/2",
+    )),
+    Entry::new(
+        "reserved",
+        "SWITCH",
+        Kind::Choice(&["on", "off", ""]),
+        "Whether an overloaded relay refuses new connections to the workload last; for databases and storage [default: \
+         off]",
+        |spec| one(spec.reserved.then_some("on")),
+        |spec, text| put(&mut spec.reserved, Ok(text == "on")),
+    )
+    .default("off")
+    .show(Show::Lines(|spec| {
+        line("reserved", spec.reserved.then_some("an overloaded relay refuses its connections last"))
+    }))
+    .key(Key::new(
+        "reserved",
+        KeyKind::Boolean,
+        "true",
+        "Whether an overloaded relay refuses new connections to the workload last. If unset, it does not.",
+        "other programs depend on databases and storage",
+    )),
+];
+
+fn is_h2c(spec: &WorkloadSpec) -> bool {
+    spec.protocol == ReplicaProtocol::H2c
+}
+
+fn protocol(text: &str) -> Result<ReplicaProtocol, String> {
+    match text.trim() {
+        "" | "auto" => Ok(ReplicaProtocol::Auto),
+        "h2c" => Ok(ReplicaProtocol::H2c),
+        _ => Err("it must be auto or h2c; gRPC needs no setting".to_owned()),
+    }
+}

@@ -1,0 +1,136 @@
+//! Reads and writes the values that several options of a workload share. An empty text stands for the default.
+
+use postroad_api::types::WorkloadSpec;
+use postroad_cluster::printable::printable;
+
+use crate::options::{Field, Line};
+
+/// One option of a workload.
+pub type Entry = Field<WorkloadSpec>;
+
+/// Stores a value that was parsed.
+pub(super) fn put<T>(place: &mut T, parsed: Result<T, String>) -> Result<(), String> {
+    *place = parsed?;
+    Ok(())
+}
+
+/// The values of an option that has at most one.
+pub(super) fn one(value: Option<impl ToString>) -> Vec<String> {
+    value.map_or_else(Vec::new, |value| vec![value.to_string()])
+}
+
+/// The lines of an option that has at most one.
+pub(super) fn line(label: &'static str, text: Option<impl AsRef<str>>) -> Vec<Line> {
+    text.map_or_else(Vec::new, |text| vec![(label, printable(text.as_ref()).into_owned())])
+}
+
+pub(super) fn filled(text: &str) -> Option<String> {
+    (!text.is_empty()).then(|| text.to_owned())
+}
+
+/// Reads a key of a file without the spaces around it.
+#[allow(clippy::unnecessary_wraps, reason = "every reader of a key has this type")]
+pub(super) fn trimmed(text: &str) -> Result<Vec<String>, String> {
+    Ok(vec![text.trim().to_owned()])
+}
+
+/// The items of a text that has commas or spaces between them.
+pub(super) fn items(text: &str) -> Vec<String> {
+    let items = text.split(|letter: char| letter == ',' || letter.is_whitespace());
+    items.filter_map(filled).collect()
+}
+
+/// What stands before the first `=`.
+pub(super) fn name_of(text: &str) -> &str {
+    text.split_once('=').map_or(text, |(name, _)| name)
+}
+
+/// Splits a command as a shell does.
+pub(super) fn words(text: &str) -> Result<Vec<String>, String> {
+    shlex::split(text).ok_or_else(|| "a quote is not closed".to_owned())
+}
+
+/// Words as a shell reads them.
+pub fn quoted(words: &[String]) -> String {
+    // Only a zero byte cannot be quoted, and no command has one.
+    shlex::try_join(words.iter().map(String::as_str)).unwrap_or_default()
+}
+
+/// Splits a command that runs on a host, and so must begin with an absolute path.
+pub fn command(text: &str) -> Result<Vec<String>, String> {
+    let words = words(text)?;
+    let reason = match words.first() {
+        Some(path) if path.starts_with('/') => return Ok(words),
+        Some(path) if path.starts_with('~') || path.starts_with("$HOME/") => {
+            "~ and $HOME are not expanded, since the program runs on another host: write its absolute path"
+        }
+        _ => "it must begin with the absolute path of a program, as in \"/usr/bin/python3 /srv/api.py\"",
+    };
+    Err(reason.to_owned())
+}
+
+pub(super) fn number(text: &str) -> Result<Option<u32>, String> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    text.parse().map(Some).map_err(|_| "it must be a number, such as 30".to_owned())
+}
+
+/// A number whose default is not stored, so that naming the default begins no rollout and works at format level 1.
+pub(super) fn number_unless(default: u32, text: &str) -> Result<Option<u32>, String> {
+    Ok(number(text)?.filter(|number| *number != default))
+}
+
+pub(super) fn positive(text: &str) -> Result<Option<u32>, String> {
+    match text.trim_end_matches('%').parse() {
+        Ok(number @ 1..) => Ok(Some(number)),
+        _ if text.is_empty() => Ok(None),
+        _ => Err("it must be a number above 0".to_owned()),
+    }
+}
+
+/// A size in bytes, as `512M` or `2G`.
+pub(super) fn size(text: &str) -> Result<Option<u64>, String> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let text = text.trim().trim_end_matches(['B', 'b', 'i', 'I']);
+    let units = [(['k', 'K'], 10), (['m', 'M'], 20), (['g', 'G'], 30), (['t', 'T'], 40)];
+    let with_unit = units.into_iter().find_map(|(unit, shift)| Some((text.strip_suffix(unit)?, shift)));
+    let (number, shift) = with_unit.unwrap_or((text, 0));
+    let bytes = || {
+        let (whole, fraction) = number.trim_end().split_once('.').unwrap_or((number.trim_end(), ""));
+        // In much of the world 1.024 is a thousand and more.
+        let divisor = [1, 10, 100].get(fraction.len())?;
+        format!("{whole}{fraction}").parse::<u64>().ok()?.checked_mul(1 << shift).map(|bytes| bytes / divisor)
+    };
+    bytes().filter(|bytes| *bytes > 0).map(Some).ok_or_else(|| "write it as 512M or 1.5G".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_and_commands_are_read_as_people_write_them() {
+        for (text, expected) in [
+            ("512M", Some(Some(512 << 20))),
+            ("2GiB", Some(Some(2 << 30))),
+            ("4096", Some(Some(4_096))),
+            (" 512 MB", Some(Some(512 << 20))),
+            ("1.5g", Some(Some(3 << 29))),
+            ("1.024M", None),
+            ("", Some(None)),
+            ("M", None),
+            ("-1", None),
+        ] {
+            assert_eq!(size(text).ok(), expected, "{text}");
+        }
+        assert_eq!(command("/bin/sh -c 'echo $HOME; sleep 9'").unwrap(), ["/bin/sh", "-c", "echo $HOME; sleep 9"]);
+        for text in ["~/x.sh", "~ann/x.sh", "$HOME/x.sh"] {
+            assert!(command(text).is_err_and(|error| error.contains("runs on another host")), "{text}");
+        }
+        assert!(command("api --port 1").is_err() && command("/bin/sh 'x").is_err());
+        assert_eq!((positive("150%"), positive(""), positive("0").is_err()), (Ok(Some(150)), Ok(None), true));
+    }
+}
