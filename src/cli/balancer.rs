@@ -9,10 +9,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use axum::http::Method;
 use clap::{Args, Subcommand};
-use postroad_actors::balancer::status::{BalancerStatus, NodeStatus};
 use postroad_admin::console::grid;
+use postroad_api::{
+    endpoint,
+    status::balancer::{BalancerStatus, NodeStatus},
+};
 use postroad_cluster::{balancer::database::settings::Port, id::Name};
 use postroad_host::{
     api::admin,
@@ -226,8 +228,8 @@ fn is_media_node(context: &Context) -> bool {
 }
 
 fn media_status(context: &Context) -> Result<Output, Failure> {
-    let output = context.ask(Method::GET, "/api/console/media", None)?;
-    Ok(Output { human: grid::text(&grid::media::status(&read(&output)?), context.style), ..output })
+    let (page, output) = context.call(endpoint::MEDIA_PAGE.request())?;
+    Ok(Output { human: grid::text(&grid::media::status(&page), context.style), ..output })
 }
 
 /// The default address of a balancer's admin port.

@@ -3,13 +3,14 @@
 mod explain;
 mod route;
 mod server;
-mod values;
 mod watch;
 
-use axum::http::Method;
 use clap::{Args, Subcommand};
-use postroad_actors::health::status::{ServerHealth, ServerState};
-use postroad_admin::model::health::Mesh;
+use postroad_api::{
+    endpoint,
+    page::health::Mesh,
+    status::health::{ServerHealth, ServerState},
+};
 use postroad_cluster::{health::server::VerdictEvent, id::Name, printable::some, vote::Opinion};
 use postroad_host::output::{
     errors::Failure,
@@ -18,10 +19,7 @@ use postroad_host::output::{
     table::Table,
 };
 
-use super::{Context, read};
-
-/// Where any node answers with all servers.
-const PAGE: &str = "/api/console/health";
+use super::Context;
 
 /// Check from every node which servers clients can reach, and list them, worst first
 #[derive(Debug, Args)]
@@ -62,24 +60,18 @@ impl Command {
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         match &self.verb {
             None => {
-                let (output, page) = ask(context)?;
+                let (page, output) = context.call(endpoint::HEALTH_PAGE.request())?;
                 Ok(Output { human: overview(&page, context.style), ..output })
             }
             Some(Verb::Explain { name }) => explain::run(context, name),
             Some(Verb::Events) => {
-                let (output, page) = ask(context)?;
+                let (page, output) = context.call(endpoint::HEALTH_PAGE.request())?;
                 Ok(Output { human: events(&page, context.style), ..output })
             }
             Some(Verb::Server(command)) => command.run(context),
             Some(Verb::Route(command)) => command.run(context),
         }
     }
-}
-
-fn ask(context: &Context) -> Result<(Output, Mesh), Failure> {
-    let output = context.ask(Method::GET, PAGE, None)?;
-    let page = read(&output)?;
-    Ok((output, page))
 }
 
 fn paint(state: ServerState, style: Style) -> String {
@@ -206,7 +198,7 @@ fn events(page: &Mesh, style: Style) -> String {
 mod tests {
     use std::{collections::BTreeMap, time::Duration};
 
-    use postroad_actors::health::status::Sight;
+    use postroad_api::status::health::Sight;
     use postroad_cluster::{health::server::Protocol, vote::Rules};
     use postroad_core::time::WallTime;
 

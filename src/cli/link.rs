@@ -1,26 +1,31 @@
 //! `postroad link add|list|show|set|retarget|remove|test`: private connections from a local address on some nodes to a
 //! target behind another.
 
-mod set;
 mod test;
 
-use std::collections::BTreeMap;
-
-use axum::http::Method;
-use clap::{Args, Subcommand};
-use postroad_admin::api::types;
-use postroad_client::options::link::{End, end};
-use postroad_cluster::{id::Name, limits::SPREAD_DEFAULT};
+use clap::{Arg, ArgGroup, Args, Subcommand};
+use postroad_api::{
+    Failure, Output, endpoint, segment,
+    types::{Link, LinkRetargetResult, LinkSetResult},
+};
+use postroad_client::{
+    options::{
+        self, Given,
+        link::{self, FIELDS, LinkOptions},
+    },
+    plan::Wanted,
+};
+use postroad_cluster::id::Name;
 use postroad_host::output::{
-    errors::Failure,
-    format::{self, now, plural},
-    result::Output,
+    format::{self, now},
     table::Table,
 };
-use serde::Deserialize;
-use serde_json::json;
 
-use super::{Context, read, segment};
+use super::{
+    Context,
+    options::{self as arguments, Parsed, verbs},
+    read,
+};
 
 /// Forward TCP connections between nodes: add, list, show, change, test and remove links
 #[derive(Debug, Args)]
@@ -40,17 +45,8 @@ enum Verb {
     Add {
         /// The link's name
         name: Name,
-        /// A node that accepts connections, and the address that it listens on; localhost means both 127.0.0.1 and ::1.
-        /// Can be repeated
-        #[arg(long, value_name = "NODE=ADDRESS:PORT", required = true, value_parser = end)]
-        from: Vec<End>,
-        /// The node that connects to the target, and the target's address as seen from that node
-        #[arg(long, value_name = "NODE=HOST:PORT", value_parser = end)]
-        to: End,
-        /// How many relays new connections are spread over, 1 to 8. With more relays, fewer connections stall when one
-        /// dies; each relay costs one more circuit between the nodes
-        #[arg(long, value_name = "RELAYS", default_value_t = SPREAD_DEFAULT)]
-        spread: u8,
+        #[command(flatten)]
+        flags: Parsed<Add>,
     },
     /// List the links
     #[command(after_help = "Example: postroad link list")]
@@ -78,7 +74,13 @@ enum Verb {
                             connections. Other changes close none.\n\n\
                             Links between the same two nodes share circuits, so the largest of their spreads applies \
                             to all of them.")]
-    Set(set::Change),
+    #[command(group(any_change()))]
+    Set {
+        /// The link's name
+        name: String,
+        #[command(flatten)]
+        flags: Parsed<Set>,
+    },
     /// Measure a link up to its target node: latency, throughput and, optionally, the stall when a relay dies
     #[command(after_help = "Example: postroad link test db --kill-relay")]
     Test(test::Trial),
@@ -93,9 +95,28 @@ enum Verb {
     },
 }
 
-#[derive(Deserialize)]
-struct Links {
-    links: Vec<types::Link>,
+#[derive(Debug)]
+struct Add;
+
+impl arguments::Table for Add {
+    fn arguments() -> Vec<Arg> {
+        verbs::for_add(FIELDS)
+    }
+}
+
+#[derive(Debug)]
+struct Set;
+
+impl arguments::Table for Set {
+    fn arguments() -> Vec<Arg> {
+        verbs::for_set(FIELDS)
+    }
+}
+
+/// `set` needs at least one of its flags.
+fn any_change() -> ArgGroup {
+    let flags = verbs::for_set(FIELDS).into_iter().map(|flag| flag.get_id().clone());
+    ArgGroup::new("what").required(true).multiple(true).args(flags)
 }
 
 impl Command {
@@ -105,66 +126,56 @@ impl Command {
     /// When the node does not answer or the cluster refuses.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
         match &self.verb {
-            Verb::Add { name, from, to, spread } => add(context, name, from, to, *spread),
+            Verb::Add { name, flags } => add(context, name, flags),
             Verb::List => list(context),
             Verb::Show { name } => show(context, name),
             Verb::Retarget { name, to } => retarget(context, name, to),
-            Verb::Set(change) => change.run(context),
+            Verb::Set { name, flags } => set(context, name, flags),
             Verb::Test(test) => test.run(context),
             Verb::Remove { name, .. } => remove(context, name),
         }
     }
 }
 
-/// The address on which each node listens.
-fn by_node(from: &[End]) -> Result<BTreeMap<String, String>, Failure> {
-    let mut consumers = BTreeMap::new();
-    for end in from {
-        if consumers.insert(end.node.clone(), end.address.clone()).is_some() {
-            return Err(Failure::usage(format!(
-                "--from names {} twice, but a node can have only one address for a link",
-                end.node
-            )));
-        }
-    }
-    Ok(consumers)
-}
-
-fn add(context: &Context, name: &Name, from: &[End], to: &End, spread: u8) -> Result<Output, Failure> {
-    let wanted = types::LinkAdd {
-        name: name.to_string(),
-        from: by_node(from)?,
-        to: to.node.clone(),
-        address: to.address.clone(),
-        spread: Some(spread),
-    };
-    let mut output = context.ask(Method::POST, "/api/links", Some(&json!(wanted)))?;
-    let listeners = from.iter().map(|end| format!("{} on {}", end.address, end.node)).collect::<Vec<_>>().join(", ");
-    output.human = format!(
-        "link {name}: connections to {listeners} are forwarded to {} on {}\nTo undo: postroad link remove {name}",
-        to.address, to.node
+fn add(context: &Context, name: &Name, given: &Given) -> Result<Output, Failure> {
+    let options = LinkOptions::read(given)?;
+    let output = context.change(Wanted::NewLink(name, &options))?;
+    let listeners: Vec<String> = options.from.iter().map(|end| format!("{} on {}", end.address, end.node)).collect();
+    let human = format!(
+        "link {name}: connections to {} are forwarded to {} on {}\nTo undo: postroad link remove {name}",
+        listeners.join(", "),
+        options.rest.address.unwrap_or_default(),
+        options.rest.to.unwrap_or_default()
     );
-    Ok(output)
+    Ok(Output { human, ..output })
 }
 
-fn consumers(link: &types::Link) -> String {
-    link.from.iter().map(|end| format!("{}={}", end.node, end.listen)).collect::<Vec<_>>().join(", ")
-}
-
-fn target(link: &types::Link) -> String {
-    match &link.to.address {
-        Some(address) => format!("{}={address}", link.to.node),
-        None => link.to.node.clone(),
+fn set(context: &Context, name: &str, given: &Given) -> Result<Output, Failure> {
+    let output = context.change(Wanted::Link(name, &LinkOptions::read(given)?))?;
+    let LinkSetResult { link, before: spread, previous } = read(&output)?;
+    // Release 0.1.0 changes only the spread, and says only what that was.
+    let before = previous.unwrap_or_else(|| Link { spread, ..link.clone() });
+    let mut effects = String::new();
+    let mut undo = String::new();
+    for change in link::changes(&before, &link) {
+        effects.extend([&change.effect, "\n"]);
+        undo.push_str(&change.undo.written(str::to_owned));
     }
+    let human = if undo.is_empty() {
+        format!("link {} is unchanged", link.name)
+    } else {
+        format!("{effects}To undo: postroad link set {}{undo}", link.name)
+    };
+    Ok(Output { human, ..output })
 }
 
 fn list(context: &Context) -> Result<Output, Failure> {
-    let mut output = context.ask(Method::GET, "/api/links", None)?;
-    let Links { links } = read(&output)?;
+    let (list, mut output) = context.call(endpoint::LINK_LIST.request())?;
     let mut table = Table::new(["link", "from", "to", ">spread", "made"]);
-    for link in &links {
+    for link in &list.links {
+        let options = LinkOptions::from(link);
         let made = link.made.map_or_else(|| "-".to_owned(), |made| format::relative_time(made, now()));
-        table.row([link.name.clone(), consumers(link), target(link), link.spread.to_string(), made]);
+        table.row([link.name.clone(), options.listeners(), options.target(), link.spread.to_string(), made]);
     }
     output.human = if table.is_empty() {
         "there is no link yet; add one: postroad link add NAME --from NODE=ADDRESS:PORT --to NODE=HOST:PORT".to_owned()
@@ -175,28 +186,27 @@ fn list(context: &Context) -> Result<Output, Failure> {
 }
 
 fn show(context: &Context, name: &str) -> Result<Output, Failure> {
-    let mut output = context.ask(Method::GET, &format!("/api/links/{}", segment(name)?), None)?;
-    let link: types::Link = read(&output)?;
+    let (link, output) = context.call(endpoint::LINK_SHOW.request(segment(name)?))?;
     let made = link.made.map_or_else(|| "not known on this node".to_owned(), |made| format::relative_time(made, now()));
-    output.human = format!(
-        "{} ({}, route generation {})\n  from   {}\n  to     {}\n  spread {} of new connections\n  made   {made}\n{}\
-         For its flows and relays: postroad status, on its nodes",
-        context.style.heading(&link.name),
-        link.id,
-        link.generation,
-        consumers(&link),
-        target(&link),
-        plural(link.spread.into(), "relay"),
-        if link.reserved == Some(true) { "It is reserved, so an overloaded relay refuses it last.\n" } else { "" }
-    );
-    Ok(output)
+    let heading = context.style.heading(&link.name);
+    let mut lines = vec![format!("{heading} ({}, route generation {})", link.id, link.generation)];
+    let mut sentences = Vec::new();
+    for (label, text) in options::lines(FIELDS, &LinkOptions::from(&link)) {
+        if label.is_empty() {
+            sentences.push(text);
+        } else {
+            lines.push(format!("  {label:<6} {text}"));
+        }
+    }
+    lines.push(format!("  made   {made}"));
+    lines.append(&mut sentences);
+    lines.push("For its flows and relays: postroad status, on its nodes".to_owned());
+    Ok(Output { human: lines.join("\n"), ..output })
 }
 
 fn retarget(context: &Context, name: &str, to: &str) -> Result<Output, Failure> {
-    let wanted = types::LinkRetarget { address: to.to_owned() };
-    let mut output =
-        context.ask(Method::POST, &format!("/api/links/{}/target", segment(name)?), Some(&json!(wanted)))?;
-    let types::LinkRetargetResult { link, before, changed } = read(&output)?;
+    let mut output = context.change(Wanted::LinkTarget(name, to))?;
+    let LinkRetargetResult { link, before, changed } = read(&output)?;
     output.human = if changed {
         format!(
             "link {} now connects to {to} on {}; connections to {before} are closed\n\
@@ -210,33 +220,9 @@ fn retarget(context: &Context, name: &str, to: &str) -> Result<Output, Failure> 
 }
 
 fn remove(context: &Context, name: &str) -> Result<Output, Failure> {
-    let mut output = context.ask(Method::DELETE, &format!("/api/links/{}", segment(name)?), None)?;
-    let link: types::Link = read(&output)?;
-    let from = link.from.iter().map(|end| format!("--from {}={}", end.node, end.listen)).collect::<Vec<_>>().join(" ");
-    let spread = if link.spread == SPREAD_DEFAULT { String::new() } else { format!(" --spread {}", link.spread) };
-    let reserved = (link.reserved == Some(true)).then(|| format!("; postroad link set {} --reserved on", link.name));
-    let reserved = reserved.unwrap_or_default();
-    output.human = format!(
-        "link {} is removed and its open flows are closed\n\
-         To add it again: postroad link add {} {from} --to {}{spread}{reserved}",
-        link.name,
-        link.name,
-        target(&link)
-    );
-    Ok(output)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ends_are_a_node_and_an_address() {
-        let made = |node: &str, address: &str| End { node: node.into(), address: address.into() };
-        assert_eq!(end("web-1=127.0.0.1:5432"), Ok(made("web-1", "127.0.0.1:5432")));
-        assert_eq!(end("db=[::1]:5432"), Ok(made("db", "[::1]:5432")));
-        for bad in ["web-1", "web-1=", "web-1=5432", "web-1=:5432", "web-1=a:0", "web-1=a:70000", "Web=a:1", "=a:1"] {
-            assert!(end(bad).is_err(), "{bad}");
-        }
-    }
+    let output = context.change(Wanted::NoLink(name))?;
+    let link: Link = read(&output)?;
+    let again = link::command_line(&link);
+    let human = format!("link {} is removed and its open flows are closed\nTo add it again: {again}", link.name);
+    Ok(Output { human, ..output })
 }

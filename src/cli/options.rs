@@ -1,5 +1,7 @@
 //! Makes clap's arguments from a table of options, and collects the values that a command gives them.
 
+pub(super) mod verbs;
+
 use std::{any::TypeId, marker::PhantomData, ops::Deref, path::PathBuf, sync::Arc};
 
 use clap::{
@@ -86,7 +88,7 @@ fn flag(name: &'static str, value_name: &'static str, kind: Kind, rules: &[Rule]
             Rule::Conflicts(other) => argument.conflicts_with(other),
             Rule::HideChoices => argument.hide_possible_values(true),
             Rule::IgnoreCase => argument.ignore_case(true),
-            Rule::NeedsRestart | Rule::ValueAlias(..) => argument,
+            Rule::Address | Rule::NamedAddress | Rule::NeedsRestart | Rule::ValueAlias(..) => argument,
         };
     }
     argument

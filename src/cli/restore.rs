@@ -6,10 +6,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use axum::http::Method;
 use clap::Args;
 use postroad_actors::recovery::backup::{self, Backup};
-use postroad_admin::api::types::recovery::{BackupDocument, RestoreReport};
+use postroad_api::{
+    endpoint,
+    types::recovery::{BackupDocument, RestoreReport},
+};
 use postroad_cluster::{command::evidence::Finding, id::Name, state::ClusterState};
 use postroad_host::{
     output::{
@@ -24,7 +26,7 @@ use postroad_trust::{Authority, Fingerprint};
 use serde_json::json;
 use tokio::runtime::Handle;
 
-use super::{Context, backup::file, confirm, host_port, init, name_or_host, passphrase, read, service::advice::Advice};
+use super::{Context, backup::file, confirm, host_port, init, name_or_host, passphrase, service::advice::Advice};
 use crate::boot;
 
 /// Restore a cluster from a backup, after all its control nodes are lost
@@ -218,13 +220,9 @@ fn how_nodes_move(state: &ClusterState, authority: &Path, advice: &Advice) -> St
 
 /// `postroad control restore-report`.
 pub(super) fn report(context: &Context, accept: bool) -> Result<Output, Failure> {
-    let mut output = if accept {
-        context.ask(Method::POST, "/api/restore/accept", Some(&json!({})))?
-    } else {
-        context.ask(Method::GET, "/api/restore", None)?
-    };
-    output.human = describe_report(&read(&output)?);
-    Ok(output)
+    let endpoint = if accept { endpoint::RESTORE_ACCEPT } else { endpoint::RESTORE_REPORT };
+    let (report, output) = context.call(endpoint.request())?;
+    Ok(Output { human: describe_report(&report), ..output })
 }
 
 fn describe_report(report: &RestoreReport) -> String {

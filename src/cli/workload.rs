@@ -3,7 +3,6 @@
 mod adopt;
 mod change;
 mod check;
-mod containers;
 mod disable;
 pub(super) mod drain;
 mod exec;
@@ -13,33 +12,26 @@ mod flags;
 mod follow;
 mod history;
 mod images;
-mod jobs;
 mod logs;
 mod mcp;
-mod request;
+mod order;
 mod show;
 mod text;
 mod wait;
 
 use std::path::PathBuf;
 
-use axum::http::Method;
 use clap::{Args, Subcommand};
-use postroad_actors::workload::status::{WorkloadState, WorkloadStatus};
-use postroad_admin::api::types::{Workload, WorkloadOrder, WorkloadPage};
-use postroad_client::options::workload::command_line;
+use postroad_api::{endpoint, types::WorkloadOrder};
+use postroad_client::plan::present;
 use postroad_cluster::id::Name;
 use postroad_host::output::{errors::Failure, result::Output};
 use serde_json::json;
 
 pub use self::file::SCHEMA;
 pub(super) use self::follow::{Following, follow_all};
-use self::{
-    follow::Follower,
-    request::{at, present},
-    wait::{is_replaced, runs, wait},
-};
-use super::{Context, confirm, options::Parsed, read};
+use self::order::{order, remove};
+use super::{Context, options::Parsed};
 
 /// Run programs and containers that restart on another node when their node fails
 #[derive(Debug, Args)]
@@ -286,7 +278,7 @@ impl Command {
             Verb::Mcp => mcp::serve(context),
             Verb::List => list(context),
             Verb::Show { workload } => show(context, workload),
-            Verb::Explain { workload } => Ok(explain::output(&read(&present(context, workload)?)?, context.style)),
+            Verb::Explain { workload } => explain(context, workload),
             Verb::Check { workload, host, which } => adopt::check(context, workload, host.as_deref(), which),
             Verb::Start { workload } => order(context, workload, &WorkloadOrder::Start),
             Verb::Stop { workload } => order(context, workload, &WorkloadOrder::Stop),
@@ -302,100 +294,21 @@ impl Command {
 }
 
 fn list(context: &Context) -> Result<Output, Failure> {
-    let mut output = context.ask(Method::GET, "/api/console/workloads", None)?;
-    let page: WorkloadPage = read(&output)?;
-    output.human = show::list(&page, context.style);
-    Ok(output)
+    let (page, output) = context.call(endpoint::WORKLOAD_PAGE.request())?;
+    Ok(Output { human: show::list(&page, context.style), ..output })
 }
 
 fn show(context: &Context, name: &Name) -> Result<Output, Failure> {
-    let mut output = present(context, name)?;
-    output.human = show::show(&read(&output)?, context.style);
-    Ok(output)
+    let (workload, output) = present::workload(&context.client()?, name)?;
+    Ok(Output { human: show::show(&workload, context.style), ..output })
+}
+
+fn explain(context: &Context, name: &Name) -> Result<Output, Failure> {
+    let (workload, _) = present::workload(&context.client()?, name)?;
+    Ok(explain::output(&workload, context.style))
 }
 
 fn history(context: &Context, name: &Name) -> Result<Output, Failure> {
-    let mut output = request::history(context, name)?;
-    output.human = history::show(&read(&output)?, context.style);
-    Ok(output)
-}
-
-fn order(context: &Context, name: &Name, order: &WorkloadOrder) -> Result<Output, Failure> {
-    let before: Workload = read(&present(context, name)?)?;
-    let answer = context.ask(Method::POST, &format!("{}/order", at(name)), Some(&json!(order)))?;
-    let entry = read::<Workload>(&answer)?.entry.unwrap_or_default();
-    let queued = match order {
-        WorkloadOrder::Restart => Follower::new(context, &Following::default()).await_turn(answer)?,
-        _ => None,
-    };
-    let before = queued.as_ref().or(before.status.as_ref());
-    let mut output = wait(context, name, before, |status| match order {
-        WorkloadOrder::Start | WorkloadOrder::Retry => runs(status),
-        WorkloadOrder::Stop => status.state == WorkloadState::Stopped,
-        WorkloadOrder::Restart => is_replaced(before, status),
-        WorkloadOrder::Reload => {
-            let mut staying = status.replicas.iter().filter(|replica| !replica.is_stopping()).peekable();
-            staying.peek().is_some() && staying.all(|replica| replica.reloaded >= entry)
-        }
-        WorkloadOrder::Move { to } => runs(status) && status.replicas.iter().all(|replica| replica.node == *to),
-    })?;
-    match (order, output.exit) {
-        (WorkloadOrder::Move { to }, Some(_)) => {
-            output.human = format!("{}\n{}", output.human, text::why_not(&read(&output)?, to));
-        }
-        (WorkloadOrder::Move { .. }, None) => {
-            let back = before.and_then(|before| before.replicas.first());
-            let undo = back.map(|replica| format!("\nTo undo: postroad workload move {name} {}", replica.node));
-            output.human.extend(undo);
-        }
-        (WorkloadOrder::Reload, None) => {
-            let status = read::<Workload>(&output)?.status;
-            output.warnings.extend(status.iter().flat_map(wait::unreached));
-            output.human = format!("{}\nIts replicas got the reload signal", output.human);
-        }
-        _ => {}
-    }
-    Ok(output)
-}
-
-fn remove(context: &Context, name: &Name, yes: bool, force: bool) -> Result<Output, Failure> {
-    let what = if force {
-        format!(
-            "workload {name} is removed; a replica on a node that is cut off may keep running until the node learns \
-             of the removal"
-        )
-    } else {
-        format!("workload {name} is removed")
-    };
-    confirm(yes, &what)?;
-    let warnings = if force { stop_first(context, name)? } else { Vec::new() };
-    let mut output = context.ask(Method::DELETE, &format!("{}?vouched={}", at(name), u8::from(force)), None)?;
-    let workload: Workload = read(&output)?;
-    let is_defined = workload.spec.containers.as_ref().is_some_and(|containers| containers.definition.is_some());
-    let rest = match workload.status.and_then(|status| status.original) {
-        Some(original) => {
-            format!("\nIts original {} stays stopped on {}, without a restart policy", original.name, original.node)
-        }
-        // No flag brings a definition back.
-        None if is_defined => String::new(),
-        None => format!("\nTo add it again: {}", command_line(name, &workload.spec)),
-    };
-    output.human = format!("workload {name} is removed{rest}");
-    Ok(output.warn(warnings))
-}
-
-/// Stops the reachable replicas cleanly, and returns any warnings. This comes before the removal, after which no relay
-/// renews a lease and a kill would not be reported.
-fn stop_first(context: &Context, name: &Name) -> Result<Vec<String>, Failure> {
-    let before = read::<Workload>(&present(context, name)?)?.status;
-    // A give-back stops the replicas itself, and refuses every order.
-    let is_ending = |status: &WorkloadStatus| status.original.as_ref().is_some_and(|it| it.state.is_ending());
-    if before.as_ref().is_none_or(|status| status.replicas.is_empty() || is_ending(status)) {
-        return Ok(Vec::new());
-    }
-    context.ask(Method::POST, &format!("{}/order", at(name)), Some(&json!(WorkloadOrder::Stop)))?;
-    let has_stopped = |status: &WorkloadStatus| {
-        status.replicas.iter().all(|replica| status.unreached.iter().any(|(node, _)| *node == replica.node))
-    };
-    Ok(wait(context, name, before.as_ref(), has_stopped)?.warnings)
+    let (history, output) = present::history(&context.client()?, name)?;
+    Ok(Output { human: history::show(&history, context.style), ..output })
 }

@@ -11,3 +11,5 @@ mod connect;
 mod exchange;
 #[doc(hidden)]
 pub mod options;
+#[doc(hidden)]
+pub mod plan;

@@ -1,17 +1,19 @@
 //! The options of each resource, as one table of [`Field`]s, and what follows from such a table: changes, the export,
 //! the difference, the undo and the lines of `show`. Values are texts, written as on the command line.
 
+pub mod balancer;
 mod field;
 pub mod link;
+pub mod server;
 pub mod workload;
 
 use std::path::{Path, PathBuf};
 
-use postroad_cluster::printable::printable;
+use postroad_cluster::{id::Name, printable::printable};
 
 pub use self::field::{
-    Check, Field, Get, Key, KeyKind, Kind, Line, Parameter, ParameterKind, Read, Removal, Rule, Section, SectionValues,
-    Set, Show,
+    Adding, Check, Effect, Field, Get, Key, KeyKind, Kind, Line, Parameter, ParameterKind, Read, Removal, Rule,
+    Section, SectionValues, Set, Show,
 };
 
 /// The flags that a command or a file has given, with their values.
@@ -137,6 +139,18 @@ impl<R> Field<R> {
 /// # Errors
 /// A sentence that names the first invalid value's flag.
 pub fn apply<R>(fields: &[Field<R>], given: &Given, resource: &mut R) -> Result<(), String> {
+    set_given(fields, given, resource)
+        .map_err(|Invalid { flag, reason }| format!("the value of --{flag} is invalid: {reason}"))
+}
+
+/// A value that its option has refused.
+struct Invalid {
+    flag: &'static str,
+    reason: String,
+}
+
+/// The same as [`apply`], for tables whose reasons are whole sentences.
+fn set_given<R>(fields: &[Field<R>], given: &Given, resource: &mut R) -> Result<(), Invalid> {
     for field in fields {
         let values = given.values(field.flag);
         if let Some(displace) = field.displace {
@@ -145,8 +159,7 @@ pub fn apply<R>(fields: &[Field<R>], given: &Given, resource: &mut R) -> Result<
             }
         }
         for value in values {
-            (field.set)(resource, value)
-                .map_err(|reason| format!("the value of --{} is invalid: {reason}", field.flag))?;
+            (field.set)(resource, value).map_err(|reason| Invalid { flag: field.flag, reason })?;
         }
     }
     Ok(())
@@ -231,6 +244,15 @@ const fn joined<R, const N: usize>(mut groups: &[&[Field<R>]]) -> [Field<R>; N] 
         (groups, count) = (rest, count + group.len());
     }
     fields
+}
+
+fn check_name(text: &str) -> Result<(), String> {
+    text.parse::<Name>().map(drop).map_err(|error| error.to_string())
+}
+
+/// The name in `NAME=ADDRESS`.
+fn key_of_pair(text: &str) -> &str {
+    text.rsplit_once('=').map_or(text, |(name, _)| name)
 }
 
 /// A table in another order. `order` names flags, and has one `*` for all that it does not name.

@@ -1,50 +1,43 @@
 //! `postroad balancer add|set|list|show|remove`: the balancers that nodes run for the cluster (DB-43).
 
-use std::collections::BTreeMap;
-
-use axum::http::Method;
-use clap::Args;
-use postroad_admin::api::types::{
-    Balancer, BalancerAdd, BalancerDetails, BalancerNode, BalancerSet, BalancerSetResult,
+use clap::{Arg, Args};
+use postroad_api::{
+    Failure, Output, endpoint,
+    types::{Balancer, BalancerDetails, BalancerNode, BalancerSetResult},
 };
-use postroad_cluster::{balancer::database::settings::check_node_id, id::Name};
+use postroad_client::{
+    options::{
+        self,
+        balancer::{FIELDS, databases, present, undo},
+    },
+    plan::Wanted,
+};
+use postroad_cluster::id::Name;
 use postroad_host::output::{
-    errors::Failure,
     format::{self, now},
-    result::Output,
-    shell::quoted,
     table::Table,
 };
-use serde::Deserialize;
-use serde_json::json;
 
 use super::text;
-use crate::cli::{BadValue, Context, confirm, host_port, read};
-
-/// A database node and its address, as `db-1=10.0.0.1:5432`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Database {
-    id: String,
-    address: String,
-}
-
-fn database(text: &str) -> Result<Database, BadValue> {
-    let (id, address) = text.split_once('=').ok_or("write it as ID=HOST:PORT, such as db-1=10.0.0.1:5432")?;
-    check_node_id(id).map_err(|wrong| format!("{id:?} {wrong}"))?;
-    Ok(Database { id: id.to_owned(), address: host_port(address)? })
-}
+use crate::cli::{
+    Context, confirm,
+    options::{self as arguments, Parsed, verbs},
+    read,
+};
 
 /// `add`
 #[derive(Debug, Args)]
 pub(super) struct Add {
     /// The balancer's name
     name: Name,
-    /// A database node's id and address; repeat for each node of the database cluster
-    #[arg(long, value_name = "ID=HOST:PORT", required = true, value_parser = database)]
-    to: Vec<Database>,
-    /// A node that is to run the balancer; can be repeated
-    #[arg(long, value_name = "NODE", required = true)]
-    on: Vec<Name>,
+    #[command(flatten)]
+    flags: Parsed<Add>,
+}
+
+impl arguments::Table for Add {
+    fn arguments() -> Vec<Arg> {
+        verbs::for_add(FIELDS)
+    }
 }
 
 /// `set`
@@ -52,65 +45,32 @@ pub(super) struct Add {
 pub(super) struct Set {
     /// The balancer's name
     name: Name,
-    /// Add a database node, or change its address; can be repeated
-    #[arg(long, value_name = "ID=HOST:PORT", value_parser = database)]
-    to: Vec<Database>,
-    /// Remove a database node; can be repeated
-    #[arg(long, value_name = "ID")]
-    without: Vec<String>,
-    /// Also run the balancer on this node; can be repeated
-    #[arg(long, value_name = "NODE")]
-    on: Vec<Name>,
-    /// Stop running the balancer on this node, which closes its ports and connections there; can be repeated
-    #[arg(long, value_name = "NODE")]
-    off: Vec<Name>,
+    #[command(flatten)]
+    flags: Parsed<Set>,
 }
 
-fn names(names: &[Name]) -> Vec<String> {
-    names.iter().map(Name::to_string).collect()
-}
-
-fn addresses(databases: &[Database]) -> Result<BTreeMap<String, String>, Failure> {
-    let mut found = BTreeMap::new();
-    for database in databases {
-        if found.insert(database.id.clone(), database.address.clone()).is_some() {
-            return Err(Failure::usage(format!("--to names {} twice", database.id)));
-        }
+impl arguments::Table for Set {
+    fn arguments() -> Vec<Arg> {
+        verbs::for_set(FIELDS)
     }
-    Ok(found)
 }
 
-fn led(databases: &BTreeMap<String, String>) -> String {
-    databases.iter().map(|(id, address)| format!("{id}={address}")).collect::<Vec<_>>().join(", ")
-}
-
-fn runners(on: &[BalancerNode]) -> String {
-    on.iter().map(|node| node.node.as_str()).collect::<Vec<_>>().join(", ")
-}
-
-/// `--FLAG VALUE` for each, as a shell takes it: an id may have spaces and `$`, and an IPv6 address has brackets.
-fn flags<T: std::fmt::Display>(flag: &str, values: impl IntoIterator<Item = T>) -> String {
-    let written = values.into_iter().map(|value| {
-        let value = value.to_string();
-        let joint = if value.starts_with('-') { '=' } else { ' ' };
-        format!(" --{flag}{joint}{}", quoted(&value))
-    });
-    written.collect::<Vec<_>>().concat()
+/// The nodes that run a balancer, and its database nodes, for people.
+fn nodes_and_databases(balancer: &Balancer) -> (String, String) {
+    let options = present(balancer);
+    (options.on.join(", "), databases(&options).join(", "))
 }
 
 impl Add {
     pub(super) fn run(&self, context: &Context) -> Result<Output, Failure> {
         let name = &self.name;
-        let wanted = BalancerAdd { name: name.to_string(), to: addresses(&self.to)?, on: names(&self.on) };
-        let mut output = context.ask(Method::POST, "/api/balancers", Some(&json!(wanted)))?;
-        let balancer: Balancer = read(&output)?;
+        let mut output = context.change(Wanted::NewBalancer(name, &self.flags))?;
+        let (nodes, databases) = nodes_and_databases(&read(&output)?);
         output.human = format!(
-            "balancer {name} runs on {} and routes to {}\n\
+            "balancer {name} runs on {nodes} and routes to {databases}\n\
              Each of these nodes needs a file with the ports and the monitoring account. Set {name} = FILE under \
              [balancers] in its postroad.toml, and restart it. For a template: postroad balancer example\n\
-             To undo: postroad balancer remove {name}",
-            runners(&balancer.on),
-            led(&balancer.databases)
+             To undo: postroad balancer remove {name}"
         );
         Ok(output)
     }
@@ -119,56 +79,24 @@ impl Add {
 impl Set {
     pub(super) fn run(&self, context: &Context) -> Result<Output, Failure> {
         let name = &self.name;
-        let wanted = BalancerSet {
-            to: addresses(&self.to)?,
-            without: self.without.clone(),
-            on: names(&self.on),
-            off: names(&self.off),
-        };
-        if wanted == BalancerSet::default() {
-            return Err(Failure::usage(format!("there is nothing to change in {name}"))
-                .hint("Use --to ID=HOST:PORT, --without ID, --on NODE or --off NODE"));
-        }
-        let mut output = context.ask(Method::POST, &format!("/api/balancers/{name}"), Some(&json!(wanted)))?;
+        let mut output = context.change(Wanted::Balancer(name, &self.flags))?;
         let BalancerSetResult { balancer, before, changed } = read(&output)?;
+        let (nodes, databases) = nodes_and_databases(&balancer);
         output.human = if changed {
             format!(
-                "balancer {name} runs on {} and routes to {}; open connections stay\n\
+                "balancer {name} runs on {nodes} and routes to {databases}; open connections stay\n\
                  To undo: postroad balancer set {name}{}",
-                runners(&balancer.on),
-                led(&balancer.databases),
-                back(&balancer, &before)
+                verbs::written(&undo(&before, &balancer))
             )
         } else {
-            format!("balancer {name} is unchanged: {} on {}", led(&balancer.databases), runners(&balancer.on))
+            format!("balancer {name} is unchanged: {databases} on {nodes}")
         };
         Ok(output)
     }
 }
 
-/// The flags that undo a change of a balancer.
-fn back(now: &Balancer, before: &Balancer) -> String {
-    let lost = before.databases.iter().filter(|(id, address)| now.databases.get(*id) != Some(*address));
-    let new = now.databases.keys().filter(|id| !before.databases.contains_key(*id));
-    let has = |on: &[BalancerNode], node: &BalancerNode| on.iter().any(|other| other.node == node.node);
-    let off = now.on.iter().filter(|node| !has(&before.on, node)).map(|node| &node.node);
-    let on = before.on.iter().filter(|node| !has(&now.on, node)).map(|node| &node.node);
-    [
-        flags("to", lost.map(|(id, address)| format!("{id}={address}"))),
-        flags("without", new),
-        flags("on", on),
-        flags("off", off),
-    ]
-    .concat()
-}
-
-#[derive(Deserialize)]
-struct Balancers {
-    balancers: Vec<Balancer>,
-}
-
 /// The state of a balancer on one of its nodes, in a few words.
-fn does(node: &BalancerNode) -> String {
+fn state(node: &BalancerNode) -> String {
     match (node.runs, &node.primary, &node.error) {
         (None, ..) => "no report yet".to_owned(),
         (Some(_), _, Some(error)) => error.clone(),
@@ -181,17 +109,16 @@ fn does(node: &BalancerNode) -> String {
 }
 
 pub(super) fn list(context: &Context) -> Result<Output, Failure> {
-    let mut output = context.ask(Method::GET, "/api/balancers", None)?;
-    let Balancers { balancers } = read(&output)?;
+    let (list, mut output) = context.call(endpoint::BALANCER_LIST.request())?;
     let mut table = Table::new(["balancer", "routes to", "on", "state there"]);
-    for balancer in &balancers {
+    for balancer in &list.balancers {
         let ids = balancer.databases.keys().cloned().collect::<Vec<_>>().join(", ");
         let mut first = [balancer.name.clone(), ids];
         if balancer.on.is_empty() {
             table.row(first.iter().cloned().chain(["-".to_owned(), "no node runs it".to_owned()]));
         }
         for node in &balancer.on {
-            table.row(std::mem::take(&mut first).into_iter().chain([node.node.clone(), does(node)]));
+            table.row(std::mem::take(&mut first).into_iter().chain([node.node.clone(), state(node)]));
         }
     }
     output.human = if table.is_empty() {
@@ -203,18 +130,15 @@ pub(super) fn list(context: &Context) -> Result<Output, Failure> {
 }
 
 pub(super) fn show(context: &Context, name: &Name) -> Result<Output, Failure> {
-    let mut output = context.ask(Method::GET, &format!("/api/balancers/{name}"), None)?;
-    let BalancerDetails { balancer, here } = read(&output)?;
+    let (BalancerDetails { balancer, here }, mut output) = context.call(endpoint::BALANCER_SHOW.request(name))?;
     let made =
         balancer.made.map_or_else(|| "not known on this node".to_owned(), |made| format::relative_time(made, now()));
     let mut lines = vec![context.style.heading(&balancer.name), format!("  made   {made}")];
-    let mut word = "nodes";
-    for (id, address) in &balancer.databases {
-        lines.push(format!("  {word:<8} {id}={address}"));
-        word = "";
+    for (label, text) in options::lines(FIELDS, &present(&balancer)) {
+        lines.push(format!("  {label:<8} {text}"));
     }
     for runner in &balancer.on {
-        lines.push(format!("  on       {}: {}", runner.node, does(runner)));
+        lines.push(format!("  on       {}: {}", runner.node, state(runner)));
     }
     match here.as_ref().map(|here| (&here.status, &here.error)) {
         Some((Some(status), _)) => lines.extend(["here:".to_owned(), text(status, context.style)]),
@@ -227,16 +151,10 @@ pub(super) fn show(context: &Context, name: &Name) -> Result<Output, Failure> {
 
 pub(super) fn remove(context: &Context, name: &Name, yes: bool) -> Result<Output, Failure> {
     confirm(yes, &format!("{name} is removed: its ports and open connections close on every node that runs it"))?;
-    let mut output = context.ask(Method::DELETE, &format!("/api/balancers/{name}"), None)?;
-    let balancer: Balancer = read(&output)?;
-    let to = balancer.databases.iter().map(|(id, address)| format!("{id}={address}"));
-    let on = balancer.on.iter().map(|runner| &runner.node);
-    output.human = format!(
-        "balancer {name} is removed\nTo add it again: postroad balancer add {name}{}{}",
-        flags("to", to),
-        flags("on", on)
-    );
-    Ok(output)
+    let output = context.change(Wanted::NoBalancer(name))?;
+    let flags = verbs::written(&options::export(FIELDS, &present(&read(&output)?)));
+    let human = format!("balancer {name} is removed\nTo add it again: postroad balancer add {name}{flags}");
+    Ok(Output { human, ..output })
 }
 
 #[cfg(test)]
@@ -262,6 +180,7 @@ mod tests {
 
     #[test]
     fn a_change_is_undone_by_the_flags_that_are_shown() {
+        let back = |now: &Balancer, before: &Balancer| verbs::written(&undo(before, now));
         let before = balancer(&[("a", "a:1"), ("b", "b:1")], &["web-1"]);
         let now = balancer(&[("a", "a:2"), ("c", "c:1")], &["web-2"]);
         assert_eq!(back(&now, &before), " --to a=a:1 --to b=b:1 --without c --on web-1 --off web-2");
@@ -272,8 +191,13 @@ mod tests {
 
     #[test]
     fn a_database_node_is_an_id_and_an_address() {
-        let made = Database { id: "db-1".into(), address: "10.0.0.1:5432".into() };
-        assert_eq!(database("db-1=10.0.0.1:5432").unwrap(), made);
+        let database = |text: &str| {
+            let command = clap::Command::new("set").args(verbs::for_set(FIELDS));
+            let matches = command.try_get_matches_from(["set", "--to", text]);
+            matches.map(|matches| matches.get_one::<String>("to").unwrap().clone())
+        };
+        assert_eq!(database("db-1=10.0.0.1:5432").unwrap(), "db-1=10.0.0.1:5432");
+        assert_eq!(database("db-1=db.example.com.:5432").unwrap(), "db-1=db.example.com:5432");
         for bad in ["db-1", "db-1=", "db-1=10.0.0.1", "=a:1", "a/b=c:1"] {
             assert!(database(bad).is_err(), "{bad}");
         }

@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
-use postroad_actors::health::status::{ServerHealth, ServerState, Sight};
-use postroad_admin::model::health::Mesh;
+use postroad_api::{
+    endpoint,
+    page::health::Mesh,
+    status::health::{ServerHealth, ServerState, Sight},
+};
 use postroad_cluster::{health::limits::CERTIFICATE_ENDS_SOON, id::Name, vote::Opinion};
 use postroad_core::time::WallTime;
 use postroad_host::{
@@ -17,11 +20,11 @@ use postroad_host::{
 };
 use serde_json::json;
 
-use super::{ask, missed, paint};
+use super::{missed, paint};
 use crate::cli::Context;
 
 pub(super) fn run(context: &Context, name: &Name) -> Result<Output, Failure> {
-    let (output, page) = ask(context)?;
+    let (page, output) = context.call(endpoint::HEALTH_PAGE.request())?;
     let Some(server) = page.servers.iter().find(|server| server.name == name.as_str()) else {
         let near = closest_match(name.as_str(), page.servers.iter().map(|server| server.name.as_str()));
         let near = near.map_or_else(String::new, |near| format!("; did you mean {near}?"));

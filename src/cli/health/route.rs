@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use axum::http::Method;
 use clap::{Args, Subcommand};
-use postroad_admin::api::types::ServedRoute;
+use postroad_api::{
+    endpoint,
+    types::{RouteList, ServedRoute},
+};
 use postroad_cluster::{health::route::RouteServer, id::Name};
 use postroad_host::output::{errors::Failure, result::Output, table::Table};
-use serde::Deserialize;
 
 use super::watch;
-use crate::cli::{Context, read};
+use crate::cli::Context;
 
 /// List routes and their servers, and keep a server list current for nginx, HAProxy and others
 #[derive(Debug, Args)]
@@ -38,19 +39,15 @@ enum Verb {
     Watch(watch::Watch),
 }
 
-#[derive(Deserialize)]
-struct Routes {
-    routes: BTreeMap<String, Vec<RouteServer>>,
-}
-
 impl Command {
     pub(super) fn run(&self, context: &Context) -> Result<Output, Failure> {
         match &self.verb {
             Verb::List => list(context),
             Verb::Show { route } => {
-                let mut output = context.ask(Method::GET, &format!("/api/health/routes/{route}"), None)?;
-                let ServedRoute { route, servers } = read(&output)?;
-                output.human = table(&BTreeMap::from([(route, servers)])).render_whole(context.style);
+                let (ServedRoute { route, servers }, mut output) = context.call(endpoint::ROUTE_SHOW.request(route))?;
+                let mut routes = BTreeMap::new();
+                routes.insert(route, servers);
+                output.human = table(&routes).render_whole(context.style);
                 Ok(output)
             }
             Verb::Watch(watch) => watch.run(context),
@@ -59,8 +56,7 @@ impl Command {
 }
 
 fn list(context: &Context) -> Result<Output, Failure> {
-    let mut output = context.ask(Method::GET, "/api/health/routes", None)?;
-    let Routes { routes } = read(&output)?;
+    let (RouteList { routes }, mut output) = context.call(endpoint::ROUTE_LIST.request())?;
     output.human = if routes.is_empty() {
         "no server has a route yet; give it one: postroad health server set NAME --route ROUTE".to_owned()
     } else {

@@ -1,24 +1,28 @@
 //! `postroad health server add|set|list|show|remove`: the servers that clients connect to.
 
-use axum::http::Method;
-use clap::{Args, Subcommand};
-use postroad_admin::api::types::{Server, ServerAdd, ServerSet, ServerSpec};
-use postroad_cluster::{
-    failure_domain::FailureDomain,
-    health::server::Protocol,
-    id::{Name, NameError},
+use clap::{Arg, Args, Subcommand};
+use postroad_api::{
+    Failure, Output, endpoint,
+    types::{Server, ServerSpec},
 };
+use postroad_client::{
+    options::{
+        Given,
+        server::{self, FIELDS},
+    },
+    plan::{Present, Wanted, carry_out, plan, present},
+};
+use postroad_cluster::id::Name;
 use postroad_host::output::{
-    errors::Failure,
     format::{now, relative_time},
-    result::Output,
     table::Table,
 };
-use serde::Deserialize;
-use serde_json::json;
 
-use super::values::{address, flag_with, host, label, protocol, status};
-use crate::cli::{Context, confirm, describe_domain, read, read_to_change};
+use crate::cli::{
+    Context, confirm,
+    options::{self as arguments, Parsed, verbs},
+    read,
+};
 
 /// Add, change, list, show and remove servers
 #[derive(Debug, Args)]
@@ -41,7 +45,7 @@ enum Verb {
         /// The server's name
         server: Name,
         #[command(flatten)]
-        flags: Flags,
+        flags: Parsed<Add>,
     },
     /// Change a server; values that you do not give stay as they are
     #[command(after_help = "Example: postroad health server set web-1 --address 192.0.2.7:443 --no-route beta\n\n\
@@ -50,13 +54,7 @@ enum Verb {
         /// The server's name
         server: Name,
         #[command(flatten)]
-        flags: Flags,
-        /// Take the server out of this route; can be repeated
-        #[arg(long, value_name = "ROUTE")]
-        no_route: Vec<Name>,
-        /// Stop using the server's node as a checker
-        #[arg(long, conflicts_with = "checker")]
-        no_checker: bool,
+        flags: Parsed<Set>,
     },
     /// List the servers' definitions; postroad health shows their states
     #[command(after_help = "Example: postroad health server list")]
@@ -78,118 +76,24 @@ enum Verb {
     },
 }
 
-/// What a server is.
-#[derive(Clone, Debug, Default, Args)]
-struct Flags {
-    /// The address that clients connect to
-    #[arg(long, value_name = "HOST:PORT", value_parser = address)]
-    address: Option<String>,
-    /// The protocol that nodes probe the server with; choose the one that its clients use [default: tcp]
-    #[arg(long, alias = "knock", value_name = "PROTOCOL", value_parser = protocol(), ignore_case = true)]
-    probe: Option<Protocol>,
-    /// A route (a named group of servers) to put the server in; can be repeated
-    #[arg(long, value_name = "ROUTE")]
-    route: Vec<Name>,
-    /// The node that runs on the server's host; that node also checks the service locally
-    #[arg(long, value_name = "NODE")]
-    on: Option<String>,
-    /// The address for that local check [default: 127.0.0.1 and the port of --address]
-    #[arg(long, value_name = "HOST:PORT", value_parser = address)]
-    local: Option<String>,
-    /// The name expected in the server's certificate, and sent as HTTP Host [default: the host of --address]
-    #[arg(long, value_name = "HOST", value_parser = host)]
-    name: Option<String>,
-    /// The application protocol to ask for over tls or quic [default: h3 over quic]
-    #[arg(long, value_name = "PROTOCOL")]
-    alpn: Option<String>,
-    /// The path to request over http or https
-    #[arg(long, value_name = "PATH")]
-    path: Option<String>,
-    /// The HTTP status that means that the server is healthy [default: any below 400]
-    #[arg(long, value_name = "STATUS", value_parser = status)]
-    status: Option<u16>,
-    /// Text that the HTTP response must contain
-    #[arg(long, value_name = "TEXT")]
-    contains: Option<String>,
-    /// Make the server's node a checker: it probes from your customers' point of view, so a server that it cannot
-    /// reach counts as blocked
-    #[arg(long)]
-    checker: bool,
-    /// The country or provider, for a server without a node
-    #[arg(long, value_name = "ZONE")]
-    zone: Option<String>,
-    /// The physical host, for a server without a node
-    #[arg(long, value_name = "NAME")]
-    host: Option<String>,
-    /// The power supply, for a server without a node
-    #[arg(long, value_name = "NAME")]
-    power: Option<String>,
-    /// The network uplink, for a server without a node
-    #[arg(long, value_name = "NAME")]
-    network: Option<String>,
-}
+#[derive(Debug)]
+struct Add;
 
-#[derive(Deserialize)]
-struct Servers {
-    servers: Vec<Server>,
-}
-
-/// Takes a flag that was given; an empty one removes the value.
-fn take(value: &mut Option<String>, flag: Option<&String>) {
-    if let Some(flag) = flag {
-        *value = Some(flag.clone()).filter(|flag| !flag.is_empty());
+impl arguments::Table for Add {
+    fn arguments() -> Vec<Arg> {
+        verbs::for_add(&FIELDS)
     }
 }
 
-/// The same for a name.
-fn take_name(value: &mut Option<Name>, flag: Option<&String>) -> Result<(), Failure> {
-    if let Some(flag) = flag {
-        let parsed = (!flag.is_empty()).then(|| label(flag).parse::<Name>()).transpose();
-        *value = parsed.map_err(|error: NameError| Failure::usage(error.to_string()))?;
-    }
-    Ok(())
-}
+#[derive(Debug)]
+struct Set;
 
-/// Where a node finds its own service, unless it was told otherwise.
-fn beside(address: Option<&String>) -> Option<String> {
-    let (_, port) = address?.rsplit_once(':')?;
-    Some(format!("127.0.0.1:{port}"))
-}
-
-/// The local address after a change, unless a flag sets it. It is derived from the server's address if the node is new,
-/// or if it was derived from that address before.
-fn local_after(before: &ServerSpec, after: &ServerSpec) -> Option<String> {
-    after.node.as_ref()?;
-    let follows = before.local.is_some() && before.local == beside(before.address.as_ref());
-    if follows || before.node.is_none() { beside(after.address.as_ref()) } else { before.local.clone() }
-}
-
-impl Flags {
-    /// Changes a server to what the flags say.
-    fn apply(&self, spec: &mut ServerSpec) -> Result<(), Failure> {
-        let before = spec.clone();
-        take(&mut spec.address, self.address.as_ref());
-        take(&mut spec.node, self.on.as_ref());
-        take(&mut spec.probe.name, self.name.as_ref());
-        take(&mut spec.probe.alpn, self.alpn.as_ref());
-        take(&mut spec.probe.path, self.path.as_ref());
-        take(&mut spec.probe.text, self.contains.as_ref());
-        spec.probe.protocol = self.probe.unwrap_or(spec.probe.protocol);
-        if let Some(status) = self.status {
-            spec.probe.status = (status != 0).then_some(status);
-        }
-        spec.routes.extend(self.route.iter().cloned());
-        spec.checker |= self.checker;
-        if before.node.is_none() && spec.node.is_some() {
-            // From now on the node's own domain counts.
-            spec.domain = FailureDomain::default();
-        }
-        spec.local = local_after(&before, spec);
-        take(&mut spec.local, self.local.as_ref());
-        take_name(&mut spec.domain.zone, self.zone.as_ref())?;
-        take_name(&mut spec.domain.host, self.host.as_ref())?;
-        take_name(&mut spec.domain.power, self.power.as_ref())?;
-        take_name(&mut spec.domain.network, self.network.as_ref())
+impl arguments::Table for Set {
+    /// The removals come last in the help.
+    fn arguments() -> Vec<Arg> {
+        let mut all = verbs::for_add(&FIELDS);
+        all.extend(FIELDS.iter().filter_map(arguments::removal));
+        all
     }
 }
 
@@ -197,9 +101,7 @@ impl Command {
     pub(super) fn run(&self, context: &Context) -> Result<Output, Failure> {
         match &self.verb {
             Verb::Add { server, flags } => add(context, server, flags),
-            Verb::Set { server, flags, no_route, no_checker } => {
-                set(context, server, |spec| change(spec, server, flags, no_route, *no_checker))
-            }
+            Verb::Set { server, flags } => set(context, server, flags),
             Verb::List => list(context),
             Verb::Show { server } => show(context, server),
             Verb::Remove { server, yes } => remove(context, server, *yes),
@@ -207,37 +109,11 @@ impl Command {
     }
 }
 
-/// Changes a server to what the flags of `set` say.
-fn change(
-    spec: &mut ServerSpec,
-    server: &Name,
-    flags: &Flags,
-    no_route: &[Name],
-    no_checker: bool,
-) -> Result<(), Failure> {
-    flags.apply(spec)?;
-    for route in no_route {
-        if !spec.routes.remove(route) {
-            return Err(Failure::usage(format!("{server} does not serve the route {route}"))
-                .hint(format!("See its routes: postroad health server show {server}")));
-        }
-    }
-    spec.checker &= !no_checker;
-    Ok(())
-}
-
-fn at(server: &Name) -> String {
-    format!("/api/health/servers/{server}")
-}
-
-fn add(context: &Context, name: &Name, flags: &Flags) -> Result<Output, Failure> {
-    let mut spec = ServerSpec::default();
-    flags.apply(&mut spec)?;
-    let wanted = ServerAdd { name: name.to_string(), spec };
-    let mut output = context.ask(Method::POST, "/api/health/servers", Some(&json!(wanted)))?;
+fn add(context: &Context, name: &Name, given: &Given) -> Result<Output, Failure> {
+    let mut output = context.change(Wanted::Server(name, given))?;
     let server: Server = read(&output)?;
-    let mut lines = vec![format!("server {name} is added: {}", described(&server.spec))];
-    lines.extend(from_inside(name, &server.spec));
+    let mut lines = vec![format!("server {name} is added: {}", summary(&server.spec))];
+    lines.extend(local_check(name, &server.spec));
     if server.spec.address.is_some() {
         lines.push(format!("To see which nodes reach it, in a few seconds: postroad health explain {name}"));
     }
@@ -247,18 +123,18 @@ fn add(context: &Context, name: &Name, flags: &Flags) -> Result<Output, Failure>
 }
 
 /// What happens to a server, in a sentence.
-fn described(spec: &ServerSpec) -> String {
+fn summary(spec: &ServerSpec) -> String {
     let Some(address) = &spec.address else {
         return "its node only probes other servers, and clients do not connect to it".to_owned();
     };
-    let routes = spec.routes.iter().map(Name::as_str).collect::<Vec<_>>().join(", ");
+    let routes = server::routes(spec);
     let routes = if routes.is_empty() { "it serves no route yet".to_owned() } else { format!("it serves {routes}") };
     let checker = if spec.checker { ", and its node is a checker" } else { "" };
     format!("other nodes probe {address} over {}, {routes}{checker}", spec.probe.protocol)
 }
 
 /// How its own node checks it.
-fn from_inside(name: &Name, spec: &ServerSpec) -> Option<String> {
+fn local_check(name: &Name, spec: &ServerSpec) -> Option<String> {
     let node = spec.node.as_ref()?;
     Some(match (&spec.local, &spec.address) {
         (Some(local), _) => format!(
@@ -270,23 +146,18 @@ fn from_inside(name: &Name, spec: &ServerSpec) -> Option<String> {
     })
 }
 
-fn set(
-    context: &Context,
-    name: &Name,
-    change: impl FnOnce(&mut ServerSpec) -> Result<(), Failure>,
-) -> Result<Output, Failure> {
-    let before: Server = read_to_change::<_, ServerSpec>(&context.ask(Method::GET, &at(name), None)?)?;
-    let mut spec = before.spec.clone();
-    change(&mut spec)?;
-    let wanted = ServerSet { spec, changed: before.changed };
-    let mut output = context.ask(Method::POST, &at(name), Some(&json!(wanted)))?;
+fn set(context: &Context, name: &Name, given: &Given) -> Result<Output, Failure> {
+    let client = context.client()?;
+    let before = present::server_to_change(&client, name)?;
+    let steps = plan(Wanted::Server(name, given), &Present::from(before.clone()))?;
+    let mut output = carry_out(&client, &steps)?;
     let server: Server = read(&output)?;
     output.human = if server.spec == before.spec {
-        format!("server {name} is unchanged: {}", described(&server.spec))
+        format!("server {name} is unchanged: {}", summary(&server.spec))
     } else {
         let lines = [
-            Some(format!("server {name} is changed: {}", described(&server.spec))),
-            from_inside(name, &server.spec),
+            Some(format!("server {name} is changed: {}", summary(&server.spec))),
+            local_check(name, &server.spec),
             Some(format!("To undo: postroad health server set {name}{}", flags(&server.spec, &before.spec))),
         ];
         lines.into_iter().flatten().collect::<Vec<_>>().join("\n")
@@ -294,46 +165,15 @@ fn set(
     Ok(output)
 }
 
-/// The flags that make `to` of `from`.
+/// The flags that turn one server into another.
 fn flags(from: &ServerSpec, to: &ServerSpec) -> String {
-    let status = |spec: &ServerSpec| spec.probe.status.map(|status| status.to_string());
-    let name = |name: &Option<Name>| name.as_ref().map(Name::to_string);
-    let mut text = String::new();
-    let mut flag = |flag: &str, from: Option<String>, to: Option<String>| {
-        if from != to {
-            text += &flag_with(flag, to.as_deref().unwrap_or_default());
-        }
-    };
-    flag("address", from.address.clone(), to.address.clone());
-    flag("probe", Some(from.probe.protocol.to_string()), Some(to.probe.protocol.to_string()));
-    flag("on", from.node.clone(), to.node.clone());
-    if to.node.is_some() {
-        flag("local", local_after(from, to), to.local.clone());
-    }
-    flag("name", from.probe.name.clone(), to.probe.name.clone());
-    flag("alpn", from.probe.alpn.clone(), to.probe.alpn.clone());
-    flag("path", from.probe.path.clone(), to.probe.path.clone());
-    flag("status", status(from), status(to));
-    flag("contains", from.probe.text.clone(), to.probe.text.clone());
-    flag("zone", name(&from.domain.zone), name(&to.domain.zone));
-    flag("host", name(&from.domain.host), name(&to.domain.host));
-    flag("power", name(&from.domain.power), name(&to.domain.power));
-    flag("network", name(&from.domain.network), name(&to.domain.network));
-    text.extend(to.routes.difference(&from.routes).map(|route| format!(" --route {route}")));
-    text.extend(from.routes.difference(&to.routes).map(|route| format!(" --no-route {route}")));
-    match (from.checker, to.checker) {
-        (false, true) => text.push_str(" --checker"),
-        (true, false) => text.push_str(" --no-checker"),
-        _ => {}
-    }
-    text
+    verbs::written(&server::arguments(from, to))
 }
 
 fn list(context: &Context) -> Result<Output, Failure> {
-    let mut output = context.ask(Method::GET, "/api/health/servers", None)?;
-    let Servers { servers } = read(&output)?;
+    let (list, mut output) = context.call(endpoint::SERVER_LIST.request())?;
     let mut table = Table::new(["server", "address", "probe", "node", "zone", "routes", "added"]);
-    for Server { name, spec, made, .. } in &servers {
+    for Server { name, spec, made, .. } in &list.servers {
         let dash = || "-".to_owned();
         let node = spec.node.clone().unwrap_or_else(dash);
         table.row([
@@ -342,7 +182,7 @@ fn list(context: &Context) -> Result<Output, Failure> {
             spec.probe.protocol.to_string(),
             if spec.checker { format!("{node}, checker") } else { node },
             spec.domain.zone.as_ref().map_or_else(dash, Name::to_string),
-            spec.routes.iter().map(Name::as_str).collect::<Vec<_>>().join(", "),
+            server::routes(spec),
             relative_time(*made, now()),
         ]);
     }
@@ -355,44 +195,19 @@ fn list(context: &Context) -> Result<Output, Failure> {
 }
 
 fn show(context: &Context, name: &Name) -> Result<Output, Failure> {
-    let mut output = context.ask(Method::GET, &at(name), None)?;
-    let Server { spec, made, .. } = read(&output)?;
+    let (Server { spec, made, .. }, mut output) = context.call(endpoint::SERVER_SHOW.request(name))?;
     let mut lines = vec![context.style.heading(name)];
-    let mut line = |word: &str, text: Option<String>| lines.extend(text.map(|text| format!("  {word:<8} {text}")));
-    line("address", spec.address.clone());
-    line("probe", Some(expected(&spec)));
-    let node = spec.node.as_ref().map(|node| match &spec.local {
-        Some(local) => format!("{node}, which checks {local}"),
-        None => node.clone(),
-    });
-    line("node", node.map(|node| if spec.checker { format!("{node}, a checker") } else { node }));
-    line("domain", spec.node.is_none().then(|| describe_domain(&spec.domain)));
-    line(
-        "routes",
-        Some(spec.routes.iter().map(Name::as_str).collect::<Vec<_>>().join(", ")).filter(|it| !it.is_empty()),
-    );
-    line("added", Some(relative_time(made, now())));
+    for (label, text) in server::lines(&spec).into_iter().chain([("added", relative_time(made, now()))]) {
+        lines.push(format!("  {label:<8} {text}"));
+    }
     lines.push(format!("Who reaches it: postroad health explain {name}"));
     output.human = lines.join("\n");
     Ok(output)
 }
 
-/// What a client speaks and expects.
-fn expected(spec: &ServerSpec) -> String {
-    let probe = &spec.probe;
-    let parts = [
-        probe.name.as_ref().map(|name| format!("as {name}")),
-        probe.alpn.as_ref().map(|protocol| format!("for {protocol}")),
-        probe.path.clone(),
-        probe.status.map(|status| format!("answers {status}")),
-        probe.text.as_ref().map(|text| format!("contains {text:?}")),
-    ];
-    parts.into_iter().flatten().fold(probe.protocol.to_string(), |text, part| format!("{text}, {part}"))
-}
-
 fn remove(context: &Context, name: &Name, yes: bool) -> Result<Output, Failure> {
     confirm(yes, &format!("server {name} is removed: clients of its routes no longer get it"))?;
-    let mut output = context.ask(Method::DELETE, &at(name), None)?;
+    let mut output = context.change(Wanted::NoServer(name))?;
     let server: Server = read(&output)?;
     output.human = format!(
         "server {name} is removed\nTo add it again: postroad health server add {name}{}",
@@ -416,13 +231,10 @@ mod tests {
     /// A server after the flags of a command.
     fn after(before: &ServerSpec, flags: &str) -> ServerSpec {
         let line = format!("server set web-1 {flags}");
-        let mut spec = before.clone();
-        let Verb::Set { flags, no_route, no_checker, .. } = Line::parse_from(line.split_whitespace()).command.verb
-        else {
+        let Verb::Set { server, flags } = Line::parse_from(line.split_whitespace()).command.verb else {
             panic!("{line} is no change");
         };
-        change(&mut spec, &"web-1".parse().unwrap(), &flags, &no_route, no_checker).unwrap();
-        spec
+        server::change(&server, before, &flags).unwrap()
     }
 
     #[test]
@@ -481,7 +293,7 @@ mod tests {
             let script = format!("printf '%s\\n' server add web-1{shown}");
             let words = std::process::Command::new("/bin/sh").args(["-c", &script]).output().unwrap().stdout;
             let verb = Line::try_parse_from(String::from_utf8(words).unwrap().lines()).unwrap().command.verb;
-            assert!(matches!(verb, Verb::Add { flags, .. } if flags.contains.as_deref() == Some(text)), "{shown}");
+            assert!(matches!(verb, Verb::Add { flags, .. } if flags.one("contains") == Some(text)), "{shown}");
         }
     }
 }

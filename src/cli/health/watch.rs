@@ -14,7 +14,8 @@ use std::{
 };
 
 use clap::Args;
-use postroad_admin::api::{client::Client, types::ServedRoute};
+use postroad_api::{endpoint, types::ServedRoute};
+use postroad_client::Client;
 use postroad_cluster::{health::route::RouteServer, id::Name, refusal::Kind};
 use postroad_host::output::{errors::Failure, result::Output};
 use rustix::{
@@ -161,8 +162,8 @@ impl Watch {
         let pause = progress.again.map(|(at, _)| at.saturating_duration_since(Instant::now()));
         // Rounded up, so that the time is over when the node answers.
         let wait = pause.map_or(WAIT, |pause| WAIT.min(pause + Duration::from_secs(1))).as_secs();
-        let path = format!("/api/health/routes/{}?wait={wait}", self.route);
-        let answer = context.block_on(client.changed(&path, &progress.tag))?;
+        let request = endpoint::ROUTE_SHOW.request(&self.route).query("wait", &wait.to_string());
+        let answer = context.block_on(client.fetch_changed(&request, &progress.tag))?;
         progress.silent = None;
         let Some((output, tag)) = answer else { return Ok(()) };
         let newest: ServedRoute = read(&output)?;

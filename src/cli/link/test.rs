@@ -3,14 +3,15 @@
 
 use std::time::{Duration, Instant};
 
-use axum::http::Method;
 use clap::Args;
-use postroad_actors::relays::flow::link_test::{Latency, RelayLoss, Throughput};
-use postroad_admin::api::types;
-use postroad_host::output::{errors::Failure, format, progress::ProgressOutput, result::Output};
-use serde_json::{Map, Value, json};
+use postroad_api::{
+    Failure, Output, endpoint, format, segment,
+    types::{Latency, LinkTest, RelayLoss, Throughput},
+};
+use postroad_host::output::progress::ProgressOutput;
+use serde_json::{Map, Value};
 
-use crate::cli::{Context, confirm, milliseconds, read, segment};
+use crate::cli::{Context, confirm, milliseconds, read};
 
 /// The time between two steps of the progress bar.
 const STEP_EVERY: Duration = Duration::from_millis(100);
@@ -77,12 +78,11 @@ impl Trial {
         words: &str,
         seconds: u32,
     ) -> Result<Output, Failure> {
-        let wanted = types::LinkTest { kind: kind.to_owned(), seconds };
-        let path = format!("/api/links/{}/test", segment(&self.name)?);
+        let wanted = LinkTest { kind: kind.to_owned(), seconds };
+        let request = endpoint::LINK_TEST.with(segment(&self.name)?, &wanted);
         let client = context.client()?;
-        let body = json!(wanted);
         context.block_on(async {
-            let asking = client.request(Method::POST, &path, Some(&body));
+            let asking = client.fetch(&request);
             tokio::pin!(asking);
             let (began, whole) = (Instant::now(), f64::from(seconds));
             loop {

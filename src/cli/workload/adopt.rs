@@ -2,14 +2,19 @@
 //! replica of a workload, as it runs (AV-10).
 
 use clap::Args;
-use postroad_actors::ports::{
-    engine::Obstacle,
-    original::{Description, OriginalQuery},
-};
-use postroad_admin::api::types::{EngineHost, EnginePage, Task};
-use postroad_client::options::{
-    Argument,
-    workload::{Flags, written},
+use postroad_api::types::{Description, EngineHost, EnginePage, Obstacle, OriginalQuery, Task};
+use postroad_client::{
+    Client,
+    options::{
+        Argument,
+        workload::{Flags, written},
+    },
+    plan::{
+        draft::{Draft, require_nodes},
+        images::refusal,
+        jobs::{self, Hosts},
+        present,
+    },
 };
 use postroad_cluster::{
     id::Name,
@@ -23,16 +28,14 @@ use postroad_cluster::{
     },
 };
 use postroad_host::output::{errors::Failure, progress::ProgressOutput, result::Output};
-use postroad_services::workload::docker::definition::privileges;
+use postroad_services::workload::docker::definition::{privileges, service_with_port};
 
 use super::{
     change,
     check::{self, Report, finding},
-    images::{self, Wanted},
-    jobs::{self, Hosts},
-    request::present,
+    images,
 };
-use crate::cli::{Context, confirm, read};
+use crate::cli::{Context, confirm};
 
 /// What is to be adopted.
 #[derive(Clone, Debug, Args)]
@@ -60,13 +63,13 @@ struct Found {
 }
 
 impl Which {
-    fn find(&self, context: &Context, name: &Name, mut hosts: Hosts) -> Result<Found, Failure> {
+    fn find(&self, client: &Client, name: &Name, mut hosts: Hosts) -> Result<Found, Failure> {
         let (query, what) = match (&self.container, &self.project) {
             (Some(name), _) => (OriginalQuery::Container(name.clone()), format!("container {name}")),
             (_, Some(name)) => (OriginalQuery::Project(name.clone()), format!("Compose project {name}")),
             _ => (OriginalQuery::Any(name.to_string()), format!("container or Compose project {name}")),
         };
-        let answers = hosts.ask::<Option<Description>>(context, &Task::Describe(query))?;
+        let answers = hosts.ask::<Option<Description>>(client, &Task::Describe(query))?;
         let mut found: Vec<_> = answers.into_iter().filter_map(|(host, found)| Some((host, found?))).collect();
         // A stopped namesake on another host is no rival of one that runs.
         if found.iter().any(|(_, description)| !description.containers.is_empty()) {
@@ -141,15 +144,16 @@ impl Found {
 /// Checks a workload, or else the adoption of what has its name.
 pub(super) fn check(context: &Context, name: &Name, host: Option<&str>, which: &Which) -> Result<Output, Failure> {
     let is_named = host.is_some() || which.container.is_some() || which.project.is_some();
-    let unknown = match present(context, name) {
+    let client = context.client()?;
+    let unknown = match present::workload(&client, name) {
         Ok(_) if is_named => return Err(taken(name)),
-        Ok(answer) => return Ok(check::output(&read(&answer)?, context.style)),
-        Err(failure) if failure.code == "WORKLOAD_UNKNOWN" => failure,
+        Ok((workload, _)) => return Ok(check::output(&workload, context.style)),
+        Err(failure) if present::is_unknown_workload(&failure) => failure,
         Err(failure) => return Err(failure),
     };
     let search = || {
-        let page = jobs::engines(context)?;
-        Ok((which.find(context, name, Hosts::choose(&page, host, &[])?)?, page))
+        let page = jobs::engines(&client)?;
+        Ok((which.find(&client, name, Hosts::choose(&page, host, &[])?)?, page))
     };
     let (found, page) = search().map_err(|failure: Failure| match &*failure.code {
         _ if is_named => failure,
@@ -201,22 +205,23 @@ pub(super) fn adopt(
 ) -> Result<Output, Failure> {
     let plain = flags.new_spec(None)?;
     flags.refuse_restart(name, &plain)?;
-    change::require_nodes(name, flags)?;
-    if present(context, name).is_ok() {
+    require_nodes(name, flags)?;
+    let client = context.client()?;
+    if present::workload(&client, name).is_ok() {
         return Err(taken(name));
     }
-    let page = jobs::engines(context)?;
-    let found = which.find(context, name, Hosts::choose(&page, flags.host(), &plain.on)?)?;
+    let page = jobs::engines(&client)?;
+    let found = which.find(&client, name, Hosts::choose(&page, flags.host(), &plain.on)?)?;
     let description = &found.description;
     let kind = if description.is_project { ContainerKind::Compose } else { flags.kind().unwrap_or_default() };
     flags.check_kind(name, Some(kind))?;
     let lack = found.lack_of_spare(&page, &plain.on, |_| true);
     let obstacles: Vec<Obstacle> = description.obstacles.iter().cloned().chain(lack).collect();
     if !obstacles.is_empty() {
-        return Err(images::refusal(&obstacles));
+        return Err(refusal(&obstacles));
     }
-    let mut wanted = Wanted::from(flags.new_spec(Some(kind))?);
-    wanted.define(description, flags)?;
+    let mut draft = Draft::new(name, flags.new_spec(Some(kind))?);
+    draft.define(description, flags, service_with_port)?;
     let notes = description.warnings.iter().map(|note| format!("{} ({})", note.message, note.code));
     let progress = ProgressOutput::new(context.style, context.global.json);
     found.lines().into_iter().chain(notes).for_each(|line| progress.line(printable(&line)));
@@ -224,14 +229,16 @@ pub(super) fn adopt(
         yes,
         &format!("it becomes the workload {name} without a restart, and its own restart policy is turned off"),
     )?;
-    wanted.pin(context, &found.host, &description.images)?;
-    let pins = || wanted.spec.containers.iter().flat_map(|containers| containers.images.values());
+    draft.pin(&client, &found.host, &description.images, &mut |progress| images::print(context, progress))?;
+    let pins = || draft.spec.containers.iter().flat_map(|containers| containers.images.values());
     if let Some(lack) = found.lack_of_spare(&page, &plain.on, |host| pins().all(|pin| pin.fits(&host.engine.platform)))
     {
-        return Err(images::refusal(&[lack]));
+        return Err(refusal(&[lack]));
     }
-    wanted.warnings.extend(found.warnings.iter().cloned().chain(change::default_mode(flags, &wanted.spec)));
-    let output = change::add_as(context, name, wanted, Some(found.original()), detach)?;
+    draft.warnings.extend_from_slice(&found.warnings);
+    draft.warn_of_default_mode(flags);
+    draft.original = Some(found.original());
+    let output = change::add_draft(context, draft, detach)?;
     let undo = format!("To undo: postroad workload disable {name} --on {}", found.host.node);
     Ok(Output { human: format!("{}\n{undo}", output.human), ..output })
 }

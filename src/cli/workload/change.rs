@@ -1,112 +1,60 @@
-//! The verbs that change a workload's definition: `add`, `set`, `apply` and `rollback`.
+//! The verbs that change a workload's definition: `add`, `set`, `apply` and `rollback`. Each is a plan of one step.
 
 use std::path::Path;
 
-use axum::http::Method;
-use postroad_actors::workload::status::WorkloadStatus;
-use postroad_admin::api::types::{Workload, WorkloadAdd, WorkloadRollback, WorkloadSet, WorkloadSpec};
-use postroad_client::options::workload::{Flags, addresses, changes::changes, undo};
-use postroad_cluster::{
-    id::Name,
-    workload::{
-        container::original::{AdoptionState, Original},
-        ingress::Ingress,
+use postroad_api::{Failure, Output, types::Workload};
+use postroad_client::{
+    options::workload::{Flags, addresses, changes::changes, undo},
+    plan::{
+        Present, Step, Wanted, carry_out, draft::Draft, goal::Goal, outcome::Outcome, plan, present, rollout::Subject,
     },
 };
-use postroad_host::output::{errors::Failure, progress::ProgressOutput, result::Output};
-use serde_json::json;
+use postroad_cluster::{id::Name, workload::ingress::Ingress};
+use postroad_host::output::progress::ProgressOutput;
 
 use super::{
     file,
-    follow::{Follower, Following, Outcome, Subject},
-    images::{self, Wanted},
-    request::{at, present},
-    text,
-    wait::{has_moved, is_replaced, runs, wait},
+    follow::{Follower, Following},
+    images, text,
+    wait::wait,
 };
-use crate::cli::{Context, certificate, confirm, read, read_to_change};
+use crate::cli::{Context, certificate, confirm, read};
 
 pub(super) fn add(context: &Context, name: &Name, flags: &Flags, detach: bool) -> Result<Output, Failure> {
-    let spec = flags.new_spec(flags.new_kind())?;
-    if spec.containers.is_none() && !flags.has("run") {
-        return Err(Failure::usage(format!("{name} has no program to run")).hint(format!(
-            "Name the program: postroad workload add {name} --run \"/srv/{name} --port 8080\" --on any; or its \
-             containers, with --image or --compose"
-        )));
-    }
-    flags.check(name, &spec)?;
-    require_nodes(name, flags)?;
-    let mut wanted = images::resolve(context, name, flags, spec, None)?;
-    wanted.warnings.extend(default_mode(flags, &wanted.spec));
-    add_as(context, name, wanted, None, detach).map(|output| with_undo(name, output))
-}
-
-pub(super) fn require_nodes(name: &Name, flags: &Flags) -> Result<(), Failure> {
-    if !flags.has("on") {
-        return Err(Failure::usage(format!("{name} has no node that may run it")).hint(
-            "Name the nodes in order of preference: --on NODE --on NODE; or allow every node that runs workloads: \
-             --on any",
-        ));
-    }
-    Ok(())
-}
-
-/// A warning if a new workload is in available mode although no flag has said so (AV-15).
-pub(super) fn default_mode(flags: &Flags, spec: &WorkloadSpec) -> Option<String> {
-    (!flags.has("mode") && spec.policy.available_mode).then(|| {
-        "a deployment is in available mode, so two replicas may run at once; --mode strict rules that out, at the \
-         cost of a short gap in each update"
-            .to_owned()
-    })
+    let mut draft = Draft::added(name, flags)?;
+    images::resolve(context, &mut draft, flags, None)?;
+    draft.warn_of_default_mode(flags);
+    add_draft(context, draft, detach).map(|output| with_undo(name, output))
 }
 
 /// Adds a workload, and waits until it runs and its original has a keeper.
-pub(super) fn add_as(
-    context: &Context,
-    name: &Name,
-    wanted: Wanted,
-    original: Option<Original>,
-    detach: bool,
-) -> Result<Output, Failure> {
-    let Wanted { spec, definition_base64, mut warnings } = wanted;
+pub(super) fn add_draft(context: &Context, draft: Draft, detach: bool) -> Result<Output, Failure> {
+    let answer = context.change(Wanted::Workload(&draft))?;
+    await_addition(context, draft, answer, detach)
+}
+
+fn await_addition(context: &Context, draft: Draft, answer: Output, detach: bool) -> Result<Output, Failure> {
+    let Draft { name, spec, mut warnings, .. } = draft;
     warnings.extend(addresses::odd_paths(&spec.from));
-    let request = json!(WorkloadAdd { name: name.to_string(), spec, definition_base64, original });
-    let answer = context.ask(Method::POST, "/api/workloads", Some(&request)).map_err(with_conversion)?;
-    let has_https = !read::<Workload>(&answer)?.certificates.is_empty();
-    let is_done = |status: &WorkloadStatus| {
-        runs(status) && status.original.as_ref().is_none_or(|original| original.state == AdoptionState::Adopted)
-    };
-    let output = if detach { at_once(answer, Outcome::Detached)? } else { waited(wait(context, name, None, is_done)?) };
-    if !detach {
-        warnings.extend(if has_https {
-            certificate::warnings(context, name)
-        } else {
-            closed_ingresses(&read(&output)?)
-        });
+    if detach {
+        return Ok(at_once(answer, Outcome::Detached)?.warn(warnings));
     }
+    let has_https = !read::<Workload>(&answer)?.certificates.is_empty();
+    let output = waited(wait(context, &name, None, Goal::Added)?);
+    warnings.extend(if has_https { certificate::warnings(context, &name) } else { closed_ingresses(&read(&output)?) });
     Ok(output.warn(warnings))
 }
 
 /// The nodes that have reported that they accept none of the workload's HTTP requests.
 fn closed_ingresses(workload: &Workload) -> Vec<String> {
+    let is_ingress = |node: &String| workload.spec.from.get(node).is_some_and(|at| Ingress::is_http(at));
     let closed = workload.status.iter().flat_map(|status| &status.closed);
-    let of_http = closed.filter(|(node, _)| workload.spec.from.get(node).is_some_and(|at| Ingress::is_http(at)));
-    of_http.map(|(node, reason)| format!("{node}: {reason}")).collect()
+    closed.filter(|(node, _)| is_ingress(node)).map(|(node, reason)| format!("{node}: {reason}")).collect()
 }
 
 fn with_undo(name: &Name, output: Output) -> Output {
     let undo = format!("To undo: postroad workload stop {name} && postroad workload remove {name} --yes");
     Output { human: format!("{}\n{undo}", output.human), ..output }
-}
-
-/// The cluster cannot tell UTF-16 text from a binary value, so the refusal of a binary value also names that cause.
-fn with_conversion(failure: Failure) -> Failure {
-    if failure.code != "SECRET_INVALID" || !failure.message.contains(" is binary") {
-        return failure;
-    }
-    let hint = failure.hint.as_ref().map(|hint| format!("{hint}; ")).unwrap_or_default();
-    failure
-        .hint(format!("{hint}if the value is UTF-16 text, convert it with iconv -f UTF-16 -t UTF-8 and set it again"))
 }
 
 /// The result of a command that does not wait.
@@ -120,110 +68,95 @@ pub(super) fn waited(output: Output) -> Output {
 }
 
 pub(super) fn set(context: &Context, name: &Name, flags: &Flags, following: &Following) -> Result<Output, Failure> {
-    let before: Workload = read_to_change::<_, WorkloadSpec>(&present(context, name)?)?;
-    let mut spec = before.spec.clone();
-    flags.change(name, &mut spec)?;
-    flags.check(name, &spec)?;
-    let is_deploy = flags.has("run") || flags.has_source() || spec == before.spec;
-    let mut wanted = images::resolve(context, name, flags, spec, before.spec.containers.as_ref())?;
-    wanted.warnings.extend(addresses::replaced(&before.spec.from, &wanted.spec.from));
-    set_to(context, &before, wanted, following, if is_deploy { Subject::deploy } else { Subject::change })
+    let (before, _) = present::workload_to_change(&context.client()?, name)?;
+    let mut draft = Draft::changed(&before, flags)?;
+    let is_deploy = flags.has("run") || flags.has_source() || draft.spec == before.spec;
+    images::resolve(context, &mut draft, flags, Some(&before))?;
+    draft.warnings.extend(addresses::replaced(&before.spec.from, &draft.spec.from));
+    set_draft(context, &before, draft, following, if is_deploy { Subject::deploy } else { Subject::change })
 }
 
-pub(super) fn set_to(
+/// Changes a workload, and waits until the change has taken effect.
+pub(super) fn set_draft(
     context: &Context,
     before: &Workload,
-    wanted: Wanted,
+    draft: Draft,
     following: &Following,
     subject: fn(u64) -> Subject,
 ) -> Result<Output, Failure> {
-    let (name, Wanted { spec, definition_base64, warnings }) = (&before.name, wanted);
-    let wanted = WorkloadSet { spec, changed: before.changed, definition_base64 };
-    let answer = context.ask(Method::POST, &at(name), Some(&json!(wanted))).map_err(with_conversion)?;
-    let followed = match read::<Workload>(&answer)?.entry {
+    let steps = plan(Wanted::Workload(&draft), &Present::from(before.clone()))?;
+    let answer = carry_out(&context.client()?, &steps)?;
+    await_change(context, before, draft, answer, following, subject)
+}
+
+fn await_change(
+    context: &Context,
+    before: &Workload,
+    draft: Draft,
+    answer: Output,
+    following: &Following,
+    subject: fn(u64) -> Subject,
+) -> Result<Output, Failure> {
+    let name = &before.name;
+    let accepted: Workload = read(&answer)?;
+    let followed = match accepted.entry {
         Some(entry) => Follower::new(context, following).follow(answer.clone(), subject(entry))?,
         None => None,
     };
-    let mut output = match followed {
-        Some(output) => output,
-        None => without_rollout(context, before, &wanted.spec, answer, following)?,
+    let wanted_status = before.status.as_ref().filter(|status| status.is_wanted());
+    let mut output = match (followed, Goal::without_rollout(&before.spec, &draft.spec, &accepted)) {
+        (Some(output), _) => output,
+        (None, _) if following.detach => at_once(answer, Outcome::Detached)?,
+        (None, None) => at_once(answer, Outcome::Done)?,
+        (None, Some(_)) if wanted_status.is_none() => at_once(answer, Outcome::Deferred)?,
+        (None, Some(goal)) => waited(wait(context, name, wanted_status, goal)?),
     };
     // After a rollback this names only the changes that have stayed.
     let after: Workload = read(&output)?;
-    if !following.detach && !after.certificates.is_empty() && after.spec.from != before.spec.from {
-        output.warnings.extend(certificate::warnings(context, name));
-    }
     if after.spec.from != before.spec.from {
+        if !following.detach && !after.certificates.is_empty() {
+            output.warnings.extend(certificate::warnings(context, name));
+        }
         output.warnings.extend(addresses::odd_paths(&after.spec.from));
     }
     if output.data["outcome"] != Outcome::Superseded.as_str() {
         output.human.extend(undo::advice(before, &after).map(|undo| format!("\nTo undo: {undo}")));
     }
-    Ok(output.warn(warnings))
-}
-
-/// Waits for a change that began no rollout. At format level 1 that includes another program.
-fn without_rollout(
-    context: &Context,
-    before: &Workload,
-    spec: &WorkloadSpec,
-    answer: Output,
-    following: &Following,
-) -> Result<Output, Failure> {
-    let has_rollouts = !read::<Workload>(&answer)?.rollouts.is_empty();
-    let runs_other = !has_rollouts && (spec.program != before.spec.program || spec.health != before.spec.health);
-    let kind = |spec: &WorkloadSpec| (spec.policy.replicas, spec.policy.available_mode);
-    let moves = spec.on != before.spec.on || kind(spec) != kind(&before.spec);
-    match before.status.as_ref() {
-        _ if following.detach => at_once(answer, Outcome::Detached),
-        _ if !runs_other && !moves => at_once(answer, Outcome::Done),
-        Some(status) if status.is_wanted() => {
-            let is_done =
-                |now: &WorkloadStatus| if runs_other { is_replaced(Some(status), now) } else { has_moved(now) };
-            Ok(waited(wait(context, &before.name, Some(status), is_done)?))
-        }
-        _ => at_once(answer, Outcome::Deferred),
-    }
+    Ok(output.warn(draft.warnings))
 }
 
 pub(super) fn apply(context: &Context, path: &Path, yes: bool, following: &Following) -> Result<Output, Failure> {
     let (name, flags) = file::read(path)?;
-    let spec = flags.new_spec(flags.new_kind())?;
-    flags.check(&name, &spec)?;
-    let before: Option<(Workload, Output)> = match present(context, &name) {
-        Ok(answer) => Some((read_to_change::<_, WorkloadSpec>(&answer)?, answer)),
-        Err(failure) if failure.code == "WORKLOAD_UNKNOWN" => None,
+    let mut draft = Draft::declared(&name, &flags)?;
+    let client = context.client()?;
+    let (before, page) = match present::workload_to_change(&client, &name) {
+        Ok((before, page)) => (Some(before), page),
+        Err(failure) if present::is_unknown_workload(&failure) => (None, Output::default()),
         Err(failure) => return Err(failure),
     };
-    let old = before.as_ref().map(|(before, _)| &before.spec);
-    let mut wanted = images::resolve(context, &name, &flags, spec, old.and_then(|old| old.containers.as_ref()))?;
-    let spec = &mut wanted.spec;
-    if let Some((before, answer)) = &before {
-        // A file names no values, and applying it must not change one unseen.
-        for used in &mut spec.secrets {
-            let known =
-                before.spec.secrets.iter().find(|known| (&known.name, &known.target) == (&used.name, &used.target));
-            used.version = known.and_then(|known| known.version);
-        }
-        for (link, port) in &mut spec.links {
-            *port = port.or_else(|| *before.spec.links.get(link)?);
-        }
-        if before.spec == *spec && wanted.definition_base64.is_none() {
-            let followed = Follower::new(context, following).follow(answer.clone(), Subject::deploy(before.as_of))?;
-            let output = followed.map_or_else(|| at_once(answer.clone(), Outcome::Done), Ok)?;
-            return Ok(Output { human: format!("nothing to change: {}", output.human), ..output }.warn(wanted.warnings));
-        }
+    images::resolve(context, &mut draft, &flags, before.as_ref())?;
+    let steps = plan(Wanted::DeclaredWorkload(&draft), &before.clone().map(Present::from).unwrap_or_default())?;
+    let Some((spec, is_redefined)) = steps.iter().find_map(Step::workload) else {
+        return Ok(nothing_to_change(context, page, following)?.warn(draft.warnings));
+    };
+    let what = format!("workload {name} {}", if before.is_some() { "changes" } else { "is added" });
+    let changes = changes(before.as_ref().map(|before| &before.spec), spec, is_redefined);
+    ProgressOutput::new(context.style, context.global.json).line(format!("{what}:\n{changes}"));
+    confirm(yes, &what)?;
+    let answer = carry_out(&client, &steps)?;
+    if let Some(before) = before {
+        return await_change(context, &before, draft, answer, following, Subject::deploy);
     }
-    let what = if before.is_some() { "changes" } else { "is added" };
-    let changes = changes(old, &wanted.spec, wanted.definition_base64.is_some());
-    let progress = ProgressOutput::new(context.style, context.global.json);
-    progress.line(format!("workload {name} {what}:\n{changes}"));
-    confirm(yes, &format!("workload {name} {what}"))?;
-    if let Some((before, _)) = before {
-        return set_to(context, &before, wanted, following, Subject::deploy);
-    }
-    wanted.warnings.extend(default_mode(&flags, &wanted.spec));
-    add_as(context, &name, wanted, None, following.detach).map(|output| with_undo(&name, output))
+    draft.warn_of_default_mode(&flags);
+    await_addition(context, draft, answer, following.detach).map(|output| with_undo(&name, output))
+}
+
+/// A repeated `apply` still follows the rollout that the first one began.
+fn nothing_to_change(context: &Context, page: Output, following: &Following) -> Result<Output, Failure> {
+    let subject = Subject::deploy(read::<Workload>(&page)?.as_of);
+    let followed = Follower::new(context, following).follow(page.clone(), subject)?;
+    let output = followed.map_or_else(|| at_once(page, Outcome::Done), Ok)?;
+    Ok(Output { human: format!("nothing to change: {}", output.human), ..output })
 }
 
 pub(super) fn rollback(
@@ -232,8 +165,7 @@ pub(super) fn rollback(
     revision: Option<u32>,
     following: &Following,
 ) -> Result<Output, Failure> {
-    let wanted = json!(WorkloadRollback { revision });
-    let answer = context.ask(Method::POST, &format!("{}/rollback", at(name)), Some(&wanted))?;
+    let answer = context.change(Wanted::Revision(name, revision))?;
     let workload: Workload = read(&answer)?;
     let subject = Subject::rollback(workload.entry.unwrap_or(workload.as_of));
     let followed = Follower::new(context, following).follow(answer.clone(), subject)?;
@@ -246,10 +178,10 @@ pub(super) fn rollback(
 
 /// Follows the latest rollout. A workload that has had none is awaited until it runs.
 pub(super) fn await_rollout(context: &Context, name: &Name, timeout: Option<u32>) -> Result<Output, Failure> {
-    let answer = present(context, name)?;
-    let subject = Subject::latest(read::<Workload>(&answer)?.as_of);
-    match Follower::new(context, &Following { detach: false, timeout }).follow(answer, subject)? {
+    let (workload, answer) = present::workload(&context.client()?, name)?;
+    let following = Following { detach: false, timeout };
+    match Follower::new(context, &following).follow(answer, Subject::latest(workload.as_of))? {
         Some(output) => Ok(output),
-        None => Ok(waited(wait(context, name, None, has_moved)?)),
+        None => Ok(waited(wait(context, name, None, Goal::Moved)?)),
     }
 }

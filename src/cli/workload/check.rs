@@ -1,10 +1,9 @@
 //! `postroad workload check`: which failures a workload would survive, and what prevents it from surviving more.
 
-use postroad_actors::{
-    ports::engine::Obstacle,
-    workload::status::{WorkloadState, WorkloadStatus},
+use postroad_api::{
+    status::workload::{WorkloadState, WorkloadStatus},
+    types::{Obstacle, Workload},
 };
-use postroad_admin::api::types::Workload;
 use postroad_cluster::{
     id::Name,
     printable::{printable, some},
@@ -208,11 +207,11 @@ fn findings(workload: &Workload, status: &WorkloadStatus) -> Vec<Obstacle> {
 
 #[cfg(test)]
 mod tests {
+    use postroad_api::types::WorkloadSpec;
     use postroad_cluster::workload::policy::Policy;
     use postroad_core::time::WallTime;
 
     use super::*;
-    use postroad_admin::api::types::WorkloadSpec;
 
     // AV-3, AV-4: every obstacle is listed with its code, among them that no second node is there.
     #[test]

@@ -1,27 +1,22 @@
 //! `postroad node drain|resume`: moves a node's replicas to other nodes, and lets it run replicas again.
 
-use axum::http::Method;
-use postroad_actors::workload::status::WorkloadState;
-use postroad_admin::api::types::WorkloadPage;
-use postroad_host::output::{errors::Failure, progress::ProgressOutput, result::Output};
+use postroad_api::{Failure, Output, endpoint, segment};
+use postroad_client::plan::goal::Goal;
+use postroad_host::output::progress::ProgressOutput;
 use serde_json::json;
 
 use super::wait::wait;
-use crate::cli::{Context, read, segment};
+use crate::cli::Context;
 
 /// Drains a node, and waits until each of its workloads runs without it.
 pub(in crate::cli) fn begin(context: &Context, node: &str) -> Result<Output, Failure> {
     let node = segment(node)?;
-    let page: WorkloadPage =
-        read(&context.ask(Method::POST, &format!("/api/nodes/{node}/drain"), Some(&json!({})))?)?;
+    let (page, _) = context.call(endpoint::NODE_DRAIN.request(node))?;
     let progress = ProgressOutput::new(context.style, context.global.json);
     let undo = format!("To undo: postroad node resume {node}");
     let (mut moved, mut warnings) = (Vec::new(), Vec::new());
     for before in &page.workloads {
-        let output = wait(context, &before.name, Some(before), |status| {
-            let is_whole = status.is_settled() || status.state == WorkloadState::Stopped;
-            is_whole && status.replicas.iter().all(|replica| replica.node != node)
-        })?;
+        let output = wait(context, &before.name, Some(before), Goal::Off(node))?;
         progress.line(&output.human);
         if output.exit.is_some() {
             let name = &before.name;
@@ -40,7 +35,7 @@ pub(in crate::cli) fn begin(context: &Context, node: &str) -> Result<Output, Fai
 /// Lets a node run workloads again.
 pub(in crate::cli) fn end(context: &Context, node: &str) -> Result<Output, Failure> {
     let node = segment(node)?;
-    let output = context.ask(Method::POST, &format!("/api/nodes/{node}/resume"), Some(&json!({})))?;
+    let output = context.send(endpoint::NODE_RESUME.request(node))?;
     let human = format!("{node} may run workloads again; only workloads with --failback return to it automatically");
     Ok(Output { human, ..output })
 }

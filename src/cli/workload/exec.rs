@@ -3,14 +3,14 @@
 use std::io::{self, IsTerminal, Write};
 
 use clap::Args;
-use postroad_admin::api::types::{ExecResult, Task, Workload};
+use postroad_api::types::{ExecResult, Task, Workload};
+use postroad_client::plan::{jobs, present};
 use postroad_cluster::{id::Name, printable::printable, refusal::Kind};
 use postroad_host::output::{errors::Failure, result::Output};
 use postroad_trust::SecretValue;
 use serde_json::json;
 
-use super::{jobs, request::present};
-use crate::cli::{Context, read};
+use crate::cli::Context;
 
 #[derive(Debug, Args)]
 pub(super) struct Exec {
@@ -37,14 +37,16 @@ pub(super) struct Exec {
 
 impl Exec {
     pub(super) fn run(&self, context: &Context) -> Result<Output, Failure> {
-        let node = self.node(&read(&present(context, &self.workload)?)?)?;
+        let client = context.client()?;
+        let (workload, _) = present::workload(&client, &self.workload)?;
+        let node = self.node(&workload)?;
         let task = Task::Exec {
             workload: self.workload.clone(),
             service: self.service.clone(),
             command: self.command.clone(),
             timeout_seconds: self.timeout,
         };
-        let ExecResult { exit_code, stdout_base64, stderr_base64, is_cut } = jobs::run(context, &node, task)?;
+        let ExecResult { exit_code, stdout_base64, stderr_base64, is_cut } = jobs::run(&client, &node, task)?;
         let (stdout, stderr) = (decoded(&stdout_base64)?, decoded(&stderr_base64)?);
         if !context.global.json {
             // Whoever reads the output may have read enough, as `head` does.

@@ -1,7 +1,9 @@
 //! `postroad workload explain`: why a workload runs where it does, why not elsewhere, and what would happen next.
 
-use postroad_actors::workload::status::{CandidateStatus, ReplicaStatus, WorkloadStatus};
-use postroad_admin::api::types::{Workload, WorkloadSpec};
+use postroad_api::{
+    status::workload::{CandidateStatus, ReplicaStatus, WorkloadStatus},
+    types::{Workload, WorkloadSpec},
+};
 use postroad_cluster::printable::some;
 use postroad_host::output::{
     format::{now, relative_time},

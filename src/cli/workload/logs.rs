@@ -6,19 +6,15 @@ use std::{
     time::Duration,
 };
 
-use axum::http::Method;
 use clap::Args;
-use postroad_actors::workload::status::WorkloadStatus;
-use postroad_admin::{
-    api::types::{Workload, WorkloadOutput},
-    model::query::Query,
-};
+use postroad_api::{endpoint, status::workload::WorkloadStatus, types::WorkloadOutput};
+use postroad_client::plan::present;
 use postroad_cluster::{id::Name, printable::printable, refusal::Kind};
 use postroad_host::output::{errors::Failure, result::Output};
 use postroad_services::workload::{output_log, replicas::output_file};
 use serde_json::json;
 
-use crate::cli::{Context, read};
+use crate::cli::Context;
 
 /// How often new lines are asked for.
 const ASK_EVERY: Duration = Duration::from_millis(500);
@@ -76,7 +72,7 @@ impl Logs {
         if !self.on.is_empty() {
             return Ok(self.on.clone());
         }
-        let workload: Workload = read(&super::request::present(context, &self.workload)?)?;
+        let (workload, _) = present::workload(&context.client()?, &self.workload)?;
         let found = workload.status.as_ref().map(wrote_last).unwrap_or_default();
         // Without any, this host says that there is nothing.
         Ok(if found.is_empty() { vec![String::new()] } else { found })
@@ -85,13 +81,8 @@ impl Logs {
     /// What a node's replicas have written after a position, and a warning if the answer is an old one.
     fn ask(&self, context: &Context, node: &str, after: Option<u64>) -> Result<(WorkloadOutput, Vec<String>), Failure> {
         let after = after.map_or_else(String::new, |after| after.to_string());
-        let query = Query::default().with("node", node).with("after", &after);
-        let output = context.ask(
-            Method::GET,
-            &query.address(&format!("/api/console/workloads/{}/output", self.workload)),
-            None,
-        )?;
-        let mut part: WorkloadOutput = read(&output)?;
+        let request = endpoint::WORKLOAD_OUTPUT.request(&self.workload).query("node", node).query("after", &after);
+        let (mut part, output) = context.call(request)?;
         // No node speaks under another one's name.
         if !node.is_empty() {
             node.clone_into(&mut part.node);

@@ -14,6 +14,10 @@ pub type Check = fn(&str) -> Result<(), String>;
 /// Turns the text of a file's key into the values of its flag.
 pub type Read = fn(&str) -> Result<Vec<String>, String>;
 
+/// Says in a sentence what a change does, from the resource's name, the old value and the new one. A value that is absent
+/// is given as the option's default.
+pub type Effect = fn(&str, &str, &str) -> String;
+
 /// A line of `show`, after its label.
 pub type Line = (&'static str, String);
 
@@ -37,6 +41,8 @@ pub struct Field<R> {
     pub displace: Option<fn(&mut R, &str)>,
     /// The value that restores the default.
     pub default: &'static str,
+    pub adding: Adding,
+    pub effect: Option<Effect>,
     pub removal: Option<Removal<R>>,
     /// Replaces the usual way to take a value back. It gets the resource as it was, and the value that is to go.
     pub clear: Option<fn(&R, &str) -> Option<Argument>>,
@@ -65,6 +71,8 @@ pub enum Kind {
 /// What holds for few options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
+    /// The value is empty, or a `HOST:PORT` that others dial. The command checks it, and gives `set` its usual spelling.
+    Address,
     /// A value may begin with a hyphen.
     AllowHyphen,
     /// The flag cannot be given with this other flag.
@@ -73,10 +81,30 @@ pub enum Rule {
     HideChoices,
     /// A choice may be written in capitals.
     IgnoreCase,
+    /// The value is `NAME=HOST:PORT`, whose address is treated as by [`Rule::Address`].
+    NamedAddress,
     /// What is running cannot take the option without a restart.
     NeedsRestart,
     /// Another word for a choice, and that choice.
     ValueAlias(&'static str, &'static str),
+}
+
+/// How `add` takes an option.
+#[derive(Clone, Copy, Debug)]
+pub enum Adding {
+    AsInSet,
+    /// With its own help, which shows the default.
+    Defaulted {
+        help: &'static str,
+    },
+    /// It must be given. The flag has its own help, and perhaps a stricter check.
+    Required {
+        value_name: &'static str,
+        help: &'static str,
+        check: Option<Check>,
+    },
+    /// Only `set` has the flag.
+    Never,
 }
 
 /// The flag that takes a value away.
@@ -217,6 +245,8 @@ impl<R> Field<R> {
             check: None,
             displace: None,
             default: "",
+            adding: Adding::AsInSet,
+            effect: None,
             removal: None,
             clear: None,
             applies: |_| true,
@@ -244,6 +274,14 @@ impl<R> Field<R> {
 
     pub const fn default(self, default: &'static str) -> Self {
         Self { default, ..self }
+    }
+
+    pub const fn adding(self, adding: Adding) -> Self {
+        Self { adding, ..self }
+    }
+
+    pub const fn effect(self, effect: Effect) -> Self {
+        Self { effect: Some(effect), ..self }
     }
 
     pub const fn removal(self, removal: Removal<R>) -> Self {

@@ -1,6 +1,115 @@
-//! The values of a link's options.
+//! The options of a link, and what follows from them: its requests, the account of a change, and the undo.
 
-use postroad_cluster::id::Name;
+use std::num::ParseIntError;
+
+use postroad_api::{
+    Failure,
+    format::plural,
+    types::{Link, LinkAdd, LinkSet},
+};
+use postroad_cluster::{id::Name, limits::SPREAD_DEFAULT};
+
+use super::{Adding, Argument, Field, Given, Kind, Removal, Show, check_name, key_of_pair, set_given};
+
+const _: () = assert!(SPREAD_DEFAULT == 2, "the table below has the default as a text");
+
+/// In the order of the help.
+pub const FIELDS: &[Field<LinkOptions>] = &[
+    Field::<LinkOptions>::new(
+        "from",
+        "NODE=ADDRESS:PORT",
+        Kind::List,
+        "Add a listening node, or change its address; can be repeated",
+        |link| link.from.iter().map(|end| format!("{}={}", end.node, end.address)).collect(),
+        add_listener,
+    )
+    .adding(Adding::Required {
+        value_name: "NODE=ADDRESS:PORT",
+        help: "A node that accepts connections, and the address that it listens on; localhost means both 127.0.0.1 \
+               and ::1. Can be repeated",
+        check: None,
+    })
+    .removal(Removal {
+        flag: "no-from",
+        value_name: "NODE",
+        help: "Remove a listening node; can be repeated",
+        check: check_name,
+        key: key_of_pair,
+        remove: |link, node| {
+            link.rest.no_from.push(node.to_owned());
+            Ok(())
+        },
+    })
+    .show(Show::Lines(|link| vec![("from", link.listeners())]))
+    .effect(|name, old, new| match new.split_once('=') {
+        Some((node, listen)) => {
+            format!("{node} will listen on {listen} for link {name}; if it cannot, status reports a problem")
+        }
+        None => format!("{} is no longer a consumer of link {name}, and its connections are closed", key_of_pair(old)),
+    }),
+    Field::<LinkOptions>::new(
+        "to",
+        "NODE[=HOST:PORT]",
+        Kind::Text,
+        "The new target node, with the target's address if that changes too",
+        |link| vec![link.target()],
+        set_target,
+    )
+    .adding(Adding::Required {
+        value_name: "NODE=HOST:PORT",
+        help: "The node that connects to the target, and the target's address as seen from that node",
+        check: Some(|text| end(text).map(drop)),
+    })
+    .show(Show::Values("to"))
+    .effect(|name, old, new| format!("link {name} now leads to {new}; connections to {old} are closed")),
+    Field::<LinkOptions>::new(
+        "spread",
+        "RELAYS",
+        Kind::Text,
+        "How many relays new connections are spread over, 1 to 8",
+        |link| Vec::from_iter(link.rest.spread.filter(|spread| *spread != SPREAD_DEFAULT).map(|it| it.to_string())),
+        |link, text| {
+            link.rest.spread = Some(spread(text)?);
+            Ok(())
+        },
+    )
+    .default("2")
+    .adding(Adding::Defaulted {
+        help: "How many relays new connections are spread over, 1 to 8. With more relays, fewer connections stall \
+               when one dies; each relay costs one more circuit between the nodes",
+    })
+    .show(Show::Lines(|link| {
+        let relays = plural(link.rest.spread.unwrap_or(SPREAD_DEFAULT).into(), "relay");
+        vec![("spread", format!("{relays} of new connections"))]
+    }))
+    .effect(|name, _, new| {
+        let relays = if new == "1" { "relay" } else { "relays" };
+        format!(
+            "new connections of link {name} are spread over {new} {relays}, with one circuit per relay between each \
+             pair of its nodes"
+        )
+    }),
+    Field::<LinkOptions>::new(
+        "reserved",
+        "SWITCH",
+        Kind::Choice(&["on", "off"]),
+        "Whether an overloaded relay refuses this link's new connections last; for databases and storage",
+        |link| Vec::from_iter(link.is_reserved().then(|| "on".to_owned())),
+        |link, word| {
+            link.rest.reserved = Some(word == "on");
+            Ok(())
+        },
+    )
+    .default("off")
+    .adding(Adding::Never)
+    .show(Show::Lines(|link| {
+        let sentence = "It is reserved, so an overloaded relay refuses it last.";
+        Vec::from_iter(link.is_reserved().then(|| ("", sentence.to_owned())))
+    }))
+    .effect(|name, _, new| {
+        format!("an overloaded relay refuses link {name} {}", if new == "on" { "last" } else { "like any other" })
+    }),
+];
 
 /// A node and an address, as `web-1=127.0.0.1:5432`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -12,10 +121,220 @@ pub struct End {
 /// Reads an [`End`].
 pub fn end(text: &str) -> Result<End, String> {
     let (node, address) = text.split_once('=').ok_or("write it as NODE=ADDRESS:PORT, such as web-1=127.0.0.1:5432")?;
-    node.parse::<Name>().map_err(|error| error.to_string())?;
+    check_name(node)?;
     let port = address.rsplit_once(':').and_then(|(host, port)| (!host.is_empty()).then_some(port));
     match port.map(str::parse::<u16>) {
         Some(Ok(1..)) => Ok(End { node: node.to_owned(), address: address.to_owned() }),
         _ => Err(format!("{address:?} is not an address with a port, such as 127.0.0.1:5432")),
+    }
+}
+
+/// The options that a link has, or those that a command gives it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LinkOptions {
+    /// The listening nodes. They keep their order for people, which the map of a request would lose.
+    pub from: Vec<End>,
+    /// All other options.
+    pub rest: LinkSet,
+}
+
+impl From<&Link> for LinkOptions {
+    fn from(link: &Link) -> Self {
+        let from = link.from.iter().map(|end| End { node: end.node.clone(), address: end.listen.clone() });
+        let rest = LinkSet {
+            to: Some(link.to.node.clone()),
+            address: link.to.address.clone(),
+            spread: Some(link.spread),
+            reserved: link.reserved,
+            ..LinkSet::default()
+        };
+        Self { from: from.collect(), rest }
+    }
+}
+
+impl LinkOptions {
+    /// The options that the flags of `add` or `set` give.
+    pub fn read(given: &Given) -> Result<Self, Failure> {
+        let mut options = Self::default();
+        set_given(FIELDS, given, &mut options).map_err(|invalid| Failure::usage(invalid.reason))?;
+        super::remove(FIELDS, given, &mut options).map_err(Failure::usage)?;
+        Ok(options)
+    }
+
+    /// The request that changes only these options of a link.
+    pub fn into_change(self) -> LinkSet {
+        LinkSet { from: self.from.into_iter().map(|end| (end.node, end.address)).collect(), ..self.rest }
+    }
+
+    /// The request that adds a link with these options.
+    pub fn into_new(self, name: &Name) -> Result<LinkAdd, Failure> {
+        let LinkSet { from, to: Some(to), address: Some(address), spread, .. } = self.into_change() else {
+            return Err(Failure::usage(format!("link {name} has no target")).hint("Name it: --to NODE=HOST:PORT"));
+        };
+        Ok(LinkAdd { name: name.to_string(), from, to, address, spread })
+    }
+
+    /// The listening nodes with their addresses, for people.
+    pub fn listeners(&self) -> String {
+        self.from.iter().map(|end| format!("{}={}", end.node, end.address)).collect::<Vec<_>>().join(", ")
+    }
+
+    /// The target node, with the target's address if that is known.
+    pub fn target(&self) -> String {
+        let node = self.rest.to.as_deref().unwrap_or_default();
+        self.rest.address.as_ref().map_or_else(|| node.to_owned(), |address| format!("{node}={address}"))
+    }
+
+    fn is_reserved(&self) -> bool {
+        self.rest.reserved == Some(true)
+    }
+}
+
+fn add_listener(link: &mut LinkOptions, text: &str) -> Result<(), String> {
+    let end = end(text)?;
+    if link.from.iter().any(|known| known.node == end.node) {
+        return Err(format!("--from names {} twice, but a node can have only one address for a link", end.node));
+    }
+    link.from.push(end);
+    Ok(())
+}
+
+fn set_target(link: &mut LinkOptions, text: &str) -> Result<(), String> {
+    if text.contains(['=', ':']) {
+        let End { node, address } = end(text)?;
+        link.rest.to = Some(node);
+        link.rest.address = Some(address);
+    } else {
+        check_name(text)?;
+        link.rest.to = Some(text.to_owned());
+    }
+    Ok(())
+}
+
+/// Any number that the request can hold. The cluster checks the bounds, and refuses with its own code.
+fn spread(text: &str) -> Result<u8, String> {
+    let number: i64 = text.parse().map_err(|error: ParseIntError| error.to_string())?;
+    u8::try_from(number).map_err(|_| format!("{number} is not in 0..={}", u8::MAX))
+}
+
+/// One value of a link that has changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Change {
+    /// What that means for the link's connections, in a sentence.
+    pub effect: String,
+    /// The argument of `set` that takes it back.
+    pub undo: Argument,
+}
+
+/// What differs between two versions of a link: for each option first the new values, and then those that are gone.
+pub fn changes(before: &Link, after: &Link) -> Vec<Change> {
+    let by_node_name = |link: &Link| {
+        let mut options = LinkOptions::from(link);
+        options.from.sort_unstable_by(|one, other| one.node.cmp(&other.node));
+        options
+    };
+    let name = &after.name;
+    let before = by_node_name(before);
+    let after = by_node_name(after);
+    let mut changes = Vec::new();
+    for field in FIELDS {
+        let mut note = |old: &str, new: &str, undo: Argument| {
+            let effect = match field.effect {
+                Some(effect) => effect(name, old, new),
+                None => format!("link {name} now has --{} {new}", field.flag),
+            };
+            changes.push(Change { effect, undo });
+        };
+        // A new value replaces the one with the same key, or else the option's only value.
+        let key: fn(&str) -> &str = field.removal.map_or(|_| "", |removal| removal.key);
+        let mut gone = field.only_in(&before, &after);
+        for new in field.only_in(&after, &before) {
+            let new = new.text();
+            if let Some(place) = gone.iter().position(|old| key(old.text()) == key(new)) {
+                let old = gone.remove(place);
+                note(old.text(), new, old.clone());
+            } else if let Some(removal) = field.removal {
+                note(field.default, new, Argument::new(removal.flag, key(new)));
+            } else {
+                note(field.default, new, Argument::new(field.flag, field.default));
+            }
+        }
+        for old in &gone {
+            note(old.text(), field.default, old.clone());
+        }
+    }
+    changes
+}
+
+/// The commands that add this link.
+pub fn command_line(link: &Link) -> String {
+    let options = LinkOptions::from(link);
+    let mut add = format!("postroad link add {}", link.name);
+    let mut set = String::new();
+    for field in FIELDS {
+        let line = if matches!(field.adding, Adding::Never) { &mut set } else { &mut add };
+        for argument in field.export(&options) {
+            line.push_str(&argument.written(str::to_owned));
+        }
+    }
+    if set.is_empty() { add } else { format!("{add}; postroad link set {}{set}", link.name) }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn link(from: &[(&str, &str)], to: &str, spread: u8, reserved: bool) -> Link {
+        let from: Vec<_> = from.iter().map(|(node, listen)| json!({ "node": node, "listen": listen })).collect();
+        let link = json!({
+            "id": 1, "name": "db", "generation": 1, "from": from, "to": { "node": "db-1", "address": to },
+            "spread": spread, "reserved": reserved,
+        });
+        serde_json::from_value(link).unwrap()
+    }
+
+    #[test]
+    fn ends_are_a_node_and_an_address() {
+        let made = |node: &str, address: &str| End { node: node.into(), address: address.into() };
+        assert_eq!(end("web-1=127.0.0.1:5432"), Ok(made("web-1", "127.0.0.1:5432")));
+        assert_eq!(end("db=[::1]:5432"), Ok(made("db", "[::1]:5432")));
+        for bad in ["web-1", "web-1=", "web-1=5432", "web-1=:5432", "web-1=a:0", "web-1=a:70000", "Web=a:1", "=a:1"] {
+            assert!(end(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn each_change_has_its_effect_and_its_undo() {
+        let before = link(&[("c", "c:1"), ("a", "a:1")], "db:1", 2, false);
+        let after = link(&[("c", "c:2"), ("b", "b:1")], "db:2", 1, true);
+        let expected = [
+            ("b will listen on b:1 for link db;", " --no-from b"),
+            ("c will listen on c:2 for link db;", " --from c=c:1"),
+            ("a is no longer a consumer of link db,", " --from a=a:1"),
+            ("link db now leads to db-1=db:2; connections to db-1=db:1 are closed", " --to db-1=db:1"),
+            ("new connections of link db are spread over 1 relay,", " --spread 2"),
+            ("an overloaded relay refuses link db last", " --reserved off"),
+        ];
+        let found = changes(&before, &after);
+        assert_eq!(found.len(), expected.len(), "{found:?}");
+        for (change, (effect, undo)) in found.iter().zip(expected) {
+            assert!(change.effect.starts_with(effect), "{change:?}");
+            assert_eq!(change.undo.written(str::to_owned), undo);
+        }
+        let back = changes(&after, &before);
+        assert!(back[4].effect.contains("over 2 relays,") && back[4].undo.text() == "1", "{back:?}");
+        assert!(back[5].effect.ends_with("like any other") && back[5].undo.text() == "on", "{back:?}");
+        assert_eq!(changes(&before, &before), []);
+    }
+
+    #[test]
+    fn what_add_does_not_take_is_set_afterwards() {
+        let from = [("c", "c:1"), ("a", "a:1")];
+        let add = "postroad link add db --from c=c:1 --from a=a:1 --to db-1=db:1";
+        assert_eq!(command_line(&link(&from, "db:1", 2, false)), add);
+        let both = format!("{add} --spread 3; postroad link set db --reserved on");
+        assert_eq!(command_line(&link(&from, "db:1", 3, true)), both);
     }
 }

@@ -1,14 +1,13 @@
 //! Which rollout a command follows, and what that rollout's state means for the command.
 
-use postroad_actors::workload::status::RolloutStatus;
-use postroad_admin::api::types::Workload;
+use postroad_api::{status::workload::RolloutStatus, types::Workload};
 use postroad_cluster::workload::{limits::HISTORY_MAX, rollout::RolloutState};
 
-use super::outcome::Outcome;
+use crate::plan::outcome::Outcome;
 
 /// The rollout that a log entry began. If the entry began none, some commands follow the rollout before it.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::cli) struct Subject {
+pub struct Subject {
     entry: u64,
     command: Purpose,
 }
@@ -32,23 +31,23 @@ pub(super) enum Found {
 
 impl Subject {
     /// For a command that follows only a rollout of its own.
-    pub(in crate::cli) const fn change(entry: u64) -> Self {
+    pub const fn change(entry: u64) -> Self {
         Self { entry, command: Purpose::Change }
     }
 
     /// For a command that names the program. If an earlier command has named the same one, it follows that rollout, so
     /// that a repeated deploy does not succeed before the revision is proven.
-    pub(in crate::cli) const fn deploy(entry: u64) -> Self {
+    pub const fn deploy(entry: u64) -> Self {
         Self { entry, command: Purpose::Deploy }
     }
 
     /// For `workload rollback`, which also accepts a rollback that the cluster has begun by itself.
-    pub(in crate::cli) const fn rollback(entry: u64) -> Self {
+    pub const fn rollback(entry: u64) -> Self {
         Self { entry, command: Purpose::Rollback }
     }
 
     /// For `workload wait`: the latest rollout up to this entry.
-    pub(in crate::cli) const fn latest(entry: u64) -> Self {
+    pub const fn latest(entry: u64) -> Self {
         Self { entry, command: Purpose::Wait }
     }
 

@@ -2,22 +2,16 @@
 
 use std::time::{Duration, Instant};
 
-use axum::http::Method;
 use futures_util::{StreamExt as _, stream};
-use postroad_admin::{
-    api::{
-        client::Client,
-        types::{EngineHost, EnginePage, Job, JobRequest, Task},
-    },
-    model::query::Query,
+use postroad_api::{
+    Failure, Output, endpoint, segment,
+    types::{EngineHost, EnginePage, Job, JobRequest, Task},
 };
 use postroad_cluster::{printable::some, refusal::code};
-use postroad_host::output::{errors::Failure, result::Output};
 use serde::de::DeserializeOwned;
-use serde_json::json;
 use tokio::time::sleep;
 
-use crate::cli::{Context, read, segment};
+use crate::{Client, answer::read, runtime};
 
 /// The pause between two requests for a job. Its host holds each request for a while.
 const ASK_EVERY: Duration = Duration::from_millis(100);
@@ -28,20 +22,22 @@ const SILENCE_MAX: Duration = Duration::from_secs(20);
 /// How many hosts are asked at once. A control node has few requests to other nodes under way.
 const HOSTS_AT_ONCE: usize = 8;
 
-pub(super) fn engines(context: &Context) -> Result<EnginePage, Failure> {
-    read(&context.ask(Method::GET, "/api/engines", None)?)
+/// The hosts that have a container engine.
+pub fn engines(client: &Client) -> Result<EnginePage, Failure> {
+    Ok(client.call(endpoint::ENGINE_LIST.request())?.0)
 }
 
 /// The hosts that a command may ask, and a warning for each that it has to leave out.
-pub(super) struct Hosts {
+#[derive(Debug)]
+pub struct Hosts {
     /// At least one. Their engines work.
-    pub(super) usable: Vec<EngineHost>,
-    pub(super) warnings: Vec<String>,
+    pub usable: Vec<EngineHost>,
+    pub warnings: Vec<String>,
 }
 
 impl Hosts {
     /// The host that `--host` names, or else the nodes of `on` in their order. An empty `on` allows every node.
-    pub(super) fn choose(page: &EnginePage, host: Option<&str>, on: &[String]) -> Result<Self, Failure> {
+    pub fn choose(page: &EnginePage, host: Option<&str>, on: &[String]) -> Result<Self, Failure> {
         let names: Vec<&str> = host.map_or_else(|| on.iter().map(String::as_str).collect(), |host| vec![host]);
         let named = |name: &&str| page.hosts.iter().find(|host| host.node == *name || host.id.to_string() == *name);
         let all: Vec<&EngineHost> =
@@ -66,14 +62,9 @@ impl Hosts {
 
     /// Gives all hosts the same task, and returns the answers in their order. A host that fails is left out from now
     /// on, unless all do.
-    pub(super) fn ask<T: DeserializeOwned>(
-        &mut self,
-        context: &Context,
-        task: &Task,
-    ) -> Result<Vec<(EngineHost, T)>, Failure> {
-        let client = context.client()?;
-        let asked = stream::iter(&self.usable).map(|host| follow::<T>(&client, &host.node, task.clone()));
-        let results: Vec<_> = context.block_on(async { Ok(asked.buffered(HOSTS_AT_ONCE).collect().await) })?;
+    pub fn ask<T: DeserializeOwned>(&mut self, client: &Client, task: &Task) -> Result<Vec<(EngineHost, T)>, Failure> {
+        let results = run_on_all(client, &self.usable, task)?;
+        let results: Vec<Result<T, Failure>> = results.into_iter().map(|result| read(&result?)).collect();
         if let Some(Err(failure)) = results.first().filter(|_| results.iter().all(Result::is_err)) {
             return Err(failure.clone());
         }
@@ -92,16 +83,26 @@ impl Hosts {
 }
 
 /// Gives one host a task, and waits for its result.
-pub(super) fn run<T: DeserializeOwned>(context: &Context, node: &str, task: Task) -> Result<T, Failure> {
-    context.block_on(follow(&context.client()?, node, task))
+pub fn run<T: DeserializeOwned>(client: &Client, node: &str, task: Task) -> Result<T, Failure> {
+    read(&run_on(client, node, task)?)
 }
 
-async fn follow<T: DeserializeOwned>(client: &Client, node: &str, task: Task) -> Result<T, Failure> {
+fn run_on(client: &Client, node: &str, task: Task) -> Result<Output, Failure> {
+    runtime()?.block_on(follow(client, node, task))
+}
+
+fn run_on_all(client: &Client, hosts: &[EngineHost], task: &Task) -> Result<Vec<Result<Output, Failure>>, Failure> {
+    let asked = stream::iter(hosts).map(|host| follow(client, &host.node, task.clone()));
+    Ok(runtime()?.block_on(asked.buffered(HOSTS_AT_ONCE).collect()))
+}
+
+/// Begins a job, and asks for it until it is done. The output's data is the job's result.
+async fn follow(client: &Client, node: &str, task: Task) -> Result<Output, Failure> {
     let at_node = |failure: Failure| Failure { message: format!("{node}: {}", failure.message), ..failure };
     let deadline = Instant::now() + task.time_limit() + SILENCE_MAX;
-    let request = json!(JobRequest { node: node.to_owned(), task });
-    let mut job: Job = read(&client.request(Method::POST, "/api/jobs", Some(&request)).await.map_err(at_node)?)?;
-    let address = Query::default().with("node", node).address(&format!("/api/jobs/{}", segment(&job.id)?));
+    let begin = endpoint::JOB_BEGIN.with(&JobRequest { node: node.to_owned(), task });
+    let mut job: Job = read(&client.fetch(&begin).await.map_err(at_node)?)?;
+    let again = endpoint::JOB_FOLLOW.request(segment(&job.id)?).query("node", node);
     let mut heard = Instant::now();
     while !job.is_done {
         if Instant::now() > deadline {
@@ -110,13 +111,13 @@ async fn follow<T: DeserializeOwned>(client: &Client, node: &str, task: Task) ->
         sleep(ASK_EVERY).await;
         let may_pass =
             |failure: &Failure| [code::NODE_SILENT, code::REMOTE_BUSY].iter().any(|it| failure.code == it.as_str());
-        match client.request(Method::POST, &address, None).await {
+        match client.fetch(&again).await {
             Ok(answer) => (job, heard) = (read(&answer)?, Instant::now()),
             Err(failure) if may_pass(&failure) && heard.elapsed() < SILENCE_MAX => {}
             Err(failure) => return Err(at_node(failure)),
         }
     }
-    read(&Output::new(job.result, ""))
+    Ok(Output::new(job.result, ""))
 }
 
 #[cfg(test)]
@@ -126,7 +127,7 @@ pub(super) mod tests {
     use super::*;
 
     /// Hosts with an engine each, which has a problem if its name ends in `!`.
-    pub(in crate::cli::workload) fn page(names: &[&str]) -> EnginePage {
+    pub(in crate::plan) fn page(names: &[&str]) -> EnginePage {
         let host = |(name, number): (&&str, u64)| EngineHost {
             id: NodeId(number),
             node: name.trim_end_matches('!').to_owned(),

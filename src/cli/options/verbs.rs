@@ -1,0 +1,83 @@
+//! What the verbs that change a resource share: their arguments from its table, their plan, and the printed undo.
+
+use std::sync::Arc;
+
+use clap::{Arg, builder::ValueParser};
+use postroad_api::{Failure, Output};
+use postroad_client::{
+    options::{Adding, Argument, Field, Rule, server::trim_pasted},
+    plan::{Present, Wanted, carry_out, plan},
+};
+use postroad_host::output::shell::quoted;
+
+use super::{Check, argument, removal};
+use crate::cli::{BadValue, Context, host_port};
+
+impl Context {
+    /// Plans and carries out a change for which nothing has to be read first.
+    pub(in crate::cli) fn change(&self, wanted: Wanted<'_>) -> Result<Output, Failure> {
+        let steps = plan(wanted, &Present::default())?;
+        carry_out(&self.client()?, &steps)
+    }
+}
+
+/// The arguments of `add`.
+pub(in crate::cli) fn for_add<R: Default + 'static>(fields: &[Field<R>]) -> Vec<Arg> {
+    let mut arguments = Vec::new();
+    for field in fields {
+        arguments.push(match field.adding {
+            Adding::Never => continue,
+            Adding::AsInSet => with_address_rules(field),
+            Adding::Defaulted { help } => with_address_rules(field).help(help).default_value(field.default),
+            Adding::Required { value_name, help, check } => {
+                with_address_rules(&Field { value_name, help, check: check.or(field.check), ..*field }).required(true)
+            }
+        });
+    }
+    arguments
+}
+
+/// The arguments of `set`, where each option is followed by its removal.
+pub(in crate::cli) fn for_set<R: Default + 'static>(fields: &[Field<R>]) -> Vec<Arg> {
+    let mut arguments = Vec::new();
+    for field in fields {
+        arguments.push(with_address_rules(field));
+        arguments.extend(removal(field));
+    }
+    arguments
+}
+
+/// An address that others dial is checked and spelled as in the configuration, which the tables do not know.
+fn with_address_rules<R: Default + 'static>(field: &Field<R>) -> Arg {
+    let field = *field;
+    if field.rules.contains(&Rule::Address) {
+        argument(&field).value_parser(address)
+    } else if field.rules.contains(&Rule::NamedAddress) {
+        argument(&field).value_parser(named_address(Arc::new(move |text| field.validate(text))))
+    } else {
+        argument(&field)
+    }
+}
+
+/// `HOST:PORT` as people paste it, or nothing.
+fn address(text: &str) -> Result<String, BadValue> {
+    match text.trim().rsplit_once(':') {
+        _ if text.is_empty() => Ok(String::new()),
+        Some((host, port)) => host_port(&format!("{}:{port}", trim_pasted(host))),
+        None => host_port(text),
+    }
+}
+
+/// `NAME=HOST:PORT`, whose form `check` knows.
+fn named_address(check: Check) -> ValueParser {
+    ValueParser::new(move |text: &str| -> Result<String, BadValue> {
+        check(text)?;
+        let (name, address) = text.split_once('=').unwrap_or_default();
+        Ok(format!("{name}={}", host_port(address)?))
+    })
+}
+
+/// The arguments as a part of a command, each after a space. A value may have spaces, `$` or the brackets of IPv6.
+pub(in crate::cli) fn written(arguments: &[Argument]) -> String {
+    arguments.iter().map(|argument| argument.written(|value| quoted(value))).collect()
+}

@@ -1,0 +1,86 @@
+//! The verbs that act on a workload's replicas and leave its definition alone, and `remove`.
+
+use postroad_api::{
+    Failure, Output, endpoint,
+    status::workload::WorkloadStatus,
+    types::{Workload, WorkloadOrder},
+};
+use postroad_client::{
+    options::workload::command_line,
+    plan::{goal::Goal, present},
+};
+use postroad_cluster::id::Name;
+
+use super::{
+    follow::{Follower, Following},
+    text,
+    wait::{unreached, wait},
+};
+use crate::cli::{Context, confirm, read};
+
+pub(super) fn order(context: &Context, name: &Name, order: &WorkloadOrder) -> Result<Output, Failure> {
+    let (before, _) = present::workload(&context.client()?, name)?;
+    let (accepted, answer) = context.call(endpoint::WORKLOAD_ORDER.with(name, order))?;
+    let queued = match order {
+        WorkloadOrder::Restart => Follower::new(context, &Following::default()).await_turn(answer)?,
+        _ => None,
+    };
+    let before = queued.as_ref().or(before.status.as_ref());
+    let mut output = wait(context, name, before, Goal::of_order(order, accepted.entry.unwrap_or_default()))?;
+    match (order, output.exit) {
+        (WorkloadOrder::Move { to }, Some(_)) => {
+            output.human = format!("{}\n{}", output.human, text::why_not(&read(&output)?, to));
+        }
+        (WorkloadOrder::Move { .. }, None) => {
+            let back = before.and_then(|before| before.replicas.first());
+            let undo = back.map(|replica| format!("\nTo undo: postroad workload move {name} {}", replica.node));
+            output.human.extend(undo);
+        }
+        (WorkloadOrder::Reload, None) => {
+            let status = read::<Workload>(&output)?.status;
+            output.warnings.extend(status.iter().flat_map(unreached));
+            output.human = format!("{}\nIts replicas got the reload signal", output.human);
+        }
+        _ => {}
+    }
+    Ok(output)
+}
+
+pub(super) fn remove(context: &Context, name: &Name, yes: bool, force: bool) -> Result<Output, Failure> {
+    let what = if force {
+        format!(
+            "workload {name} is removed; a replica on a node that is cut off may keep running until the node learns \
+             of the removal"
+        )
+    } else {
+        format!("workload {name} is removed")
+    };
+    confirm(yes, &what)?;
+    let warnings = if force { stop_first(context, name)? } else { Vec::new() };
+    let request = endpoint::WORKLOAD_REMOVE.request(name).query("vouched", if force { "1" } else { "0" });
+    let (workload, mut output) = context.call(request)?;
+    let is_defined = workload.spec.containers.as_ref().is_some_and(|containers| containers.definition.is_some());
+    let rest = match workload.status.and_then(|status| status.original) {
+        Some(original) => {
+            format!("\nIts original {} stays stopped on {}, without a restart policy", original.name, original.node)
+        }
+        // No flag brings a definition back.
+        None if is_defined => String::new(),
+        None => format!("\nTo add it again: {}", command_line(name, &workload.spec)),
+    };
+    output.human = format!("workload {name} is removed{rest}");
+    Ok(output.warn(warnings))
+}
+
+/// Stops the reachable replicas cleanly, and returns any warnings. This comes before the removal, after which no relay
+/// renews a lease and a kill would not be reported.
+fn stop_first(context: &Context, name: &Name) -> Result<Vec<String>, Failure> {
+    let (before, _) = present::workload(&context.client()?, name)?;
+    // A give-back stops the replicas itself, and refuses every order.
+    let is_ending = |status: &WorkloadStatus| status.original.as_ref().is_some_and(|it| it.state.is_ending());
+    if before.status.as_ref().is_none_or(|status| status.replicas.is_empty() || is_ending(status)) {
+        return Ok(Vec::new());
+    }
+    context.send(endpoint::WORKLOAD_ORDER.with(name, &WorkloadOrder::Stop))?;
+    Ok(wait(context, name, before.status.as_ref(), Goal::StoppedWhereReached)?.warnings)
+}

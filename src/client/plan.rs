@@ -1,0 +1,123 @@
+//! A change is a plan: [`plan`] turns what is wanted and what is present into [`Step`]s, and [`carry_out`] sends them.
+//!
+//! Planning asks no node, so it is tested as a table. Nothing here prints: a function that takes long reports its
+//! progress to a callback.
+//!
+//! | phase | module |
+//! |---|---|
+//! | read what is present | [`present`] |
+//! | merge a workload's flags, and pin its images | [`draft`], [`images`], [`jobs`], [`failover`] |
+//! | plan and carry out | this one |
+//! | wait until the change has taken effect | [`rollout`], [`wait`], [`goal`], [`outcome`] |
+
+pub mod draft;
+pub mod failover;
+pub mod goal;
+pub mod images;
+pub mod jobs;
+pub mod outcome;
+pub mod present;
+pub mod rollout;
+mod step;
+#[cfg(test)]
+mod tests;
+pub mod wait;
+
+use postroad_api::{
+    Failure, segment,
+    types::{BalancerAdd, BalancerSet, ServerAdd, ServerSpec, Workload, WorkloadAdd},
+};
+use postroad_cluster::id::Name;
+
+use self::draft::Draft;
+pub use self::{
+    present::Present,
+    step::{Step, carry_out},
+};
+use crate::options::{Given, balancer, link::LinkOptions, server};
+
+/// What the operator wants of one resource.
+#[derive(Clone, Copy)]
+pub enum Wanted<'a> {
+    /// A workload is to be as its draft says. The draft is sent even if nothing differs, which repeats a deployment.
+    Workload(&'a Draft),
+    /// The same for the draft of a file, which needs no step if the workload is so already.
+    DeclaredWorkload(&'a Draft),
+    /// A workload is to return to this revision, or else to the last proven one.
+    Revision(&'a Name, Option<u32>),
+    /// A server is to have these options. It keeps its others, or is added if it is not present.
+    Server(&'a Name, &'a Given),
+    NoServer(&'a Name),
+    NewLink(&'a Name, &'a LinkOptions),
+    /// A link, by its name or its number, is to have these options and keep its others.
+    Link(&'a str, &'a LinkOptions),
+    /// A link is to lead to this address, behind the same node.
+    LinkTarget(&'a str, &'a str),
+    NoLink(&'a str),
+    NewBalancer(&'a Name, &'a Given),
+    /// A balancer is to have these options and keep its others.
+    Balancer(&'a Name, &'a Given),
+    NoBalancer(&'a Name),
+}
+
+/// The steps that lead from what is present to what is wanted.
+///
+/// # Errors
+/// A usage error if the options contradict each other or what is present.
+pub fn plan(wanted: Wanted<'_>, present: &Present) -> Result<Vec<Step>, Failure> {
+    let step = match wanted {
+        Wanted::Workload(draft) => workload_step(draft.clone(), present.workload(&draft.name)),
+        Wanted::DeclaredWorkload(draft) => {
+            let mut draft = draft.clone();
+            let before = present.workload(&draft.name);
+            if let Some(before) = before {
+                draft.inherit(&before.spec);
+                if draft.spec == before.spec && draft.definition_base64.is_none() {
+                    return Ok(Vec::new());
+                }
+            }
+            workload_step(draft, before)
+        }
+        Wanted::Revision(name, revision) => Step::RollBack { name: name.clone(), revision },
+        Wanted::Server(name, given) => server_step(name, given, present)?,
+        Wanted::NoServer(name) => Step::RemoveServer(name.clone()),
+        Wanted::NewLink(name, options) => Step::AddLink(options.clone().into_new(name)?),
+        Wanted::Link(name, options) => {
+            Step::ChangeLink { name: segment(name)?.to_owned(), change: options.clone().into_change() }
+        }
+        Wanted::LinkTarget(name, address) => {
+            Step::RetargetLink { name: segment(name)?.to_owned(), address: address.to_owned() }
+        }
+        Wanted::NoLink(name) => Step::RemoveLink(segment(name)?.to_owned()),
+        Wanted::NewBalancer(name, given) => {
+            let BalancerSet { to, on, .. } = balancer::read(given)?;
+            Step::AddBalancer(BalancerAdd { name: name.to_string(), to, on })
+        }
+        Wanted::Balancer(name, given) if given.is_empty() => {
+            let hint = format!("Use {}", balancer::all_flags());
+            return Err(Failure::usage(format!("there is nothing to change in {name}")).hint(hint));
+        }
+        Wanted::Balancer(name, given) => Step::ChangeBalancer { name: name.clone(), change: balancer::read(given)? },
+        Wanted::NoBalancer(name) => Step::RemoveBalancer(name.clone()),
+    };
+    Ok(vec![step])
+}
+
+fn workload_step(draft: Draft, present: Option<&Workload>) -> Step {
+    let Draft { name, spec, definition_base64, original, .. } = draft;
+    match present {
+        Some(workload) => {
+            Step::ReplaceWorkload { name, version: workload.changed, spec: Box::new(spec), definition_base64 }
+        }
+        None => Step::AddWorkload(Box::new(WorkloadAdd { name: name.to_string(), spec, definition_base64, original })),
+    }
+}
+
+fn server_step(name: &Name, given: &Given, present: &Present) -> Result<Step, Failure> {
+    let Some(before) = present.server(name) else {
+        let spec = server::change(name, &ServerSpec::default(), given)?;
+        return Ok(Step::AddServer(Box::new(ServerAdd { name: name.to_string(), spec })));
+    };
+    let spec = Box::new(server::change(name, &before.spec, given)?);
+    Ok(Step::ReplaceServer { name: name.clone(), version: before.changed, spec })
+}

@@ -1,0 +1,91 @@
+//! A workload as it is about to be sent: what the flags or a file say, merged with what is present.
+
+use postroad_api::{
+    Failure,
+    types::{Workload, WorkloadSpec},
+};
+use postroad_cluster::{id::Name, workload::container::original::Original};
+
+use crate::options::workload::Flags;
+
+/// A workload as it is about to be sent. It has no `Debug`, because a definition of containers may hold secrets.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Draft {
+    pub name: Name,
+    pub spec: WorkloadSpec,
+    /// A definition of its containers that the workload does not have yet.
+    pub definition_base64: Option<String>,
+    /// What already runs, and becomes the first replica of a new workload.
+    pub original: Option<Original>,
+    /// What the operator should know once the change is made.
+    pub warnings: Vec<String>,
+}
+
+impl Draft {
+    pub fn new(name: &Name, spec: WorkloadSpec) -> Self {
+        Self { name: name.clone(), spec, definition_base64: None, original: None, warnings: Vec::new() }
+    }
+
+    /// The new workload that the flags of `add` describe, still without its images.
+    pub fn added(name: &Name, flags: &Flags) -> Result<Self, Failure> {
+        let spec = flags.new_spec(flags.new_kind())?;
+        if spec.containers.is_none() && !flags.has("run") {
+            return Err(Failure::usage(format!("{name} has no program to run")).hint(format!(
+                "Name the program: postroad workload add {name} --run \"/srv/{name} --port 8080\" --on any; or its \
+                 containers, with --image or --compose"
+            )));
+        }
+        flags.check(name, &spec)?;
+        require_nodes(name, flags)?;
+        Ok(Self::new(name, spec))
+    }
+
+    /// The workload that a file describes, still without its images.
+    pub fn declared(name: &Name, flags: &Flags) -> Result<Self, Failure> {
+        let spec = flags.new_spec(flags.new_kind())?;
+        flags.check(name, &spec)?;
+        Ok(Self::new(name, spec))
+    }
+
+    /// A workload after the flags of `set`, still with the images that it has.
+    pub fn changed(before: &Workload, flags: &Flags) -> Result<Self, Failure> {
+        let mut draft = Self::new(&before.name, before.spec.clone());
+        flags.change(&draft.name, &mut draft.spec)?;
+        flags.check(&draft.name, &draft.spec)?;
+        Ok(draft)
+    }
+
+    /// Warns if a new workload is in available mode although no flag has said so (AV-15).
+    pub fn warn_of_default_mode(&mut self, flags: &Flags) {
+        if self.spec.policy.available_mode && !flags.has("mode") {
+            self.warnings.push(
+                "a deployment is in available mode, so two replicas may run at once; --mode strict rules that out, at \
+                 the cost of a short gap in each update"
+                    .to_owned(),
+            );
+        }
+    }
+
+    /// Keeps what the cluster has chosen for the workload: the versions of its secrets and the ports of its links. A file
+    /// names neither, and applying it must not change one unseen.
+    pub(super) fn inherit(&mut self, present: &WorkloadSpec) {
+        for used in &mut self.spec.secrets {
+            let known = present.secrets.iter().find(|known| known.name == used.name && known.target == used.target);
+            used.version = known.and_then(|known| known.version);
+        }
+        for (link, port) in &mut self.spec.links {
+            *port = port.or_else(|| *present.links.get(link)?);
+        }
+    }
+}
+
+/// Refuses a new workload whose flags name no node.
+pub fn require_nodes(name: &Name, flags: &Flags) -> Result<(), Failure> {
+    if !flags.has("on") {
+        return Err(Failure::usage(format!("{name} has no node that may run it")).hint(
+            "Name the nodes in order of preference: --on NODE --on NODE; or allow every node that runs workloads: \
+             --on any",
+        ));
+    }
+    Ok(())
+}

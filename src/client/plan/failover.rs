@@ -1,0 +1,59 @@
+//! How a workload's failover is turned off: it stays on one node, or its original is given back (AV-63, AV-65).
+
+use postroad_api::{
+    Failure,
+    status::workload::{OriginalStatus, WorkloadStatus},
+    types::{Workload, WorkloadSpec},
+};
+use postroad_cluster::workload::policy::Policy;
+
+use super::draft::Draft;
+
+/// What is left of a workload without its failover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Survivor<'a> {
+    /// The original is given back, and the workload is removed.
+    Original(&'a OriginalStatus),
+    /// The workload keeps one replica, on this node.
+    Replica(&'a str),
+}
+
+/// Chooses what survives. Without `on`, the original's node comes first, and then the preferred node that serves.
+///
+/// # Errors
+/// When no node is named and none serves, or the node cannot run the workload.
+pub fn survivor<'a>(workload: &'a Workload, on: Option<&'a str>) -> Result<Survivor<'a>, Failure> {
+    let name = &workload.name;
+    let replicas = workload.status.iter().flat_map(WorkloadStatus::serving);
+    let running: Vec<&str> = replicas.map(|replica| replica.node.as_str()).collect();
+    let adopted = workload.status.as_ref().and_then(|status| status.original.as_ref());
+    // Giving back an original that is lost would leave nothing running, so its node keeps a clone as any other would.
+    let original = adopted.filter(|it| !it.is_lost() || it.state.is_ending());
+    // A command that is repeated keeps the survivor of the first.
+    let is_home =
+        |it: &&OriginalStatus| it.state.is_ending() || running.is_empty() || running.contains(&it.node.as_str());
+    let home = original.filter(is_home).map(|original| original.node.as_str());
+    let preferred = workload.spec.on.iter().map(String::as_str).find(|node| running.contains(node));
+    let Some(node) = on.or(home).or(preferred).or(running.first().copied()) else {
+        return Err(Failure::usage(format!("{name} is not running, so there is no node to keep it on"))
+            .hint(format!("Name the node: postroad workload disable {name} --on NODE")));
+    };
+    if let Some(original) = original.filter(|original| original.node == node) {
+        return Ok(Survivor::Original(original));
+    }
+    if let Some(status) = &workload.status {
+        let known = status.candidates.iter().find(|candidate| candidate.node == node);
+        let obstacle = known.map_or(Some("that node is not on the workload's list"), |known| known.obstacle.as_deref());
+        if let Some(obstacle) = obstacle {
+            return Err(Failure::refused("AVAILABILITY_NODE_UNFIT", format!("{node} cannot run {name}: {obstacle}"))
+                .hint(format!("See which nodes can: postroad workload show {name}")));
+        }
+    }
+    Ok(Survivor::Replica(node))
+}
+
+/// The workload without anything that could move or stop its replica on this node.
+pub fn kept_on(workload: &Workload, node: &str) -> Draft {
+    let policy = Policy { drain_seconds: workload.spec.policy.drain_seconds, ..Policy::AVAILABLE };
+    Draft::new(&workload.name, WorkloadSpec { on: vec![node.to_owned()], policy, ..workload.spec.clone() })
+}

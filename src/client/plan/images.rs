@@ -1,0 +1,253 @@
+//! Turns `--image` and `--compose` into pinned images and a definition (AV-5).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use data_encoding::BASE64;
+use postroad_api::{
+    Failure, closest_match, endpoint,
+    types::{Definition, Description, EngineHost, Obstacle, Task, UsedImage, WorkloadDefinition},
+};
+use postroad_cluster::{
+    id::NodeId,
+    printable::{printable, some},
+    workload::{
+        container::{ContainerSpec, ONLY_SERVICE, PinnedImage},
+        limits::{STOP_TIMEOUT_SECONDS, STOP_TIMEOUT_SECONDS_MAX},
+    },
+};
+use serde_json::json;
+
+use super::{
+    draft::Draft,
+    jobs::{self, Hosts},
+};
+use crate::{Client, options::workload::Flags};
+
+/// What happens while images are pinned, which takes as long as a pull.
+#[derive(Clone, Copy, Debug)]
+pub enum Progress<'a> {
+    Pinning {
+        reference: &'a str,
+        node: &'a str,
+    },
+    /// The service is empty for a single container.
+    Pinned {
+        service: &'a str,
+        image: &'a PinnedImage,
+    },
+}
+
+impl Draft {
+    /// Pins the image that the flags name, or those of a `project` that [`Draft::define`] has taken. `before` holds the
+    /// containers that the workload has now.
+    pub fn resolve_images(
+        &mut self,
+        client: &Client,
+        flags: &Flags,
+        project: Option<Description>,
+        before: Option<&ContainerSpec>,
+        report: &mut dyn FnMut(Progress<'_>),
+    ) -> Result<(), Failure> {
+        let images = if let Some(reference) = flags.image() {
+            BTreeMap::from([(ONLY_SERVICE.to_owned(), UsedImage { reference: reference.to_owned(), id: None })])
+        } else if let Some(project) = project {
+            self.warnings.extend(project.warnings.iter().map(sentence));
+            project.images
+        } else if flags.host().is_some() {
+            return Err(Failure::usage("--host says where an image is, and the command names no image")
+                .hint("Add --image or --compose; or choose the nodes that run the workload with --on"));
+        } else {
+            if let (Some(service), Some(before)) = (flags.service(), before) {
+                check_service(service, &before.images)?;
+            }
+            return Ok(());
+        };
+        if let Some(before) = before {
+            self.keep_definition(client, before)?;
+        }
+        let mut hosts = Hosts::choose(&jobs::engines(client)?, flags.host(), &self.spec.on)?;
+        let host = source(client, &mut hosts, &images, before.and_then(|before| before.pinned_on))?;
+        self.pin(client, &host, &images, report)?;
+        self.warnings.extend(hosts.warnings);
+        Ok(())
+    }
+
+    /// Refers to the stored definition, and drops a new one that is the same. Only the node can compare them.
+    fn keep_definition(&mut self, client: &Client, before: &ContainerSpec) -> Result<(), Failure> {
+        let Some(containers) = &mut self.spec.containers else { return Ok(()) };
+        containers.definition = before.definition;
+        let Some(definition_base64) = self.definition_base64.clone() else {
+            containers.uses_host_network = before.uses_host_network;
+            return Ok(());
+        };
+        let request = endpoint::WORKLOAD_COMPARE.with(&self.name, &WorkloadDefinition { definition_base64 });
+        if client.send(request)?.data["is_same"] == true {
+            self.definition_base64 = None;
+        }
+        Ok(())
+    }
+
+    /// Takes the definition of a container or a project, unless it has an obstacle.
+    /// `service_with_port` finds the service that lists a port, since the format of a definition is the engine driver's.
+    pub fn define(
+        &mut self,
+        description: &Description,
+        flags: &Flags,
+        service_with_port: fn(&Definition, u16) -> Option<String>,
+    ) -> Result<(), Failure> {
+        let Some(definition @ Definition(bytes)) =
+            description.definition.as_ref().filter(|_| description.obstacles.is_empty())
+        else {
+            return Err(refusal(&description.obstacles));
+        };
+        self.definition_base64 = Some(BASE64.encode(bytes));
+        if let Some(seconds) = description.stop_timeout_seconds.filter(|_| !flags.has("stop-timeout")) {
+            let seconds = seconds.clamp(1, STOP_TIMEOUT_SECONDS_MAX);
+            self.spec.stop_timeout_seconds = (seconds != STOP_TIMEOUT_SECONDS).then_some(seconds);
+        }
+        let containers = self.spec.containers.get_or_insert_default();
+        if let (None, [only]) = (flags.service(), &description.images.keys().collect::<Vec<_>>()[..]) {
+            containers.service.clone_from(only);
+        }
+        check_service(&containers.service, &description.images)?;
+        if containers.service.is_empty()
+            && let Some(port) = self.spec.port
+            && let Some(service) = service_with_port(definition, port)
+        {
+            let message = format!("the project has several services, and --service does not say which has port {port}");
+            let hint = format!("Name the service that lists this port: --service {}", printable(&service));
+            return Err(Failure::refused("WORKLOAD_INVALID", message).hint(hint));
+        }
+        containers.uses_host_network = description.on_host_network.contains(&containers.service);
+        Ok(())
+    }
+
+    /// Has a host pin the image of each service.
+    pub fn pin(
+        &mut self,
+        client: &Client,
+        host: &EngineHost,
+        images: &BTreeMap<String, UsedImage>,
+        report: &mut dyn FnMut(Progress<'_>),
+    ) -> Result<(), Failure> {
+        let mut pinned: BTreeMap<String, PinnedImage> = BTreeMap::new();
+        for (service, image) in images {
+            // Services that share an image get the same version of it.
+            let same = images.iter().filter(|(_, other)| *other == image).find_map(|(other, _)| pinned.get(other));
+            let pin = if let Some(pin) = same {
+                pin.clone()
+            } else {
+                report(Progress::Pinning { reference: &image.reference, node: &host.node });
+                jobs::run(client, &host.node, Task::Pin { reference: image.reference.clone(), id: image.id.clone() })?
+            };
+            report(Progress::Pinned { service, image: &pin });
+            pinned.insert(service.clone(), pin);
+        }
+        let containers = self.spec.containers.get_or_insert_default();
+        containers.images = pinned;
+        containers.pinned_on = Some(host.id);
+        Ok(())
+    }
+}
+
+/// Refuses a service that a project does not have.
+fn check_service<T>(service: &str, services: &BTreeMap<String, T>) -> Result<(), Failure> {
+    if service.is_empty() || services.contains_key(service) {
+        return Ok(());
+    }
+    let names: Vec<&str> = services.keys().map(String::as_str).collect();
+    let message = format!("the project has no service {service:?}; it has {}", names.join(", "));
+    let hint = closest_match(service, names).map_or_else(
+        || "Name one of them with --service".to_owned(),
+        |nearest| format!("Name one of them: --service {nearest}"),
+    );
+    Err(Failure::refused("WORKLOAD_INVALID", printable(&message)).hint(printable(&hint).into_owned()))
+}
+
+/// The hosts that have an image of one name, each with the id that the image has there.
+type Holders = Vec<(EngineHost, String)>;
+
+/// The host that is to pin the images. A host that has an image comes before a registry, where anybody may have
+/// published something under the name of an image that was built locally.
+fn source(
+    client: &Client,
+    hosts: &mut Hosts,
+    images: &BTreeMap<String, UsedImage>,
+    preferred: Option<NodeId>,
+) -> Result<EngineHost, Failure> {
+    let mut holders = BTreeMap::new();
+    if hosts.usable.len() > 1 {
+        for reference in images.values().map(|image| image.reference.as_str()).collect::<BTreeSet<_>>() {
+            let answers = hosts.ask::<Option<String>>(client, &Task::FindImage { reference: reference.to_owned() })?;
+            holders.insert(reference, answers.into_iter().filter_map(|(host, found)| Some((host, found?))).collect());
+        }
+    }
+    choose(&hosts.usable, &holders, preferred)
+}
+
+fn choose(
+    hosts: &[EngineHost],
+    holders: &BTreeMap<&str, Holders>,
+    preferred: Option<NodeId>,
+) -> Result<EngineHost, Failure> {
+    let ambiguous = |message: String| {
+        Failure::refused("IMAGE_AMBIGUOUS", message).hint("Name the node whose images are to run: --host NODE")
+    };
+    let names = |holders: &Holders| some(holders.iter().map(|(host, _)| &host.node));
+    let held = || holders.iter().filter(|(_, holders)| !holders.is_empty());
+    if let Some((reference, holders)) = held().find(|(_, all)| all.iter().any(|(_, image)| *image != all[0].1)) {
+        return Err(ambiguous(format!("{} do not all have the same image under the name {reference}", names(holders))));
+    }
+    let has_all =
+        |host: &&EngineHost| held().all(|(_, holders)| holders.iter().any(|(holder, _)| holder.id == host.id));
+    let best = hosts.iter().filter(has_all).min_by_key(|host| Some(host.id) != preferred);
+    best.cloned().ok_or_else(|| {
+        let places = held().map(|(reference, holders)| format!("{reference} is on {}", names(holders)));
+        ambiguous(format!("no host has all of the images: {}", places.collect::<Vec<_>>().join("; ")))
+    })
+}
+
+/// A finding in one line, with its code.
+fn sentence(Obstacle { code, message, hint }: &Obstacle) -> String {
+    printable(&format!("{message} ({code}). {hint}")).into_owned()
+}
+
+/// The first obstacle as an error, whose details have all of them.
+pub fn refusal(obstacles: &[Obstacle]) -> Failure {
+    let Some((first, others)) = obstacles.split_first() else {
+        return Failure::failed("ANSWER_MALFORMED", "the host has sent neither a definition nor an obstacle")
+            .hint("Check that all nodes run the same release: postroad node list");
+    };
+    let hints = [printable(&first.hint).into_owned()].into_iter();
+    let hints = hints.chain(others.iter().map(|other| format!("Also: {}", sentence(other))));
+    Failure::refused(first.code.clone(), printable(&first.message))
+        .hint(hints.collect::<Vec<_>>().join("\n"))
+        .details(json!({ "found": obstacles }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::jobs::tests::page, *};
+
+    #[test]
+    fn images_are_pinned_on_a_host_that_has_them_and_never_by_a_guess() {
+        let hosts = page(&["a", "b", "c"]).hosts;
+        // For each image, a letter for the version on each host, and a dot where it has none.
+        for (images, preferred, expected) in [
+            (&["..."][..], None, "a"),
+            (&["..."], Some(3), "c"),
+            (&[".x."], Some(3), "b"),
+            (&[".xx", "..y", "..."], None, "c"),
+            (&["x.y"], None, "a, c do not all have the same image under the name web"),
+            (&["x..", "..y"], None, "no host has all of the images: db is on c; web is on a"),
+        ] {
+            let holders = |versions: &&str| {
+                let all = hosts.iter().cloned().zip(versions.chars().map(String::from));
+                all.filter(|(_, version)| version != ".").collect()
+            };
+            let holders = ["web", "db", "cache"].into_iter().zip(images.iter().map(holders)).collect();
+            let chosen = choose(&hosts, &holders, preferred.map(NodeId));
+            assert_eq!(chosen.map_or_else(|failure| failure.message, |host| host.node), expected, "{images:?}");
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Waits until a change of a workload has taken effect, for as long as the workload makes progress.
+
+use std::{
+    thread::sleep,
+    time::{Duration, Instant},
+};
+
+use postroad_api::{
+    Failure, Output, endpoint,
+    status::workload::{ReplicaStatus, WorkloadStatus},
+    types::Workload,
+};
+use postroad_cluster::id::Name;
+
+use super::{goal::Goal, present};
+use crate::Client;
+
+/// How long a command waits for the next replica to reach its goal. A replica that can start does so within seconds.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// The same after a replica has failed. One that fails for some seconds will go on to fail.
+const FAILING_MAX: Duration = Duration::from_secs(6);
+
+/// How long a command waits while hosts get images, beside its other waits. Few pulls take longer.
+const PREPARING_MAX: Duration = Duration::from_mins(15);
+const ASK_EVERY: Duration = Duration::from_millis(300);
+
+/// When a command says what it waits for. Most changes are done by then.
+const EXPLAINED_AFTER: Duration = Duration::from_secs(9);
+
+/// How many times in a row the same replicas have to run. A program that cannot run has stopped by then.
+const STEADY_ANSWERS: usize = 4;
+
+/// How long a command waits for an original's return, beside the time that replicas have to stop. The longest lease
+/// ends sooner.
+const RETURN_MAX: Duration = Duration::from_secs(90);
+
+/// What happens during a wait.
+#[derive(Clone, Copy, Debug)]
+pub enum Progress<'a> {
+    /// One of several replicas has begun to serve, or has stopped.
+    Advanced(&'a Workload),
+    /// The wait takes unusually long, which is reported once. Replicas from before the change may still have to stop.
+    Slow { workload: &'a Workload, awaits_stop: bool },
+}
+
+/// How a wait has ended.
+#[derive(Clone, Debug)]
+pub struct Waited {
+    pub is_reached: bool,
+    /// The workload as it was last seen. Without a status, the node knows nothing that could be waited for.
+    pub workload: Workload,
+    /// The answer that describes it.
+    pub answer: Output,
+}
+
+/// The counts by which a wait sees progress. Several replicas are started, moved and replaced one after the other.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Counts {
+    serving: usize,
+    outdated: usize,
+    from_before: usize,
+}
+
+/// Waits until the workload has reached the goal, or makes no more progress. `before` is its status before the change.
+pub fn wait(
+    client: &Client,
+    name: &Name,
+    before: Option<&WorkloadStatus>,
+    goal: Goal<'_>,
+    report: &mut dyn FnMut(Progress<'_>),
+) -> Result<Waited, Failure> {
+    let failed_before = before.and_then(WorkloadStatus::last_failure);
+    let mut waited = Duration::ZERO;
+    let mut preparing = Duration::ZERO;
+    let mut last_epochs = Vec::new();
+    let mut same_answers = 0;
+    let mut last_counts: Option<Counts> = None;
+    let mut is_explained = false;
+    loop {
+        let (workload, answer) = present::workload(client, name)?;
+        let Some(status) = &workload.status else { return Ok(Waited { is_reached: false, workload, answer }) };
+        let epochs: Vec<u64> = status.replicas.iter().map(|replica| replica.epoch).collect();
+        same_answers = if last_epochs == epochs { same_answers + 1 } else { 1 };
+        let is_steady = epochs.is_empty() || same_answers >= STEADY_ANSWERS;
+        last_epochs = epochs;
+        let is_at_goal = goal.is_reached(before, status);
+        let counts = Counts {
+            serving: status.serving().count(),
+            outdated: status.replicas.iter().filter(|replica| replica.is_old).count(),
+            from_before: count_from_before(before, status),
+        };
+        if last_counts != Some(counts) && !is_at_goal {
+            let has_advanced = |last: Counts| last.serving != counts.serving || last.outdated != counts.outdated;
+            if status.wanted > 1 && last_counts.is_some_and(has_advanced) {
+                report(Progress::Advanced(&workload));
+            }
+            last_counts = Some(counts);
+            waited = Duration::ZERO;
+        }
+        let is_failing = status.last_failure() > failed_before;
+        let awaits_stop = counts.from_before > 0;
+        let limit = if is_failing {
+            FAILING_MAX
+        } else if awaits_stop {
+            WAIT_MAX + workload.spec.stop_timeout() + Duration::from_secs(workload.spec.policy.drain_seconds.into())
+        } else {
+            WAIT_MAX
+        };
+        let is_preparing =
+            preparing < PREPARING_MAX && status.is_wanted() && status.candidates.iter().any(|it| it.is_preparing);
+        let is_reached = is_steady && is_at_goal;
+        if is_reached || waited >= limit || is_steady && !is_preparing && status.has_no_node_left() {
+            return Ok(Waited { is_reached, workload, answer });
+        }
+        if waited + preparing >= EXPLAINED_AFTER && !is_explained {
+            is_explained = true;
+            report(Progress::Slow { workload: &workload, awaits_stop });
+        }
+        sleep(ASK_EVERY);
+        // Images do not help a replica that fails.
+        if is_preparing && !is_failing {
+            preparing += ASK_EVERY;
+        } else {
+            waited += ASK_EVERY;
+        }
+    }
+}
+
+/// How many replicas from before the change still run, on nodes that the change reaches.
+fn count_from_before(before: Option<&WorkloadStatus>, status: &WorkloadStatus) -> usize {
+    let Some(before) = before else { return 0 };
+    let is_from_before = |replica: &&ReplicaStatus| {
+        before.replicas.iter().any(|old| old.node == replica.node && old.epoch == replica.epoch)
+            && status.unreached.iter().all(|(node, _)| *node != replica.node)
+    };
+    status.replicas.iter().filter(is_from_before).count()
+}
+
+/// Gives a workload's original back, and waits until the cluster has removed the workload, which it does once the
+/// original's node has let go. `report` gets each new reason for waiting. Returns whether the workload is gone, and the last
+/// answer that described it.
+pub fn give_back(
+    client: &Client,
+    workload: &Workload,
+    report: &mut dyn FnMut(&str),
+) -> Result<(bool, Output), Failure> {
+    let mut last = client.send(endpoint::WORKLOAD_GIVE_BACK.request(&workload.name))?;
+    let deadline = Instant::now() + RETURN_MAX + workload.spec.stop_timeout();
+    let mut reported = None;
+    while Instant::now() < deadline {
+        match present::workload(client, &workload.name) {
+            Ok((now, answer)) => {
+                let reason = now.status.and_then(|status| status.reason);
+                if let Some(reason) = reason.filter(|reason| reported.as_ref() != Some(reason)) {
+                    report(&reason);
+                    reported = Some(reason);
+                }
+                last = answer;
+            }
+            Err(failure) if present::is_unknown_workload(&failure) => return Ok((true, last)),
+            Err(failure) if failure.kind.may_help_elsewhere() => {}
+            Err(failure) => return Err(failure),
+        }
+        sleep(ASK_EVERY);
+    }
+    Ok((false, last))
+}
