@@ -24,6 +24,7 @@ mod support {
     pub(crate) mod mariadb;
     pub(crate) mod media_peers;
     pub(crate) mod mysql_node;
+    pub(crate) mod namespace;
     pub(crate) mod networks;
     pub(crate) mod patroni;
     pub(crate) mod ports;
@@ -87,6 +88,7 @@ mod reload_http;
 mod reload_port;
 mod secrets;
 mod service;
+mod slow_reader;
 mod splice;
 mod supervisor;
 mod udp_blocked;

@@ -3,7 +3,6 @@
 use std::{
     io::{self, ErrorKind, Read, Write},
     net::{Shutdown, TcpListener, TcpStream},
-    process::Command,
     sync::Arc,
     thread,
     time::{Duration, Instant},
@@ -17,7 +16,7 @@ use postroad_transport::{
 use socket2::SockRef;
 use tokio::task::JoinHandle;
 
-use crate::support::{again, skip::skip, turn};
+use crate::support::{namespace, turn};
 
 /// Not measured: only ends the wait if the test fails.
 const PATIENCE: Duration = Duration::from_mins(1);
@@ -200,6 +199,50 @@ async fn a_reset_of_the_client_is_detected_while_the_node_reads_nothing() {
     drop(node);
 }
 
+// DB-33
+#[tokio::test(flavor = "multi_thread")]
+async fn a_side_that_has_ended_is_delivered_whole_after_it_is_gone() {
+    let _turn = turn::shared();
+    const BYTES: usize = 400_000;
+    for (side, is_answered) in [(Side::Client, false), (Side::Client, true), (Side::Node, false), (Side::Node, true)] {
+        let Path { client, node, spliced } = Path::usual().await;
+        let (mut sender, mut reader) = if side == Side::Client { (client, node) } else { (node, client) };
+        let sent: Vec<u8> = (0..=250).cycle().take(BYTES).collect();
+        // With a linger time, the close returns when the end of file is acknowledged.
+        SockRef::from(&sender).set_linger(Some(PATIENCE)).unwrap();
+        sender.write_all(&sent).unwrap();
+        drop(sender);
+        // The sender's host resets the connection for this byte, as it would for a keepalive.
+        reader.write_all(b".").unwrap();
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        let mut got = Vec::new();
+        while (&reader).take(10_000).read_to_end(&mut got).unwrap() > 0 {
+            if is_answered {
+                // It fails once everything has reached this socket.
+                let _ = reader.write(b".");
+            }
+        }
+        assert!(got == sent, "{} bytes of the {side}", got.len());
+        assert_eq!(soon(spliced).await.unwrap().end, SpliceEnd::Reset(side, ErrorKind::ConnectionReset));
+        assert_broken(&reader);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_peer_that_never_reads_the_rest_is_given_up() {
+    let _turn = turn::shared();
+    let short = SpliceTimeouts { silent: Duration::from_millis(500), ..SpliceTimeouts::default() };
+    for (waits, floods) in [(short, false), (SpliceTimeouts::default(), true)] {
+        let Path { mut client, mut node, spliced } = Path::open(waits, b"").await;
+        SockRef::from(&client).set_linger(Some(PATIENCE)).unwrap();
+        client.write_all(&vec![7; 400_000]).unwrap();
+        drop(client);
+        let bytes = vec![7; 64 << 10];
+        while node.write_all(&bytes).is_ok() && floods {}
+        assert_ne!(soon(spliced).await.unwrap().end, SpliceEnd::Finished);
+    }
+}
+
 /// Writes until the socket is full for a while.
 fn fill(socket: &mut TcpStream) {
     let bytes = vec![7; 64 << 10];
@@ -337,38 +380,18 @@ async fn random_chunks_arrive_unchanged_wherever_they_end() {
     }
 }
 
-/// Set if this test runs in its own network namespace.
-const NAMESPACE: &str = "POSTROAD_TEST_NAMESPACE";
-
-/// Runs a program of the system.
-fn run(words: &str) {
-    let mut words = words.split(' ');
-    let mut command = Command::new(words.next().unwrap());
-    assert!(command.args(words).status().unwrap().success(), "{command:?}");
-}
-
-/// Runs the current test again in a network namespace of its own.
-fn in_namespace() {
-    if !rustix::process::geteuid().is_root() {
-        return skip("network namespaces need root");
-    }
-    again::run(Command::new("unshare").arg("--net").arg(std::env::current_exe().unwrap()).env(NAMESPACE, "1"));
-}
-
 // DB-33: user timeouts on both legs
 #[tokio::test(flavor = "multi_thread")]
 async fn a_host_that_no_longer_answers_is_given_up() {
     let _turn = turn::shared();
-    if std::env::var_os(NAMESPACE).is_none() {
-        in_namespace();
+    if !namespace::enter() {
         return;
     }
-    run("ip link set lo up");
     let waits = SpliceTimeouts { unanswered: Duration::from_secs(2), ..SpliceTimeouts::default() };
     let mut path = Path::between(waits, b"", "127.0.0.77:0").await;
     path.client.write_all(b"before").unwrap();
     assert_eq!(read_exact(&path.node, 6), b"before");
-    run("ip route add blackhole 127.0.0.77/32 table local");
+    namespace::run("ip route add blackhole 127.0.0.77/32 table local");
     path.client.write_all(b"after").unwrap();
     let spliced = soon(path.spliced).await.unwrap();
     assert!(matches!(spliced.end, SpliceEnd::Unanswered(Side::Node, span) if span >= waits.unanswered), "{spliced:?}");

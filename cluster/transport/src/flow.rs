@@ -1,19 +1,23 @@
 //! One flow: copies between an application's TCP connection and a stream of a circuit, half-closes and resets included.
 //!
-//! No buffer is held while a flow is idle. An error is never forwarded as an end of file: whatever ends the flow before
-//! both directions have ended cleanly, dropping its future included, resets both sides.
+//! No buffer is held while a flow is idle. An error is never forwarded as an end of file: a direction that breaks before
+//! its end resets both sides, and so does dropping the flow's future.
 //!
-//! - `counters`: what a flow has carried; `early`: its first bytes
+//! A direction that has ended cleanly is delivered, even if its sender is gone by then. The sender's node stops the
+//! opposite direction and sends the rest. The reader's node takes that rest at once, so it soon knows whether an end of
+//! file or a reset follows, however slow the reader is.
+//!
+//! - `counters`: what a flow has carried; `early`: its first bytes; `end`: how it ends
 //! - `tether`: how a handover takes a flow off its stream; `local_end`: the application's side meanwhile
 
 mod counters;
 mod early;
+mod end;
 mod local_end;
 mod tether;
 
 use std::{
     cell::Cell,
-    fmt,
     future::poll_fn,
     io::{self, IoSlice},
     pin::{Pin, pin},
@@ -26,13 +30,19 @@ use postroad_cluster::{
     limits::{FLOW_CHUNKS, FLOW_COPY_BYTES, FLOW_READ_BYTES},
     relays::lane::sender::Burst,
 };
-use quinn::{ReadError, RecvStream, SendStream, StoppedError, VarInt, WriteError};
+use quinn::{RecvStream, SendStream, StoppedError, VarInt};
 use tokio::task::yield_now;
 
 use self::local_end::{Sink, Source};
-pub use self::{counters::FlowCounters, early::EarlyData, local_end::LocalEnd, tether::Tether};
+pub use self::{
+    counters::FlowCounters,
+    early::EarlyData,
+    end::{FlowEnd, REQUEST_REFUSED, RESET_BY_APPLICATION, RESET_BY_NODE, is_request_refused},
+    local_end::LocalEnd,
+    tether::Tether,
+};
 use crate::{
-    lane::{Lane, LaneError, LaneQueue, LaneSource, OpeningLane, Receiving, Sending},
+    lane::{Lane, LaneQueue, LaneSource, OpeningLane, Receiving, Sending},
     network::{TcpRead as _, TcpStream, TcpWrite as _},
 };
 
@@ -45,109 +55,10 @@ pub type Receiver = RecvStream;
 /// The stream's code for a TCP connection that was reset.
 pub const RESET_BY_APPLICATION: u32 = 0x10;
 
-/// The stream's code for a flow that this node has given up.
-pub const RESET_BY_NODE: u32 = 0x11;
-
-/// The stream's code for a flow whose target was not given the last request, because a write failed with
-/// [`REQUEST_REFUSED`].
-const RESET_BEFORE_REQUEST: u32 = 0x12;
-
-/// The error with which a connection refuses a request before its first byte. No write to a socket fails with it.
-pub const REQUEST_REFUSED: io::ErrorKind = io::ErrorKind::ResourceBusy;
-
-/// Whether the error of a stream says that the other end has refused the last request.
-#[must_use]
-pub fn is_request_refused(error: &io::Error) -> bool {
-    let code = VarInt::from_u32(RESET_BEFORE_REQUEST);
-    error.get_ref().is_some_and(|cause| {
-        cause.downcast_ref::<ReadError>() == Some(&ReadError::Reset(code))
-            || cause.downcast_ref::<WriteError>() == Some(&WriteError::Stopped(code))
-    })
-}
-
 thread_local! {
     /// An empty read buffer that the flows of a thread share. Allocating one for each small message would cost more than
     /// copying the message.
     static SPARE_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
-}
-
-/// How a flow ended.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum FlowEnd {
-    /// Both directions ended cleanly, and the other end has everything.
-    Finished,
-    /// The TCP connection was reset or failed; the other end's is reset too.
-    TcpReset(io::ErrorKind),
-    /// The other end reset the flow with this code; the TCP connection is reset too.
-    PeerReset(u64),
-    /// The circuit ended; the TCP connection is reset.
-    CircuitLost(String),
-}
-
-impl FlowEnd {
-    /// The end in one word, for counters.
-    #[must_use]
-    pub const fn kind(&self) -> &'static str {
-        match self {
-            Self::Finished => "finished",
-            Self::TcpReset(_) => "tcp_reset",
-            Self::PeerReset(_) => "peer_reset",
-            Self::CircuitLost(_) => "circuit_lost",
-        }
-    }
-
-    const fn code(&self) -> u32 {
-        match self {
-            Self::TcpReset(REQUEST_REFUSED) => RESET_BEFORE_REQUEST,
-            Self::TcpReset(_) | Self::PeerReset(_) => RESET_BY_APPLICATION,
-            Self::Finished | Self::CircuitLost(_) => RESET_BY_NODE,
-        }
-    }
-}
-
-impl fmt::Display for FlowEnd {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Finished => f.write_str("both directions ended"),
-            Self::TcpReset(kind) => write!(f, "the local TCP connection was reset ({kind})"),
-            Self::PeerReset(code) => write!(f, "the other end reset the flow (code {code})"),
-            Self::CircuitLost(reason) => write!(f, "the circuit ended: {reason}"),
-        }
-    }
-}
-
-impl From<ReadError> for FlowEnd {
-    fn from(error: ReadError) -> Self {
-        match error {
-            ReadError::Reset(code) => Self::PeerReset(code.into_inner()),
-            other => Self::CircuitLost(other.to_string()),
-        }
-    }
-}
-
-impl From<WriteError> for FlowEnd {
-    fn from(error: WriteError) -> Self {
-        match error {
-            WriteError::Stopped(code) => Self::PeerReset(code.into_inner()),
-            other => Self::CircuitLost(other.to_string()),
-        }
-    }
-}
-
-impl From<LaneError> for FlowEnd {
-    fn from(error: LaneError) -> Self {
-        match error {
-            LaneError::Application(kind) => Self::TcpReset(kind),
-            LaneError::Peer => Self::PeerReset(RESET_BY_NODE.into()),
-            LaneError::Circuit(error) => error.into(),
-        }
-    }
-}
-
-impl From<StoppedError> for FlowEnd {
-    fn from(error: StoppedError) -> Self {
-        Self::CircuitLost(error.to_string())
-    }
 }
 
 /// How a flow has left its stream.
@@ -170,18 +81,24 @@ struct Sides<'a> {
     done: bool,
 }
 
+impl Sides<'_> {
+    fn reset_stream(&mut self) {
+        // An error means that the stream has ended already.
+        let _ = self.send.reset(VarInt::from_u32(self.code));
+        let _ = self.recv.stop(VarInt::from_u32(self.code));
+    }
+}
+
 impl Drop for Sides<'_> {
     fn drop(&mut self) {
         if !self.done {
             self.sink.reset();
-            // An error means that the stream has ended already.
-            let _ = self.send.reset(VarInt::from_u32(self.code));
-            let _ = self.recv.stop(VarInt::from_u32(self.code));
+            self.reset_stream();
         }
     }
 }
 
-/// Copies until both directions have ended or one has failed. What comes in bulk travels on `lanes`, if there are any.
+/// Copies until both directions have ended or failed. What comes in bulk travels on `lanes`, if there are any.
 pub async fn pump(
     tcp: TcpStream,
     send: SendStream,
@@ -203,7 +120,8 @@ pub async fn pump_after(
 ) -> FlowEnd {
     match pump_tethered(LocalEnd::new(tcp), (send, recv), first, &counters, lanes, &Arc::default()).await {
         Pumped::Ended(end) => end,
-        Pumped::Detached(_) | Pumped::Delivering(_) => unreachable!("nobody else has the tether"),
+        Pumped::Delivering(mut end) => Box::pin(end.finish(counters.clock())).await,
+        Pumped::Detached(_) => unreachable!("nobody else has the tether"),
     }
 }
 
@@ -229,29 +147,71 @@ pub fn pump_tethered<'a>(
             let Sides { sink, send, recv, .. } = &mut sides;
             // Pinned here, or each idle flow would have room for them twice.
             let up = pin!(async {
-                if !first.is_empty() {
-                    send.write_chunk(first).await?;
-                }
-                upstream(&mut source, send, counters, lanes).await
+                let sent = async {
+                    if !first.is_empty() {
+                        send.write_chunk(first).await?;
+                    }
+                    upstream(&mut source, send, counters, lanes).await
+                };
+                let Err(end) = sent.await else { return Ok(None) };
+                upstream_failed(end, send, tether).map(Some)
             });
-            let down = pin!(downstream(recv, sink, counters, lanes));
+            let down = pin!(async {
+                let Err(end) = downstream(recv, sink, counters, lanes).await else { return Ok(None) };
+                downstream_failed(end, recv, sink, tether).map(Some)
+            });
             tokio::try_join!(biased; up, down)
         };
-        if let Err(end) = result {
+        let failure = match result {
+            Ok((None, None)) => None,
+            Ok((Some(end), None)) => Some(end),
+            // The application has had its end of file, but may not have all that came before it.
+            Err(end @ (FlowEnd::PeerReset(_) | FlowEnd::CircuitLost(_))) if sides.sink.is_shut() => Some(end),
+            Ok((_, Some(end))) | Err(end) => {
+                sides.code = end.code();
+                return Pumped::Ended(end);
+            }
+        };
+        let goes_on = (failure.is_none() || !sides.sink.is_shut()) && poll_fn(|_| tether.poll_outcome()).await;
+        if let Some(end) = &failure {
             sides.code = end.code();
-            return Pumped::Ended(end);
+            if goes_on {
+                // A handover has ended the stream, so more was to come.
+                return Pumped::Ended(end.clone());
+            }
+            sides.reset_stream();
         }
-        let goes_on = poll_fn(|_| tether.poll_outcome()).await;
         sides.done = true;
         drop(sides);
         if goes_on {
-            Pumped::Detached(Box::new(LocalEnd::join(source, sink)))
-        } else if sink.is_shut() {
+            Pumped::Detached(Box::new(LocalEnd::join(source, sink, None)))
+        } else if sink.is_shut() && failure.is_none() {
             Pumped::Ended(FlowEnd::Finished)
         } else {
-            Pumped::Delivering(Box::new(LocalEnd::join(source, sink)))
+            Pumped::Delivering(Box::new(LocalEnd::join(source, sink, failure)))
         }
     }
+}
+
+/// Lets the opposite direction go on if only the other end takes no more. An error ends the flow at once.
+fn upstream_failed(end: FlowEnd, send: &mut SendStream, tether: &Tether) -> Result<FlowEnd, FlowEnd> {
+    if matches!(end, FlowEnd::TcpReset(_)) || tether.is_marked() {
+        return Err(end);
+    }
+    // An error means that the stream has ended already.
+    let _ = send.reset(VarInt::from_u32(end.code()));
+    tether.drain();
+    Ok(end)
+}
+
+/// Lets the opposite direction go on if only the application takes no more. An error ends the flow at once.
+fn downstream_failed(end: FlowEnd, recv: &mut RecvStream, sink: &Sink, tether: &Tether) -> Result<FlowEnd, FlowEnd> {
+    if !matches!(end, FlowEnd::TcpReset(_)) || !sink.is_readable() || !tether.release() {
+        return Err(end);
+    }
+    // An error means that the stream has ended already.
+    let _ = recv.stop(VarInt::from_u32(end.code()));
+    Ok(end)
 }
 
 fn tcp_reset(error: &io::Error) -> FlowEnd {

@@ -4,6 +4,7 @@ mod address;
 pub mod congestion;
 pub mod connection;
 mod datagram_queue;
+mod delivery;
 pub mod endpoint;
 pub mod flow;
 pub mod join;

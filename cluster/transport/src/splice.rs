@@ -1,11 +1,12 @@
 //! The byte path between two TCP connections: a client's and a node's, half-closes and resets included.
 //!
 //! An idle path holds no buffer. Small messages are copied through a buffer of the thread; where one read fills it,
-//! bytes go through a kernel pipe instead, if the network has one. An error is never forwarded as an end of file:
-//! whatever ends the path before both directions have ended cleanly, dropping its future included, resets both
-//! connections.
+//! bytes go through a kernel pipe instead, if the network has one. An error is never forwarded as an end of file: a
+//! direction that breaks before its end resets both connections, and so does dropping the path's future. A direction that
+//! has ended cleanly is delivered, even if its sender is gone by then.
 
 mod direction;
+mod failure;
 mod suspended;
 mod watch;
 
@@ -22,9 +23,13 @@ use std::{
 use postroad_cluster::limits::{SPLICE_SILENT_TIMEOUT, SPLICE_UNANSWERED_TIMEOUT};
 use postroad_core::time::{Clock, MonotonicTime};
 
-use crate::network::{Network, TcpRead, TcpStream, TcpWrite};
+use crate::{
+    delivery::is_readable_after,
+    network::{Network, TcpRead, TcpStream, TcpWrite},
+};
 pub use direction::InTransit;
 use direction::{Broken, Direction};
+use failure::Failure;
 pub use suspended::Suspended;
 use watch::{Place, TimeoutWatch};
 
@@ -51,11 +56,12 @@ impl fmt::Display for Side {
 pub enum SpliceEnd {
     /// Both directions ended cleanly, and the kernel has accepted everything.
     Finished,
-    /// This side's connection was reset or failed; the other one is reset too.
+    /// This side's connection was reset or failed. The other one is reset too, unless this side had ended before.
     Reset(Side, io::ErrorKind),
     /// The other side had ended, and this one sent no byte for so long; both are reset.
     Silent(Side, Duration),
-    /// The host of this side acknowledged nothing for so long while bytes were sent to it; both are reset.
+    /// The host of this side acknowledged nothing for so long while bytes were sent to it. Both are reset, unless this
+    /// side had ended before.
     Unanswered(Side, Duration),
 }
 
@@ -142,6 +148,7 @@ impl Splicer {
             up: Direction::new(first),
             down: Direction::new(Vec::new()),
             watched: None,
+            failure: None,
             begun: false,
             is_resumed: false,
             shared: Arc::clone(&self.0),
@@ -166,6 +173,8 @@ pub struct Splice {
     down: Direction,
     /// Present while the path may have to be given up.
     watched: Option<Watched>,
+    /// Present once one connection has failed, and the other may still get its bytes.
+    failure: Option<Box<Failure>>,
     /// It was watched before.
     begun: bool,
     /// It was suspended before.
@@ -199,38 +208,72 @@ impl Future for Splice {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<SpliceResult> {
         let path = &mut *self;
-        let carried = path.up.bytes + path.down.bytes;
-        let end = match path.carry(context) {
-            Ok(Poll::Ready(())) => Some(SpliceEnd::Finished),
-            Ok(Poll::Pending) => path.check(context, carried),
-            Err(end) => Some(end),
-        };
-        let Some(end) = end else { return Poll::Pending };
-        path.done = end == SpliceEnd::Finished;
-        path.end();
-        Poll::Ready(SpliceResult { client_bytes: path.up.bytes, node_bytes: path.down.bytes, end })
+        if path.failure.is_none() {
+            let carried = path.up.bytes + path.down.bytes;
+            let stop = match path.carry(context) {
+                Ok(Poll::Ready(())) => Stop::Both(SpliceEnd::Finished),
+                Ok(Poll::Pending) => match path.check(context, carried) {
+                    Some(end @ SpliceEnd::Unanswered(side, _)) if path.sent_by(side).has_read_end() => {
+                        Stop::One(side, end)
+                    }
+                    Some(end) => Stop::Both(end),
+                    None => return Poll::Pending,
+                },
+                Err(stop) => stop,
+            };
+            match stop {
+                Stop::Both(end) => return Poll::Ready(path.conclude(end, end == SpliceEnd::Finished)),
+                Stop::One(side, end) => path.fail(side, end),
+            }
+        }
+        path.poll_failed(context).map(|(end, is_delivered)| path.conclude(end, is_delivered))
+    }
+}
+
+/// Why a path cannot go on as it is.
+enum Stop {
+    /// Nothing is left to deliver.
+    Both(SpliceEnd),
+    /// This side takes no more bytes, but may have ended cleanly before.
+    One(Side, SpliceEnd),
+}
+
+impl Stop {
+    const fn reset(side: Side) -> Self {
+        Self::One(side, SpliceEnd::Reset(side, io::ErrorKind::ConnectionReset))
     }
 }
 
 impl Splice {
+    const fn sent_by(&self, side: Side) -> &Direction {
+        match side {
+            Side::Client => &self.up,
+            Side::Node => &self.down,
+        }
+    }
+
+    fn conclude(&mut self, end: SpliceEnd, is_delivered: bool) -> SpliceResult {
+        self.done = is_delivered;
+        self.end();
+        SpliceResult { client_bytes: self.up.bytes, node_bytes: self.down.bytes, end }
+    }
+
     /// Moves what can be moved, in both directions.
-    fn carry(&mut self, context: &mut Context<'_>) -> Result<Poll<()>, SpliceEnd> {
+    fn carry(&mut self, context: &mut Context<'_>) -> Result<Poll<()>, Stop> {
         let Self { legs: Some((client, node)), up, down, shared, is_resumed, .. } = self else {
             return Ok(Poll::Pending);
         };
         let network = &*shared.network;
-        let broken = |from: Side, to: Side| {
-            move |broken: Broken| match broken {
-                Broken::Reading(kind) => SpliceEnd::Reset(from, kind),
-                // This is how Linux reports a reset that comes after the end of file.
-                Broken::Writing(io::ErrorKind::BrokenPipe) => SpliceEnd::Reset(to, io::ErrorKind::ConnectionReset),
-                Broken::Writing(kind) => SpliceEnd::Reset(to, kind),
-            }
+        let stop = |broken: Broken, from: Side, to: Side, opposite: &Direction| match broken {
+            Broken::Reading(kind) => Stop::Both(SpliceEnd::Reset(from, kind)),
+            Broken::Writing(kind) if is_readable_after(kind) => Stop::reset(to),
+            Broken::Writing(kind) if !opposite.has_read_end() => Stop::Both(SpliceEnd::Reset(to, kind)),
+            Broken::Writing(kind) | Broken::Ending(kind) => Stop::One(to, SpliceEnd::Reset(to, kind)),
         };
         let upward = up.carry(context, (&mut *client.read, &mut *node.write), network, down.is_ended());
-        upward.map_err(broken(Side::Client, Side::Node))?;
+        upward.map_err(|broken| stop(broken, Side::Client, Side::Node, down))?;
         let downward = down.carry(context, (&mut *node.read, &mut *client.write), network, up.is_ended());
-        downward.map_err(broken(Side::Node, Side::Client))?;
+        downward.map_err(|broken| stop(broken, Side::Node, Side::Client, up))?;
         if up.is_ended() && down.is_ended() {
             if *is_resumed {
                 // Between two processes a socket is set to reset on close, which would discard what it has yet to send.
@@ -240,10 +283,10 @@ impl Splice {
         }
         // The reset of a side that is not being read would go unnoticed.
         if !up.is_reading() && client.write.poll_closed(context).is_ready() {
-            return Err(SpliceEnd::Reset(Side::Client, io::ErrorKind::ConnectionReset));
+            return Err(Stop::reset(Side::Client));
         }
         if !down.is_reading() && node.write.poll_closed(context).is_ready() {
-            return Err(SpliceEnd::Reset(Side::Node, io::ErrorKind::ConnectionReset));
+            return Err(Stop::reset(Side::Node));
         }
         Ok(Poll::Pending)
     }

@@ -75,6 +75,27 @@ fn a_large_flow_takes_a_lane_and_returns() {
     });
 }
 
+// RP-1: the reader has stopped with the lane full, and writes to a sender that is gone.
+#[test]
+fn a_lane_is_delivered_whole_after_its_sender_has_closed() {
+    run(|| async {
+        let mut fleet = Fleet::new(219, PathCondition::default(), 2).await;
+        let mut flow = fleet.open().await;
+        transfer(&mut flow, 4 * MIB).await;
+        assert_eq!(lanes(&fleet, fleet.web).open, 1);
+        let Flow { mut near, mut far, .. } = flow;
+        let sent = fill(&mut *near.write, 9, 0).await;
+        shut(&mut *near.write).await;
+        drop(near);
+        send(&mut *far.write, 4, 0, 100).await.unwrap();
+        sleep(seconds(70)).await;
+        assert_eq!(fleet.node(fleet.web).relays().flows.views().len(), 0, "the sender's node keeps nothing");
+        assert_eq!(receive(&mut *far.read, 9, 0, sent).await, Ok(()));
+        assert_eq!(within("end of file", ms(10), ended(&mut *far.read)).await, End::File);
+        until("the flow has ended", seconds(1), || fleet.node(fleet.db).relays().flows.views().is_empty()).await;
+    });
+}
+
 // RP-1, RP-40: the relay of a lane dies, falls silent or drains, and the flow goes on over a lane through another.
 #[test]
 fn a_lane_that_is_lost_costs_a_moment_and_no_byte() {

@@ -18,14 +18,24 @@ const CLOSE: u8 = 8;
 /// How long the frame under way and the closing handshake may take.
 const CLOSE_WITHIN: Duration = Duration::from_secs(1);
 
-/// The buffer of each WebSocket for the replica's bytes.
+/// The buffer of each direction of a WebSocket.
 const BUFFER_BYTES: usize = 8 << 10;
+
+/// How much is read from a client whose replica takes no more. It sends only pings and a few messages until it learns that.
+const DISCARDED_BYTES_MAX: u64 = 1 << 20;
 
 /// Passes bytes both ways until both sides have ended.
 pub(super) async fn carry(client: impl AsyncRead + AsyncWrite, replica: impl AsyncRead + AsyncWrite, member: &Member) {
     let ((mut from_client, to_client), (from_replica, mut to_replica)) = (split(client), split(replica));
     let up = async {
-        copy(&mut from_client, &mut to_replica).await?;
+        let mut buffer = vec![0; BUFFER_BYTES];
+        while let count @ 1.. = from_client.read(&mut buffer).await? {
+            if to_replica.write_all(&buffer[..count]).await.is_err() {
+                // The replica may have ended before it went, so its last frames go on. Unread input would make the close a
+                // reset.
+                return copy(&mut from_client.take(DISCARDED_BYTES_MAX), &mut sink()).await.map(drop);
+            }
+        }
         to_replica.shutdown().await
     };
     let down = pass_down(from_replica, to_client, member);
@@ -167,6 +177,20 @@ mod tests {
             assert!(at_client == [&all[..end], &GOING_AWAY].concat(), "at {cut}, {} bytes came", at_client.len());
             assert_eq!(at_replica, b"the client's Close");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_writes_to_a_replica_that_has_ended_gets_its_last_frames() {
+        let ((mut client, near), (mut replica, far)) = (duplex(64), duplex(1 << 20));
+        let cohort = watch::Sender::new(Stage::Serving);
+        let member = Member::of(&cohort);
+        tokio::spawn(async move { carry(near, far, &member).await });
+        replica.write_all(&frames().concat()).await.unwrap();
+        drop(replica);
+        client.write_all(b"a ping").await.unwrap();
+        let mut got = Vec::new();
+        client.read_to_end(&mut got).await.unwrap();
+        assert!(got == frames().concat(), "{} bytes came", got.len());
     }
 
     #[tokio::test(start_paused = true)]

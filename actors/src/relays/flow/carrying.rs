@@ -96,15 +96,10 @@ pub(super) async fn attach(
 /// Gives the application the rest of a flow whose other end has finished.
 async fn deliver(context: &RelaysContext, place: &FlowPlace, mut end: LocalEnd) -> FlowEnd {
     loop {
-        let delivered = tokio::select! {
+        tokio::select! {
             biased;
-            delivered = end.deliver() => Some(delivered),
-            () = context.circuits.until_leaving(true) => None,
-        };
-        match delivered {
-            Some(Ok(())) => break drop(end.into_tcp()),
-            Some(Err(error)) => return FlowEnd::TcpReset(error.kind()),
-            None => {}
+            ended = end.finish(context.node.clock.clone()) => return ended,
+            () = context.circuits.until_leaving(true) => {}
         }
         let Some(kept) = set_aside(context, place, Stage::Delivering, end).await else { break };
         end = kept;

@@ -49,6 +49,10 @@ impl FlowCounters {
         Position { sent: self.sent_bytes(), received: self.received_bytes() }
     }
 
+    pub(super) fn clock(&self) -> Arc<dyn Clock> {
+        Arc::clone(&self.clock)
+    }
+
     pub const fn began(&self) -> MonotonicTime {
         self.began
     }

@@ -53,7 +53,12 @@ impl EarlyData {
                     Err(_) => std::future::pending().await,
                 }
             }
-            if self.ended || self.kept.len() >= FLOW_EARLY_DATA_BYTES {
+            if self.kept.len() >= FLOW_EARLY_DATA_BYTES || self.ended && !self.kept.is_empty() {
+                // An application that has sent its end of file may be gone, and its bytes are delivered all the same.
+                // The open flow finds out which it is.
+                return std::future::pending().await;
+            }
+            if self.ended {
                 poll_fn(|context| tcp.write.poll_closed(context)).await;
                 return FlowEnd::TcpReset(io::ErrorKind::ConnectionReset);
             }

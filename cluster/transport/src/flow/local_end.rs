@@ -7,15 +7,20 @@ use std::{
     future::poll_fn,
     io::{self, IoSlice},
     net::SocketAddr,
+    pin::pin,
     sync::Arc,
     task::{Context, Poll, ready},
 };
 
 use bytes::{Buf as _, BytesMut};
-use postroad_cluster::limits::FLOW_PENDING_BYTES_MAX;
+use postroad_cluster::limits::{FLOW_PENDING_BYTES_MAX, SPLICE_SILENT_TIMEOUT};
+use postroad_core::time::Clock;
 
-use super::tether::Tether;
-use crate::network::{TcpRead, TcpStream, TcpWrite};
+use super::{end::FlowEnd, tether::Tether};
+use crate::{
+    delivery::{Delivery, is_readable_after},
+    network::{TcpRead, TcpStream, TcpWrite},
+};
 
 /// Bytes for the application. Boxed, since nearly no flow has any.
 type Pending = Option<Box<BytesMut>>;
@@ -27,6 +32,8 @@ pub struct LocalEnd {
     tcp: Option<TcpStream>,
     pending: Pending,
     is_shut: bool,
+    /// Why the other end takes no more bytes. Boxed, since every flow has room for it.
+    failure: Option<Box<FlowEnd>>,
 }
 
 impl LocalEnd {
@@ -39,7 +46,12 @@ impl LocalEnd {
     /// A connection with the [`LocalEnd::pending`] and [`LocalEnd::is_shut`] that it had in an earlier worker.
     #[must_use]
     pub fn resumed(tcp: TcpStream, pending: &[u8], is_shut: bool) -> Self {
-        Self { tcp: Some(tcp), pending: (!pending.is_empty()).then(|| Box::new(pending.into())), is_shut }
+        Self {
+            tcp: Some(tcp),
+            pending: (!pending.is_empty()).then(|| Box::new(pending.into())),
+            is_shut,
+            failure: None,
+        }
     }
 
     /// What the application gets before anything else.
@@ -70,8 +82,33 @@ impl LocalEnd {
     /// # Errors
     /// Those of the connection.
     pub async fn deliver(&mut self) -> io::Result<()> {
-        let Self { tcp: Some(tcp), pending, is_shut } = self else { return Ok(()) };
-        poll_fn(|context| poll_end(&mut *tcp.write, pending, is_shut, context)).await
+        let Self { tcp: Some(tcp), pending, is_shut, .. } = self else { return Ok(()) };
+        poll_fn(|context| {
+            ready!(poll_flush(&mut *tcp.write, pending, context))?;
+            poll_shutdown_once(&mut *tcp.write, is_shut, context)
+        })
+        .await
+    }
+
+    /// Delivers the rest of a flow, and closes the connection once that loses nothing. This future may be dropped, and made
+    /// again.
+    #[doc(hidden)]
+    pub async fn finish(&mut self, clock: Arc<dyn Clock>) -> FlowEnd {
+        let mut delivery = Delivery::new(clock, SPLICE_SILENT_TIMEOUT);
+        let delivered = poll_fn(|context| {
+            let is_written = pin!(self.deliver()).poll(context)?.is_ready();
+            let unwritten = (!is_written).then(|| self.pending().len());
+            let Some(tcp) = &mut self.tcp else { return Poll::Ready(Ok(())) };
+            delivery.poll(context, &mut *tcp.read, &mut *tcp.write, unwritten)
+        });
+        let end = match delivered.await {
+            Ok(()) => {
+                self.tcp = None;
+                FlowEnd::Finished
+            }
+            Err(error) => FlowEnd::TcpReset(error.kind()),
+        };
+        self.failure.take().map_or(end, |failure| *failure)
     }
 
     pub(super) fn split(mut self, tether: &Arc<Tether>) -> (Source, Sink) {
@@ -79,16 +116,20 @@ impl LocalEnd {
         let TcpStream { peer, read, write } = self.into_tcp();
         (
             Source { peer, read, tether: Arc::clone(tether) },
-            Sink { write, pending, is_shut, tether: Arc::clone(tether) },
+            Sink { write, pending, is_shut, is_readable: true, tether: Arc::clone(tether) },
         )
     }
 
-    pub(super) fn join(Source { peer, read, .. }: Source, Sink { write, pending, is_shut, .. }: Sink) -> Self {
+    pub(super) fn join(
+        Source { peer, read, .. }: Source,
+        Sink { write, pending, is_shut, .. }: Sink,
+        failure: Option<FlowEnd>,
+    ) -> Self {
         #[cfg(feature = "mutations")]
         let pending = pending.filter(|_| !crate::mutation::drops_pending_bytes());
         #[cfg(feature = "mutations")]
         let is_shut = is_shut || crate::mutation::loses_ends_of_file();
-        Self { tcp: Some(TcpStream { peer, read, write }), pending, is_shut }
+        Self { tcp: Some(TcpStream { peer, read, write }), pending, is_shut, failure: failure.map(Box::new) }
     }
 }
 
@@ -112,14 +153,8 @@ fn poll_flush(write: &mut dyn TcpWrite, pending: &mut Pending, context: &mut Con
     Poll::Ready(Ok(()))
 }
 
-/// Ready once the application has all that was pending, and its end of file.
-fn poll_end(
-    write: &mut dyn TcpWrite,
-    pending: &mut Pending,
-    is_shut: &mut bool,
-    context: &mut Context<'_>,
-) -> Poll<io::Result<()>> {
-    ready!(poll_flush(write, pending, context))?;
+/// Ready once the application has its end of file.
+fn poll_shutdown_once(write: &mut dyn TcpWrite, is_shut: &mut bool, context: &mut Context<'_>) -> Poll<io::Result<()>> {
     // Every later stream of a half-closed flow ends at once, and a second shutdown may fail.
     if !*is_shut {
         ready!(write.poll_shutdown(context))?;
@@ -154,12 +189,30 @@ pub(super) struct Sink {
     write: Box<dyn TcpWrite>,
     pending: Pending,
     is_shut: bool,
+    is_readable: bool,
     tether: Arc<Tether>,
 }
 
 impl Sink {
     pub(super) const fn is_shut(&self) -> bool {
         self.is_shut
+    }
+
+    /// Whether reading on is safe after a failure: no write has taken an error that a read should have seen.
+    pub(super) const fn is_readable(&self) -> bool {
+        self.is_readable
+    }
+
+    fn note_write<T>(&mut self, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        if let Poll::Ready(Err(error)) = &written {
+            self.is_readable &= is_readable_after(error.kind());
+        }
+        written
+    }
+
+    fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let flushed = poll_flush(&mut *self.write, &mut self.pending, context);
+        self.note_write(flushed)
     }
 
     fn keep(&mut self, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
@@ -177,10 +230,10 @@ impl Sink {
 
 impl TcpWrite for Sink {
     fn poll_write(&mut self, context: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
-        if poll_flush(&mut *self.write, &mut self.pending, context)?.is_ready()
+        if self.poll_flush(context)?.is_ready()
             && let Poll::Ready(written) = self.write.poll_write(context, slices)
         {
-            return Poll::Ready(written);
+            return self.note_write(Poll::Ready(written));
         }
         if self.tether.drains() { self.keep(slices) } else { Poll::Pending }
     }
@@ -189,11 +242,13 @@ impl TcpWrite for Sink {
         if self.tether.is_marked() {
             return Poll::Ready(Ok(()));
         }
-        match poll_end(&mut *self.write, &mut self.pending, &mut self.is_shut, context) {
-            // Once the other direction has ended too, the flow only delivers.
-            Poll::Pending if self.tether.drains() => Poll::Ready(Ok(())),
-            ended => ended,
+        if self.poll_flush(context)?.is_ready()
+            && poll_shutdown_once(&mut *self.write, &mut self.is_shut, context)?.is_ready()
+        {
+            return Poll::Ready(Ok(()));
         }
+        // Once the other direction has ended too, the flow only delivers.
+        if self.tether.drains() { Poll::Ready(Ok(())) } else { Poll::Pending }
     }
 
     fn reset(&mut self) {
@@ -202,7 +257,7 @@ impl TcpWrite for Sink {
 
     /// The flow polls this whenever it has nothing to write, which is when pending bytes must move.
     fn poll_closed(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        match poll_flush(&mut *self.write, &mut self.pending, context) {
+        match self.poll_flush(context) {
             Poll::Ready(Err(_)) => Poll::Ready(()),
             _ => self.write.poll_closed(context),
         }

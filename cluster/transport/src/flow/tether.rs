@@ -67,6 +67,12 @@ impl Tether {
         self.has(STOPS)
     }
 
+    /// Keeps later handovers from a flow that only sends its last bytes. Returns false if one has begun already.
+    pub(super) fn release(&self) -> bool {
+        let end = |flags: u8| (flags & (NAMED | MARKED) == 0).then_some(flags | ENDED);
+        self.flags.fetch_update(Ordering::SeqCst, Ordering::SeqCst, end).is_ok()
+    }
+
     /// Whether a flow whose stream has ended in both directions goes on on another one.
     pub(super) fn poll_outcome(&self) -> Poll<bool> {
         let is_over = |flags: u8| flags & MARKED == 0 && flags & (NAMED | DRAINS) != NAMED;
@@ -103,6 +109,13 @@ mod tests {
         let tether = Tether::default();
         assert_eq!(tether.poll_outcome(), Poll::Ready(false));
         assert!(!tether.name() && !tether.mark());
+    }
+
+    #[test]
+    fn a_flow_is_either_released_or_handed_over() {
+        let (released, named) = (Tether::default(), Tether::default());
+        assert!(released.release() && !released.name() && !released.mark());
+        assert!(named.name() && !named.release());
     }
 
     #[test]

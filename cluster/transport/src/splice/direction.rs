@@ -7,9 +7,14 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use postroad_cluster::limits::{SPLICE_BULK_READS, SPLICE_COPY_BYTES, SPLICE_PIPE_BYTES, SPLICE_TURN_BYTES};
+use postroad_cluster::limits::{
+    FLOW_PENDING_BYTES_MAX, SPLICE_BULK_READS, SPLICE_COPY_BYTES, SPLICE_PIPE_BYTES, SPLICE_TURN_BYTES,
+};
 
-use crate::network::{Network, Pipe, TcpRead, TcpWrite};
+use crate::{
+    delivery::poll_append,
+    network::{Network, Pipe, TcpRead, TcpWrite},
+};
 
 thread_local! {
     /// Bytes between one socket and the other, within one poll.
@@ -23,6 +28,8 @@ pub(super) enum Broken {
     Reading(io::ErrorKind),
     /// The one that is written.
     Writing(io::ErrorKind),
+    /// The one that is written, when it was given the end of file.
+    Ending(io::ErrorKind),
 }
 
 fn writing(error: &io::Error) -> Broken {
@@ -92,6 +99,43 @@ impl Direction {
         matches!(self.held, Held::Ended)
     }
 
+    /// Whether the end of file was read.
+    pub(super) const fn has_read_end(&self) -> bool {
+        matches!(self.held, Held::End | Held::Ended)
+    }
+
+    /// Reads all that a failed connection has left, to learn now whether an end of file follows it. The connection
+    /// reports that end again once these bytes are written.
+    pub(super) fn poll_read_rest(&mut self, context: &mut Context<'_>, read: &mut dyn TcpRead) -> Poll<io::Result<()>> {
+        if self.has_read_end() {
+            return Poll::Ready(Ok(()));
+        }
+        let mut bytes = self.suspend()?.bytes;
+        let outcome = loop {
+            match poll_append(context, read, &mut bytes) {
+                Poll::Ready(Ok(1..)) if bytes.len() > FLOW_PENDING_BYTES_MAX => {
+                    break Poll::Ready(Err(io::ErrorKind::OutOfMemory.into()));
+                }
+                Poll::Ready(Ok(1..)) => {}
+                outcome => break outcome.map_ok(drop),
+            }
+        };
+        if !bytes.is_empty() {
+            self.held = Held::Bytes(bytes, 0);
+        }
+        outcome
+    }
+
+    /// How many bytes it holds; `None` once the end of file was forwarded.
+    pub(super) fn unwritten(&self) -> Option<usize> {
+        match &self.held {
+            Held::Nothing | Held::End => Some(0),
+            Held::Bytes(bytes, from) => Some(bytes.len() - from),
+            Held::Piped(pipe) => Some(pipe.held()),
+            Held::Ended => None,
+        }
+    }
+
     /// Whether it waits for something to read, and so notices if that side is reset.
     pub(super) const fn is_reading(&self) -> bool {
         matches!(self.held, Held::Nothing)
@@ -147,7 +191,7 @@ impl Direction {
             }
             Held::End => {
                 let ended = if last { write.poll_finish(context) } else { write.poll_shutdown(context) };
-                ready!(ended).map_err(|error| writing(&error))?;
+                ready!(ended).map_err(|error| Broken::Ending(error.kind()))?;
                 self.held = Held::Ended;
                 return Poll::Ready(Ok(()));
             }

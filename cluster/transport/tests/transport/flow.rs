@@ -1,193 +1,17 @@
 //! Flows: TCP connections in memory, forwarded over a circuit whose relays die.
 
-use std::{
-    collections::VecDeque,
-    io::{self, IoSlice},
-    sync::{Arc, Mutex, MutexGuard},
-    task::{Context, Poll, Waker},
-    time::Duration,
-};
+use std::{io, sync::Arc, time::Duration};
 
 use postroad_core::time::Clock;
-use postroad_transport::{
-    flow::{EarlyData, FlowCounters, FlowEnd, RESET_BY_APPLICATION, pump, pump_after},
-    network::{TcpRead, TcpStream, TcpWrite},
-};
+use postroad_transport::flow::{EarlyData, FlowCounters, FlowEnd, RESET_BY_APPLICATION, pump, pump_after};
 use tokio::{task::JoinHandle, time::Instant};
 
-use crate::support::{TestCircuit, World, pattern, pause};
+use crate::support::{
+    TestCircuit, World, pattern, pause,
+    tcp::{Tcp, connection},
+};
 
 const MIB: usize = 1 << 20;
-const PIPE_BYTES: usize = 256 << 10;
-
-#[derive(Debug, Default)]
-struct Pipe {
-    bytes: VecDeque<u8>,
-    ended: bool,
-    reset: bool,
-    wakers: Vec<Waker>,
-}
-
-impl Pipe {
-    fn wake(&mut self) {
-        self.wakers.drain(..).for_each(Waker::wake);
-    }
-}
-
-/// One end of a TCP connection: the pipe that it reads and the one that it writes.
-#[derive(Clone, Default)]
-struct Tcp {
-    incoming: Arc<Mutex<Pipe>>,
-    outgoing: Arc<Mutex<Pipe>>,
-}
-
-fn connection() -> (Tcp, Tcp) {
-    let one = Tcp::default();
-    let other = Tcp { incoming: Arc::clone(&one.outgoing), outgoing: Arc::clone(&one.incoming) };
-    (one, other)
-}
-
-fn lock(pipe: &Mutex<Pipe>) -> MutexGuard<'_, Pipe> {
-    pipe.lock().unwrap()
-}
-
-fn broken() -> io::Error {
-    io::ErrorKind::ConnectionReset.into()
-}
-
-impl Tcp {
-    fn reset_both(&self) {
-        for pipe in [&self.incoming, &self.outgoing] {
-            let mut pipe = lock(pipe);
-            if !(pipe.ended && pipe.bytes.is_empty()) {
-                pipe.reset = true;
-            }
-            pipe.wake();
-        }
-    }
-
-    fn stream(self) -> TcpStream {
-        let write = Writer { tcp: self.clone(), ended: false };
-        let peer = "127.0.0.1:1".parse().unwrap();
-        TcpStream { peer, read: Box::new(Reader(self)), write: Box::new(write) }
-    }
-
-    /// Reads to the end like an application.
-    async fn read_all(&self) -> Result<Vec<u8>, io::Error> {
-        let mut reader = Reader(self.clone());
-        let mut all = Vec::new();
-        let mut buffer = vec![0; 64 << 10];
-        loop {
-            std::future::poll_fn(|context| reader.poll_readable(context)).await?;
-            match reader.try_read(&mut buffer)? {
-                0 => return Ok(all),
-                count => all.extend_from_slice(&buffer[..count]),
-            }
-        }
-    }
-
-    async fn write_all(&self, bytes: &[u8]) -> Result<(), io::Error> {
-        let mut writer = Writer { tcp: self.clone(), ended: true };
-        let mut done = 0;
-        while done < bytes.len() {
-            done += std::future::poll_fn(|context| writer.poll_write(context, &[IoSlice::new(&bytes[done..])])).await?;
-        }
-        Ok(())
-    }
-
-    fn end(&self) {
-        let mut pipe = lock(&self.outgoing);
-        pipe.ended = true;
-        pipe.wake();
-    }
-}
-
-struct Reader(Tcp);
-
-impl TcpRead for Reader {
-    fn poll_readable(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut pipe = lock(&self.0.incoming);
-        if pipe.reset {
-            return Poll::Ready(Err(broken()));
-        }
-        if pipe.bytes.is_empty() && !pipe.ended {
-            pipe.wakers.push(context.waker().clone());
-            return Poll::Pending;
-        }
-        Poll::Ready(Ok(()))
-    }
-
-    fn try_read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let mut pipe = lock(&self.0.incoming);
-        if pipe.reset {
-            return Err(broken());
-        }
-        if pipe.bytes.is_empty() && !pipe.ended {
-            return Err(io::ErrorKind::WouldBlock.into());
-        }
-        let count = buffer.len().min(pipe.bytes.len());
-        for (place, byte) in buffer.iter_mut().zip(pipe.bytes.drain(..count)) {
-            *place = byte;
-        }
-        pipe.wake();
-        Ok(count)
-    }
-}
-
-struct Writer {
-    tcp: Tcp,
-    ended: bool,
-}
-
-impl TcpWrite for Writer {
-    fn poll_write(&mut self, context: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
-        let mut pipe = lock(&self.tcp.outgoing);
-        if pipe.reset {
-            return Poll::Ready(Err(broken()));
-        }
-        let room = PIPE_BYTES - pipe.bytes.len();
-        if room == 0 {
-            pipe.wakers.push(context.waker().clone());
-            return Poll::Pending;
-        }
-        let mut written = 0;
-        for slice in slices {
-            let part = slice.len().min(room - written);
-            pipe.bytes.extend(&slice[..part]);
-            written += part;
-        }
-        pipe.wake();
-        Poll::Ready(Ok(written))
-    }
-
-    fn poll_shutdown(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.ended = true;
-        self.tcp.end();
-        Poll::Ready(Ok(()))
-    }
-
-    fn reset(&mut self) {
-        self.ended = true;
-        self.tcp.reset_both();
-    }
-
-    fn poll_closed(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let mut pipe = lock(&self.tcp.outgoing);
-        if pipe.reset {
-            return Poll::Ready(());
-        }
-        pipe.wakers.push(context.waker().clone());
-        Poll::Pending
-    }
-}
-
-impl Drop for Writer {
-    fn drop(&mut self) {
-        if !self.ended {
-            self.tcp.reset_both();
-        }
-    }
-}
 
 struct Flow {
     /// The applications at both ends.
@@ -308,6 +132,87 @@ async fn a_reset_arrives_as_a_reset() {
             assert_eq!(results[1 - end], FlowEnd::PeerReset(RESET_BY_APPLICATION.into()));
         }
     }
+}
+
+/// Has an application write 8 MiB, or until that fails.
+fn answer(end: &Tcp) {
+    let end = end.clone();
+    tokio::spawn(async move { end.write_all(&vec![7; 8 * MIB]).await });
+}
+
+// RP-1: the largest size is more than the stream's window, so its end of file is still in the sender's socket.
+#[tokio::test(start_paused = true)]
+async fn a_direction_that_has_ended_is_delivered_after_its_sender_is_gone() {
+    for (sender, length) in [(0, 100), (1, MIB), (0, 6 * MIB)] {
+        for (is_answered, loses_circuit) in [(false, false), (true, false), (false, true)] {
+            let case = format!("{length} bytes, answered: {is_answered}, circuit lost: {loses_circuit}");
+            let (world, circuit) = world().await;
+            let Flow { ends, pumps, .. } = open(&world, &circuit).await;
+            if is_answered {
+                answer(&ends[1 - sender]);
+                pause(1_000).await;
+            }
+            ends[sender].leave(pattern(0, length), true);
+            pause(70_000).await;
+            assert!(pumps[sender].is_finished(), "the sender's node keeps nothing: {case}");
+            if loses_circuit {
+                circuit.connections[sender].close(1_u32.into(), b"gone");
+                pause(1_000).await;
+            }
+            assert!(ends[1 - sender].read_all().await.is_ok_and(|got| got == pattern(0, length)), "{case}");
+            for (end, pump) in pumps.into_iter().enumerate() {
+                assert_eq!(
+                    pump.await.unwrap().kind(),
+                    if end == sender { "tcp_reset" } else { "peer_reset" },
+                    "{case}"
+                );
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_direction_that_has_arrived_whole_outlasts_its_circuit() {
+    let (world, circuit) = world().await;
+    let Flow { ends, .. } = open(&world, &circuit).await;
+    ends[0].write_all(&pattern(0, MIB)).await.unwrap();
+    ends[0].end();
+    pause(1_000).await;
+    circuit.connections[0].close(1_u32.into(), b"gone");
+    pause(1_000).await;
+    assert!(ends[1].read_all().await.unwrap() == pattern(0, MIB));
+}
+
+// With an answer under way a write takes the socket's error, and a read would then see an end of file.
+#[tokio::test(start_paused = true)]
+async fn a_reset_behind_unread_bytes_arrives_at_once_and_as_a_reset() {
+    for length in [100, 6 * MIB] {
+        for is_answered in [false, true] {
+            let (world, circuit) = world().await;
+            let Flow { ends, pumps, .. } = open(&world, &circuit).await;
+            if is_answered {
+                answer(&ends[1]);
+                pause(1_000).await;
+            }
+            ends[0].leave(pattern(0, length), false);
+            pause(2_000).await;
+            assert!(pumps.iter().all(JoinHandle::is_finished), "{length} bytes, answered: {is_answered}");
+            assert_eq!(ends[1].read_all().await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reader_that_never_takes_the_rest_is_reset_after_half_an_hour() {
+    let (world, circuit) = world().await;
+    let Flow { ends, pumps, .. } = open(&world, &circuit).await;
+    ends[0].leave(pattern(0, MIB), true);
+    pause(1_000).await;
+    circuit.connections[0].close(1_u32.into(), b"idle");
+    pause(29 * 60_000).await;
+    assert!(!pumps[1].is_finished());
+    pause(2 * 60_000).await;
+    assert!(pumps[1].is_finished() && ends[1].read_all().await.is_err());
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,0 +1,54 @@
+//! A path after one of its connections has failed: if that had ended cleanly before, the other gets all its bytes.
+
+use std::{
+    sync::Arc,
+    task::{Context, Poll, ready},
+};
+
+use super::{Side, Splice, SpliceEnd};
+use crate::delivery::Delivery;
+
+/// The failure of one connection. A suspended path forgets it, and meets it again when it goes on.
+pub(super) struct Failure {
+    side: Side,
+    end: SpliceEnd,
+    /// Whether the end of file of that side was found.
+    has_ended: bool,
+    delivery: Delivery,
+}
+
+impl Splice {
+    /// Gives up the direction towards `side`.
+    pub(super) fn fail(&mut self, side: Side, end: SpliceEnd) {
+        if let Some(watched) = self.watched.take() {
+            self.shared.watch.leave(watched.place);
+        }
+        let delivery = Delivery::new(Arc::clone(&self.shared.clock), self.shared.waits.silent);
+        self.failure = Some(Box::new(Failure { side, end, has_ended: false, delivery }));
+    }
+
+    /// Ready with the path's end, and whether the remaining connection has got everything.
+    pub(super) fn poll_failed(&mut self, context: &mut Context<'_>) -> Poll<(SpliceEnd, bool)> {
+        let Self { legs: Some((client, node)), failure: Some(failure), up, down, shared, .. } = self else {
+            return Poll::Pending;
+        };
+        let (failed, remaining, direction) = match failure.side {
+            Side::Client => (client, node, up),
+            Side::Node => (node, client, down),
+        };
+        if !failure.has_ended {
+            if ready!(direction.poll_read_rest(context, &mut *failed.read)).is_err() {
+                return Poll::Ready((failure.end, false));
+            }
+            failure.has_ended = true;
+            failed.write.reset();
+            remaining.write.lasts();
+        }
+        if direction.carry(context, (&mut *failed.read, &mut *remaining.write), &*shared.network, false).is_err() {
+            return Poll::Ready((failure.end, false));
+        }
+        let delivered =
+            failure.delivery.poll(context, &mut *remaining.read, &mut *remaining.write, direction.unwritten());
+        delivered.map(|delivered| (failure.end, delivered.is_ok()))
+    }
+}
