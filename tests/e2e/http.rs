@@ -6,6 +6,7 @@ use std::{
     io::{Read as _, Write as _},
     net::TcpStream,
     os::unix::fs::PermissionsExt as _,
+    thread,
     time::Duration,
 };
 
@@ -55,6 +56,12 @@ class Replica(http.server.BaseHTTPRequestHandler):
             time.sleep(1.5)
             if WHO == '1':
                 return self.send_error(504)
+        if self.path.startswith('/once'):
+            try:
+                os.mkdir('DIR' + self.path)
+            except FileExistsError:
+                return self.send_error(400)
+            time.sleep(1.5)
         fails = WHO == '2'
         if fails and self.path.startswith('/hangs-up'):
             self.close_connection = True
@@ -185,7 +192,7 @@ fn av42_requests_reach_a_replica_that_answers() {
         let mut tcp = TcpStream::connect("127.0.0.1:8000").unwrap();
         tcp.set_read_timeout(Some(PATIENCE)).unwrap();
         tcp.write_all(b"GET / HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n").unwrap();
-        std::thread::sleep(Duration::from_millis(300));
+        thread::sleep(Duration::from_millis(300));
         tcp.write_all(b"hello\n").unwrap();
         let mut answer = String::new();
         tcp.read_to_string(&mut answer).unwrap();
@@ -223,7 +230,7 @@ fn av42_requests_reach_a_replica_that_answers() {
 
 // AV-40, AV-42: the replica accepts connections, so its check passes, and only the ingress can notice that it hangs.
 #[test]
-fn av42_a_hung_replica_on_the_own_host_does_not_get_all_requests() {
+fn av42_a_slow_replica_keeps_its_request_and_a_hung_one_gets_no_new_ones() {
     let _turn = turn::shared();
     let Some(hosts) = cluster_with_http(["ams-1", "fra-1"]) else { return };
     let networks = hosts.networks();
@@ -241,16 +248,36 @@ fn av42_a_hung_replica_on_the_own_host_does_not_get_all_requests() {
             .is_some_and(|all| all.iter().filter(|it| it["obstacle"].is_null()).count() == 2)
     });
     eventually("the own replica answers", || curl(&[], "/").1["who"] == "1");
-    assert_eq!(curl(&[], "/late").0, 200, "the own replica fails while the other still works on the request");
+    for path in ["/once-1", "/once-2", "/once-3"] {
+        let status = curl(&[], path).0;
+        assert_eq!((status, arrived(&format!("GET {path}")).len()), (200, 1), "a slow answer is no failure");
+    }
+    assert_eq!(curl(&[], "/late").0, 200, "a late failure is one");
     fs::write(hosts.path("hangs-1"), "").unwrap();
 
     let mut number = 0;
-    eventually("fifteen requests are answered, though the hung replica has got one of them", || {
-        number += 1;
-        let (status, said) = curl(&[], &format!("/get/{number}"));
-        assert_eq!((status, said["who"].as_str()), (200, Some("2")), "request {number}");
-        number >= 15 && (1..=number).any(|earlier| arrived(&format!("GET /get/{earlier}")).len() == 2)
+    thread::scope(|scope| {
+        let mut waiting = None;
+        eventually("the hung replica has got a request", || {
+            number += 1;
+            let path = format!("/get/{number}");
+            let request = format!("GET {path}");
+            waiting = Some((request.clone(), scope.spawn(move || curl(&[], &path))));
+            eventually("a replica has it", || !arrived(&request).is_empty());
+            arrived(&request) == ["1"]
+        });
+        // Until it has been silent for a second, it may get more.
+        eventually("the other replica answers", || curl(&["--max-time", "2"], "/").1["who"] == "2");
+        for _ in 0..15 {
+            let (status, said) = curl(&[], "/");
+            assert_eq!((status, said["who"].as_str()), (200, Some("2")));
+        }
+        fs::remove_file(hosts.path("hangs-1")).unwrap();
+        let (request, answer) = waiting.unwrap();
+        assert_eq!(answer.join().unwrap().0, 200);
+        assert_eq!(arrived(&request), ["1"], "it has stayed with its replica");
     });
+    fs::write(hosts.path("hangs-1"), "").unwrap();
     eventually("the hung replica gets a POST, which no other replica gets", || {
         number += 1;
         let (status, _) = curl(&["--max-time", "3", "--data", "x"], &format!("/post/{number}"));

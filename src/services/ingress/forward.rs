@@ -1,14 +1,9 @@
 //! Sends a request to one replica after the other, until one answers it or another try may do harm (AV-42, AV-45).
 //!
-//! Most requests take an idle connection and are answered within a second. All else is in boxed futures, because each
-//! client's connection holds room for the future of a request.
+//! Most requests take an idle connection. All else is in boxed futures, because each client's connection holds room for
+//! the future of a request.
 
-use std::{
-    collections::BTreeSet,
-    pin::{Pin, pin},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use hyper::{Response, StatusCode, header, http::request::Parts};
 use postroad_actors::{
@@ -22,15 +17,11 @@ use postroad_actors::{
 use postroad_cluster::{
     id::NodeId,
     refusal::Refusal,
-    workload::{
-        choice::SILENT_AFTER,
-        limits::REQUEST_TRIES_FOR,
-        request::{ReplicaProtocol, RequestAttempts, RequestFailure},
-    },
+    workload::request::{ReplicaProtocol, RequestAttempts, RequestFailure},
 };
 use postroad_core::time::MonotonicTime;
 use postroad_host::config::http::Http;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::{
     body::RequestBody,
@@ -78,7 +69,7 @@ struct Job<'a> {
 struct Progress {
     upload: Upload,
     attempts: RequestAttempts,
-    /// The nodes whose replicas have failed the request, or are slow with it.
+    /// The nodes whose replicas have failed the request.
     tried: BTreeSet<NodeId>,
 }
 
@@ -135,7 +126,7 @@ impl Forwarder {
             let is_reused = idle.is_some();
             let mut connection = match idle.take() {
                 Some(connection) => connection,
-                None => match Box::pin(job.connect(Tried::Last(&progress.tried))).await {
+                None => match Box::pin(job.connect(&progress.tried)).await {
                     Ok(stream) => Connection::Stream(stream),
                     Err(refusal) => {
                         let answer = Err((StatusCode::SERVICE_UNAVAILABLE, refusal.message));
@@ -143,28 +134,21 @@ impl Forwarder {
                     }
                 },
             };
-            let (first_node, state) = (connection.node(), progress.upload.state());
+            let (node, state) = (connection.node(), progress.upload.state());
             progress.attempts.tries += 1;
-            note_try(first_node, progress.attempts.tries);
-            let mut first = pin!(job.send(connection, progress.upload.for_try()));
-            let (node, answered) = tokio::select! {
+            note_try(node, progress.attempts.tries);
+            // A slow answer is no failure, so the replica keeps the request. While it is silent, others get the new ones.
+            let answered = tokio::select! {
                 biased;
-                answered = &mut first => (first_node, answered),
-                () = sleep(SILENT_AFTER) => Box::pin(async {
-                    let late = async {
-                        sleep(self.answer_timeout.saturating_sub(SILENT_AFTER)).await;
-                        if let Some(state) = &state {
-                            state.rests_for(self.answer_timeout).await;
-                        }
-                    };
-                    tokio::select! {
-                        biased;
-                        answered = job.race(first_node, first, &mut progress) => answered,
-                        () = late => (first_node, Err(Unanswered::Late)),
+                answered = job.send(connection, progress.upload.for_try()) => answered,
+                () = async {
+                    sleep(self.answer_timeout).await;
+                    if let Some(state) = &state {
+                        Box::pin(state.rests_for(self.answer_timeout)).await;
                     }
-                }).await,
+                } => Err(Unanswered::Late),
             };
-            if let Some(answer) = job.judge(node, answered, is_reused && node == first_node, &mut progress) {
+            if let Some(answer) = job.judge(node, answered, is_reused, &mut progress) {
                 return Forwarded { answer, node: Some(node), tries: progress.attempts.tries };
             }
         }
@@ -205,8 +189,8 @@ impl Job<'_> {
         }
     }
 
-    async fn connect(&self, tried: Tried<'_>) -> Result<ReplicaStream, Refusal> {
-        self.routing().connect_for_requests(self.route.own, tried).await
+    async fn connect(&self, tried: &BTreeSet<NodeId>) -> Result<ReplicaStream, Refusal> {
+        self.routing().connect_for_requests(self.route.own, Tried::Last(tried)).await
     }
 
     /// Sends the request to a replica, and waits for the head of its answer.
@@ -273,67 +257,6 @@ impl Job<'_> {
         attempts.unanswered += u32::from(failure == RequestFailure::Unanswered);
         routing.note_answer(own, node, Some(failure));
         (!attempts.is_repeated(self.now(), failure, true)).then_some(Err((StatusCode::BAD_GATEWAY, reason)))
-    }
-
-    /// Waits for a slow replica, and sends a read to a second one if the first falls silent. The first keeps the request,
-    /// since it may only be slow. Returns the earliest good answer, or else the later failure.
-    async fn race(
-        &self,
-        first_node: NodeId,
-        mut first: Pin<&mut impl Future<Output = Answered>>,
-        Progress { upload, attempts, tried }: &mut Progress,
-    ) -> (NodeId, Answered) {
-        // A request that may have crashed a replica goes to only one more.
-        if !attempts.is_repeatable
-            || attempts.unanswered > 0
-            || !RequestAttempts::may_overlap(self.head.method.as_str())
-        {
-            return (first_node, first.await);
-        }
-        tried.insert(first_node);
-        let other = tokio::select! {
-            biased;
-            answered = &mut first => return (first_node, answered),
-            Some(other) = self.second_replica(first_node, *attempts, tried) => other,
-        };
-        let second_node = other.node;
-        tried.insert(second_node);
-        attempts.tries += 1;
-        let mut second = pin!(self.send(Connection::Stream(other), upload.for_try()));
-        let (node, answered, is_first) = tokio::select! {
-            biased;
-            answered = &mut first => (first_node, answered, true),
-            answered = &mut second => (second_node, answered, false),
-        };
-        let failure = answered.as_ref().map_or(Some(RequestFailure::Unanswered), failure_of);
-        if failure.is_none() {
-            return (node, answered);
-        }
-        drop(answered);
-        attempts.unanswered += u32::from(failure == Some(RequestFailure::Unanswered));
-        self.routing().note_answer(self.route.own, node, failure);
-        if is_first { (second_node, second.await) } else { (first_node, first.await) }
-    }
-
-    /// Connects to another replica once the replica on `first` has fallen silent, unless it is too late for that.
-    async fn second_replica(
-        &self,
-        first: NodeId,
-        attempts: RequestAttempts,
-        tried: &BTreeSet<NodeId>,
-    ) -> Option<ReplicaStream> {
-        let (routing, own) = (self.routing(), self.route.own);
-        loop {
-            if !attempts.is_repeated(self.now(), RequestFailure::Unavailable, routing.has_other_replica(own, tried)) {
-                return None;
-            }
-            if routing.is_silent(own, first) {
-                break;
-            }
-            sleep(SILENT_AFTER).await;
-        }
-        let left = REQUEST_TRIES_FOR.saturating_sub(self.now().duration_since(attempts.began));
-        timeout(left, self.connect(Tried::Excluded(tried))).await.ok()?.ok()
     }
 }
 

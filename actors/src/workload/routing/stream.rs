@@ -145,6 +145,9 @@ impl Routing {
     }
 
     /// Whether a replica has requests of this node, and has answered none of them lately.
+    #[deprecated(
+        note = "a slow replica keeps its requests, and the choice of a replica for a new one knows who is silent"
+    )]
     pub fn is_silent(&self, own: LinkId, node: NodeId) -> bool {
         self.loads.get(own).get(&node).is_some_and(|load| load.is_silent(self.node.now()))
     }
