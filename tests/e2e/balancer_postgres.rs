@@ -213,10 +213,9 @@ fn black_holed_primary(cluster: &Cluster, balancer: &Balancer) {
     assert_eq!(session.node().as_deref(), Some("db-1"));
     let since = Instant::now();
     cluster.pause(0, true);
-    std::thread::sleep(Duration::from_millis(PERIOD_MS));
-    assert!(session.is_open(), "one miss closes nothing");
     let closed = session.closed_after(since);
     cluster.pause(0, false);
+    assert!(closed > Duration::from_millis(PERIOD_MS), "one miss closes nothing: {closed:?}");
     assert!(closed < BOUND + SLACK, "{closed:?}, the bound is {BOUND:?}");
     balancer.settle("db-1", &["db-2", "db-3"]);
     let log = balancer.log();

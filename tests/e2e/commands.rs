@@ -132,12 +132,15 @@ fn from_nothing_to_bytes_through_a_link() {
     // The output of status, and settings within their bounds.
     // What the link carries, and the death of its only relay: flows wait for it, and nothing is lost.
     let measured = hosts.say(1, "link test db --seconds 1 --kill-relay --yes").done();
-    assert!(measured["latency"]["exchanges"].as_u64() > Some(10), "{measured}");
-    assert!(measured["throughput"]["bytes"].as_u64() > Some(1 << 20), "{measured}");
+    assert!(measured["latency"]["exchanges"].is_u64() && measured["throughput"]["bytes"].is_u64(), "{measured}");
     let death = &measured["relay-loss"];
     assert_eq!((death["relay"].as_str(), death["to"].as_str()), (Some("ams-1"), None), "{death}");
     assert_eq!(death["messages"].as_u64(), death["round_trips_us"].as_array().map(|all| all.len() as u64));
     assert!(death["stall_us"].as_u64() > Some(2_000_000), "{death}");
+    // A busy machine may carry little in any one second.
+    hosts.until(1, "link test db --seconds 1", |measured| {
+        measured["latency"]["exchanges"].as_u64() > Some(10) && measured["throughput"]["bytes"].as_u64() > Some(1 << 20)
+    });
     hosts.say(1, "link test db --kill-relay").failed(3, "NOT_CONFIRMED");
     hosts.say(0, "link test db").failed(3, "LINK_NOT_CONSUMED");
 

@@ -266,7 +266,7 @@ async fn a_replica_stops_as_it_is_told() {
         let replica = host.replicas.start(&host.spec(kind, imminent(), STUBBORN)).await.unwrap();
         replica.order(Order::Extend(within(PATIENCE))).unwrap();
         sleep(ms(2_000)).await;
-        assert!(host.running().len() >= STUBBORN_PROCESSES, "it was extended");
+        wait_until("it runs after its first deadline", || host.running().len() >= STUBBORN_PROCESSES).await;
         let begun = Instant::now();
         replica.order(Order::Stop).unwrap();
         assert_eq!(replica.ended().await, ReplicaEnd::Stopped);
@@ -282,7 +282,7 @@ async fn a_replica_stops_as_it_is_told() {
         let replica = host.replicas.start(&host.spec(kind, imminent(), STUBBORN)).await.unwrap();
         replica.order(Order::Release).unwrap();
         sleep(ms(2_000)).await;
-        assert!(host.running().len() >= STUBBORN_PROCESSES, "it was released");
+        wait_until("it runs after its release", || host.running().len() >= STUBBORN_PROCESSES).await;
         let begun = Instant::now();
         replica.order(Order::Kill).unwrap();
         assert_eq!(replica.ended().await, ReplicaEnd::Killed);

@@ -35,7 +35,7 @@ use tokio_rustls::{
     rustls::{HandshakeKind, ServerConfig, crypto::ring::default_provider, pki_types::PrivateKeyDer},
 };
 
-use crate::support::{again, hosts::PATIENCE, mariadb, ports, postgres, turn};
+use crate::support::{again, fleet::eventually, hosts::PATIENCE, mariadb, ports, postgres, turn};
 
 /// How long a probe may take here; on a loaded machine too, a good one is done by then.
 const WITHIN: Duration = Duration::from_secs(3);
@@ -349,8 +349,10 @@ async fn a_real_postgresql_logs_hardly_any_probe_and_fails_while_it_rejects_sess
         for _ in 0..20 {
             probe_from(&node, &address, by(Protocol::Postgres)).await.unwrap();
         }
+        let lines = before + if has_role { 0 } else { 2 };
+        eventually("the refusals are logged", || log().lines().count() >= lines);
         cluster.ask(0, "SELECT pg_sleep(0.5)");
-        assert_eq!(log().lines().count() - before, if has_role { 0 } else { 2 }, "{}", log());
+        assert_eq!(log().lines().count(), lines, "{}", log());
     }
 
     // A smart shutdown waits for an open session.

@@ -42,6 +42,7 @@ mod placements;
 mod planned_stop;
 mod pool;
 mod readiness;
+mod rebalance;
 mod recovery;
 mod reenrol;
 mod refusal_log;

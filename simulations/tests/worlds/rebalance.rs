@@ -1,0 +1,87 @@
+//! The moves that an operator asks for with `relay rebalance`, from the nodes' reports to the circuits' new relays.
+
+use postroad_actors::relays::status::Relays;
+use postroad_cluster::{
+    command::Action,
+    id::{CircuitId, NodeId},
+    limits::REBALANCE_AFTER,
+    relays::{
+        circuit::MoveReason,
+        rebalance::{self, CircuitLoad, CircuitMove, RelayTopology},
+    },
+};
+use postroad_simulations::network::PathCondition;
+use postroad_transport::node_socket::CircuitKey;
+use tokio::time::sleep;
+
+use crate::support::{AMS, Fleet, ms, run, seconds, until_slowly, within};
+
+/// The circuits with flows, as the leader knows them.
+fn loads(fleet: &Fleet, relays: &Relays) -> Vec<CircuitLoad> {
+    let mut loads = Vec::new();
+    for known in relays.circuits.iter().filter(|known| known.flows > 0) {
+        let Some(relay) = &known.relay else { continue };
+        loads.push(CircuitLoad {
+            node: id(fleet, &known.between[0]),
+            peer: id(fleet, &known.between[1]),
+            circuit: CircuitId(known.circuit.parse().unwrap()),
+            relay: id(fleet, relay),
+            flows: known.flows,
+        });
+    }
+    loads
+}
+
+fn id(fleet: &Fleet, name: &str) -> NodeId {
+    fleet.world.hosts.iter().find(|host| host.name.as_str() == name).unwrap().id.unwrap()
+}
+
+fn flows_on(fleet: &Fleet, relay: NodeId) -> u64 {
+    let loads = loads(fleet, &fleet.fleet_status().relays);
+    loads.iter().filter(|load| load.relay == relay).map(|load| load.flows).sum()
+}
+
+fn plan(fleet: &Fleet) -> Vec<CircuitMove> {
+    let (relays, mut topology) = (fleet.fleet_status().relays, RelayTopology::default());
+    for relay in &relays.list {
+        topology.usable.push(relay.id);
+        for (node, round_trip_us) in &relay.reachable_from {
+            topology.round_trips_us.insert((id(fleet, node), relay.id), *round_trip_us);
+        }
+    }
+    rebalance::plan(&loads(fleet, &relays), &topology)
+}
+
+#[test]
+fn flows_that_drains_have_piled_up_are_spread_and_stay_there() {
+    run(|| async {
+        let mut fleet = Fleet::new(371, PathCondition::default(), 1).await;
+        let (ams, fra) = (fleet.id(AMS), fleet.id(1));
+        let mut flows = Vec::new();
+        for _ in 0..12 {
+            flows.push(fleet.open().await);
+        }
+        for draining in [true, false] {
+            fleet.world.propose(Action::RelayDrain { relay: fra, draining }).await.unwrap();
+            sleep(seconds(20)).await;
+            assert_eq!(flows_on(&fleet, ams), 12, "nothing moves back by itself");
+        }
+
+        let moves = plan(&fleet);
+        let [next] = &moves[..] else { panic!("{moves:?}") };
+        assert_eq!((next.circuit.relay, next.to, next.circuit.flows), (ams, fra, 6));
+        let chooser = if next.circuit.node == fleet.id(fleet.web) { fleet.web } else { fleet.db };
+        let relays = fleet.node(chooser).relays();
+        let key = CircuitKey { peer: next.circuit.peer, circuit: next.circuit.circuit };
+        relays.open_channel(key, fra).await;
+        relays.socket.move_to(key, fra, MoveReason::Assigned).unwrap();
+        for flow in &mut flows {
+            within("each flow goes on", ms(100), flow.echo()).await;
+        }
+
+        until_slowly("the leader knows it", seconds(20), || flows_on(&fleet, fra) == 6).await;
+        sleep(2 * REBALANCE_AFTER).await;
+        assert_eq!(relays.socket.status(key).unwrap().relay, Some(fra));
+        assert_eq!((flows_on(&fleet, ams), flows_on(&fleet, fra), plan(&fleet)), (6, 6, Vec::new()));
+    });
+}
