@@ -1,43 +1,27 @@
 //! HTTP requests that this node passes on to the replicas of workloads (AV-40 to AV-45).
 //!
-//! - `listener`: a port; `serve`: a client's connection; `client_stream`: its bytes; `activity`: when it times out
-//! - `gate`: whether a workload gets a request, by its `host`, its `path`, the `routes` and `admission`
-//! - `client`: who sends it; `body`: its limits
-//! - `proxy`: a request and its answer; `forward`: its tries; `upload`: its body on the way to a replica
-//! - `http1`, `http2`: one try; `exchange`: what comes of it; `grpc`: how a call learns of a failure
-//! - `interim`: answers before the final one; `http2_body`: a body over HTTP/2, to and from either side
-//! - `certificates`: which one a client gets; `acme`: how the leader orders them
-//! - `drain`: how connections end with the worker; `websocket`: how a WebSocket does
-//! - `headers`: what the program learns of the client; `access`: the request's line in the log
+//! - `downstream` serves clients, `upstream` sends their requests to replicas, and `tls` has the certificates
+//! - `proxy` joins the two sides for one request, and `websocket` does so after an upgrade
+//! - `gate` decides whether a workload gets a request, by its `host`, its `path` and the `routes`
+//! - `headers` tells the program about the client, and `access` writes the request's line in the log
+//! - `interim`, `http2_body` and `grpc` are the parts of HTTP that both sides use
 //!
 //! The cluster has the addresses of requests, by the workload that gets them. Ports and files are this host's.
 //! An error in them does not stop the node, because its links and replicas matter more.
 
 mod access;
-mod acme;
-mod activity;
-mod admission;
-mod body;
-mod certificates;
-mod client;
-mod client_stream;
-mod drain;
-mod exchange;
-mod forward;
+mod downstream;
 mod gate;
 mod grpc;
 mod headers;
 mod host;
-mod http1;
-mod http2;
 mod http2_body;
 mod interim;
-mod listener;
 mod path;
 mod proxy;
 mod routes;
-mod serve;
-mod upload;
+mod tls;
+mod upstream;
 mod websocket;
 
 use std::{sync::Arc, time::Duration};
@@ -47,11 +31,16 @@ use postroad_host::{config::http::Http, output::errors::Failure};
 use tokio::task::JoinHandle;
 
 use self::{
-    certificates::Certificates,
-    client::ClientPolicy,
-    drain::{Grace, OpenConnections},
-    listener::HttpListener,
+    downstream::{
+        client::ClientPolicy,
+        drain::{Grace, OpenConnections},
+        listener::HttpListener,
+    },
     proxy::Proxy,
+    tls::{
+        acme,
+        certificates::{self, Certificates},
+    },
 };
 
 /// For what is under way when a reload begins. New clients are served meanwhile, so only the reload waits.

@@ -52,9 +52,6 @@ pub type Sender = SendStream;
 /// The receiving half of a circuit's stream.
 pub type Receiver = RecvStream;
 
-/// The stream's code for a TCP connection that was reset.
-pub const RESET_BY_APPLICATION: u32 = 0x10;
-
 thread_local! {
     /// An empty read buffer that the flows of a thread share. Allocating one for each small message would cost more than
     /// copying the message.

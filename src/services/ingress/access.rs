@@ -19,12 +19,11 @@ use postroad_cluster::{
 };
 
 use super::{
-    admission::RequestPermit,
-    body::BodyError,
-    exchange::{Content, ContentError},
+    downstream::{admission::RequestPermit, body::BodyError},
     grpc,
     headers::Origin,
     routes::HttpRoute,
+    upstream::exchange::{Content, ContentError},
 };
 
 /// How much of a path or a name the log shows. A query may have secrets, so it shows none.

@@ -6,9 +6,11 @@ use postroad_actors::start::NodeHandle;
 use postroad_cluster::certificate::view::CHALLENGE_PATH;
 
 use super::{
-    admission::{Overload, RequestPermit},
-    body::{BodyError, RequestBody},
-    client::Client,
+    downstream::{
+        admission::{Overload, RequestPermit},
+        body::{BodyError, RequestBody},
+        client::Client,
+    },
     headers::{self, Origin},
     host::Host,
     path::RequestPath,

@@ -6,8 +6,6 @@ use hyper::{
     http::request::Parts,
 };
 
-use super::exchange::Content;
-
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 
@@ -42,8 +40,8 @@ pub(super) fn trailers(status: StatusCode) -> HeaderMap {
 }
 
 /// The answer to a call that has failed before any replica has answered: its trailers are in its head.
-pub(super) fn failure(status: StatusCode) -> Response<Content> {
-    let mut response = Response::new(Content::default());
+pub(super) fn failure<B: Default>(status: StatusCode) -> Response<B> {
+    let mut response = Response::new(B::default());
     *response.headers_mut() = trailers(status);
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     response

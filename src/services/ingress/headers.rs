@@ -10,7 +10,7 @@ use hyper::{
 };
 
 use super::{
-    client::{Client, address_text},
+    downstream::client::{Client, address_text},
     host::Host,
 };
 
@@ -248,7 +248,8 @@ fn join_cookies(headers: &mut HeaderMap) {
 mod tests {
     use hyper::Request;
 
-    use super::{super::client::tests::client, *};
+    use super::*;
+    use crate::ingress::downstream::client::tests::client;
 
     const STRANGER: &str = "192.0.2.7";
     const PROXY: &str = "10.0.0.1";

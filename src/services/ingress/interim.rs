@@ -6,7 +6,7 @@ use hyper::{Response, StatusCode, Version, header};
 use postroad_host::config::http::InterimAnswers;
 use postroad_runtime::locks::lock;
 
-use super::{exchange::BUFFER_BYTES_MAX, headers};
+use super::{headers, upstream::exchange::BUFFER_BYTES_MAX};
 
 /// The most interim answers of one try, so that a replica cannot keep this thread busy with them.
 const INTERIM_MAX: usize = 16;

@@ -25,14 +25,14 @@ use tokio::io::{AsyncReadExt as _, split};
 
 use super::{
     access::{AccessEntry, LoggedBody},
-    body::RequestBody,
-    client::Client,
-    drain::Stage,
-    exchange::Content,
-    forward::{Forwarded, Forwarder},
+    downstream::{body::RequestBody, client::Client, drain::Stage},
     gate::{self, Decision, Reply},
     grpc, headers,
     interim::Interims,
+    upstream::{
+        exchange::Content,
+        forward::{Forwarded, Forwarder},
+    },
     websocket,
 };
 

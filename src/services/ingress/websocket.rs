@@ -7,7 +7,7 @@ use tokio::{
     time::sleep,
 };
 
-use super::drain::{Member, Stage};
+use super::downstream::drain::{Member, Stage};
 
 /// A server's Close frame with the status 1001, "going away" (RFC 6455, 5.5.1 and 7.4.1).
 const GOING_AWAY: [u8; 4] = [0x88, 2, 0x03, 0xe9];
@@ -21,7 +21,7 @@ const CLOSE_WITHIN: Duration = Duration::from_secs(1);
 /// The buffer of each direction of a WebSocket.
 const BUFFER_BYTES: usize = 8 << 10;
 
-/// How much is read from a client whose replica takes no more. It sends only pings and a few messages until it learns that.
+/// How much is read from a client whose replica takes no more. It sends little before it learns that.
 const DISCARDED_BYTES_MAX: u64 = 1 << 20;
 
 /// Passes bytes both ways until both sides have ended.
@@ -31,8 +31,8 @@ pub(super) async fn carry(client: impl AsyncRead + AsyncWrite, replica: impl Asy
         let mut buffer = vec![0; BUFFER_BYTES];
         while let count @ 1.. = from_client.read(&mut buffer).await? {
             if to_replica.write_all(&buffer[..count]).await.is_err() {
-                // The replica may have ended before it went, so its last frames go on. Unread input would make the close a
-                // reset.
+                // The replica may have ended before it went, so its last frames go on. Unread input would turn the
+                // close into a reset.
                 return copy(&mut from_client.take(DISCARDED_BYTES_MAX), &mut sink()).await.map(drop);
             }
         }

@@ -6,6 +6,9 @@ use quinn::{ReadError, StoppedError, VarInt, WriteError};
 
 use crate::lane::LaneError;
 
+/// The stream's code for a TCP connection that was reset.
+pub const RESET_BY_APPLICATION: u32 = 0x10;
+
 /// The stream's code for a flow that this node has given up.
 pub const RESET_BY_NODE: u32 = 0x11;
 

@@ -2,6 +2,7 @@
 #![allow(unreachable_pub, reason = "only this test program has the module")]
 
 pub mod quic;
+pub(crate) mod tcp;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! Bodies on a client's connection: that of a request within its limits, and that of an answer as its client takes it.
+//! Reads a request's body within its limits, and passes an answer's body on as fast as the client takes it.
 
 use std::{
     error::Error,
@@ -22,22 +22,23 @@ use tokio::{
     time::{Instant, Sleep, sleep_until, timeout},
 };
 
-use super::{client::Client, grpc, headers, http2_body::Received};
+use super::client::Client;
+use crate::ingress::{grpc, headers, http2_body::Received};
 
 /// How long the rest of a refused request is read and dropped. Otherwise its connection or its stream is reset, and the
 /// client may lose the answer (RFC 9112, 9.6). Over HTTP/2, curl 7.88 does.
-pub(super) const LINGER: Duration = Duration::from_secs(5);
+pub(crate) const LINGER: Duration = Duration::from_secs(5);
 
 /// Why the body of a request has not arrived. It is the client's fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum BodyError {
+pub(crate) enum BodyError {
     TooLarge,
     Silent,
     Incomplete,
 }
 
 impl BodyError {
-    pub(super) const fn status(self) -> StatusCode {
+    pub(crate) const fn status(self) -> StatusCode {
         match self {
             Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             Self::Silent => StatusCode::REQUEST_TIMEOUT,
@@ -45,7 +46,7 @@ impl BodyError {
         }
     }
 
-    pub(super) const fn reason(self) -> &'static str {
+    pub(crate) const fn reason(self) -> &'static str {
         match self {
             Self::TooLarge => "its body is larger than http.body_bytes_max",
             Self::Silent => "its body has paused for longer than http.client_timeout_seconds",
@@ -62,20 +63,20 @@ impl fmt::Display for BodyError {
 
 impl Error for BodyError {}
 
-/// What brings a body: hyper over HTTP/1.1, or a stream of HTTP/2.
-pub(super) type Source = Either<Incoming, Received>;
+/// The source of a body: hyper over HTTP/1.1, or a stream of HTTP/2.
+pub(crate) type Source = Either<Incoming, Received>;
 
 /// The body of a request.
 #[derive(Debug)]
-pub(super) enum RequestBody {
+pub(crate) enum RequestBody {
     Ended,
     Arriving(Box<Arriving>),
     Failed(BodyError),
 }
 
 #[derive(Debug)]
-pub(super) struct Arriving {
-    /// There until this is dropped.
+pub(crate) struct Arriving {
+    /// `None` only while this is dropped.
     body: Option<Source>,
     client: Arc<Client>,
     bytes_left: u64,
@@ -88,7 +89,7 @@ pub(super) struct Arriving {
 }
 
 impl RequestBody {
-    pub(super) fn new(head: &Parts, body: Source, client: &Arc<Client>) -> Self {
+    pub(crate) fn new(head: &Parts, body: Source, client: &Arc<Client>) -> Self {
         if body.is_end_stream() {
             return Self::Ended;
         }
@@ -105,7 +106,7 @@ impl RequestBody {
     }
 
     /// Whether its announced length is above the limit.
-    pub(super) fn is_too_large(&self) -> bool {
+    pub(crate) fn is_too_large(&self) -> bool {
         matches!(self, Self::Arriving(arriving) if self.size_hint().lower() > arriving.bytes_left)
     }
 }
@@ -190,13 +191,13 @@ impl Body for RequestBody {
 }
 
 /// Counts a request on its connection until it is dropped.
-pub(super) struct OpenRequest {
-    pub(super) client: Arc<Client>,
+pub(crate) struct OpenRequest {
+    pub(crate) client: Arc<Client>,
     is_untaken: bool,
 }
 
 impl OpenRequest {
-    pub(super) fn begin(client: &Arc<Client>) -> Self {
+    pub(crate) fn begin(client: &Arc<Client>) -> Self {
         client.activity.begin_request();
         Self { client: Arc::clone(client), is_untaken: false }
     }
@@ -217,16 +218,16 @@ impl Drop for OpenRequest {
 }
 
 /// The body of an answer. The connection asks for a frame only when the client has taken the previous ones.
-pub(super) struct AnswerBody<B> {
-    pub(super) body: B,
-    pub(super) request: OpenRequest,
+pub(crate) struct AnswerBody<B> {
+    pub(crate) body: B,
+    pub(crate) request: OpenRequest,
 }
 
 /// Data of an answer, which counts on its connection until it is written.
 #[derive(Default)]
-pub(super) struct Piece {
+pub(crate) struct Piece {
     bytes: Bytes,
-    /// Nothing for the empty piece that ends a stream.
+    /// `None` for the empty piece that ends a stream.
     client: Option<Arc<Client>>,
 }
 

@@ -63,13 +63,13 @@ impl Table {
         best.map(|(held, _)| &**held)
     }
 
-    /// What a client gets that asks for this name, or for none.
+    /// The certificate for a client that asks for this name, or for no name.
     pub(super) fn for_client(&self, asked: Option<&str>, now: WallTime) -> Option<&Held> {
         let host = asked.map(|name| name.trim_end_matches('.').to_ascii_lowercase());
         host.and_then(|host| self.naming(&host, now)).or(self.fallback.as_deref())
     }
 
-    /// What the clients of an address with this host get, if they would accept it for that host.
+    /// The certificate that clients get for this host, if it is valid for the host.
     pub(super) fn for_address(&self, host: &str, now: WallTime) -> Option<&Held> {
         let fallback = self.fallback.as_deref();
         if host == "*" {
@@ -107,7 +107,7 @@ mod tests {
         }
     }
 
-    /// Each is known by the time of its end.
+    /// Tests tell certificates apart by when they expire.
     fn held(names: &[&str], source: Source, expires: u64) -> Arc<Held> {
         Arc::new(Held {
             key: Arc::new(CertifiedKey::new(Vec::new(), Arc::new(NoKey))),

@@ -26,7 +26,7 @@ use postroad_trust::SecretValue;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::transport::Transport;
-use crate::ingress::certificates::Held;
+use crate::ingress::tls::certificates::Held;
 
 /// How an order is polled while the authority validates or issues. [`ORDER_TIMEOUT`] ends the wait.
 const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(ORDER_LEASE);
@@ -42,7 +42,7 @@ pub(super) async fn propose(node: &NodeHandle, action: CertificateAction) -> Res
 
 /// Orders a certificate for a name, and records what came of it.
 pub(super) async fn run(node: &NodeHandle, host: String) -> Result<(), Refusal> {
-    // From before the entry, so that this node gives up before another one may take over.
+    // The timeout starts before the log entry is written, so this node gives up before another may take over.
     let began = Instant::now();
     let consensus = node.control().consensus.as_ref().ok_or_else(client::not_control)?;
     let id = propose(node, CertificateAction::Begin { host: host.clone(), by: node.context().me }).await?;

@@ -36,25 +36,25 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-pub(super) use self::table::Held;
+pub(crate) use self::table::Held;
 use self::{files::Files, table::Table};
 
 /// How soon the files are read again while `http.certificate` keeps the port closed.
 const CLOSED_LOOK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Checks the files as a start would.
-pub(super) fn check(config: &Http) -> Result<(), Failure> {
+pub(crate) fn check(config: &Http) -> Result<(), Failure> {
     let files = Files::of(config).read();
     files.obstacle().or_else(|| files.failures().next()).cloned().map_or(Ok(()), Err)
 }
 
 /// Gives each client the certificate of the name that it asks for.
 #[derive(Debug)]
-pub(super) struct Certificates(RwLock<Result<Table, Failure>>);
+pub(crate) struct Certificates(RwLock<Result<Table, Failure>>);
 
 impl Certificates {
     /// Reads the certificates, and returns the task that follows them from then on.
-    pub(super) fn start(config: &Http, node: &Arc<NodeHandle>) -> (Arc<Self>, JoinHandle<()>) {
+    pub(crate) fn start(config: &Http, node: &Arc<NodeHandle>) -> (Arc<Self>, JoinHandle<()>) {
         let has_proxy = config.trusted_proxies != TrustedSources::default();
         let without_tls = if has_proxy { Source::Proxy } else { Source::NoListener };
         let mut follower = Follower {
@@ -70,7 +70,7 @@ impl Certificates {
     }
 
     /// Accepts TLS connections for these application protocols, unless the configuration keeps the port closed.
-    pub(super) fn acceptor(self: &Arc<Self>, protocols: &[&str]) -> Result<TlsAcceptor, Failure> {
+    pub(crate) fn acceptor(self: &Arc<Self>, protocols: &[&str]) -> Result<TlsAcceptor, Failure> {
         read(&self.0).as_ref().map_err(Failure::clone)?;
         let served = Arc::clone(self);
         certificate::acceptor(protocols, move |name| {

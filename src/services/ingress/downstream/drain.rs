@@ -17,9 +17,9 @@ use tokio::{sync::watch, task::coop::unconstrained, time::timeout};
 /// How long connections that were cut off may take to drop their flows.
 const CUT_WITHIN: Duration = Duration::from_millis(500);
 
-/// How far the end of a cohort has come.
+/// The stage of a cohort's drain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Stage {
+pub(crate) enum Stage {
     #[default]
     Serving,
     /// A connection ends with the requests that are under way.
@@ -30,36 +30,36 @@ pub(super) enum Stage {
     Cut,
 }
 
-/// How long a drain leaves to what is under way, both from its beginning.
+/// How long streams and requests may go on, each counted from the start of the drain.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Grace {
-    pub(super) streams: Duration,
-    pub(super) requests: Duration,
+pub(crate) struct Grace {
+    pub(crate) streams: Duration,
+    pub(crate) requests: Duration,
 }
 
 type Cohort = watch::Sender<Stage>;
 
-/// A place in a cohort. A drain waits until all of them and their clones are dropped.
+/// A connection's membership in a cohort. A drain waits until every member and its clones are dropped.
 #[derive(Clone, Debug)]
-pub(super) struct Member(watch::Receiver<Stage>);
+pub(crate) struct Member(watch::Receiver<Stage>);
 
 impl Member {
     #[cfg(test)]
-    pub(super) fn of(cohort: &Cohort) -> Self {
+    pub(crate) fn of(cohort: &Cohort) -> Self {
         Self(cohort.subscribe())
     }
 
-    /// Whether the cohort is as it was when this joined it. Unlike a look at the stage, this takes no lock.
+    /// Whether the cohort's stage is unchanged since this joined. Unlike reading the stage, this takes no lock.
     fn is_unchanged(&self) -> bool {
         matches!(self.0.has_changed(), Ok(false))
     }
 
-    pub(super) fn is_draining(&self) -> bool {
+    pub(crate) fn is_draining(&self) -> bool {
         !self.is_unchanged() && *self.0.borrow() >= Stage::Draining
     }
 
     /// Completes once the cohort is at this stage or a later one.
-    pub(super) fn reaches(&self, stage: Stage) -> impl Future<Output = ()> + Send + use<> {
+    pub(crate) fn reaches(&self, stage: Stage) -> impl Future<Output = ()> + Send + use<> {
         let (member, mut cohort) = (self.clone(), self.0.clone());
         async move {
             // A task that is out of budget would not be registered by the first poll.
@@ -82,7 +82,7 @@ impl Member {
 }
 
 /// The connections of all clients.
-pub(super) struct OpenConnections {
+pub(crate) struct OpenConnections {
     /// The cohort of new connections; none while they wait in the backlog.
     current: watch::Sender<Option<Cohort>>,
     /// Earlier cohorts. The drain of one may have been given up before its end.
@@ -90,13 +90,13 @@ pub(super) struct OpenConnections {
 }
 
 impl OpenConnections {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { current: watch::Sender::new(Some(Cohort::default())), ending: Mutex::default() }
     }
 
     /// A place for the next connection, once new ones are accepted. A listener takes it before it accepts, so that no
     /// drain ends between the two.
-    pub(super) async fn admit(&self) -> Member {
+    pub(crate) async fn admit(&self) -> Member {
         let mut changes = self.current.subscribe();
         loop {
             let member = changes.borrow_and_update().as_ref().map(|cohort| Member(cohort.subscribe()));
@@ -109,17 +109,17 @@ impl OpenConnections {
     }
 
     /// Ends the connections that are open now, while new ones are served.
-    pub(super) async fn renew(&self, grace: Grace) {
+    pub(crate) async fn renew(&self, grace: Grace) {
         self.drain(Some(Cohort::default()), grace).await;
     }
 
     /// Ends all connections, and leaves new ones in the backlog.
-    pub(super) async fn close(&self, grace: Grace) {
+    pub(crate) async fn close(&self, grace: Grace) {
         self.drain(None, grace).await;
     }
 
     /// Accepts new connections again.
-    pub(super) fn reopen(&self) {
+    pub(crate) fn reopen(&self) {
         self.current.send_modify(|current| _ = current.get_or_insert_default());
     }
 

@@ -22,7 +22,7 @@ use time::{OffsetDateTime, format_description::well_known::Rfc2822};
 /// How long one request may take. An authority issues the certificate within one.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The largest answer. That with the chain has a few KiB.
+/// The largest answer. The answer with the certificate chain has a few KiB.
 const ANSWER_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Clone)]

@@ -30,7 +30,7 @@ pub(super) struct Head {
 /// What comes next of a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Framing {
-    /// So many bytes, and then its end.
+    /// The body ends after this many bytes.
     Length(u64),
     UntilClose,
     ChunkSize,
@@ -86,7 +86,7 @@ pub(super) fn head(unread: &mut Bytes, method: &Method) -> Result<Option<Head>, 
 
 /// The values share the memory of `bytes`, in which the fields were found.
 fn header_map(bytes: &Bytes, fields: &[Header<'_>]) -> Result<HeaderMap, Invalid> {
-    // The request's id follows.
+    // One more field is added later: the request's id.
     let mut headers = HeaderMap::with_capacity(fields.len() + 1);
     for Header { name, value } in fields {
         let name = HeaderName::from_bytes(name.as_bytes()).ok();

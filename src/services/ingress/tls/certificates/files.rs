@@ -18,7 +18,7 @@ const ENTRIES_MAX: usize = 4_000;
 const LAYOUT: &str = "The directory http.certificates holds only NAME.pem, NAME.crt or NAME.cer with NAME.key, and \
                       directories with fullchain.pem and privkey.pem. All are PEM: the chain, leaf first, and its key";
 
-/// What the files had when they were last usable.
+/// The certificates that the files held when they were last usable.
 #[derive(Clone, Default)]
 pub(super) struct Files {
     /// `http.certificate` and `http.key`.
@@ -26,14 +26,14 @@ pub(super) struct Files {
     directory: Option<PathBuf>,
     /// Why the keys of the configuration do not fit each other.
     misconfigured: Option<Failure>,
-    /// By the path of each certificate.
+    /// The usable certificates, by path.
     held: BTreeMap<PathBuf, Arc<Held>>,
-    /// By the path of each certificate that the last reading could not use.
+    /// Why the last reading could not use a certificate, by its path.
     failures: BTreeMap<PathBuf, Failure>,
 }
 
 impl Files {
-    /// Those that a configuration names, not read yet.
+    /// The files that a configuration names. They are not read yet.
     pub(super) fn of(config: &Http) -> Self {
         let wrong = if config.certificate.is_some() != config.key.is_some() {
             Some(("only one of http.certificate and http.key is set", "Set both, or neither"))

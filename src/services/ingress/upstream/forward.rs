@@ -24,22 +24,20 @@ use postroad_host::config::http::Http;
 use tokio::time::sleep;
 
 use super::{
-    body::RequestBody,
     exchange::{Answered, Content, Unanswered},
-    grpc, http1, http2,
-    interim::Interims,
-    routes::HttpRoute,
+    http1, http2,
     upload::Upload,
 };
+use crate::ingress::{downstream::body::RequestBody, grpc, interim::Interims, routes::HttpRoute};
 
 /// How long a request on a reused connection may wait until its host is known to be lost, and still have all its time
 /// for other replicas. On a new connection it would have waited for a takeover for as long.
 const LOSS_NOTICED_WITHIN: Duration = Duration::from_secs(30);
 
 /// Passes requests to replicas.
-pub(super) struct Forwarder {
+pub(crate) struct Forwarder {
     node: Arc<NodeHandle>,
-    /// Nothing if connections are not reused.
+    /// `None` if connections are not reused.
     http1: Option<http1::Pool>,
     http2: Option<http2::Pool>,
     repeats_writes: bool,
@@ -47,12 +45,12 @@ pub(super) struct Forwarder {
 }
 
 /// How a request has ended.
-pub(super) struct Forwarded {
-    /// A replica's answer, or the status of this host's and the reason for it.
-    pub(super) answer: Result<Response<Content>, (StatusCode, String)>,
+pub(crate) struct Forwarded {
+    /// A replica's answer, or the status that this host answers with and its reason.
+    pub(crate) answer: Result<Response<Content>, (StatusCode, String)>,
     /// The node of the replica that has answered, or that has failed last.
-    pub(super) node: Option<NodeId>,
-    pub(super) tries: u32,
+    pub(crate) node: Option<NodeId>,
+    pub(crate) tries: u32,
 }
 
 /// What stays the same for all tries of a request.
@@ -80,7 +78,7 @@ enum Connection {
 }
 
 impl Forwarder {
-    pub(super) fn new(config: &Http, node: &Arc<NodeHandle>) -> Self {
+    pub(crate) fn new(config: &Http, node: &Arc<NodeHandle>) -> Self {
         let routing = || config.reuses_connections.then(|| Arc::clone(&node.components().workload.routing));
         Self {
             node: Arc::clone(node),
@@ -92,7 +90,7 @@ impl Forwarder {
     }
 
     /// Closes the connections that wait for a request.
-    pub(super) fn close_idle(&self) {
+    pub(crate) fn close_idle(&self) {
         if let (Some(http1), Some(http2)) = (&self.http1, &self.http2) {
             http1.clear();
             http2.clear();
@@ -100,7 +98,7 @@ impl Forwarder {
     }
 
     /// `note_try` learns the node and the number of each try as it begins, since the client may not wait for its end.
-    pub(super) async fn pass(
+    pub(crate) async fn pass(
         &self,
         route: &HttpRoute,
         head: &Parts,
@@ -137,7 +135,7 @@ impl Forwarder {
             let (node, state) = (connection.node(), progress.upload.state());
             progress.attempts.tries += 1;
             note_try(node, progress.attempts.tries);
-            // A slow answer is no failure, so the replica keeps the request. While it is silent, others get the new ones.
+            // A slow answer is no failure, so the replica keeps the request. While it is silent, others get new ones.
             let answered = tokio::select! {
                 biased;
                 answered = job.send(connection, progress.upload.for_try()) => answered,
@@ -209,7 +207,7 @@ impl Job<'_> {
         Ok(response)
     }
 
-    /// What the client gets after a try; nothing if another try follows.
+    /// Decides what the client gets after a try. Returns `None` if another try follows.
     fn judge(
         &self,
         node: NodeId,
@@ -243,7 +241,7 @@ impl Job<'_> {
                 *upload = *unsent;
                 (RequestFailure::Unsent, reason)
             }
-            // No node refuses a request that it has confirmed a connection for, so this one is not believed.
+            // A node never refuses the first request of a connection that it has confirmed, so this counts as a reset.
             Err(Unanswered::Refused) => (RequestFailure::Unanswered, "the connection was reset".to_owned()),
             Err(Unanswered::Sent(reason)) => (RequestFailure::Unanswered, reason),
         };

@@ -18,12 +18,11 @@ use tokio::{
 
 use super::{
     admission::Overload,
-    certificates::Certificates,
     client::{Client, ClientPolicy, Place},
     drain::{OpenConnections, Stage},
-    proxy::Proxy,
     serve::{HANDSHAKE_TIMEOUT, serve},
 };
+use crate::ingress::{proxy::Proxy, tls::certificates::Certificates};
 
 /// The connections that a client may have for each request that it may have: browsers keep idle ones open.
 const CONNECTIONS_PER_REQUEST: usize = 2;
@@ -41,7 +40,7 @@ const PROTOCOLS: [&str; 3] = ["h2", "http/1.1", "http/1.0"];
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// A port at which requests are accepted.
-pub(super) struct HttpListener {
+pub(crate) struct HttpListener {
     address: SocketAddr,
     tls: Option<Arc<Certificates>>,
     proxy: Arc<Proxy>,
@@ -50,7 +49,7 @@ pub(super) struct HttpListener {
 }
 
 impl HttpListener {
-    pub(super) const fn new(
+    pub(crate) const fn new(
         address: SocketAddr,
         tls: Option<Arc<Certificates>>,
         proxy: Arc<Proxy>,
@@ -61,7 +60,7 @@ impl HttpListener {
     }
 
     /// Accepts clients for ever.
-    pub(super) async fn run(self) {
+    pub(crate) async fn run(self) {
         let ((listener, _keeping), tls) = self.open().await;
         let limits = &self.policy.limits;
         let served = Limiter::new(limits.connections, limits.client_requests * CONNECTIONS_PER_REQUEST);

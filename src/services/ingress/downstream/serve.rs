@@ -22,16 +22,17 @@ use tokio::{
 };
 use tokio_io_timeout::TimeoutStream;
 
-use super::{body::LINGER, client::Client, client_stream::ClientStream, drain::Stage, proxy::Proxy};
+use super::{body::LINGER, client::Client, client_stream::ClientStream, drain::Stage};
+use crate::ingress::proxy::Proxy;
 
-/// What is kept of an answer for a client that reads slowly.
+/// How many bytes of an answer are buffered for a client that reads slowly.
 const BUFFER_BYTES_MAX: usize = 64 << 10;
 
-/// What the kernel keeps for such a client beside what is in flight. It would otherwise keep megabytes.
+/// How many unsent bytes the kernel buffers for such a client. It would otherwise keep megabytes.
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
 /// How long a TLS handshake may take: a few round trips over a slow line.
-pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a drain leaves an idle connection over HTTP/1.1 open. A request that crosses the close is lost, and its
 /// client cannot tell whether it was done (RFC 9112, 9.5). A busy client asks again sooner, and is told to close in the
@@ -44,7 +45,7 @@ const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(1);
 const NEEDS_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-type: text/plain\r\n\r\n\
                            400 Bad Request: this port needs https://\n";
 
-pub(super) async fn serve(tcp: TcpStream, client: Arc<Client>, tls: Option<TlsAcceptor>, proxy: Arc<Proxy>) {
+pub(crate) async fn serve(tcp: TcpStream, client: Arc<Client>, tls: Option<TlsAcceptor>, proxy: Arc<Proxy>) {
     let Some(stream) = Box::pin(open(tcp, &client, tls)).await else {
         return;
     };
@@ -116,8 +117,8 @@ fn log_refusal(client: &Client, status: StatusCode, reason: &str) {
     }
 }
 
-/// Ends a connection over HTTP/1.1. `refusal` is there if the client may still be sending a request, and is what
-/// remains to be written of the answer.
+/// Ends a connection over HTTP/1.1. `refusal` is set if the client may still be sending a request. It holds the
+/// unwritten rest of the answer.
 async fn close(mut stream: ClientStream, client: &Client, refusal: Option<&'static [u8]>) {
     let closing = async {
         // An error means that the client is gone.

@@ -1,4 +1,4 @@
-//! What comes of sending a request to one replica, in either protocol.
+//! The result of sending a request to one replica, in either protocol.
 
 use std::{
     error::Error,
@@ -14,24 +14,25 @@ use hyper::{
 };
 use postroad_actors::workload::routing::stream::ReplicaStream;
 
-use super::{body::BodyError, upload::Upload};
+use super::upload::Upload;
+use crate::ingress::downstream::body::BodyError;
 
-/// What is read of an answer ahead of the client, and so the largest head of an answer.
-pub(super) const BUFFER_BYTES_MAX: usize = 64 << 10;
+/// How many bytes of an answer are read ahead of the client. This also limits the size of its head.
+pub(crate) const BUFFER_BYTES_MAX: usize = 64 << 10;
 
 /// Whether a request of this method says its length even if that is 0 (RFC 9110, 8.6).
-pub(super) fn has_body(method: &Method) -> bool {
+pub(crate) fn has_body(method: &Method) -> bool {
     matches!(*method, Method::POST | Method::PUT | Method::PATCH)
 }
 
 /// The head of a replica's answer, or why there is none.
-pub(super) type Answered = Result<Response<Content>, Unanswered>;
+pub(crate) type Answered = Result<Response<Content>, Unanswered>;
 
 /// Why a replica has not answered.
-pub(super) enum Unanswered {
+pub(crate) enum Unanswered {
     /// Its node has refused the request before the first byte, because the replica may not get it.
     Refused,
-    /// Nothing was sent of the request with this body.
+    /// No byte of the request was sent. Its body is returned for the next try.
     Unsent(Box<Upload>, String),
     /// The replica may have carried the request out.
     Sent(String),
@@ -42,14 +43,14 @@ pub(super) enum Unanswered {
 }
 
 /// Why the body of an answer has ended too early.
-pub(super) type ContentError = Box<dyn Error + Send + Sync>;
+pub(crate) type ContentError = Box<dyn Error + Send + Sync>;
 
 /// The body of an answer.
-pub(super) enum Content {
-    /// All of it is there.
+pub(crate) enum Content {
+    /// The whole body has arrived.
     Whole(Bytes),
     Arriving(Pin<Box<dyn Body<Data = Bytes, Error = ContentError> + Send>>),
-    /// There is none, and the connection goes on in another protocol, of which these bytes have come.
+    /// The connection has switched to another protocol. These are the first bytes of that protocol.
     Switched(Box<ReplicaStream>, Bytes),
 }
 

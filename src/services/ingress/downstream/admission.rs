@@ -14,15 +14,15 @@ use std::{
 use postroad_host::system::limiter::network;
 use postroad_runtime::locks::lock;
 
-/// Who has reached a limit.
+/// Which limit was reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Overload {
+pub(crate) enum Overload {
     Client,
     Node,
 }
 
 #[derive(Debug)]
-pub(super) struct Admission {
+pub(crate) struct Admission {
     max: usize,
     client_max: usize,
     taken: AtomicUsize,
@@ -32,7 +32,7 @@ pub(super) struct Admission {
 
 /// The requests of one client.
 #[derive(Debug)]
-pub(super) struct Share {
+pub(crate) struct Share {
     admission: Arc<Admission>,
     network: IpAddr,
     taken: AtomicUsize,
@@ -40,14 +40,14 @@ pub(super) struct Share {
 
 /// Counts a request until it is dropped.
 #[derive(Debug)]
-pub(super) struct RequestPermit(Arc<Share>);
+pub(crate) struct RequestPermit(Arc<Share>);
 
 impl Admission {
-    pub(super) fn new(max: usize, client_max: usize) -> Arc<Self> {
+    pub(crate) fn new(max: usize, client_max: usize) -> Arc<Self> {
         Arc::new(Self { max, client_max, taken: AtomicUsize::new(0), shares: Mutex::default() })
     }
 
-    pub(super) fn share(self: &Arc<Self>, client: IpAddr) -> Arc<Share> {
+    pub(crate) fn share(self: &Arc<Self>, client: IpAddr) -> Arc<Share> {
         let network = network(client);
         let mut shares = lock(&self.shares);
         let known = shares.entry(network).or_default();
@@ -61,7 +61,7 @@ impl Admission {
 
 impl Share {
     /// A proxy that does not name its clients stands for many, so only the total limits it.
-    pub(super) fn admit(self: Arc<Self>, is_proxy: bool) -> Result<RequestPermit, Overload> {
+    pub(crate) fn admit(self: Arc<Self>, is_proxy: bool) -> Result<RequestPermit, Overload> {
         let is_client_full = self.taken.fetch_add(1, Relaxed) >= self.admission.client_max && !is_proxy;
         let is_node_full = self.admission.taken.fetch_add(1, Relaxed) >= self.admission.max;
         let permit = RequestPermit(self);

@@ -23,28 +23,28 @@ use super::client::Client;
 /// looks the same until something is sent to it, and its request should not hold a replica for long.
 const HALF_CLOSED_WAIT: Duration = Duration::from_secs(3);
 
-/// What is read at once outside HTTP: enough for the head of most requests.
+/// How many bytes are read at once before hyper takes over: enough for the head of most requests.
 const READ_BYTES: usize = 4 << 10;
 
-pub(super) trait Socket: AsyncRead + AsyncWrite + Send {}
+pub(crate) trait Socket: AsyncRead + AsyncWrite + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Send> Socket for T {}
 
-pub(super) struct ClientStream {
+pub(crate) struct ClientStream {
     socket: Pin<Box<dyn Socket>>,
     client: Arc<Client>,
     /// What has arrived and is not parsed yet.
-    pub(super) input: Vec<u8>,
+    pub(crate) input: Vec<u8>,
     /// The rest of interim answers that were begun, which comes before anything else that is written.
     interim: Bytes,
     /// HTTP/2 has no use for a half-closed connection.
-    pub(super) is_http2: bool,
-    /// There once the client has closed its sending half before the end of an answer.
+    pub(crate) is_http2: bool,
+    /// Set once the client has closed its sending half before the end of an answer.
     half_closed: Option<Pin<Box<Sleep>>>,
 }
 
 impl ClientStream {
-    pub(super) fn new(socket: Pin<Box<dyn Socket>>, client: &Arc<Client>, is_http2: bool) -> Self {
+    pub(crate) fn new(socket: Pin<Box<dyn Socket>>, client: &Arc<Client>, is_http2: bool) -> Self {
         Self {
             socket,
             client: Arc::clone(client),
@@ -56,7 +56,7 @@ impl ClientStream {
     }
 
     /// Adds the client's next bytes to `input`, and holds no buffer while it waits. Returns whether there were any.
-    pub(super) async fn receive(&mut self) -> bool {
+    pub(crate) async fn receive(&mut self) -> bool {
         poll_fn(|waker| {
             let mut space = [MaybeUninit::uninit(); READ_BYTES];
             let mut read = ReadBuf::uninit(&mut space);
@@ -68,7 +68,7 @@ impl ClientStream {
     }
 
     /// Takes back what was read of the next request. Empty lines before it mean nothing (RFC 9112, 2.2).
-    pub(super) fn put_back(&mut self, unparsed: &[u8]) {
+    pub(crate) fn put_back(&mut self, unparsed: &[u8]) {
         let begin = unparsed.iter().position(|byte| !matches!(byte, b'\r' | b'\n')).unwrap_or(unparsed.len());
         self.input = [&unparsed[begin..], &self.input[..]].concat();
     }

@@ -37,9 +37,11 @@ use tokio::{
 
 use super::{
     exchange::{self, Answered, BUFFER_BYTES_MAX, Content, ContentError, Unanswered},
+    upload::{Upload, UploadState},
+};
+use crate::ingress::{
     http2_body::{self, Received},
     interim::InterimCount,
-    upload::{Upload, UploadState},
 };
 
 /// How much a replica may send ahead of the client: 20 MB/s over a round trip of 50 ms.
@@ -48,13 +50,13 @@ const WINDOW_BYTES: u32 = 1 << 20;
 /// How long a connection that is no longer wanted has to cancel its request and to close in order.
 const CLOSE_WITHIN: Duration = Duration::from_secs(1);
 
-/// The limit of streams until the replica's settings replace it. No replica names this one, so it shows that none came.
+/// The limit of streams until the replica's settings replace it. No replica sends this value, so it means no settings.
 const STREAMS_UNKNOWN: usize = usize::MAX - 1;
 
-pub(super) type Pool = Arc<ReplicaPool<Connection>>;
+pub(crate) type Pool = Arc<ReplicaPool<Connection>>;
 
-/// A connection that tasks of its own run until this is dropped.
-pub(super) struct Connection {
+/// A connection. Its own tasks run it until this is dropped.
+pub(crate) struct Connection {
     sender: SendRequest<Bytes>,
     stream: SharedStream,
     owner: watch::Sender<()>,
@@ -66,7 +68,7 @@ struct SharedStream(Arc<Mutex<ReplicaStream>>);
 /// The body of an answer.
 struct Arriving {
     body: Received,
-    /// Nothing once the body has ended.
+    /// `None` once the body has ended.
     connection: Option<Connection>,
     upload: Option<Arc<UploadState>>,
     /// A client gets trailers over HTTP/1.1 only if the answer has no length.
@@ -75,7 +77,7 @@ struct Arriving {
 }
 
 /// Sends the first request of a connection.
-pub(super) async fn open(
+pub(crate) async fn open(
     stream: ReplicaStream,
     head: &Parts,
     upload: Upload,
@@ -98,7 +100,7 @@ pub(super) async fn open(
 }
 
 /// Sends a request and waits for the head of its answer. The connection goes to `pool` once both are complete.
-pub(super) async fn exchange(
+pub(crate) async fn exchange(
     mut connection: Connection,
     head: &Parts,
     upload: Upload,

@@ -1,4 +1,4 @@
-//! What the requests of one connection have in common, and what all connections have.
+//! The state that the requests of one connection share, and the policy that all connections share.
 
 use std::{
     hash::{BuildHasher as _, RandomState},
@@ -21,13 +21,13 @@ use super::{
 
 /// How this host treats its clients.
 #[derive(Debug)]
-pub(super) struct ClientPolicy {
-    pub(super) limits: HttpLimits,
-    pub(super) trusted: TrustedSources,
+pub(crate) struct ClientPolicy {
+    pub(crate) limits: HttpLimits,
+    pub(crate) trusted: TrustedSources,
     /// The port to which clients without TLS are sent.
-    pub(super) tls_port: u16,
+    pub(crate) tls_port: u16,
     /// Whether each request is logged.
-    pub(super) logs: bool,
+    pub(crate) logs: bool,
     admission: Arc<Admission>,
     /// Request ids are a keyed hash of a count, which needs no system call and does not show the count.
     id_key: RandomState,
@@ -35,12 +35,12 @@ pub(super) struct ClientPolicy {
 }
 
 impl ClientPolicy {
-    pub(super) fn new(limits: HttpLimits, trusted: TrustedSources, tls_port: u16, logs: bool) -> Self {
+    pub(crate) fn new(limits: HttpLimits, trusted: TrustedSources, tls_port: u16, logs: bool) -> Self {
         let admission = Admission::new(limits.connections, limits.client_requests);
         Self { limits, trusted, tls_port, logs, admission, id_key: RandomState::new(), ids: AtomicU64::new(0) }
     }
 
-    pub(super) fn next_request_id(&self) -> HeaderValue {
+    pub(crate) fn next_request_id(&self) -> HeaderValue {
         let id = self.id_key.hash_one(self.ids.fetch_add(1, Ordering::Relaxed));
         let digits: [u8; 16] = std::array::from_fn(|index| b"0123456789abcdef"[((id >> (4 * index)) & 15) as usize]);
         HeaderValue::from_bytes(&digits).expect("digits are valid in a header")
@@ -49,33 +49,33 @@ impl ClientPolicy {
 
 /// A connection's place among those of its port.
 #[derive(Debug)]
-pub(super) struct Place {
-    pub(super) _permit: Permit,
+pub(crate) struct Place {
+    pub(crate) _permit: Permit,
     /// The limit that the connection exceeds, if it was accepted only to be told so.
-    pub(super) overload: Option<Overload>,
+    pub(crate) overload: Option<Overload>,
 }
 
 /// The other end of a connection.
 #[derive(Debug)]
-pub(super) struct Client {
+pub(crate) struct Client {
     /// Its address, which may be that of a proxy.
-    pub(super) address: IpAddr,
-    pub(super) address_text: HeaderValue,
+    pub(crate) address: IpAddr,
+    pub(crate) address_text: HeaderValue,
     /// Whether it is a trusted proxy.
-    pub(super) is_proxy: bool,
-    pub(super) has_tls: bool,
-    /// Has a drain wait for as long as anything of the connection is left.
-    pub(super) member: Member,
-    pub(super) place: Place,
-    pub(super) activity: Activity,
+    pub(crate) is_proxy: bool,
+    pub(crate) has_tls: bool,
+    /// Makes a drain wait until the connection and its requests have ended.
+    pub(crate) member: Member,
+    pub(crate) place: Place,
+    pub(crate) activity: Activity,
     /// Interim answers over HTTP/1.1, which hyper cannot write, until the stream takes them.
-    pub(super) interim_bytes: Mutex<Vec<u8>>,
-    pub(super) policy: Arc<ClientPolicy>,
+    pub(crate) interim_bytes: Mutex<Vec<u8>>,
+    pub(crate) policy: Arc<ClientPolicy>,
     share: Arc<Share>,
 }
 
 impl Client {
-    pub(super) fn new(
+    pub(crate) fn new(
         address: IpAddr,
         has_tls: bool,
         member: Member,
@@ -97,8 +97,8 @@ impl Client {
         }
     }
 
-    /// Counts a request that comes from `origin`: this client, or one that it is the proxy of.
-    pub(super) fn admit(&self, origin: IpAddr) -> Result<RequestPermit, Overload> {
+    /// Counts a request that comes from `origin`: this client, or a client behind this proxy.
+    pub(crate) fn admit(&self, origin: IpAddr) -> Result<RequestPermit, Overload> {
         if origin == self.address {
             return Arc::clone(&self.share).admit(self.is_proxy);
         }
@@ -106,12 +106,12 @@ impl Client {
     }
 }
 
-pub(super) fn address_text(address: IpAddr) -> HeaderValue {
+pub(crate) fn address_text(address: IpAddr) -> HeaderValue {
     HeaderValue::try_from(address.to_string()).expect("an address is valid in a header")
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use std::time::Duration;
 
     use postroad_host::system::limiter::Limiter;
@@ -129,7 +129,7 @@ pub(super) mod tests {
     };
 
     /// A client of a host that trusts the proxies in 10.0.0.0/8.
-    pub(in super::super) fn client(address: &str) -> Client {
+    pub(crate) fn client(address: &str) -> Client {
         let policy = Arc::new(ClientPolicy::new(LIMITS, TrustedSources::parse(["10.0.0.0/8"]).unwrap(), 443, false));
         let address = address.parse().unwrap();
         let place = Place { _permit: Limiter::new(1, 1).acquire(address, false).unwrap(), overload: None };

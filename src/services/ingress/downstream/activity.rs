@@ -1,6 +1,6 @@
-//! What is going on on a client's connection.
+//! Tracks the requests of a client's connection, and decides when the connection times out.
 //!
-//! Requests only count here. One timer for each connection looks at the counts now and then, so a request neither sets
+//! Requests only change counters. One timer for each connection reads them now and then, so a request neither sets
 //! a timer nor reads the clock.
 
 use std::{
@@ -22,7 +22,7 @@ const CATCH_UP: Duration = Duration::from_secs(4);
 
 /// Why a connection needs attention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Quiet {
+pub(crate) enum Quiet {
     /// It is between two requests, and all is sent.
     Paused,
     /// It has had no request for the idle timeout.
@@ -32,12 +32,12 @@ pub(super) enum Quiet {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Activity {
+pub(crate) struct Activity {
     /// Grows with any progress.
     steps: AtomicUsize,
     /// Requests whose answer has not ended.
     requests: AtomicUsize,
-    /// Those whose answer has data that the client has not taken.
+    /// Requests whose answer has data that the client has not taken.
     untaken: AtomicUsize,
     /// Pieces of answers that the connection has and has not written. Over HTTP/2 they may outlast their request.
     unsent: AtomicUsize,
@@ -49,7 +49,7 @@ pub(super) struct Activity {
 }
 
 impl Activity {
-    pub(super) fn steps(&self) -> usize {
+    pub(crate) fn steps(&self) -> usize {
         self.steps.load(SeqCst)
     }
 
@@ -57,7 +57,7 @@ impl Activity {
         self.steps.fetch_add(1, SeqCst);
     }
 
-    pub(super) fn begin_request(&self) {
+    pub(crate) fn begin_request(&self) {
         self.requests.fetch_add(1, SeqCst);
         self.step();
         // Over HTTP/1.1 a request begins only after the whole body of the previous one.
@@ -66,13 +66,13 @@ impl Activity {
         }
     }
 
-    pub(super) fn end_request(&self) {
+    pub(crate) fn end_request(&self) {
         self.step();
         self.requests.fetch_sub(1, SeqCst);
     }
 
     /// Notes that an answer begins or ceases to wait for the client.
-    pub(super) fn note_untaken(&self, is_untaken: bool) {
+    pub(crate) fn note_untaken(&self, is_untaken: bool) {
         if is_untaken {
             self.untaken.fetch_add(1, SeqCst);
         } else {
@@ -80,36 +80,36 @@ impl Activity {
         }
     }
 
-    pub(super) fn begin_piece(&self) {
+    pub(crate) fn begin_piece(&self) {
         self.step();
         self.unsent.fetch_add(1, SeqCst);
     }
 
-    pub(super) fn end_piece(&self) {
+    pub(crate) fn end_piece(&self) {
         self.unsent.fetch_sub(1, SeqCst);
     }
 
-    pub(super) fn begin_upload(&self) {
+    pub(crate) fn begin_upload(&self) {
         self.uploads.fetch_add(1, SeqCst);
     }
 
-    pub(super) fn end_upload(&self, is_complete: bool) {
+    pub(crate) fn end_upload(&self, is_complete: bool) {
         self.has_unread_body.fetch_or(!is_complete, SeqCst);
         self.step();
         self.uploads.fetch_sub(1, SeqCst);
     }
 
-    pub(super) fn is_uploading(&self) -> bool {
+    pub(crate) fn is_uploading(&self) -> bool {
         self.uploads.load(SeqCst) > 0
     }
 
     /// Whether the client's next bytes may belong to a body that nobody reads.
-    pub(super) fn has_unread_body(&self) -> bool {
+    pub(crate) fn has_unread_body(&self) -> bool {
         self.has_unread_body.load(SeqCst)
     }
 
     /// Notes whether a write has to wait for the client. Returns whether that has changed.
-    pub(super) fn note_write(&self, is_blocked: bool) -> bool {
+    pub(crate) fn note_write(&self, is_blocked: bool) -> bool {
         let has_changed = self.is_write_blocked() != is_blocked;
         if has_changed {
             self.step();
@@ -119,22 +119,22 @@ impl Activity {
         has_changed
     }
 
-    pub(super) fn is_write_blocked(&self) -> bool {
+    pub(crate) fn is_write_blocked(&self) -> bool {
         self.is_write_blocked.load(SeqCst)
     }
 
     /// Whether the client has lately read more slowly than it was sent to, so that the kernel may hold much for it.
-    pub(super) fn was_blocked_lately(&self) -> bool {
+    pub(crate) fn was_blocked_lately(&self) -> bool {
         self.was_blocked_lately.load(SeqCst)
     }
 
-    /// Whether the client has yet to get something.
-    pub(super) fn is_answering(&self) -> bool {
+    /// Whether some bytes have not reached the client yet.
+    pub(crate) fn is_answering(&self) -> bool {
         self.requests.load(SeqCst) > 0 || self.is_write_blocked()
     }
 
     /// Waits until the connection needs attention. A timeout is never early, and late by at most a quarter or 2 s.
-    pub(super) async fn quiet(&self, limits: &HttpLimits, reports_pause: impl Fn(&Self) -> bool) -> Quiet {
+    pub(crate) async fn quiet(&self, limits: &HttpLimits, reports_pause: impl Fn(&Self) -> bool) -> Quiet {
         let longest = (limits.idle_timeout.min(limits.client_timeout) / LOOKS_PER_TIMEOUT).max(LOOK_INTERVAL);
         let (mut seen, mut since) = (self.steps(), Instant::now());
         loop {
@@ -165,7 +165,8 @@ impl Activity {
 mod tests {
     use tokio::time::timeout;
 
-    use super::{super::client::tests::LIMITS, *};
+    use super::*;
+    use crate::ingress::downstream::client::tests::LIMITS;
 
     /// What a connection in this state needs attention for within an hour, and after how many seconds.
     async fn outcome(reports_pause: bool, prepare: impl FnOnce(&Activity)) -> Option<(Quiet, u64)> {

@@ -15,11 +15,13 @@ use hyper::{
 
 use super::{BUFFER_BYTES_MAX, drained};
 use crate::ingress::{
-    activity::Quiet,
-    body::{AnswerBody, OpenRequest, Piece, RequestBody},
-    client::Client,
-    client_stream::ClientStream,
-    drain::Stage,
+    downstream::{
+        activity::Quiet,
+        body::{AnswerBody, OpenRequest, Piece, RequestBody},
+        client::Client,
+        client_stream::ClientStream,
+        drain::Stage,
+    },
     http2_body::{self, Received},
     proxy::{Answer, Proxy},
 };
@@ -74,7 +76,7 @@ async fn handshake(stream: ClientStream, client: &Client) -> Option<Box<Connecti
     }
 }
 
-/// Runs the connection until it ends. Clients end connections as they like, so an error says nothing.
+/// Runs the connection until it ends. Clients end connections as they like, so an error is not logged.
 async fn accept(connection: &mut Connection<ClientStream, Piece>, client: &Arc<Client>, proxy: &Arc<Proxy>) {
     while let Some(Ok((request, sender))) = connection.accept().await {
         tokio::spawn(respond(proxy, client, request, sender));

@@ -24,20 +24,19 @@ use postroad_actors::workload::routing::{pool::ReplicaPool, stream::ReplicaStrea
 use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
 
 use self::decode::{ENDED, Framing, Head};
-pub(super) use self::encode::interim_answer;
+pub(crate) use self::encode::interim_answer;
 use super::{
-    body::BodyError,
     exchange::{Answered, BUFFER_BYTES_MAX, Content, ContentError, Unanswered},
-    interim::InterimCount,
     upload::Upload,
 };
+use crate::ingress::{downstream::body::BodyError, interim::InterimCount};
 
 thread_local! {
     /// Every read of a thread goes through this, and only what has come is copied out.
     static SCRATCH: RefCell<Box<[u8]>> = RefCell::new(vec![0; BUFFER_BYTES_MAX].into());
 }
 
-pub(super) type Pool = Arc<ReplicaPool<ReplicaStream>>;
+pub(crate) type Pool = Arc<ReplicaPool<ReplicaStream>>;
 
 /// A connection while it carries a request and its answer.
 struct Exchange {
@@ -52,14 +51,14 @@ struct Exchange {
 
 /// The body of an answer that has not come with its head.
 struct Arriving {
-    /// Nothing once the body has ended.
+    /// `None` once the body has ended.
     exchange: Option<Exchange>,
     framing: Framing,
     pool: Option<Pool>,
 }
 
 /// Sends a request and waits for the head of its answer. The connection goes to `pool` once both are complete.
-pub(super) async fn exchange(
+pub(crate) async fn exchange(
     mut stream: ReplicaStream,
     head: &Parts,
     mut upload: Upload,
@@ -171,7 +170,7 @@ impl Exchange {
         })
     }
 
-    /// The answer is complete. If the request is not, the connection is reset, so the program takes no part for the whole.
+    /// The answer is complete. If the request is not, the connection is reset, so the program sees that it was cut.
     fn finish(self, pool: Option<&Pool>) {
         if self.upload.is_some() || !self.unwritten.is_empty() {
             return;

@@ -17,16 +17,16 @@ use hyper::{
 use postroad_runtime::locks::lock;
 use tokio::time::{Instant, sleep};
 
-use super::body::{BodyError, RequestBody};
+use crate::ingress::downstream::body::{BodyError, RequestBody};
 
 /// The largest body that is kept, so that it can be sent again.
 const HELD_BYTES_MAX: usize = 64 << 10;
 
 /// The progress of a body that is passed on as it arrives.
 #[derive(Debug)]
-pub(super) struct UploadState {
+pub(crate) struct UploadState {
     end: OnceLock<Result<(), BodyError>>,
-    /// When the replica last took a part of it. Nothing while the replica waits for the client.
+    /// When the replica last took a part of it. `None` while the replica waits for the client.
     taken_at: Mutex<Option<Instant>>,
 }
 
@@ -35,13 +35,13 @@ impl UploadState {
         Self { end: OnceLock::new(), taken_at: Mutex::new(Some(Instant::now())) }
     }
 
-    /// Nothing while more may come from the client.
-    pub(super) fn end(&self) -> Option<Result<(), BodyError>> {
+    /// `None` while the client may send more.
+    pub(crate) fn end(&self) -> Option<Result<(), BodyError>> {
         self.end.get().copied()
     }
 
     /// Waits until the replica has taken nothing for `limit`, because it has all of the body or has stopped reading.
-    pub(super) async fn rests_for(&self, limit: Duration) {
+    pub(crate) async fn rests_for(&self, limit: Duration) {
         loop {
             let left = lock(&self.taken_at).map_or(limit, |at| limit.saturating_sub(at.elapsed()));
             if left.is_zero() {
@@ -63,17 +63,17 @@ impl UploadState {
 
 /// What has arrived of a body, and what is still to come.
 #[derive(Default)]
-pub(super) struct Upload {
-    pub(super) data: Bytes,
-    /// Only where nothing is still to come.
-    pub(super) trailers: Option<Box<HeaderMap>>,
+pub(crate) struct Upload {
+    pub(crate) data: Bytes,
+    /// Set only once the whole body has arrived.
+    pub(crate) trailers: Option<Box<HeaderMap>>,
     rest: Option<(RequestBody, Arc<UploadState>)>,
 }
 
 impl Upload {
-    /// Waits for a small body of known length. Of one with an unknown length it takes what is there, which is all of most
-    /// gRPC calls, and waits for nothing: the client may be waiting for the answer.
-    pub(super) async fn read(mut body: RequestBody) -> Result<Self, BodyError> {
+    /// Waits for a small body of known length. If the length is unknown it takes only what has arrived, because the
+    /// client may be waiting for the answer. For most gRPC calls that is the whole body.
+    pub(crate) async fn read(mut body: RequestBody) -> Result<Self, BodyError> {
         let length = body.size_hint().exact();
         let is_large = length.is_some_and(|bytes| bytes > HELD_BYTES_MAX as u64);
         let (mut data, mut trailers) = (Vec::new(), None);
@@ -92,18 +92,18 @@ impl Upload {
         Ok(Self { data: data.into(), trailers, rest })
     }
 
-    /// Whether all of it is there, so that it can be sent more than once.
-    pub(super) const fn is_held(&self) -> bool {
+    /// Whether the whole body is in memory, so that it can be sent more than once.
+    pub(crate) const fn is_held(&self) -> bool {
         self.rest.is_none()
     }
 
-    /// Nothing if it is held.
-    pub(super) fn state(&self) -> Option<Arc<UploadState>> {
+    /// The progress of a streamed body; `None` if the body is held in memory.
+    pub(crate) fn state(&self) -> Option<Arc<UploadState>> {
         self.rest.as_ref().map(|(_, state)| Arc::clone(state))
     }
 
     /// The body for one try: a copy of one that is held, and else the body itself.
-    pub(super) fn for_try(&mut self) -> Self {
+    pub(crate) fn for_try(&mut self) -> Self {
         if self.is_held() {
             Self { data: self.data.clone(), trailers: self.trailers.clone(), rest: None }
         } else {

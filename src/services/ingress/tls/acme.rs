@@ -20,7 +20,7 @@ use tokio::time::sleep;
 const WAIT_MAX: Duration = Duration::from_mins(1);
 
 /// Orders certificates whenever this node leads. It ends at once on a node that is no control node.
-pub(super) async fn run(node: Arc<NodeHandle>) {
+pub(crate) async fn run(node: Arc<NodeHandle>) {
     let Some(consensus) = &node.control().consensus else { return };
     let (mut applied, mut leadership) = (consensus.applied(), consensus.leadership());
     let (certificates, me) = (&node.components().certificates, node.context().me);

@@ -26,16 +26,18 @@ use tokio::{
 use super::{BUFFER_BYTES_MAX, close, drained, log_refusal};
 use crate::ingress::{
     access::LoggedBody,
-    activity::Quiet,
-    body::{AnswerBody, OpenRequest, RequestBody},
-    client::Client,
-    client_stream::ClientStream,
-    drain::Stage,
-    http1::interim_answer,
+    downstream::{
+        activity::Quiet,
+        body::{AnswerBody, OpenRequest, RequestBody},
+        client::Client,
+        client_stream::ClientStream,
+        drain::Stage,
+    },
     proxy::Proxy,
+    upstream::http1::interim_answer,
 };
 
-/// How a client begins that speaks HTTP/2 without TLS (RFC 9113, 3.3).
+/// The first bytes of a client that speaks HTTP/2 without TLS (RFC 9113, 3.3).
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n";
 
 const HEAD_TIMED_OUT: &[u8] = b"HTTP/1.1 408 Request Timeout\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
@@ -126,7 +128,7 @@ async fn until_paused(
         }
         Err(error) if error.is_parse() => log_refusal(client, StatusCode::BAD_REQUEST, &error.to_string()),
         Ok(()) if activity.has_unread_body() || activity.is_uploading() => {}
-        // Clients end connections as they like, so other errors say nothing.
+        // Clients end connections as they like, so other errors are not logged.
         _ => return None,
     }
     let stream = connection.into_parts()?.io.into_inner();

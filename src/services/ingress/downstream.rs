@@ -1,0 +1,16 @@
+//! The ingress's side towards clients.
+//!
+//! - `listener` accepts connections at a port, and `serve` speaks TLS and HTTP on each
+//! - `client` is what the requests of a connection share, and `client_stream` carries its bytes
+//! - `admission` limits the requests in progress, `body` limits their bodies, and `activity` decides when a connection
+//!   times out
+//! - `drain` ends connections when the worker ends
+
+mod activity;
+pub(super) mod admission;
+pub(super) mod body;
+pub(super) mod client;
+mod client_stream;
+pub(super) mod drain;
+pub(super) mod listener;
+mod serve;

@@ -1,0 +1,11 @@
+//! The ingress's side towards replicas.
+//!
+//! - `forward` tries replicas until one answers a request
+//! - `http1` and `http2` make one try, and `exchange` has the types of its result
+//! - `upload` is the request's body on its way to a replica
+
+pub(super) mod exchange;
+pub(super) mod forward;
+pub(super) mod http1;
+mod http2;
+mod upload;
