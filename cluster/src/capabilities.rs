@@ -16,7 +16,8 @@
 //! pub enum   CapabilityAction { …  Balancer(<Balancer as Capability>::Action),          }
 //! ```
 //!
-//! and the calls of `Balancer::apply`, `view`, `check` and `check_removal`.
+//! and the calls of `Balancer::apply`, `view`, `check` and `check_removal`. The list also demands the trait in
+//! `state/hooks.rs` of each, so that no capability is missing from a forced removal, a backup or a restore.
 
 use serde::{Deserialize, Serialize};
 

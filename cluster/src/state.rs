@@ -28,6 +28,7 @@ mod capability;
 pub mod changes;
 mod epochs;
 pub mod forced;
+mod hooks;
 mod level;
 mod link;
 mod node;

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | workloads as the cluster has agreed on them | [`record`] |
 //! | how many replicas one has, and how they are replaced | [`policy`] |
+//! | its mode and its kind, and what follows from each | `mode`, `kind` |
 //! | the user, directory and signals of a replica's process | [`settings`] |
 //! | replicas that consist of containers, their images, and adopted originals | [`container`] |
 //! | the values that they get as files or variables | [`secret`] |
@@ -49,9 +50,11 @@ pub mod choice;
 pub mod condition;
 pub mod container;
 pub mod ingress;
+mod kind;
 pub mod lease;
 pub mod limits;
 pub mod links;
+mod mode;
 pub mod placement;
 pub mod planner;
 pub mod policy;
@@ -70,6 +73,12 @@ pub mod settings;
 pub mod view;
 mod voters;
 pub mod wire;
+
+#[doc(hidden)]
+pub use self::{
+    kind::WorkloadKind,
+    mode::{Mode, Scheduling},
+};
 
 /// Workloads as a capability of the cluster.
 #[derive(Clone, Copy, Debug)]

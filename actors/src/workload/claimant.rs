@@ -45,8 +45,10 @@ impl ClaimantHandler {
         let node = &workloads.node;
         let item = workloads.item(workload);
         // Containers wait for the preparer's word.
-        let is_unprepared =
-            item.as_ref().and_then(|it| it.replica.as_ref()).is_some_and(|it| it.program.kind().is_some());
+        let is_unprepared = item
+            .as_ref()
+            .and_then(|it| it.replica.as_ref())
+            .is_some_and(|it| it.program.workload_kind().needs_preparation());
         let policy = item.map_or_else(|| first.clone(), |item| item.lease);
         let asked = Asked::load(&node.store, workload)?.epoch;
         let claimant = Claimant { is_unprepared, ..Claimant::new(node.me, policy, asked, node.entropy.next_u64()) };

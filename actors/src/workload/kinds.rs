@@ -22,7 +22,7 @@ impl ReplicaRunner for KindRunner {
     }
 
     fn start(&self, replica: ReplicaStart) -> Arc<dyn ReplicaHandle> {
-        if replica.program.containers.is_some() {
+        if replica.program.workload_kind().needs_engine() {
             self.containers.start(replica)
         } else {
             self.processes.start(replica)

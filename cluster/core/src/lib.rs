@@ -24,6 +24,8 @@
 
 pub mod behavior;
 pub mod codec;
+#[doc(hidden)]
+pub mod collect;
 pub mod context;
 pub mod level;
 pub mod limits;

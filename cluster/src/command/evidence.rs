@@ -60,3 +60,50 @@ pub struct Finding {
     /// What was changed, as the rest of a sentence that begins with the subject.
     pub what: String,
 }
+
+impl Finding {
+    /// The end of a new link, if the finding is about one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn added_link_end(&self) -> Option<AddedLinkEnd<'_>> {
+        let link = self.subject.strip_prefix("link ")?;
+        let flag = self.what.strip_prefix(AddedLinkEnd::WAS_ADDED)?;
+        Some(AddedLinkEnd { link, flag })
+    }
+}
+
+/// One end of a link that was added after the backup. Each node knows only its own end.
+///
+/// Findings are stored as sentences, so the wording is part of the format. Only this file writes and recognises it.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AddedLinkEnd<'a> {
+    pub link: &'a str,
+    /// The flag of `link add` for that end, with its value.
+    pub flag: &'a str,
+}
+
+impl AddedLinkEnd<'_> {
+    const WAS_ADDED: &'static str = "was added: ";
+
+    /// The text of [`Finding::what`].
+    pub(crate) fn what(&self) -> String {
+        format!("{}{}", Self::WAS_ADDED, self.flag)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_end_of_a_new_link_keeps_its_released_wording_and_is_recognised() {
+        let finding =
+            |subject: &str, what: &str| Finding { is_kept: false, subject: subject.to_owned(), what: what.to_owned() };
+        let end = AddedLinkEnd { link: "db", flag: "--to ams=127.0.0.1:5432" };
+        assert_eq!(end.what(), "was added: --to ams=127.0.0.1:5432");
+        assert_eq!(finding("link db", &end.what()).added_link_end(), Some(end));
+        assert_eq!(finding("balancer db", &end.what()).added_link_end(), None);
+        assert_eq!(finding("link db", "was changed: --spread 2").added_link_end(), None);
+    }
+}

@@ -20,7 +20,7 @@ use crate::{
     workload::{
         WorkloadAction,
         change::{Change, ReplicaOrder},
-        ingress::Ingress,
+        ingress::HttpAddresses,
     },
 };
 
@@ -81,7 +81,8 @@ impl Action {
 /// Releases of level 1 refuse to listen on `localhost`, and refuse wildcard names and many HTTP addresses.
 fn of_listeners(consumers: &BTreeMap<NodeId, String>) -> Level {
     let is_new = |listen: &String| {
-        localhost_port(listen).is_some() || Ingress::has_wildcard(listen) || Ingress::has_many(listen)
+        localhost_port(listen).is_some()
+            || HttpAddresses::new(listen).is_some_and(|http| http.have_wildcard() || http.are_too_many_for_level_1())
     };
     if consumers.values().any(is_new) { Level(2) } else { Level::FIRST }
 }

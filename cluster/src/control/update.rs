@@ -13,7 +13,7 @@ use crate::{
     report::FleetReport,
     state::{ClusterState, NodeRecord},
     update::fleet::{DrainState, Fleet, Kind, Lease, Member, Seen},
-    workload::{ingress::Ingress, record::WorkloadRecord},
+    workload::record::WorkloadRecord,
 };
 
 /// How long ago a control node may have answered the leader, in milliseconds: several heartbeats.
@@ -43,8 +43,8 @@ pub fn fleet<R: Borrow<FleetReport> + LoadReport>(
 ) -> Fleet {
     let present: BTreeSet<NodeId> = reports.keys().copied().collect();
     let workloads = &state.workloads.workloads;
-    let consumers = workloads.values().flat_map(|record| &record.spec.consumers);
-    let ingresses: BTreeSet<NodeId> = consumers.filter(|(_, at)| Ingress::is_http(at)).map(|(node, _)| *node).collect();
+    let consumers = workloads.values().flat_map(|record| record.spec.http_consumers());
+    let ingresses: BTreeSet<NodeId> = consumers.map(|(node, _)| node).collect();
     let drain_state = |relay: NodeId, drain: Drain| match drain::progress(&drain, relay, reports, &present, now).phase {
         // The leader audits what a drain cuts when its time is up, and a resume before that would lose the line.
         _ if drain.ends <= now => {

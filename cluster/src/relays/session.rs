@@ -1,6 +1,8 @@
 //! A node's session with one relay: when to dial, what to register, and when the relay counts as reachable.
 
 mod event;
+#[doc(hidden)]
+pub mod failure;
 pub mod pace;
 
 use std::collections::BTreeMap;

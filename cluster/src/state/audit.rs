@@ -1,10 +1,38 @@
-//! The audit's bounds: every kind of author has a share of its lines.
+//! The audit: the share of its lines that each kind of author has, and the one line that is read again.
+
+use core::fmt;
 
 use super::{AuditEntry, ClusterState, THE_CLUSTER};
 use crate::{
-    id::NodeId,
+    id::{Name, NodeId},
     limits::{AUDIT_LINES_FOUND_MAX, AUDIT_LINES_MAX, AUDIT_LINES_OF_A_NODE_MAX, AUDIT_LINES_OF_NODES_MAX},
 };
+
+/// The audit's line about the removal of a node, or the beginning of that line.
+///
+/// Nothing else keeps the names of removed nodes, and earlier releases have stored the line as text. So the wording is
+/// part of the format, and only this type writes and recognises it.
+pub(super) struct RemovalLine<'a> {
+    pub(super) name: &'a Name,
+    pub(super) node: NodeId,
+    pub(super) is_forced: bool,
+}
+
+impl RemovalLine<'_> {
+    const REMOVED: &'static str = "removed and its certificates revoked";
+
+    /// The name of the node, if the line is about a removal.
+    pub(super) fn removed_name(line: &str) -> Option<&str> {
+        line.split(' ').next().filter(|_| line.contains(Self::REMOVED))
+    }
+}
+
+impl fmt::Display for RemovalLine<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let how = if self.is_forced { "was forcibly " } else { "" };
+        write!(f, "{} ({}) {how}{}", self.name, self.node, Self::REMOVED)
+    }
+}
 
 impl ClusterState {
     /// Adds a line about the entry that was just applied. An author is `bounded` if it may change only itself.
@@ -33,5 +61,23 @@ impl ClusterState {
             !goes
         });
         self.audit = audit;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_line_of_a_removal_keeps_its_released_wording_and_is_recognised() {
+        let name = "fra-1".parse().unwrap();
+        for (is_forced, released) in [
+            (false, "fra-1 (n7) removed and its certificates revoked"),
+            (true, "fra-1 (n7) was forcibly removed and its certificates revoked"),
+        ] {
+            assert_eq!(RemovalLine { name: &name, node: NodeId(7), is_forced }.to_string(), released);
+            assert_eq!(RemovalLine::removed_name(&format!("{released}; link db is removed")), Some("fra-1"));
+        }
+        assert_eq!(RemovalLine::removed_name("fra-1 may certify and sign"), None);
     }
 }

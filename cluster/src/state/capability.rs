@@ -2,9 +2,9 @@
 
 use core::{mem, net::SocketAddr};
 
-use postroad_core::level::Level;
+use postroad_core::{collect::StableSort, level::Level};
 
-use super::{Change, ClusterState};
+use super::{Change, ClusterState, hooks::Hooks};
 use crate::{
     address::host_and_port,
     capabilities::{CapabilityAction, capabilities},
@@ -15,18 +15,22 @@ use crate::{
     sealed::Sealed,
     setting::{self, SettingInfo},
     snapshot::NodeSnapshot,
-    workload::ingress::Ingress,
 };
 
 macro_rules! capability_calls {
     ($($field:ident: $module:ident::$name:ident,)+) => {
+        /// The hooks of every capability, in the order of the list.
+        const HOOKS: &[&dyn Hooks] = &[$(&crate::$module::$name,)+];
+
         impl ClusterState {
             pub(super) fn apply_capability(
                 &mut self,
                 entry: Entry,
                 action: CapabilityAction,
             ) -> Result<Change, Refusal> {
-                let spreads_keys = matches!(action, CapabilityAction::Workload(_) | CapabilityAction::Certificate(_));
+                let spreads_keys = match action {
+                    $(CapabilityAction::$name(_) => crate::$module::$name.spreads_keys(),)+
+                };
                 let applied = match action {
                     $(CapabilityAction::$name(action) => {
                         // It changes its records while it looks at the rest of the state.
@@ -68,10 +72,17 @@ macro_rules! capability_calls {
 
 capabilities!(capability_calls);
 
+/// The hooks of every capability, stage by stage. Within a stage they have the order of the list.
+pub(super) fn hooks_by_stage() -> Vec<&'static dyn Hooks> {
+    let mut all = HOOKS.to_vec();
+    all.stable_sort_by_key(|hooks| hooks.stage());
+    all
+}
+
 impl ClusterState {
     /// Everything that is encrypted. Control nodes and backups hold the key of each.
     pub fn sealed(&self) -> impl Iterator<Item = &Sealed> {
-        self.workloads.sealed().chain(self.certificates.sealed())
+        HOOKS.iter().flat_map(|hooks| hooks.sealed(self))
     }
 
     /// Remembers who gets the key of each certificate, since a stolen host may lose its addresses before its removal.
@@ -128,13 +139,12 @@ impl ClusterInfo for ClusterState {
     fn secure_hosts(&self, of: Option<NodeId>) -> SecureHosts {
         let mut hosts = SecureHosts::new();
         for (workload, record) in &self.workloads.workloads {
-            let consumers = record.spec.consumers.iter().filter(|(node, _)| of.is_none_or(|of| of == **node));
-            for (node, text) in consumers.filter(|(node, text)| Ingress::is_http(text) && self.nodes.contains_key(node))
-            {
-                let Ok(ingress) = Ingress::parse(text) else { continue };
-                for address in ingress.http().iter().filter(|address| address.is_secure) {
+            let is_asked = |node: &NodeId| of.is_none_or(|of| of == *node) && self.nodes.contains_key(node);
+            for (node, addresses) in record.spec.http_consumers().filter(|(node, _)| is_asked(node)) {
+                let Ok(addresses) = addresses.parse() else { continue };
+                for address in addresses.iter().filter(|address| address.is_secure) {
                     let served = hosts.entry(address.host.clone().unwrap_or_else(|| "*".to_owned())).or_default();
-                    served.nodes.insert(*node);
+                    served.nodes.insert(node);
                     served.workloads.insert(workload.clone());
                 }
             }

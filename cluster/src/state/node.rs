@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use postroad_core::time::WallTime;
 
-use super::{Change, ClusterState, NodeRecord};
+use super::{Change, ClusterState, NodeRecord, audit::RemovalLine};
 use crate::{
     address::host_and_port,
     command::{Enrolment, IssuerRecord, implied_roles},
@@ -42,9 +42,6 @@ impl NodeRecord {
         }
     }
 }
-
-/// How the audit's line about a removal ends.
-pub(super) const REMOVED: &str = "removed and its certificates revoked";
 
 impl ClusterState {
     pub(super) fn init(
@@ -197,7 +194,7 @@ impl ClusterState {
         self.nodes.remove(&node);
         self.issuers.remove(&node);
         self.revoke_node(node);
-        Ok(Change::made(format!("{name} ({node}) {REMOVED}")))
+        Ok(Change::made(RemovalLine { name: &name, node, is_forced: false }.to_string()))
     }
 
     pub(super) fn revoke_node(&mut self, node: NodeId) {
@@ -211,7 +208,7 @@ impl ClusterState {
 
     /// Whether the audit still has the removal of a node of this name. Nothing else keeps the names of removed nodes.
     pub fn has_lately_removed(&self, name: &str) -> bool {
-        self.audit.iter().any(|entry| entry.what.contains(REMOVED) && entry.what.split(' ').next() == Some(name))
+        self.audit.iter().any(|entry| RemovalLine::removed_name(&entry.what) == Some(name))
     }
 
     /// Refuses to remove the last right to sign: nobody could change, renew or issue anything afterwards.

@@ -6,65 +6,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_core::time::WallTime;
-use serde::{Deserialize, Serialize};
 
-use super::{Change, ClusterState, NodeRecord};
+pub use self::record::Restore;
+use super::{Change, ClusterState, NodeRecord, capability::hooks_by_stage};
 use crate::{
     address::host_and_port,
     capability::Entry,
-    command::{Enrolment, IssuerRecord, evidence::Finding, implied_roles},
+    command::{Enrolment, IssuerRecord, implied_roles},
     id::{LinkId, Name, NodeId, PublicKeyBytes, Role, Version},
     limits::{RECOVERY_VERSION_JUMP, RESTORE_NODES_SKIPPED, RESTORE_VERSIONS_PER_SECOND},
     refusal::{Refusal, code},
-    workload::removal,
 };
 
 mod adopt;
 mod compare;
-
-/// The latest restore of the cluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Restore {
-    /// The control node that began with the backup. All nodes with lower numbers are older.
-    pub node: NodeId,
-    pub at: WallTime,
-    /// The first version of the restored cluster.
-    pub version: Version,
-    /// The version of the backup.
-    pub backup: Version,
-    /// The cluster's time in the backup.
-    pub backup_time: WallTime,
-    /// The lost control nodes. They are revoked, but the snapshots that they signed count as evidence.
-    pub signers: BTreeSet<NodeId>,
-    /// For lost control nodes, the nodes that have their links and workloads now.
-    pub successors: BTreeMap<NodeId, NodeId>,
-    /// The version of the snapshot that each node has shown.
-    pub heard: BTreeMap<NodeId, Version>,
-    /// The newest version at which the key of each node is known.
-    pub keys: BTreeMap<NodeId, Version>,
-    /// Workloads that were stopped because one of their voters knew nothing of them.
-    pub held: BTreeSet<Name>,
-    /// At most [`crate::limits::RESTORE_FINDINGS_MAX`].
-    pub findings: BTreeSet<Finding>,
-    /// Whether there were more.
-    pub is_incomplete: bool,
-    /// Whether an operator has accepted all of them.
-    pub is_accepted: bool,
-}
-
-impl Restore {
-    /// Whether a node that holds this version has to show its snapshot before it gets the next one.
-    #[must_use]
-    pub fn awaits(&self, node: NodeId, held: Version) -> bool {
-        let known = self.heard.get(&node).copied().unwrap_or(self.backup);
-        node < self.node && known < held && held < self.version
-    }
-
-    /// The present number of a node that a snapshot from before the restore names.
-    fn present(&self, node: NodeId) -> NodeId {
-        self.successors.get(&node).copied().unwrap_or(node)
-    }
-}
+pub(super) mod comparison;
+mod record;
 
 impl ClusterState {
     /// The number of the control node that restores this state at `now`. It grows with time, so that two restores of
@@ -130,10 +87,8 @@ impl ClusterState {
         // A token may have been used or revoked since, and whoever has the backup could use it.
         self.revoke_open_tokens(entry.at);
         self.last_link = LinkId(self.last_link.0 + version.0 - restore.backup.0);
-        removal::raise_placement_epochs(&mut self.workloads, entry);
-        // The nodes' releases are no longer those of a run in the backup.
-        for (relay, began) in core::mem::take(&mut self.updates).drains() {
-            self.nodes.entry(relay).and_modify(|record| _ = record.drain.take_if(|drain| drain.version == began));
+        for hooks in hooks_by_stage() {
+            hooks.resume_from_backup(&mut self, entry);
         }
         (self.version, self.time, self.grants_issued) = (version, entry.at, entry.at);
         self.restore = Some(Box::new(restore));
@@ -143,7 +98,7 @@ impl ClusterState {
 
     /// Gives everything that names a node to another one. Returns whether anything depends on the node.
     fn replace_node(&mut self, old: NodeId, new: NodeId, name: &Name) -> bool {
-        let mut is_needed = removal::replace_node(&mut self.workloads, old, new);
+        let mut is_needed = false;
         for link in self.links.values_mut() {
             if let Some(listen) = link.spec.consumers.remove(&old) {
                 link.spec.consumers.insert(new, listen);
@@ -155,17 +110,10 @@ impl ClusterState {
                 is_needed = true;
             }
         }
-        for balancer in self.balancers.values_mut() {
-            if balancer.spec.on.remove(&old) {
-                balancer.spec.on.insert(new);
-                is_needed = true;
-            }
+        for hooks in hooks_by_stage() {
+            is_needed |= hooks.replace_node(self, old, name, new);
         }
-        for server in self.health.servers.values_mut().filter(|server| server.spec.node == Some(old)) {
-            server.spec.node = Some(new);
-            is_needed = true;
-        }
-        is_needed || self.media.current().is_some_and(|(_, table)| table.balancers.contains(name))
+        is_needed
     }
 
     /// Notes that an operator has read the findings. `seen` is their number, so that a new one is not accepted unread.

@@ -35,34 +35,32 @@ pub struct HttpAddress {
     pub path: String,
 }
 
-impl Ingress {
-    /// Whether a text means HTTP addresses and no port, valid or not.
+/// The HTTP addresses of one consumer as the cluster stores them: one text, with spaces between the addresses.
+///
+/// Only this type knows that form. The addresses may be invalid until [`Self::parse`] has accepted them.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HttpAddresses<'a>(&'a str);
+
+impl<'a> HttpAddresses<'a> {
+    /// Returns nothing if the text means a port.
     #[must_use]
-    pub fn is_http(text: &str) -> bool {
-        text.contains("://")
+    pub fn new(text: &'a str) -> Option<Self> {
+        text.contains("://").then_some(Self(text))
     }
 
-    /// Whether a text has an HTTP address with a wildcard name, valid or not.
-    #[must_use]
-    pub fn has_wildcard(text: &str) -> bool {
-        text.split_whitespace().any(|address| address.split_once("://").is_some_and(|(_, rest)| rest.starts_with("*.")))
+    /// Each address as it was written.
+    pub fn texts(self) -> impl Iterator<Item = &'a str> {
+        self.0.split_whitespace()
     }
 
-    /// Whether a text has more HTTP addresses than format level 1 allows, valid or not.
-    #[must_use]
-    pub fn has_many(text: &str) -> bool {
-        Self::is_http(text) && text.split_whitespace().count() > level_1::HTTP_ADDRESSES_MAX
-    }
-
-    /// Reads `ip:port`, or addresses such as `https://example.org/shop` with spaces between them.
-    ///
     /// # Errors
     /// `ADDRESS_INVALID` with what is wrong.
-    pub fn parse(text: &str) -> Result<Self, Refusal> {
-        if !Self::is_http(text) {
-            return listen_address(text).map(Self::Port);
+    pub fn parse(self) -> Result<Vec<HttpAddress>, Refusal> {
+        let mut addresses = Vec::new();
+        for text in self.texts() {
+            addresses.push(HttpAddress::parse(text)?);
         }
-        let addresses = text.split_whitespace().map(HttpAddress::parse).collect::<Result<Vec<_>, _>>()?;
         if addresses.len() > HTTP_ADDRESSES_MAX {
             return Err(Refusal::new(
                 code::ADDRESS_INVALID,
@@ -70,7 +68,60 @@ impl Ingress {
                 "Use a wildcard name such as https://*.example.org, or https://*; both need a certificate from a file",
             ));
         }
-        Ok(Self::Http(addresses))
+        Ok(addresses)
+    }
+
+    pub(crate) fn have_wildcard(self) -> bool {
+        self.texts().any(|address| address.split_once("://").is_some_and(|(_, rest)| rest.starts_with("*.")))
+    }
+
+    pub(crate) fn are_too_many_for_level_1(self) -> bool {
+        self.texts().count() > level_1::HTTP_ADDRESSES_MAX
+    }
+}
+
+impl fmt::Display for HttpAddresses<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.0)
+    }
+}
+
+/// The port on which a consumer with this stored text listens; nothing if the text has HTTP addresses, or is invalid.
+pub(crate) fn listen_port(text: &str) -> Option<u16> {
+    match HttpAddresses::new(text) {
+        Some(_) => None,
+        None => listen_address(text).ok().map(|address| address.port()),
+    }
+}
+
+impl Ingress {
+    /// Whether a text means HTTP addresses and no port, valid or not.
+    #[must_use]
+    pub fn is_http(text: &str) -> bool {
+        HttpAddresses::new(text).is_some()
+    }
+
+    /// Whether a text has an HTTP address with a wildcard name, valid or not.
+    #[must_use]
+    pub fn has_wildcard(text: &str) -> bool {
+        HttpAddresses::new(text).is_some_and(HttpAddresses::have_wildcard)
+    }
+
+    /// Whether a text has more HTTP addresses than format level 1 allows, valid or not.
+    #[must_use]
+    pub fn has_many(text: &str) -> bool {
+        HttpAddresses::new(text).is_some_and(HttpAddresses::are_too_many_for_level_1)
+    }
+
+    /// Reads `ip:port`, or addresses such as `https://example.org/shop` with spaces between them.
+    ///
+    /// # Errors
+    /// `ADDRESS_INVALID` with what is wrong.
+    pub fn parse(text: &str) -> Result<Self, Refusal> {
+        match HttpAddresses::new(text) {
+            Some(addresses) => addresses.parse().map(Self::Http),
+            None => listen_address(text).map(Self::Port),
+        }
     }
 
     /// Its port, where it has one of its own.
@@ -112,10 +163,8 @@ pub struct RoutesView {
 impl RoutesView {
     /// The routes of a consumer's ingress; nothing if that is a port.
     pub(crate) fn of(own: LinkId, ingress: &str) -> Option<Self> {
-        match Ingress::parse(ingress) {
-            Ok(Ingress::Http(addresses)) => Some(Self { own, addresses, protocol: ReplicaProtocol::Auto }),
-            Ok(Ingress::Port(_)) | Err(_) => None,
-        }
+        let addresses = HttpAddresses::new(ingress)?.parse().ok()?;
+        Some(Self { own, addresses, protocol: ReplicaProtocol::Auto })
     }
 }
 
@@ -251,6 +300,18 @@ mod tests {
             assert_eq!(best, found, "{host}{path}");
         }
         assert!(addresses[1].is_secure && !addresses[2].is_secure);
+    }
+
+    #[test]
+    fn a_stored_text_has_http_addresses_or_a_port() {
+        let text = " http://a.org  https://*.b.org/shop";
+        let addresses = HttpAddresses::new(text).unwrap();
+        assert_eq!(addresses.to_string(), text);
+        assert!(addresses.texts().eq(["http://a.org", "https://*.b.org/shop"]));
+        assert!(addresses.have_wildcard() && !addresses.are_too_many_for_level_1());
+        assert_eq!(listen_port(text), None);
+        assert_eq!(HttpAddresses::new("127.0.0.1:80"), None);
+        assert_eq!(listen_port("127.0.0.1:80"), Some(80));
     }
 
     #[test]

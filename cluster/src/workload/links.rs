@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use postroad_core::time::WallTime;
 
 use super::{
-    ingress::{Ingress, RoutesView},
+    ingress::{HttpAddresses, RoutesView},
     limits::IMAGE_SOURCES_MAX,
     record::{WorkloadRecord, WorkloadRecords},
 };
@@ -88,7 +88,7 @@ pub(crate) fn to_replicas<'a>(records: &'a WorkloadRecords, linked: &LinkedHosts
 /// first hosts. Links between all hosts would cost a circuit for each pair.
 pub(crate) fn to_images(records: &WorkloadRecords) -> Vec<ReplicaLink<'_>> {
     let mut links = Vec::new();
-    for (workload, record) in records.workloads.iter().filter(|(_, record)| record.has_containers()) {
+    for (workload, record) in records.workloads.iter().filter(|(_, record)| record.needs_preparation()) {
         let hosts: BTreeSet<NodeId> = record.hosts().collect();
         let mut sources = first_sources(record.image_sources());
         sources.append(&mut first_sources(record.hosts()));
@@ -122,7 +122,7 @@ pub(crate) fn accepting(records: &WorkloadRecords, consumer: NodeId) -> Vec<(Rep
         if ingress.is_none() && !linked.contains(workload) {
             return None;
         }
-        Some((link(workload, record, consumer)?, ingress.filter(|text| !Ingress::is_http(text))))
+        Some((link(workload, record, consumer)?, ingress.filter(|text| HttpAddresses::new(text).is_none())))
     });
     own.collect()
 }

@@ -23,6 +23,7 @@ use super::{
         FAILBACK_INTERVAL, ONLY_NODE_WAITS, PLAN_INTERVAL, PREPARATION_WAIT, REPLACED_AFTER, REPORT_LASTS,
         REPORT_PAUSE, VOTERS_WAIT,
     },
+    mode::Scheduling,
     record::{WorkloadRecord, WorkloadRecords},
     view::{VoteReport, WorkloadReport},
     voters,
@@ -250,7 +251,7 @@ impl Planner {
             }
             // The named node cannot start before the last replica has stopped, which may take its whole stop timeout.
             if let Wanted::OnlyOn(only) = record.lease.wanted
-                && record.spec.policy.has_lease()
+                && record.spec.policy.mode().needs_lease()
                 && self.runner(now, name, record).is_some_and(|runner| runner != only)
             {
                 known.since = now;
@@ -286,13 +287,18 @@ impl Planner {
         if let Some(change) = self.new_voters(now, name, record).or_else(|| self.move_step(now, name, record)) {
             return Some(change);
         }
-        if !record.has_lease() {
-            return self.next_placement(now, name, record);
+        match record.scheduling() {
+            Scheduling::Lease => self.next_lease_change(now, name, record),
+            Scheduling::Placements => self.next_placement(now, name, record),
         }
+    }
+
+    /// The next change of a workload that has a lease.
+    fn next_lease_change(&self, now: MonotonicTime, name: &Name, record: &WorkloadRecord) -> Option<Change> {
         match record.lease.wanted {
             Wanted::Stopped if record.stopped.is_none() => self.stop_proved(now, name, record),
             Wanted::Stopped => None,
-            _ if !record.spec.policy.has_lease() => self.first_placements(now, name, record),
+            _ if record.is_switching_scheduling() => self.first_placements(now, name, record),
             Wanted::OnlyOn(only) => {
                 let is_pulling = self.images(now, name, record, record.history.active()).are_coming_to(only);
                 let waits = if is_pulling { PREPARATION_WAIT } else { record.lease.terms.duration + ONLY_NODE_WAITS };

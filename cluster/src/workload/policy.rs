@@ -2,8 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::limits::{
-    DRAIN_SECONDS_MAX, FAILBACK_SECONDS_MAX, REPLACE_AFTER_SECONDS, REPLACE_AFTER_SECONDS_MAX, REPLICAS_MAX,
+use super::{
+    limits::{DRAIN_SECONDS_MAX, FAILBACK_SECONDS_MAX, REPLACE_AFTER_SECONDS, REPLACE_AFTER_SECONDS_MAX, REPLICAS_MAX},
+    mode::{Mode, Scheduling},
 };
 use crate::refusal::{Refusal, code};
 
@@ -57,16 +58,33 @@ impl Policy {
         max_surge: 0,
     };
 
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn mode(&self) -> Mode {
+        Mode::new(self.replicas, self.available_mode)
+    }
+
+    /// How many replicas the leader places; nothing if a lease decides where the only one runs.
+    pub(crate) const fn placed_replicas(&self) -> Option<usize> {
+        match self.mode().scheduling() {
+            Scheduling::Lease => None,
+            Scheduling::Placements => Some(self.replicas as usize),
+        }
+    }
+
     /// Whether relays vote on which node runs the only replica.
     #[must_use]
     pub const fn has_lease(&self) -> bool {
-        self.replicas <= 1 && !self.available_mode
+        self.mode().needs_lease()
     }
 
     /// How many replicas a planned change may start beside the others.
     #[must_use]
     pub const fn surge(&self) -> u32 {
-        if self.available_mode { 1 } else { self.max_surge }
+        match self.mode() {
+            Mode::Available => 1,
+            Mode::Strict | Mode::Replicated => self.max_surge,
+        }
     }
 
     /// Refuses a policy that cannot be met. `nodes` is the number of nodes that the workload lists, if it lists any.
@@ -84,28 +102,7 @@ impl Policy {
                 "Name more nodes, or let any run it: --on any".to_owned(),
             );
         }
-        let of_several =
-            Self { replicas: self.replicas, failback_delay_seconds: self.failback_delay_seconds, ..Self::default() };
-        if self.has_lease() && *self != of_several {
-            return invalid(
-                "a single replica in strict mode has no replacement delay, drain or rolling change".to_owned(),
-                "Use --failover to set how soon it moves. The other options need several replicas (--replicas 3), \
-                 or a replica that may overlap with its successor (--mode available)"
-                    .to_owned(),
-            );
-        }
-        if self.available_mode && (self.replicas > 1 || self.max_surge > 0) {
-            return invalid(
-                "available mode is for a single replica, and always starts one extra replica during a change"
-                    .to_owned(),
-                if self.replicas > 1 {
-                    "For several replicas, set how many extra ones a change may start: --mode strict --surge 1"
-                        .to_owned()
-                } else {
-                    "Leave --surge out: this mode implies a surge of 1".to_owned()
-                },
-            );
-        }
+        self.check_mode()?;
         if self.max_surge > self.replicas {
             let found = format!("a surge of {} is too large for {} replicas", self.max_surge, self.replicas);
             return invalid(found, "Choose from 0 to the number of replicas: --surge 1".to_owned());
@@ -141,11 +138,45 @@ impl Policy {
             _ => Ok(()),
         }
     }
+
+    /// Refuses the settings that the mode has no use for.
+    fn check_mode(&self) -> Result<(), Refusal> {
+        const AVAILABLE_IS_SINGLE: &str =
+            "available mode is for a single replica, and always starts one extra replica during a change";
+        let strict = Self { failback_delay_seconds: self.failback_delay_seconds, ..Self::STRICT };
+        let (found, hint) = match self.mode() {
+            Mode::Strict if *self != strict => (
+                "a single replica in strict mode has no replacement delay, drain or rolling change",
+                "Use --failover to set how soon it moves. The other options need several replicas (--replicas 3), \
+                 or a replica that may overlap with its successor (--mode available)",
+            ),
+            Mode::Available if self.replicas > 1 => (
+                AVAILABLE_IS_SINGLE,
+                "For several replicas, set how many extra ones a change may start: --mode strict --surge 1",
+            ),
+            Mode::Available if self.max_surge > 0 => {
+                (AVAILABLE_IS_SINGLE, "Leave --surge out: this mode implies a surge of 1")
+            }
+            Mode::Strict | Mode::Available | Mode::Replicated => return Ok(()),
+        };
+        Err(Refusal::new(code::WORKLOAD_INVALID, found, hint))
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_mode_follows_from_the_stored_fields() {
+        assert_eq!(Policy::STRICT.mode(), Mode::Strict);
+        assert_eq!(Policy::AVAILABLE.mode(), Mode::Available);
+        assert_eq!(Policy { replicas: 2, ..Policy::STRICT }.mode(), Mode::Replicated);
+        for replicas in 0..3 {
+            assert_eq!(Policy { replicas, ..Policy::STRICT }.has_lease(), replicas <= 1);
+            assert!(!Policy { replicas, ..Policy::AVAILABLE }.has_lease());
+        }
+    }
 
     // AV-1, AV-15, AV-20, AV-22: the bounds of each setting, and which go with one replica.
     #[test]

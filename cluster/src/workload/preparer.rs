@@ -91,7 +91,7 @@ impl Findings {
     /// Whether the node may start this replica now, or stop an older one for it. A process needs no preparation.
     #[must_use]
     pub fn may_start(&self, view: &WorkloadView, workload: &Name, replica: &ReplicaView) -> bool {
-        if replica.program.containers.is_none() {
+        if !replica.program.workload_kind().needs_preparation() {
             return true;
         }
         let added = view.preparations.get(workload).map(|preparation| preparation.added);

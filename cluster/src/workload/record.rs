@@ -12,8 +12,11 @@ use super::{
         ContainerKind, ContainerSpec,
         original::{Adoption, AdoptionState},
     },
+    ingress::HttpAddresses,
+    kind::WorkloadKind,
     lease::{LeasePolicy, Terms, VoterId, Wanted},
     limits::PROVE_AFTER_SECONDS,
+    mode::Scheduling,
     policy::Policy,
     readiness::HealthCheck,
     request::ReplicaProtocol,
@@ -149,7 +152,13 @@ impl WorkloadSpec {
     /// Whether a replica's successor becomes ready beside it, on the same host.
     #[must_use]
     pub fn has_two_slots(&self) -> bool {
-        self.program.kind() == Some(ContainerKind::Deployment) && !self.policy.has_lease()
+        self.program.workload_kind().updates_in_second_slot() && self.policy.mode().allows_overlap()
+    }
+
+    /// The consumers that pass HTTP requests on, each with its addresses. The other consumers listen on a port.
+    #[doc(hidden)]
+    pub fn http_consumers(&self) -> impl Iterator<Item = (NodeId, HttpAddresses<'_>)> {
+        self.consumers.iter().filter_map(|(node, text)| Some((*node, HttpAddresses::new(text)?)))
     }
 
     /// How many replicas an update may start on other nodes before it stops old ones.
@@ -197,6 +206,15 @@ pub struct ProgramSpec {
 }
 
 impl ProgramSpec {
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn workload_kind(&self) -> WorkloadKind {
+        match &self.containers {
+            Some(containers) => WorkloadKind::new(Some(containers.kind)),
+            None => WorkloadKind::Process,
+        }
+    }
+
     /// The kind of its containers; nothing for a process.
     #[must_use]
     pub fn kind(&self) -> Option<ContainerKind> {
@@ -304,9 +322,33 @@ impl WorkloadRecord {
         !self.lease.voters.is_empty()
     }
 
+    /// Who decides now where its replicas run. After a change of mode, this lags behind what the mode asks for.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn scheduling(&self) -> Scheduling {
+        if self.has_lease() { Scheduling::Lease } else { Scheduling::Placements }
+    }
+
+    /// The scheduling that its mode asks for.
+    pub(crate) const fn wanted_scheduling(&self) -> Scheduling {
+        self.spec.policy.mode().scheduling()
+    }
+
+    /// Whether its mode was changed, and it has yet to get or lose its lease.
+    pub(crate) fn is_switching_scheduling(&self) -> bool {
+        self.scheduling() != self.wanted_scheduling()
+    }
+
     #[must_use]
     pub const fn has_containers(&self) -> bool {
-        self.spec.program.containers.is_some()
+        self.spec.program.workload_kind().needs_engine()
+    }
+
+    /// Whether a node has to get images before it can start a replica.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn needs_preparation(&self) -> bool {
+        self.spec.program.workload_kind().needs_preparation()
     }
 
     /// Its adoption, while the original is being taken over or given back. Nothing else changes meanwhile (AV-62).

@@ -56,9 +56,10 @@ impl Template {
     #[must_use]
     pub fn check_plan(&self) -> Option<CheckPlan> {
         let (path, spec) = (self.health.as_deref(), self.check.as_ref());
-        match self.program.containers {
-            Some(_) => Some(CheckPlan::of_containers(self.port, path, spec)),
-            None => CheckPlan::of(self.port, path, spec),
+        if self.program.workload_kind().needs_engine() {
+            Some(CheckPlan::of_containers(self.port, path, spec))
+        } else {
+            CheckPlan::of(self.port, path, spec)
         }
     }
 

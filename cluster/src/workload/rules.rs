@@ -9,6 +9,7 @@ use super::{
     lease::{LeasePolicy, VoterId, Wanted},
     limits::{CANDIDATES_MAX, VOTERS_MAX, VOTERS_MIN, WORKLOADS_MAX},
     links,
+    mode::{Mode, Scheduling},
     record::{WorkloadRecord, WorkloadRecords, WorkloadSpec},
     revision::{History, Template},
     voters,
@@ -58,8 +59,7 @@ pub(super) fn add(
             "Remove what is not needed: postroad workload list, postroad workload remove",
         ));
     }
-    spec::check(&name, &spec, cluster)?;
-    spec::check_beside(records, &name, &spec, cluster)?;
+    spec::check_with_others(records, &name, &spec, cluster)?;
     let audit = format!("workload {name} added: {}", describe(&spec, cluster));
     let lease = first_lease(entry, &spec, cluster)?;
     let mut record = WorkloadRecord {
@@ -108,8 +108,10 @@ fn has_revisions(cluster: &dyn ClusterInfo) -> bool {
 
 /// The lease of a workload of which nothing has run yet. Where it has several replicas, nobody votes on them.
 fn first_lease(entry: Entry, spec: &WorkloadSpec, cluster: &dyn ClusterInfo) -> Result<LeasePolicy, Refusal> {
-    let (voters, candidates) =
-        if spec.policy.has_lease() { (first_voters(cluster)?, spec.on.clone()) } else { Default::default() };
+    let (voters, candidates) = match spec.policy.mode().scheduling() {
+        Scheduling::Lease => (first_voters(cluster)?, spec.on.clone()),
+        Scheduling::Placements => (BTreeSet::new(), Vec::new()),
+    };
     Ok(LeasePolicy {
         revision: entry.version.0,
         terms: spec.failover.terms(),
@@ -186,15 +188,14 @@ fn revise(
     let (known, template) = (records.workloads.get(name).ok_or_else(|| unknown(name))?, Template::of(&spec));
     check_at_rest(name, known)?;
     container::check_same_kind(name, &known.spec.program, &spec.program)?;
-    spec::check(name, &spec, cluster)?;
-    spec::check_beside(records, name, &spec, cluster)?;
+    spec::check_with_others(records, name, &spec, cluster)?;
     let is_rollout = has_revisions(cluster) && Template::of(&known.spec).needs_rollout_to(&template);
     if is_rollout {
         history::check_room(records, name, &spec)?;
     }
     let known = records.workloads.get_mut(name).ok_or_else(|| unknown(name))?;
-    if known.has_lease() != spec.policy.has_lease() {
-        change_kind(entry, known, &spec, cluster)?;
+    if known.scheduling() != spec.policy.mode().scheduling() {
+        switch_scheduling(entry, known, &spec, cluster)?;
     }
     if is_rollout {
         history::adopt(known);
@@ -210,9 +211,9 @@ fn revise(
     if known.spec.port != spec.port && !is_rollout || !known.spec.consumers.keys().all(keeps) {
         known.links_version = entry.version;
     }
-    if known.has_lease() && spec.policy.has_lease() && known.spec.on != spec.on && !spec.on.is_empty() {
+    if known.has_lease() && spec.policy.mode().needs_lease() && known.spec.on != spec.on && !spec.on.is_empty() {
         // Running containers leave their node only when the leader sees that another one has the images.
-        if !known.has_containers() || !known.is_wanted() {
+        if !known.needs_preparation() || !known.is_wanted() {
             known.lease.candidates.clone_from(&spec.on);
         }
         if matches!(known.lease.wanted, Wanted::OnlyOn(only) if !spec.on.contains(&only)) {
@@ -228,21 +229,21 @@ fn revise(
 
 /// Switches a workload between running with and without a lease. If it is running, the leader carries this out: the
 /// only replica becomes one of several in place, or several replicas stop one by one before one runs alone.
-fn change_kind(
+fn switch_scheduling(
     entry: Entry,
     known: &mut WorkloadRecord,
     spec: &WorkloadSpec,
     cluster: &dyn ClusterInfo,
 ) -> Result<(), Refusal> {
-    match (spec.policy.has_lease(), known.stopped) {
-        (true, Some(_)) => begin_lease(entry, known, spec, None, cluster),
+    match (spec.policy.mode().scheduling(), known.stopped) {
+        (Scheduling::Lease, Some(_)) => begin_lease(entry, known, spec, None, cluster),
         // If there are too few relays, the command is refused now and does not stall later.
-        (true, None) => first_voters(cluster).map(|_| ()),
-        (false, Some(_)) => {
+        (Scheduling::Lease, None) => first_voters(cluster).map(|_| ()),
+        (Scheduling::Placements, Some(_)) => {
             end_lease(known);
             Ok(())
         }
-        (false, None) => Ok(()),
+        (Scheduling::Placements, None) => Ok(()),
     }
 }
 
@@ -275,7 +276,7 @@ fn begin_lease(
 fn end_lease(known: &mut WorkloadRecord) {
     known.lease.voters.clear();
     known.former_voters.clear();
-    if known.has_containers() {
+    if known.needs_preparation() {
         known.standbys.extend(&known.lease.candidates);
     }
     known.lease.candidates.clear();
@@ -308,10 +309,10 @@ fn describe(spec: &WorkloadSpec, cluster: &dyn ClusterInfo) -> String {
     let program = spec.program.containers.as_ref().map_or_else(command, container::describe);
     let on: Vec<String> = spec.on.iter().map(|node| name_of(*node, cluster)).collect();
     let on = if on.is_empty() { "any node".to_owned() } else { on.join(", ") };
-    let replicas = match spec.policy.replicas {
-        1 if spec.policy.available_mode => "one replica, which may overlap with the next, of ".to_owned(),
-        1 => String::new(),
-        replicas => format!("{replicas} replicas of "),
+    let replicas = match spec.policy.mode() {
+        Mode::Available => "one replica, which may overlap with the next, of ".to_owned(),
+        Mode::Strict => String::new(),
+        Mode::Replicated => format!("{} replicas of ", spec.policy.replicas),
     };
     format!("{replicas}{program} on {on}")
 }

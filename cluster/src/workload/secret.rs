@@ -187,11 +187,7 @@ impl SecretRecords {
                 ));
             };
             if matches!(target, SecretTarget::Variable(_)) && !value.is_text {
-                return Err(Refusal::new(
-                    code::SECRET_INVALID,
-                    format!("the value of the secret {name} is binary, so it cannot be the {target}"),
-                    format!("Use a text value, or pass the secret as a file: --secret-file {name}"),
-                ));
+                return Err(BinarySecret { name, target }.refusal());
             }
         }
         Ok(())
@@ -205,5 +201,50 @@ impl SecretRecords {
     /// Every version of every secret.
     pub fn versions(&self) -> impl Iterator<Item = &SecretVersion> {
         self.0.values().flat_map(BTreeMap::values)
+    }
+}
+
+/// The refusal of a binary value as a variable.
+///
+/// It shares its code with other refusals, and control nodes of earlier releases send it too. So only its wording tells
+/// it apart, and only this type writes and recognises that.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct BinarySecret<'a> {
+    name: &'a Name,
+    target: &'a SecretTarget,
+}
+
+impl BinarySecret<'_> {
+    const IS_BINARY: &'static str = " is binary";
+
+    fn refusal(&self) -> Refusal {
+        let Self { name, target } = self;
+        Refusal::new(
+            code::SECRET_INVALID,
+            format!("the value of the secret {name}{}, so it cannot be the {target}", Self::IS_BINARY),
+            format!("Use a text value, or pass the secret as a file: --secret-file {name}"),
+        )
+    }
+
+    /// Whether a refusal with this code and message is this one.
+    #[must_use]
+    pub fn is_refusal(code: &str, message: &str) -> bool {
+        code == code::SECRET_INVALID.as_str() && message.contains(Self::IS_BINARY)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_refusal_of_a_binary_value_keeps_its_released_wording_and_is_recognised() {
+        let target = SecretTarget::Variable("KEY".to_owned());
+        let Refusal { code, message, .. } = BinarySecret { name: &"db".parse().unwrap(), target: &target }.refusal();
+        assert_eq!(message, format!("the value of the secret db is binary, so it cannot be the {target}"));
+        assert!(BinarySecret::is_refusal(code.as_str(), &message));
+        assert!(!BinarySecret::is_refusal(code.as_str(), "the value is empty"));
+        assert!(!BinarySecret::is_refusal(code::WORKLOAD_INVALID.as_str(), &message));
     }
 }

@@ -1,6 +1,6 @@
 //! What a node sees of the workloads, and what it reports of them.
 
-use core::time::Duration;
+use core::{fmt, time::Duration};
 use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_core::{codec::Since, time::WallTime};
@@ -18,6 +18,7 @@ use super::{
     lease::{Epoch, LeasePolicy, VoterId},
     limits::{PROVE_AFTER_SECONDS, STOP_TIMEOUT_SECONDS},
     links,
+    mode::Scheduling,
     readiness::HealthCheck,
     record::{ProgramSpec, WorkloadRecord, WorkloadRecords},
     restart::RestartBackoff,
@@ -186,8 +187,10 @@ fn original(record: &WorkloadRecord, node: NodeId) -> Option<OriginalView> {
 }
 
 fn targets(record: &WorkloadRecord) -> Option<TargetsView> {
-    if record.has_lease() {
-        return None;
+    match record.scheduling() {
+        // Consumers ask the voters who holds the lease.
+        Scheduling::Lease => return None,
+        Scheduling::Placements => {}
     }
     let serving = record.placements.iter().filter(|(_, placement)| record.is_wanted() && !placement.is_leaving);
     let nodes = serving.map(|(node, _)| *node).collect();
@@ -230,7 +233,7 @@ fn replica(record: &WorkloadRecord, node: NodeId, has_plans: bool) -> ReplicaVie
         restart: template.restart,
         prove_after_seconds: is_on_trial.then(|| record.spec.prove_after_seconds.unwrap_or(PROVE_AFTER_SECONDS)),
         reloaded: record.reloaded,
-        revision: if record.has_containers() { record.revision_on(node) } else { 0 },
+        revision: if record.needs_preparation() { record.revision_on(node) } else { 0 },
         links: record.spec.links.iter().filter_map(|(name, port)| Some((name.clone(), (*port)?))).collect(),
     }
 }
@@ -302,7 +305,7 @@ impl WorkloadReport {
     #[must_use]
     pub fn can_start(&self, name: &Name, record: &WorkloadRecord, revision: u32) -> bool {
         let is_ready = || self.prepared(name, record, revision) == Some(&Prepared::Ready);
-        self.is_host && (!record.has_containers() || is_ready() && self.engine_problem().is_none())
+        self.is_host && (!record.needs_preparation() || is_ready() && self.engine_problem().is_none())
     }
 
     /// What the node says of a workload's original. Only the original's own node is to be asked.
@@ -360,11 +363,35 @@ pub struct ReplicaReport {
 /// reaches people at every level and through control nodes of every release.
 pub const KILLED: &str = "it was killed";
 
+/// The failure of a replica whose planned stop ended in a kill. It travels as a sentence that begins with [`KILLED`],
+/// and only this type writes and recognises that sentence.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct KillReason {
+    /// The time from the stop signal to the kill.
+    pub after: Duration,
+    /// Whether that was the whole stop timeout. Otherwise the lease ended first.
+    pub is_timeout: bool,
+}
+
+impl KillReason {
+    fn is_written_as(failure: &str) -> bool {
+        failure.starts_with(KILLED)
+    }
+}
+
+impl fmt::Display for KillReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let why = if self.is_timeout { "at the end of its stop timeout" } else { "since its lease ended first" };
+        write!(f, "{KILLED} {:.0} s after its stop signal, {why}", self.after.as_secs_f64())
+    }
+}
+
 impl ReplicaReport {
     /// When and why a replica was killed during a planned stop.
     #[must_use]
     pub fn kill(&self) -> Option<&(WallTime, String)> {
-        self.failure.as_ref().filter(|(_, why)| why.starts_with(KILLED))
+        self.failure.as_ref().filter(|(_, why)| KillReason::is_written_as(why))
     }
 
     /// When and why a replica has failed, which the next one on this node may do too.
@@ -392,4 +419,23 @@ pub struct VoteReport {
     pub holder: Option<NodeId>,
     /// How long the promise still lasted then.
     pub left: Duration,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_kill_keeps_its_released_wording_and_is_no_fault() {
+        let failed = |why: &str| ReplicaReport { running: None, failure: Some((WallTime::default(), why.to_owned())) };
+        for (is_timeout, released) in [
+            (true, "it was killed 30 s after its stop signal, at the end of its stop timeout"),
+            (false, "it was killed 30 s after its stop signal, since its lease ended first"),
+        ] {
+            assert_eq!(KillReason { after: Duration::from_secs(30), is_timeout }.to_string(), released);
+            assert!(failed(released).kill().is_some() && failed(released).fault().is_none());
+        }
+        let crashed = failed("it exited with status 1");
+        assert!(crashed.kill().is_none() && crashed.fault().is_some());
+    }
 }

@@ -257,7 +257,7 @@ impl StartError {
     pub fn hint(&self) -> &str {
         match self {
             Self::TooLate => "No action is needed: the replica starts with the next lease",
-            Self::NotExecuted { error, .. } if error.starts_with(super::script::FILE_EXISTS) => {
+            Self::NotExecuted { error, .. } if super::script::BadScript::is_written_as(error) => {
                 "Save it as UTF-8 with LF and no byte order mark, and install what its #! names"
             }
             Self::NotExecuted { .. } => "Check the workload's command, and that the file is there and executable",

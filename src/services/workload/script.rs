@@ -9,8 +9,21 @@ use std::{
 
 use rustix::io::Errno;
 
-/// How each cause begins.
-pub(super) const FILE_EXISTS: &str = "the file exists, but";
+/// Why a script that exists cannot be executed. The keeper reports that to the node as a sentence, and the two may be
+/// of different releases. So only this type writes and recognises the sentence.
+pub(super) struct BadScript(String);
+
+impl BadScript {
+    const FILE_EXISTS: &str = "the file exists, but";
+
+    fn into_error(self) -> io::Error {
+        io::Error::other(format!("{} {}", Self::FILE_EXISTS, self.0))
+    }
+
+    pub(super) fn is_written_as(error: &str) -> bool {
+        error.starts_with(Self::FILE_EXISTS)
+    }
+}
 
 /// As much as the kernel reads of a script, in bytes.
 const START_BYTES_MAX: u64 = 256;
@@ -21,7 +34,7 @@ pub(super) fn explain(program: &Path, error: io::Error) -> io::Error {
     let is_read = matches!(Errno::from_io_error(&error), Some(Errno::NOENT | Errno::NOEXEC))
         && File::open(program).and_then(|file| file.take(START_BYTES_MAX).read_to_end(&mut start)).is_ok();
     match cause(&start) {
-        Some(cause) if is_read => io::Error::other(format!("{FILE_EXISTS} {cause}")),
+        Some(cause) if is_read => BadScript(cause).into_error(),
         _ => error,
     }
 }
@@ -38,4 +51,17 @@ fn cause(start: &[u8]) -> Option<String> {
     let interpreter = line.split([' ', '\t']).find(|word| !word.is_empty())?;
     let is_missing = !Path::new("/").join(interpreter).exists();
     is_missing.then(|| format!("its interpreter {} is missing", interpreter.escape_debug()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bad_script_keeps_its_released_wording_and_is_recognised() {
+        let error = BadScript("it is empty".to_owned()).into_error().to_string();
+        assert_eq!(error, "the file exists, but it is empty");
+        assert!(BadScript::is_written_as(&error));
+        assert!(!BadScript::is_written_as("No such file or directory"));
+    }
 }

@@ -3,7 +3,7 @@
 use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 
 use postroad_cluster::workload::{
-    container::{ContainerKind, original::Original},
+    container::original::Original,
     lease::{
         claimant::Cause,
         keeper::{Deadline, Order},
@@ -66,7 +66,7 @@ pub(super) async fn begin(host: Arc<Host>, replica: Arc<Replica>, start: Replica
     let mut observer = Observer::new(host, replica, Selection::Replica(replica.id.clone()));
     let mut verdict = None;
     let launching = async {
-        if plan.has_original || spec.kind == ContainerKind::Compose {
+        if plan.has_original || start.program.workload_kind().has_services() {
             let replaced = original.filter(|_| is_alone);
             host.within(MAKE_ROOM_MAX, host.insist(|| make_room(host, replica, replaced))).await;
         }

@@ -63,7 +63,9 @@ impl Replicas {
         let _in_order = lock(&self.informing);
         let Some(accepted) = self.node.snapshot() else { return };
         let view = &accepted.content.workloads;
-        let Some(replica) = wanted(view, workload).filter(|it| it.program.containers.is_some()) else { return };
+        let Some(replica) = wanted(view, workload).filter(|it| it.program.workload_kind().needs_preparation()) else {
+            return;
+        };
         let is_prepared = self.findings().may_start(view, workload, replica);
         if let Some(claimant) = addresses::claimant(&self.node.registry, workload) {
             let _ = claimant.send(claimant::Event::Prepared { is_prepared });
@@ -92,7 +94,7 @@ impl Replicas {
 
     /// What the driver needs to start a replica, or why none may start.
     pub(super) fn start_setup(&self, workload: &Name, replica: &ReplicaView) -> Result<ContainerSetup, String> {
-        let accepted = self.node.snapshot().filter(|_| replica.program.containers.is_some());
+        let accepted = self.node.snapshot().filter(|_| replica.program.workload_kind().needs_engine());
         let Some(accepted) = accepted else { return Ok(ContainerSetup::default()) };
         if self.driver().is_none() {
             return Err("this host's configuration names no container engine".to_owned());

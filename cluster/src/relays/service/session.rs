@@ -10,7 +10,7 @@ use crate::{
         RESTART_GRACE, SESSION_PING_SECONDS_MAX,
     },
     refusal::{Refusal, code},
-    relays::wire::session::NodeResponse,
+    relays::{session::failure::WrongKey, wire::session::NodeResponse},
 };
 
 impl Relay {
@@ -167,7 +167,7 @@ impl Relay {
             |known: &Connection| known.session.is_some() && held.policy.nodes.get(&known.node) != Some(&known.public);
         let gone = self.connections.iter().filter(|(_, known)| unwelcome(known)).map(|(connection, _)| *connection);
         for connection in gone.collect::<Vec<_>>() {
-            let reason = "the node was removed or has another key now".to_owned();
+            let reason = WrongKey::SessionClosed.to_string();
             self.end(connection, &reason, effects);
             effects.push(Effect::CloseSession { connection, reason });
         }
@@ -234,7 +234,7 @@ pub(super) fn policy_required() -> Refusal {
 fn not_allowed(node: NodeId) -> Refusal {
     Refusal::new(
         code::SESSION_NOT_ALLOWED,
-        format!("{node} does not match policy: it was removed, has another key, or is too new for this relay"),
+        WrongKey::SessionRefused(node).to_string(),
         "Check whether the node and the relay are up to date: postroad status",
     )
 }

@@ -142,7 +142,7 @@ fn check_room(records: &WorkloadRecords, name: &Name, spec: &WorkloadSpec) -> Re
     let mut specs: BTreeMap<&Name, &WorkloadSpec> =
         records.workloads.iter().map(|(name, it)| (name, &it.spec)).collect();
     specs.insert(name, spec);
-    let placed = |spec: &WorkloadSpec| (!spec.policy.has_lease()).then_some(spec.policy.replicas as usize);
+    let placed = |spec: &WorkloadSpec| spec.policy.placed_replicas();
     let hosts = |spec: &WorkloadSpec| placed(spec).map_or(CANDIDATES_MAX, |replicas| replicas + STANDBYS);
     let ends = |link: &Name| specs.get(link).map_or(1, |target| placed(target).unwrap_or(CANDIDATES_MAX));
     let pairs: usize = specs.values().map(|user| hosts(user) * user.links.keys().map(ends).sum::<usize>()).sum();

@@ -54,7 +54,7 @@ impl Planner {
         if !has_successor && present.iter().any(|node| self.is_drained(*node)) {
             return None;
         }
-        if record.has_containers() {
+        if record.needs_preparation() {
             self.add_for_handover(now, name, record, &mut wanted);
         }
         (!wanted.is_empty() && wanted != *present).then_some(Change::Candidates(wanted))

@@ -110,7 +110,7 @@ impl Planner {
     /// The next change of the nodes that run a workload's replicas.
     pub(super) fn next_placement(&self, now: MonotonicTime, name: &Name, record: &WorkloadRecord) -> Option<Change> {
         let is_proved = record.placements.keys().all(|node| self.is_empty(now, name, record, *node));
-        let gets_lease = record.spec.policy.has_lease() && self.has_voters();
+        let gets_lease = record.spec.policy.mode().needs_lease() && self.has_voters();
         if record.lease.wanted == Wanted::Stopped {
             return match record.stopped {
                 None => is_proved.then_some(Change::StopProved { last: None }),
@@ -143,7 +143,7 @@ impl Planner {
             return Some(Change::AnyNode);
         }
         // A workload that is getting a lease waits until none of its other replicas can be running.
-        if record.spec.policy.has_lease() {
+        if record.spec.policy.mode().needs_lease() {
             return self.next_renewed(now, name, record, &replicas).map(Change::Renewed);
         }
         let missing = wanted.saturating_sub(replicas.fit.len());
@@ -284,7 +284,7 @@ impl Planner {
             let key = |node: &NodeId| {
                 let rank = on.iter().position(|known| known == node);
                 let shared = shared_with(&self.agreed.nodes[node].domain, &domains);
-                let stands_by = if record.has_containers() { self.standbys_on(*node, name) } else { 0 };
+                let stands_by = if record.needs_preparation() { self.standbys_on(*node, name) } else { 0 };
                 (rank, shared, self.replicas_on(*node), stands_by, *node)
             };
             let Some(next) = free.iter().copied().min_by_key(key) else { break };

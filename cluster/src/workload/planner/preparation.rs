@@ -17,6 +17,7 @@ use crate::{
         change::{Change, RolloutStep},
         container::preparation::Prepared,
         limits::{END_BYTES_MAX, PREPARATION_WAIT, REPORT_LASTS, ROLLOUT_STALLS_AFTER, STANDBYS, STANDBYS_UNREADY_MAX},
+        mode::Scheduling,
         record::WorkloadRecord,
         rollout::{Rollout, RolloutState},
         view::WorkloadReport,
@@ -45,7 +46,7 @@ impl<'a> Images<'a> {
 
     /// Whether a node could start the revision at once. A process needs no preparation.
     pub(super) fn are_on(self, node: NodeId) -> bool {
-        !self.record.has_containers()
+        !self.record.needs_preparation()
             || self.report(node).is_some_and(|report| report.can_start(self.name, self.record, self.revision))
     }
 
@@ -53,7 +54,7 @@ impl<'a> Images<'a> {
     pub(super) fn are_coming_to(self, node: NodeId) -> bool {
         let works =
             |report: &WorkloadReport| report.is_host && report.engine.is_some() && report.engine_problem().is_none();
-        self.record.has_containers()
+        self.record.needs_preparation()
             && self.report(node).is_some_and(works)
             && !matches!(self.state(node), Some(Prepared::Ready | Prepared::Failed { .. }))
     }
@@ -113,7 +114,7 @@ impl Planner {
         rollout: &Rollout,
     ) -> Option<RolloutStep> {
         let is_held = record.history.held.is_some();
-        if !record.has_containers() || !is_held && rollout.state != RolloutState::Proving {
+        if !record.needs_preparation() || !is_held && rollout.state != RolloutState::Proving {
             return None;
         }
         let (images, updated) =
@@ -162,10 +163,13 @@ impl Planner {
     /// Carries out a move once its node has the images, or gives it up.
     pub(super) fn move_step(&self, now: MonotonicTime, name: &Name, record: &WorkloadRecord) -> Option<Change> {
         let node = record.moves_to?;
-        let revision = if record.has_lease() { record.history.active() } else { record.revision_to_place() };
+        let revision = match record.scheduling() {
+            Scheduling::Lease => record.history.active(),
+            Scheduling::Placements => record.revision_to_place(),
+        };
         let images = self.images(now, name, record, revision);
-        let is_possible = record.spec.policy.replicas == 1
-            && record.has_lease() == record.spec.policy.has_lease()
+        let is_possible = record.spec.policy.mode().can_be_moved()
+            && !record.is_switching_scheduling()
             && may_stay(self, record, node)
             && self.agreed.nodes.contains_key(&node)
             && self.is_host_for(record, node) != Some(false)
@@ -185,7 +189,7 @@ impl Planner {
         record: &WorkloadRecord,
         replicas: &Replicas,
     ) -> Option<Change> {
-        if !record.has_containers() {
+        if !record.needs_preparation() {
             return None;
         }
         let (spec, images) = (&record.spec, self.images(now, name, record, record.revision_to_place()));
@@ -220,7 +224,7 @@ impl Planner {
 
     /// Whether the first replicas wait for the best nodes, so that the fastest pull does not decide where they run.
     pub(super) fn awaits_best_nodes(&self, now: MonotonicTime, name: &Name, record: &WorkloadRecord) -> bool {
-        if !record.has_containers() || !record.placements.is_empty() || !self.is_patient(now, name) {
+        if !record.needs_preparation() || !record.placements.is_empty() || !self.is_patient(now, name) {
             return false;
         }
         let images = self.images(now, name, record, record.revision_to_place());

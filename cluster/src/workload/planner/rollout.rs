@@ -45,7 +45,7 @@ impl Planner {
             let rollout = record.history.rollout().filter(|it| it.state.is_under_way() && record.is_wanted())?;
             let (entry, state) = (rollout.entry, rollout.state);
             let replaced = staying(record).filter(|node| record.has_current(*node)).count();
-            let replaced = replaced + usize::from(record.has_containers() && record.history.held.is_none());
+            let replaced = replaced + usize::from(record.needs_preparation() && record.history.held.is_none());
             let known = self.rollouts.get(name).filter(|it| (it.entry, it.state) == (entry, state));
             let known = known.filter(|known| known.replaced >= replaced).copied();
             Some((name.clone(), known.unwrap_or(SeenRollout { entry, state, replaced, since: now })))

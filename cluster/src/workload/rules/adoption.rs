@@ -16,6 +16,7 @@ use crate::{
         lease::Wanted,
         limits::{CANDIDATES_MAX, SERVICES_MAX, SPEC_BYTES_OF_ALL_MAX},
         links,
+        mode::Scheduling,
         record::{WorkloadRecord, WorkloadRecords, WorkloadSpec},
     },
 };
@@ -33,10 +34,9 @@ pub(super) fn adopt(
     add(records, entry, name.clone(), spec, cluster)?;
     let known = records.workloads.get_mut(name).ok_or_else(|| unknown(name))?;
     let audit = format!("workload {name} adopts {} on {}", original.name, name_of(original.node, cluster));
-    if known.has_lease() {
-        keep_to(known, original.node);
-    } else {
-        rollout::place(known, entry, original.node);
+    match known.scheduling() {
+        Scheduling::Lease => keep_to(known, original.node),
+        Scheduling::Placements => rollout::place(known, entry, original.node),
     }
     known.adoption = Some(Adoption { original, state: AdoptionState::Adopting, is_stop_queued: false });
     Ok(Applied::audited(audit))

@@ -9,7 +9,8 @@ use crate::{
     printable::{cleaned, printable},
     refusal::{Refusal, code},
     workload::{
-        container::{ContainerKind, ContainerSpec, ONLY_SERVICE, is_engine_name},
+        container::{ContainerSpec, ONLY_SERVICE, is_engine_name},
+        kind::WorkloadKind,
         limits::{EXEC_NOTE_BYTES_MAX, SERVICE_BYTES_MAX, SERVICES_MAX},
         record::{ProgramSpec, WorkloadRecords, WorkloadSpec},
         settings::HOME,
@@ -44,14 +45,15 @@ pub(super) fn check(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo)
     if settings.workdir.as_deref() == Some(HOME) {
         return invalid(format!("a container of {name} has no directory {HOME}"), "Give the path: --workdir /app");
     }
-    if containers.kind == ContainerKind::Compose {
+    let kind = spec.program.workload_kind();
+    if kind.has_services() {
         return check_project(name, spec, containers);
     }
     if !containers.images.keys().eq([ONLY_SERVICE]) || containers.service != ONLY_SERVICE {
         let found = format!("{name} is a single container, with one image and no services");
         return invalid(found, "Leave --service out, or give a project: --compose FILE");
     }
-    if containers.kind == ContainerKind::Deployment && containers.uses_host_network {
+    if kind.updates_in_second_slot() && containers.uses_host_network {
         let found = format!("{name} uses the host's network, where two slots would need the same port");
         return invalid(found, "Run it as a plain container: --kind container");
     }
@@ -88,10 +90,10 @@ fn check_project(name: &Name, spec: &WorkloadSpec, containers: &ContainerSpec) -
 
 /// Refuses an update to a kind that has other hosts or another definition. A container may become a deployment.
 pub(super) fn check_same_kind(name: &Name, before: &ProgramSpec, after: &ProgramSpec) -> Result<(), Refusal> {
-    let family = |program: &ProgramSpec| match program.kind() {
-        None => "a process",
-        Some(ContainerKind::Container | ContainerKind::Deployment) => "a container",
-        Some(ContainerKind::Compose) => "a Compose project",
+    let family = |program: &ProgramSpec| match program.workload_kind() {
+        WorkloadKind::Process => "a process",
+        WorkloadKind::Container | WorkloadKind::Deployment => "a container",
+        WorkloadKind::Compose => "a Compose project",
     };
     if family(before) == family(after) {
         return Ok(());

@@ -13,6 +13,7 @@ use crate::{
         change::ReplicaOrder,
         lease::Wanted,
         limits::CANDIDATES_MAX,
+        mode::Scheduling,
         record::{WorkloadRecord, WorkloadRecords},
     },
 };
@@ -57,14 +58,14 @@ pub(crate) fn apply(
                 format!("Start it: postroad workload start {name}"),
             ));
         }
-        ReplicaOrder::MoveTo(_) if known.has_lease() != known.spec.policy.has_lease() => {
+        ReplicaOrder::MoveTo(_) if known.is_switching_scheduling() => {
             return Err(Refusal::new(
                 code::AVAILABILITY_DISABLE_IN_PROGRESS,
                 format!("the workload {name} is switching between running with and without a lease"),
                 format!("Wait until that is done, then try again: postroad workload show {name}"),
             ));
         }
-        ReplicaOrder::MoveTo(_) if known.spec.policy.replicas > 1 => {
+        ReplicaOrder::MoveTo(_) if !known.spec.policy.mode().can_be_moved() => {
             return Err(Refusal::new(
                 code::AVAILABILITY_SEVERAL_COPIES,
                 format!("the workload {name} has several replicas, and this command is for a single replica"),
@@ -74,7 +75,7 @@ pub(crate) fn apply(
         ReplicaOrder::MoveTo(node) if records.drained.contains(&node) => return Err(drain::refusal(node, cluster)),
         ReplicaOrder::MoveTo(node) => {
             admit(name, known, node, cluster)?;
-            if known.has_containers() {
+            if known.needs_preparation() {
                 known.moves_to = Some(node);
             } else {
                 begin_move(known, entry, node);
@@ -112,14 +113,15 @@ pub(crate) fn apply(
 pub(super) fn stop(known: &mut WorkloadRecord) {
     (known.lease.wanted, known.history.is_restart_queued, known.moves_to) = (Wanted::Stopped, false, None);
     // No replica is left to wait for the images of the listed nodes.
-    if known.has_containers() && known.has_lease() && known.spec.policy.has_lease() && !known.spec.on.is_empty() {
+    if known.needs_preparation() && known.has_lease() && !known.is_switching_scheduling() && !known.spec.on.is_empty() {
         known.lease.candidates.clone_from(&known.spec.on);
     }
 }
 
 pub(super) fn begin_move(known: &mut WorkloadRecord, entry: Entry, node: NodeId) {
-    if !known.has_lease() {
-        rollout::place(known, entry, node);
+    match known.scheduling() {
+        Scheduling::Lease => {}
+        Scheduling::Placements => rollout::place(known, entry, node),
     }
     known.lease.wanted = Wanted::OnlyOn(node);
 }
@@ -139,7 +141,7 @@ fn admit(name: &Name, known: &mut WorkloadRecord, node: NodeId, cluster: &dyn Cl
         ));
     }
     // For containers the leader makes room, since it knows which candidate must stay until the move.
-    if known.has_lease() && !known.has_containers() {
+    if known.has_lease() && !known.needs_preparation() {
         known.lease.candidates.truncate(CANDIDATES_MAX - 1);
         known.lease.candidates.push(node);
     }

@@ -9,6 +9,7 @@ use crate::{
     workload::{
         change::{AdoptionStep, Change, Step},
         lease::{VoterId, Wanted},
+        mode::Scheduling,
         record::{PlacementRecord, Stopped, WorkloadRecord, WorkloadRecords},
     },
 };
@@ -60,7 +61,7 @@ pub(crate) fn apply(
             Change::Vacated(node) => {
                 known.placements.remove(&node);
                 // The node keeps the images until the leader has chosen the standbys.
-                if known.has_containers() && !known.standbys.contains(&node) {
+                if known.needs_preparation() && !known.standbys.contains(&node) {
                     known.standbys.push(node);
                 }
             }
@@ -84,10 +85,9 @@ pub(crate) fn apply(
             }
             Change::Renewed(node) => rollout::renew(known, entry, node),
             Change::Returned(node) => {
-                if known.has_lease() {
-                    known.lease.wanted = Wanted::OnlyOn(node);
-                } else {
-                    rollout::place(known, entry, node);
+                match known.scheduling() {
+                    Scheduling::Lease => known.lease.wanted = Wanted::OnlyOn(node),
+                    Scheduling::Placements => rollout::place(known, entry, node),
                 }
                 news.push(format!("workload {name} returns to {}", name_of(node, cluster)));
             }
@@ -100,7 +100,7 @@ pub(crate) fn apply(
                 news.push(format!("workload {name} has a single replica from now on"));
             }
             Change::StopProved { last } => {
-                if !known.spec.policy.has_lease() {
+                if !known.spec.policy.mode().needs_lease() {
                     end_lease(known);
                 }
                 known.stopped = Some(Stopped { at: entry.at, last });

@@ -12,7 +12,7 @@ use crate::{
     refusal::{Refusal, code},
     workload::{
         change::RolloutStep,
-        ingress::Ingress,
+        ingress,
         limits::{END_BYTES_MAX, ROLLOUT_ATTEMPTS_MAX},
         record::{PlacementRecord, WorkloadRecord, WorkloadRecords},
         revision::{Revision, Template},
@@ -45,7 +45,7 @@ pub(super) fn begin(known: &mut WorkloadRecord, entry: Entry, template: Template
 
 /// The revision that goes on running when another one becomes current, because the hosts need the images first.
 fn held(known: &WorkloadRecord) -> Option<u32> {
-    let runs_containers = known.has_containers() && known.is_wanted() && !known.history.revisions.is_empty();
+    let runs_containers = known.needs_preparation() && known.is_wanted() && !known.history.revisions.is_empty();
     runs_containers.then(|| known.history.active())
 }
 
@@ -102,8 +102,7 @@ pub(crate) fn roll_back_to(
     if number != current {
         records.secrets.pin(&mut restored.program.secrets)?;
         container::check_definition(records, name, &restored.program)?;
-        let fits = spec::check(name, &restored, cluster);
-        fits.and_then(|()| spec::check_beside(records, name, &restored, cluster)).map_err(|mut refusal| {
+        spec::check_with_others(records, name, &restored, cluster).map_err(|mut refusal| {
             refusal.message = format!("revision {number} does not fit the present settings: {}", refusal.message);
             refusal.hint =
                 format!("Change those first, or go forward with a new revision: postroad workload set {name}");
@@ -136,10 +135,7 @@ fn roll_back(known: &mut WorkloadRecord, entry: Entry, number: u32, held: Option
     // Listeners that came with the failed revision may not fit the port of this one.
     let (port, consumers) = (known.spec.port, known.spec.consumers.len());
     let host_port = known.spec.host_port();
-    let is_taken = |listen: &str| {
-        let address = Ingress::parse(listen).ok().and_then(|ingress| ingress.port());
-        address.is_some_and(|address| Some(address.port()) == host_port)
-    };
+    let is_taken = |listen: &str| host_port.is_some() && ingress::listen_port(listen) == host_port;
     known.spec.consumers.retain(|_, listen| port.is_some() && !is_taken(listen));
     if known.spec.consumers.len() < consumers {
         known.links_version = entry.version;

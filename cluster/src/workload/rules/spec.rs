@@ -11,24 +11,42 @@ use crate::{
     id::{Name, NodeId, Role},
     refusal::{Refusal, code},
     workload::{
-        ingress::{HttpAddress, Ingress},
+        ingress::{self, HttpAddress, Ingress},
         limits::{
             ADDRESS_BYTES_OF_ALL_MAX, CANDIDATES_MAX, CONSUMERS_MAX, HEALTH_PATH_BYTES_MAX, LEASED_MAX,
             MEMORY_BYTES_MIN, NODES_MAX, PROVE_AFTER_SECONDS_MAX, REPLICAS_OF_ALL_MAX, REPLICAS_REACHED_MAX,
             SPEC_BYTES_MAX, SPEC_BYTES_OF_ALL_MAX, STOP_TIMEOUT_SECONDS_MAX, VARIABLES_MAX, WORDS_MAX, level_1,
         },
+        mode::Scheduling,
         record::{ProgramSpec, WorkloadRecords, WorkloadSpec},
         secret::check_uses,
     },
 };
 
-/// Refuses a workload that cannot run, whatever else there is.
-pub(super) fn check(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo) -> Result<(), Refusal> {
+/// Where each consumer accepts what is meant for the workload.
+type Ingresses = Vec<(NodeId, Ingress)>;
+
+/// Refuses a workload that cannot run, or that conflicts with other workloads or with links.
+pub(super) fn check_with_others(
+    records: &WorkloadRecords,
+    name: &Name,
+    spec: &WorkloadSpec,
+    cluster: &dyn ClusterInfo,
+) -> Result<(), Refusal> {
+    let ingresses = check(name, spec, cluster)?;
+    check_conflicts(records, name, spec, &ingresses, cluster)
+}
+
+/// Refuses a workload that cannot run, whatever else there is. Returns the addresses of its consumers, parsed.
+pub(super) fn check(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo) -> Result<Ingresses, Refusal> {
     for node in &spec.on {
         cluster.check_role(*node, Role::Node)?;
     }
     let distinct: BTreeSet<NodeId> = spec.on.iter().copied().collect();
-    let nodes_max = if spec.policy.has_lease() { CANDIDATES_MAX } else { NODES_MAX };
+    let nodes_max = match spec.policy.mode().scheduling() {
+        Scheduling::Lease => CANDIDATES_MAX,
+        Scheduling::Placements => NODES_MAX,
+    };
     if spec.on.len() > nodes_max || distinct.len() < spec.on.len() {
         return Err(Refusal::new(
             code::WORKLOAD_INVALID,
@@ -37,7 +55,7 @@ pub(super) fn check(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo)
         ));
     }
     spec.policy.check(spec.on.len())?;
-    check_consumers(name, spec, cluster)?;
+    let ingresses = parse_consumers(name, spec, cluster)?;
     check_health(name, spec)?;
     check_program(name, &spec.program)?;
     container::check(name, spec, cluster)?;
@@ -45,9 +63,10 @@ pub(super) fn check(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo)
     check_uses(name, &spec.program.secrets, &spec.program.environment)?;
     spec.restart.check(name)?;
     if let Some(check) = &spec.check {
-        match spec.program.containers {
-            Some(_) => check.check_for_containers(name, spec.port, spec.health.as_deref())?,
-            None => check.check(name, spec.port, spec.health.as_deref())?,
+        if spec.program.workload_kind().needs_engine() {
+            check.check_for_containers(name, spec.port, spec.health.as_deref())?;
+        } else {
+            check.check(name, spec.port, spec.health.as_deref())?;
         }
     }
     if let Some(seconds) = spec.prove_after_seconds.filter(|seconds| *seconds > PROVE_AFTER_SECONDS_MAX) {
@@ -71,7 +90,7 @@ pub(super) fn check(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo)
     ] {
         check_level_1(found, limit, what, cluster)?;
     }
-    Ok(())
+    Ok(ingresses)
 }
 
 /// Refuses more than format level 1 allows, while the cluster is at that level.
@@ -103,7 +122,7 @@ fn check_health(name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn check_consumers(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo) -> Result<(), Refusal> {
+fn parse_consumers(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo) -> Result<Ingresses, Refusal> {
     let invalid = |what: String, hint: String| Err(Refusal::new(code::WORKLOAD_INVALID, what, hint));
     if spec.consumers.len() > CONSUMERS_MAX {
         return invalid(
@@ -111,9 +130,11 @@ fn check_consumers(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo) 
             "Let programs on other hosts connect to one of these nodes".to_owned(),
         );
     }
-    for (consumer, listen) in &spec.consumers {
-        cluster.check_role(*consumer, Role::Node)?;
-        let (ingress, consumer) = (Ingress::parse(listen)?, name_of(*consumer, cluster));
+    let mut ingresses = Vec::new();
+    for (node, listen) in &spec.consumers {
+        cluster.check_role(*node, Role::Node)?;
+        let ingress = Ingress::parse(listen)?;
+        let consumer = name_of(*node, cluster);
         let Some(port) = spec.port else {
             return invalid(
                 format!("{consumer} is to connect to {name}, which has no port"),
@@ -127,15 +148,17 @@ fn check_consumers(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo) 
                 format!("Choose another: --from {consumer}={}:{}", address.ip(), port.checked_add(1).unwrap_or(1_024)),
             );
         }
+        ingresses.push((*node, ingress));
     }
-    Ok(())
+    Ok(ingresses)
 }
 
 /// Refuses what conflicts with other workloads and with links: their ports, and how many replicas there are of all.
-pub(super) fn check_beside(
+fn check_conflicts(
     records: &WorkloadRecords,
     name: &Name,
     spec: &WorkloadSpec,
+    ingresses: &[(NodeId, Ingress)],
     cluster: &dyn ClusterInfo,
 ) -> Result<(), Refusal> {
     let others =
@@ -154,26 +177,31 @@ pub(super) fn check_beside(
             check_port(&earlier, other, spec)?;
         }
     }
-    for (consumer, listen) in &spec.consumers {
+    for (consumer, ingress) in ingresses {
         let taken = others().filter_map(|(other, known)| Some(("workload", other, known.consumers.get(consumer)?)));
         let node = name_of(*consumer, cluster);
-        match Ingress::parse(listen)? {
+        match ingress {
             Ingress::Port(address) => {
-                cluster.check_listener(*consumer, address)?;
-                listener_free(&node, address, taken)?;
+                cluster.check_listener(*consumer, *address)?;
+                listener_free(&node, *address, taken)?;
             }
-            Ingress::Http(addresses) => http_free(&node, &addresses, taken)?,
+            Ingress::Http(addresses) => http_free(&node, addresses, taken)?,
         }
     }
     let count = others().count() + 1;
     check_level_1(count, level_1::WORKLOADS_MAX, "workloads", cluster)?;
-    let is_past_level_1 = count > level_1::WORKLOADS_MAX || spec.consumers.values().any(|at| Ingress::has_many(at));
+    let has_many_addresses = spec.http_consumers().any(|(_, addresses)| addresses.are_too_many_for_level_1());
+    let is_past_level_1 = count > level_1::WORKLOADS_MAX || has_many_addresses;
     let sum = |of: fn(&WorkloadSpec) -> usize| of(spec) + others().map(|(_, known)| of(known)).sum::<usize>();
     for (found, limit, what) in [
         (sum(placed), REPLICAS_OF_ALL_MAX as usize, "replicas without a lease"),
         (sum(reached), REPLICAS_REACHED_MAX as usize, "replicas without a lease that other nodes reach by --from"),
         (sum(|spec| spec.program.bytes()), SPEC_BYTES_OF_ALL_MAX, "bytes of commands and variables"),
-        (sum(|spec| spec.policy.has_lease().into()), LEASED_MAX, "leases, one for each workload in strict mode"),
+        (
+            sum(|spec| spec.policy.mode().needs_lease().into()),
+            LEASED_MAX,
+            "leases, one for each workload in strict mode",
+        ),
         // Level 1 has no such rule, and its entries must apply as they did.
         (if is_past_level_1 { sum(named) } else { 0 }, ADDRESS_BYTES_OF_ALL_MAX, "bytes of addresses"),
     ] {
@@ -189,8 +217,8 @@ pub(super) fn check_beside(
 }
 
 /// The replicas of a workload that has no lease.
-const fn placed(spec: &WorkloadSpec) -> usize {
-    if spec.policy.has_lease() { 0 } else { spec.policy.replicas as usize }
+fn placed(spec: &WorkloadSpec) -> usize {
+    spec.policy.placed_replicas().unwrap_or(0)
 }
 
 /// The same, if it has consumers.
@@ -223,10 +251,7 @@ fn check_port(one: &WorkloadSpec, name: &Name, other: &WorkloadSpec) -> Result<(
     let Some(port) = one.host_port() else { return Ok(()) };
     let may_run = |node: &NodeId| one.on.is_empty() || one.on.contains(node);
     let meets = other.on.is_empty() || one.on.is_empty() || other.on.iter().any(may_run);
-    let is_listener = |(node, listen): (&NodeId, &String)| {
-        may_run(node)
-            && Ingress::parse(listen).is_ok_and(|ingress| ingress.port().is_some_and(|address| address.port() == port))
-    };
+    let is_listener = |(node, listen): (&NodeId, &String)| may_run(node) && ingress::listen_port(listen) == Some(port);
     if meets && other.host_port() == Some(port) || other.consumers.iter().any(is_listener) {
         return Err(Refusal::new(
             code::LISTEN_TAKEN,
@@ -239,7 +264,8 @@ fn check_port(one: &WorkloadSpec, name: &Name, other: &WorkloadSpec) -> Result<(
 
 fn check_program(name: &Name, program: &ProgramSpec) -> Result<(), Refusal> {
     let invalid = |what: String, hint: &str| Err(Refusal::new(code::WORKLOAD_INVALID, what, hint));
-    if program.containers.is_none() && !program.command.first().is_some_and(|path| path.starts_with('/')) {
+    let has_absolute_path = program.command.first().is_some_and(|path| path.starts_with('/'));
+    if !program.workload_kind().needs_engine() && !has_absolute_path {
         return invalid(
             format!("the command of {name} does not begin with the absolute path of a program"),
             "Write it as --run '/usr/bin/python3 /srv/api.py'; for shell syntax: --run \"/bin/sh -c '…'\"",

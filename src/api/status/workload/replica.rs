@@ -4,7 +4,7 @@ use std::{fmt, time::Duration};
 
 use postroad_cluster::workload::{
     lease::keeper::Phase,
-    view::{KILLED, ReplicaUsage},
+    view::{KillReason, ReplicaUsage},
 };
 use postroad_core::time::{MonotonicTime, WallTime};
 use serde::{Deserialize, Serialize};
@@ -70,7 +70,6 @@ impl StopKill {
 
 impl fmt::Display for StopKill {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let why = if self.is_timeout { "at the end of its stop timeout" } else { "since its lease ended first" };
-        write!(f, "{KILLED} {:.0} s after its stop signal, {why}", self.after.as_secs_f64())
+        fmt::Display::fmt(&KillReason { after: self.after, is_timeout: self.is_timeout }, f)
     }
 }

@@ -24,10 +24,7 @@ use postroad_actors::ports::{
 };
 use postroad_cluster::{
     id::Name,
-    workload::{
-        container::{ContainerKind, PinnedImage},
-        lease::Epoch,
-    },
+    workload::{container::PinnedImage, lease::Epoch},
 };
 use postroad_core::time::Entropy as _;
 use postroad_host::{config::Workload, output::errors::Failure, system::entropy::SystemEntropy};
@@ -220,7 +217,7 @@ impl Shared {
     }
 
     async fn start(&self, plan: &ContainerPlan, epoch: Epoch, gate: &Gate) -> Result<(), EngineError> {
-        if plan.program.containers.as_ref().is_some_and(|spec| spec.kind == ContainerKind::Compose) {
+        if plan.program.workload_kind().has_services() {
             let ingredients = self.ingredients(plan, None).await?;
             return compose::start(&self.client, &self.names, &self.setup(plan, epoch, Some(gate), &ingredients)).await;
         }

@@ -6,7 +6,7 @@ use postroad_actors::ports::{
     engine::{ContainerPlan, EngineError, EngineInfo, Gate},
     replica::SecretPlace,
 };
-use postroad_cluster::workload::{container::ContainerKind, lease::Epoch, secret::DIRECTORY_VARIABLE};
+use postroad_cluster::workload::{lease::Epoch, secret::DIRECTORY_VARIABLE};
 use serde_json::Value;
 
 use super::contents::{Cloned, Contents, Object, list_at};
@@ -41,14 +41,10 @@ impl Setup<'_> {
             None => Contents::Container(Cloned::default()),
         };
         stored::judge(&contents).map_err(EngineError::refused)?;
-        if matches!(contents, Contents::Project(_)) != self.is(ContainerKind::Compose) {
+        if matches!(contents, Contents::Project(_)) != self.plan.program.workload_kind().has_services() {
             return Err(EngineError::refused("the definition of the containers is of another kind than the workload"));
         }
         Ok(contents)
-    }
-
-    fn is(&self, kind: ContainerKind) -> bool {
-        self.plan.program.containers.as_ref().is_some_and(|containers| containers.kind == kind)
     }
 
     pub(crate) fn image(&self, service: &str) -> Result<&str, EngineError> {
@@ -58,7 +54,7 @@ impl Setup<'_> {
 
     /// Whether the original's ports are published (AV-4). The two slots of a deployment could not share one.
     pub(crate) fn publishes(&self) -> bool {
-        self.plan.has_original && !self.is(ContainerKind::Deployment)
+        self.plan.has_original && !self.plan.program.workload_kind().updates_in_second_slot()
     }
 
     pub(crate) fn has_secret_files(&self) -> bool {

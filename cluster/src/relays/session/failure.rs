@@ -1,0 +1,98 @@
+//! Why a session with a relay has failed.
+//!
+//! Nodes of every release report that as one sentence, which holds the code of a refusal or names a wrong key. So those
+//! words are part of the format, and only this file writes the words about keys and recognises either.
+
+use core::fmt;
+
+use crate::{id::NodeId, refusal::code};
+
+const ANOTHER_KEY: &str = "another key";
+
+/// A peer has another key than the cluster knows.
+#[derive(Clone, Copy, Debug)]
+pub enum WrongKey {
+    /// The peer has shown it in a handshake.
+    Shown(NodeId),
+    /// The peer was re-enrolled while it was connected.
+    Reenrolled,
+    /// A relay closes a session that its new policy does not allow.
+    SessionClosed,
+    /// A relay refuses a session that its policy does not allow.
+    SessionRefused(NodeId),
+}
+
+impl fmt::Display for WrongKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Shown(peer) => write!(f, "{peer} shows {ANOTHER_KEY} than the one that it joined with"),
+            Self::Reenrolled => write!(f, "the node was re-enrolled with {ANOTHER_KEY}"),
+            Self::SessionClosed => write!(f, "the node was removed or has {ANOTHER_KEY} now"),
+            Self::SessionRefused(node) => {
+                write!(
+                    f,
+                    "{node} does not match policy: it was removed, has {ANOTHER_KEY}, or is too new for this relay"
+                )
+            }
+        }
+    }
+}
+
+/// The last error of a session, as a node reports it.
+#[derive(Clone, Copy, Debug)]
+pub struct SessionFailure<'a>(pub &'a str);
+
+impl SessionFailure<'_> {
+    /// Whether one end has refused the other's key or certificate.
+    #[must_use]
+    pub fn is_of_identity(self) -> bool {
+        self.0.contains(ANOTHER_KEY) || self.0.contains("CERTIFICATE_")
+    }
+
+    /// Whether the relay has no usable policy, or one that does not admit the node.
+    #[must_use]
+    pub fn is_of_authorization(self) -> bool {
+        self.0.contains("POLICY_") || self.0.contains(code::SESSION_NOT_ALLOWED.as_str())
+    }
+
+    /// Whether either end has refused the other, which proves that the relay runs.
+    #[must_use]
+    pub fn is_refusal(self) -> bool {
+        self.is_of_identity() || self.is_of_authorization() || self.0.contains("_ALLOWED")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wrong_key_keeps_its_released_wording_and_is_recognised() {
+        for (wrong, released) in [
+            (WrongKey::Shown(NodeId(2)), "n2 shows another key than the one that it joined with"),
+            (WrongKey::Reenrolled, "the node was re-enrolled with another key"),
+            (WrongKey::SessionClosed, "the node was removed or has another key now"),
+            (
+                WrongKey::SessionRefused(NodeId(2)),
+                "n2 does not match policy: it was removed, has another key, or is too new for this relay",
+            ),
+        ] {
+            assert_eq!(wrong.to_string(), released);
+            assert!(SessionFailure(released).is_of_identity());
+        }
+    }
+
+    #[test]
+    fn a_failure_is_told_apart_by_its_code() {
+        for (reason, expected) in [
+            ("closed by the peer: it has expired (CERTIFICATE_EXPIRED)", [true, false, true]),
+            ("the relay has no policy (POLICY_MISSING)", [false, true, true]),
+            ("refused (SESSION_NOT_ALLOWED)", [false, true, true]),
+            ("refused (ROLE_NOT_ALLOWED)", [false, false, true]),
+            ("lost: the peer has fallen silent (SILENT)", [false, false, false]),
+        ] {
+            let failure = SessionFailure(reason);
+            assert_eq!([failure.is_of_identity(), failure.is_of_authorization(), failure.is_refusal()], expected);
+        }
+    }
+}

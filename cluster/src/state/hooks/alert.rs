@@ -1,0 +1,38 @@
+//! The hooks of alerts, which have no keys and nothing that a removal or a restore has to change.
+
+use super::{Comparison, ForcedRemoval, Hooks, Stage};
+use crate::{
+    alert::Alert,
+    capability::Entry,
+    id::{Name, NodeId},
+    sealed::Sealed,
+    state::ClusterState,
+};
+
+impl Hooks for Alert {
+    fn stage(&self) -> Stage {
+        Stage::AfterWorkloads
+    }
+
+    fn sealed<'a>(&self, _state: &'a ClusterState) -> Vec<&'a Sealed> {
+        Vec::new()
+    }
+
+    fn spreads_keys(&self) -> bool {
+        false
+    }
+
+    fn note_known_to(&self, _state: &ClusterState, _node: NodeId, _known: &mut ForcedRemoval) {}
+
+    fn take_node_off(&self, _state: &mut ClusterState, _entry: Entry, _node: NodeId) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn replace_node(&self, _state: &mut ClusterState, _lost: NodeId, _name: &Name, _successor: NodeId) -> bool {
+        false
+    }
+
+    fn resume_from_backup(&self, _state: &mut ClusterState, _entry: Entry) {}
+
+    fn compare(&self, _comparison: &mut Comparison<'_>) {}
+}

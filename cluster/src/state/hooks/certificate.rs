@@ -1,0 +1,68 @@
+//! Which keys of certificates a node knows, and how a forced removal replaces them.
+
+use std::collections::BTreeSet;
+
+use super::{Comparison, ForcedRemoval, Hooks, Stage};
+use crate::{
+    capability::{ClusterInfo as _, Entry},
+    certificate::Certificate,
+    id::{Name, NodeId},
+    printable::some,
+    sealed::Sealed,
+    state::ClusterState,
+};
+
+impl Hooks for Certificate {
+    fn stage(&self) -> Stage {
+        Stage::BeforeWorkloads
+    }
+
+    fn sealed<'a>(&self, state: &'a ClusterState) -> Vec<&'a Sealed> {
+        state.certificates.sealed().collect()
+    }
+
+    fn spreads_keys(&self) -> bool {
+        true
+    }
+
+    fn note_known_to(&self, state: &ClusterState, node: NodeId, known: &mut ForcedRemoval) {
+        known.certificates = hosts_known_to(state, node);
+    }
+
+    fn take_node_off(&self, state: &mut ClusterState, _entry: Entry, node: NodeId) -> Vec<String> {
+        // The certificates whose keys the node knows are ordered again, under a new account if it knows that too.
+        let known = hosts_known_to(state, node);
+        for (_, record) in state.certificates.hosts.iter_mut().filter(|(host, _)| known.contains(*host)) {
+            record.replace_now();
+        }
+        if state.issuers.contains_key(&node) {
+            state.certificates.retire_account();
+        }
+        if !state.certificates.is_enabled || known.is_empty() {
+            return Vec::new();
+        }
+        vec![format!("new keys and certificates are ordered for {}, where still served", some(&known))]
+    }
+
+    fn replace_node(&self, _state: &mut ClusterState, _lost: NodeId, _name: &Name, _successor: NodeId) -> bool {
+        false
+    }
+
+    fn resume_from_backup(&self, _state: &mut ClusterState, _entry: Entry) {}
+
+    fn compare(&self, _comparison: &mut Comparison<'_>) {}
+}
+
+/// The host names whose private keys a node could read.
+fn hosts_known_to(state: &ClusterState, node: NodeId) -> BTreeSet<String> {
+    let is_control = state.issuers.contains_key(&node);
+    let served = state.secure_hosts(Some(node));
+    let mut known = BTreeSet::new();
+    for (host, record) in &state.certificates.hosts {
+        let Some(issued) = &record.issued else { continue };
+        if is_control || served.contains_key(host) || issued.readers.contains(&node) {
+            known.insert(host.clone());
+        }
+    }
+    known
+}

@@ -1,0 +1,30 @@
+//! A comparison of a node's snapshot with the restored state, to which each capability adds its findings.
+
+use super::record::Restore;
+use crate::{
+    command::evidence::{Evidence, Finding},
+    id::Name,
+    limits::{REASON_BYTES_MAX, RESTORE_FINDINGS_MAX},
+    printable::cleaned,
+    snapshot::NodeSnapshot,
+    state::ClusterState,
+};
+
+pub(in crate::state) struct Comparison<'a> {
+    pub(in crate::state) state: &'a ClusterState,
+    pub(in crate::state) restore: &'a Restore,
+    /// The last snapshot that the node got before the restore.
+    pub(in crate::state) old: &'a NodeSnapshot,
+    pub(in crate::state) found: Evidence,
+}
+
+impl Comparison<'_> {
+    /// Notes a change that the restore has undone.
+    pub(in crate::state) fn note(&mut self, noun: &str, name: &Name, what: &str) {
+        let (subject, what) = (format!("{noun} {name}"), cleaned(what, REASON_BYTES_MAX));
+        // One more than is kept, so that the report says that it is incomplete.
+        if self.found.findings.len() <= RESTORE_FINDINGS_MAX {
+            self.found.findings.insert(Finding { is_kept: false, subject, what });
+        }
+    }
+}

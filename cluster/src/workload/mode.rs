@@ -1,0 +1,70 @@
+//! The modes of a workload, and what follows from each. A mode is derived from the stored policy, and is not stored.
+
+/// How many replicas of a workload may run at a time.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// One replica, and never two, whatever fails.
+    Strict,
+    /// One replica, which may overlap with its successor.
+    Available,
+    /// Several replicas, each on another node.
+    Replicated,
+}
+
+/// Who decides on which nodes the replicas of a workload run.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scheduling {
+    /// Relays vote on a lease, and its holder runs the only replica.
+    Lease,
+    /// The leader places each replica on a node.
+    Placements,
+}
+
+impl Mode {
+    /// The mode that these two fields of a policy or of a status stand for.
+    #[must_use]
+    pub const fn new(replicas: u32, available_mode: bool) -> Self {
+        match (available_mode, replicas) {
+            (true, _) => Self::Available,
+            (false, 0 | 1) => Self::Strict,
+            (false, _) => Self::Replicated,
+        }
+    }
+
+    #[must_use]
+    pub const fn scheduling(self) -> Scheduling {
+        match self {
+            Self::Strict => Scheduling::Lease,
+            Self::Available | Self::Replicated => Scheduling::Placements,
+        }
+    }
+
+    /// Whether relays have to vote on which node runs the replica.
+    #[must_use]
+    pub const fn needs_lease(self) -> bool {
+        match self.scheduling() {
+            Scheduling::Lease => true,
+            Scheduling::Placements => false,
+        }
+    }
+
+    /// Whether a new replica may start before the one that it replaces has stopped.
+    #[must_use]
+    pub const fn allows_overlap(self) -> bool {
+        match self {
+            Self::Strict => false,
+            Self::Available | Self::Replicated => true,
+        }
+    }
+
+    /// Whether an operator can move the workload by naming one node.
+    #[must_use]
+    pub const fn can_be_moved(self) -> bool {
+        match self {
+            Self::Strict | Self::Available => true,
+            Self::Replicated => false,
+        }
+    }
+}
