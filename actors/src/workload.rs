@@ -58,7 +58,7 @@ use postroad_cluster::{
         wire::{LeaseRequest, LeaseResponse},
     },
 };
-use postroad_core::{codec, supervision::Restart};
+use postroad_core::{codec, collect::Collect, supervision::Restart};
 use postroad_raft::Consensus;
 use postroad_runtime::supervisor::ChildSpec;
 use tokio::sync::Notify;
@@ -151,7 +151,7 @@ impl Workloads {
             let used = report.running.map(|_| usage.get(&workload).copied().unwrap_or_default());
             (workload, used)
         };
-        self.reports().into_iter().map(used).collect()
+        self.reports().into_iter().map(used).collect_map()
     }
 
     /// Stops all replicas of this host, whose node is no longer part of the cluster.
@@ -217,7 +217,7 @@ impl Workloads {
     /// Why this node accepts nothing for workloads that it should pass something on to.
     fn closed(&self) -> BTreeMap<Name, ClosedIngress> {
         let closed = |reason: &str| ClosedIngress { reason: cleaned(reason, REASON_BYTES_MAX) };
-        self.routing.closed().into_iter().map(|(workload, reason)| (workload, closed(&reason))).collect()
+        self.routing.closed().into_iter().map(|(workload, reason)| (workload, closed(&reason))).collect_map()
     }
 
     /// Whether the only replica has a health check that it does not pass.
@@ -235,7 +235,7 @@ impl Workloads {
             let condition = ReplicaCondition { running, failure: failures.remove(workload) };
             (condition != ReplicaCondition::default()).then(|| (workload.clone(), condition))
         };
-        accepted.content.workloads.replicas().map(|(workload, _)| workload).filter_map(condition).collect()
+        accepted.content.workloads.replicas().map(|(workload, _)| workload).filter_map(condition).collect_map()
     }
 
     fn votes(&self) -> impl Iterator<Item = (Name, VoteReport)> + '_ {
@@ -294,16 +294,17 @@ impl Component for Workloads {
     fn report(&self, report: &mut FleetReport) {
         report.workloads.is_host = self.replicas.is_host();
         report.workloads.replicas = self.reports();
-        report.workloads.votes = self.votes().collect();
+        report.workloads.votes = self.votes().collect_map();
         report.workloads.usage = self.replicas.usage();
         let registry = &self.node.registry;
         let placed = addresses::workloads(registry, PLACEMENTS).into_iter().filter_map(|workload| {
             let (placement, _) = addresses::placement(registry, &workload)?.published()?;
             Some((workload, placement.report()))
         });
-        report.workloads.placements = placed.collect();
+        report.workloads.placements = placed.collect_map();
         report.workloads.closed = self.closed();
-        report.workloads.unready = self.replicas.running().into_iter().filter(|name| self.is_unready(name)).collect();
+        report.workloads.unready =
+            self.replicas.running().into_iter().filter(|name| self.is_unready(name)).collect_set();
         report.workloads.conditions = self.conditions(&report.workloads.placements);
         report.workloads.unlinked = self.routing.unlinked();
         let findings = self.replicas.findings();

@@ -13,6 +13,7 @@
 
 use std::collections::BTreeMap;
 
+use postroad_core::collect::Collect;
 use serde::{Deserialize, Serialize};
 
 use self::view::{BalancerRecord, BalancerReport, BalancerSpec, BalancerView};
@@ -86,7 +87,7 @@ impl Capability for Balancer {
             changed: record.changed,
             databases: record.spec.databases.clone(),
         };
-        own.map(|(name, record)| (name.clone(), view(record))).collect()
+        own.map(|(name, record)| (name.clone(), view(record))).collect_map()
     }
 
     fn check(records: &Self::Records, cluster: &dyn ClusterInfo) -> Result<(), String> {

@@ -4,6 +4,7 @@
 //! the chunks around it (content-defined chunking, Muthitacharoen, Chen and Mazières 2001). It remembers only the hashes
 //! of the chunks, and knows nothing of the message's shape.
 
+use postroad_core::collect::StableSort;
 use serde::{Deserialize, Serialize};
 
 /// A message, for a receiver that has the previous one.
@@ -86,7 +87,7 @@ impl DeltaEncoder {
             chunks.push((key, begin as u32));
             begin += chunk.len();
         }
-        chunks.sort_unstable();
+        chunks.stable_sort();
         self.chunks = chunks;
         Delta { pieces, hash: hash(message) }
     }

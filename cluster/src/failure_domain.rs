@@ -3,6 +3,7 @@
 use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
 
+use postroad_core::collect::Collect;
 use serde::{Deserialize, Serialize};
 
 use crate::id::Name;
@@ -153,7 +154,7 @@ pub fn groups(domains: &[&FailureDomain]) -> Vec<Membership> {
         let holders = shared.of[*first].iter().flat_map(|name| &shared.holders[*name]);
         Membership {
             group: domain.is_complete().then(|| group(*first)),
-            related: holders.chain([first]).map(|holder| group(*holder)).collect(),
+            related: holders.chain([first]).map(|holder| group(*holder)).collect_set(),
             is_link: is_link[*first],
         }
     };

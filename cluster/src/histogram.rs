@@ -3,6 +3,7 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
+use postroad_core::collect::Collect;
 use serde::{Deserialize, Serialize};
 
 /// Durations, of which each is counted at the first bound that it is within. The bounds are a constant of whoever counts.
@@ -42,7 +43,7 @@ impl Histogram {
             *total += count;
             Some(*total)
         });
-        bounds_ms.iter().copied().zip(counts).collect()
+        bounds_ms.iter().copied().zip(counts).collect_map()
     }
 
     /// The lowest bound that half of them are within; nothing where they are beyond all bounds, or none.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use postroad_core::behavior::ReplyId;
+use postroad_core::{behavior::ReplyId, collect::Collect};
 
 use crate::{
     address::{host_and_port, listen_address, listeners_conflict},
@@ -45,8 +45,8 @@ pub fn check_state(state: &ClusterState) -> Result<(), String> {
 fn nodes_consistent(state: &ClusterState) -> Result<(), String> {
     let nodes = &state.nodes;
     holds(nodes.len() <= CLUSTER_NODES_MAX, || "there are too many nodes".to_owned())?;
-    let names: BTreeSet<_> = nodes.values().map(|record| &record.name).collect();
-    let keys: BTreeSet<_> = nodes.values().map(|record| record.public).collect();
+    let names: BTreeSet<_> = nodes.values().map(|record| &record.name).collect_set();
+    let keys: BTreeSet<_> = nodes.values().map(|record| record.public).collect_set();
     holds(names.len() == nodes.len() && keys.len() == nodes.len(), || "two nodes share a name or key".to_owned())?;
     let mut places = BTreeSet::new();
     for (node, record) in nodes {
@@ -70,7 +70,7 @@ fn nodes_consistent(state: &ClusterState) -> Result<(), String> {
 
 fn links_consistent(state: &ClusterState) -> Result<(), String> {
     holds(state.links.len() <= LINKS_MAX, || "there are too many links".to_owned())?;
-    let names: BTreeSet<_> = state.links.values().map(|record| &record.name).collect();
+    let names: BTreeSet<_> = state.links.values().map(|record| &record.name).collect_set();
     holds(names.len() == state.links.len(), || "two links share a name".to_owned())?;
     let mut listens: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (link, record) in &state.links {

@@ -6,6 +6,7 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
+use postroad_core::collect::Collect;
 use serde::{Deserialize, Serialize};
 
 pub use self::opinion::{Opinion, PROBES_KEPT, Probe, is_lossy, opinion};
@@ -242,7 +243,7 @@ impl Vote<'_> {
         let voices: Vec<(usize, Opinion)> = self.about[subject].iter().filter_map(voice).collect();
         let domains = |selects: fn(Opinion) -> bool| {
             let domains = voices.iter().filter(|(_, opinion)| selects(*opinion)).map(|(domain, _)| domain);
-            domains.collect::<BTreeSet<_>>().len()
+            domains.collect_set().len()
         };
         Count {
             voices: domains(|_| true),
@@ -324,7 +325,8 @@ impl Vote<'_> {
         let subject = &self.subjects[number];
         let enough_heard = self.count(number, claims_count, |_| true).voices >= self.rules.quorum;
         let zones = self.probers.iter().filter_map(|prober| prober.zone).map(Group::Zone);
-        let groups: BTreeSet<Group> = zones.chain([Group::Everyone]).chain(subject.accusers.iter().copied()).collect();
+        let groups: BTreeSet<Group> =
+            zones.chain([Group::Everyone]).chain(subject.accusers.iter().copied()).collect_set();
         let accuses = |group: Group| {
             let is_member = |prober: &Ballot| match group {
                 Group::Zone(zone) => prober.zone == Some(zone),

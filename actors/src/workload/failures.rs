@@ -9,6 +9,7 @@ use postroad_cluster::{
         view::WorkloadView,
     },
 };
+use postroad_core::collect::{Collect, StableSort};
 use postroad_runtime::locks::lock;
 use serde::{Deserialize, Serialize};
 
@@ -51,7 +52,7 @@ fn hidden(node: &NodeContext, replica: &RunningReplica) -> Option<Vec<String>> {
             |line: &&str| !line.is_empty() && (line.len() >= SECRET_LINE_BYTES_MIN || *line == value.trim());
         texts.extend(value.lines().map(str::trim).filter(is_telling).map(str::to_owned));
     }
-    texts.sort_by_key(|text| Reverse(text.len()));
+    texts.stable_sort_by_key(|text| Reverse(text.len()));
     Some(texts)
 }
 
@@ -119,7 +120,7 @@ impl Failures {
         let wanted: BTreeMap<&Name, (Version, bool)> = view
             .replicas()
             .map(|(name, replica)| (name, (replica.version, replica.prove_after_seconds.is_some())))
-            .collect();
+            .collect_map();
         let mut all = lock(&self.0);
         all.retain(|workload, _| wanted.contains_key(workload));
         let mut failures = Vec::new();
@@ -128,10 +129,10 @@ impl Failures {
             known.latest.take_if(|latest| latest.version < version);
             failures.extend(known.latest.clone().map(|latest| (is_on_trial, workload.clone(), latest)));
         }
-        failures.sort_by_key(|(is_on_trial, _, failure)| Reverse((*is_on_trial, failure.at)));
+        failures.stable_sort_by_key(|(is_on_trial, _, failure)| Reverse((*is_on_trial, failure.at)));
         for (.., failure) in failures.iter_mut().skip(OUTPUTS_MAX) {
             failure.output.clear();
         }
-        failures.into_iter().map(|(_, workload, failure)| (workload, failure)).collect()
+        failures.into_iter().map(|(_, workload, failure)| (workload, failure)).collect_map()
     }
 }

@@ -15,6 +15,7 @@ use postroad_cluster::{
         view::WorkloadView,
     },
 };
+use postroad_core::collect::Collect;
 use postroad_runtime::{actor::EffectHandler, handle::Handle};
 
 use super::Workloads;
@@ -66,9 +67,9 @@ impl PreparerHandler {
                 })
             }
             Job::CleanUp => {
-                let images = view.preparations.values().flat_map(|known| known.images.iter().cloned()).collect();
+                let images = view.preparations.values().flat_map(|known| known.images.iter().cloned()).collect_set();
                 // The original of a removed workload is let go only when it has stopped.
-                let originals = view.originals.keys().cloned().chain(self.workloads.replicas.running()).collect();
+                let originals = view.originals.keys().cloned().chain(self.workloads.replicas.running()).collect_set();
                 let cleaning = self.driver.clean_up(images, originals);
                 Box::pin(async move { cleaning.await.map(|()| Outcome::Done) })
             }

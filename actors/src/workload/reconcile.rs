@@ -15,7 +15,7 @@ use postroad_cluster::{
         view::{PlacementView, WorkloadItem, WorkloadView},
     },
 };
-use postroad_core::supervision::Restart;
+use postroad_core::{collect::Collect, supervision::Restart};
 use postroad_runtime::{
     locks::lock,
     supervisor::{AddError, SupervisorHandle},
@@ -159,7 +159,7 @@ impl Workloads {
     /// Gives each workload that this node may run a checker, and tells it what has changed for its replica.
     fn reconcile_checkers(self: &Arc<Self>, view: &WorkloadView) {
         let wanted: BTreeSet<&Name> =
-            view.replicas().map(|(name, _)| name).filter(|_| self.replicas.is_host()).collect();
+            view.replicas().map(|(name, _)| name).filter(|_| self.replicas.is_host()).collect_set();
         for workload in wanted.iter().filter(|name| addresses::checker(&self.node.registry, name).is_none()) {
             let (workloads, name) = (Arc::clone(self), (*workload).clone());
             self.add(CHECKERS, workload, |supervisor, id| {

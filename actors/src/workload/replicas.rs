@@ -27,7 +27,10 @@ use postroad_cluster::{
         view::{ReplicaReport, ReplicaUsage, ReplicaView, RunningReport, WorkloadView},
     },
 };
-use postroad_core::time::{MonotonicTime, WallTime};
+use postroad_core::{
+    collect::{Collect, StableSort},
+    time::{MonotonicTime, WallTime},
+};
 use postroad_runtime::locks::lock;
 use postroad_store::Done;
 
@@ -108,7 +111,7 @@ impl Replicas {
         peers: Peers,
     ) -> Self {
         let mut slots = Slots::default();
-        found.sort_by_key(|replica| replica.epoch);
+        found.stable_sort_by_key(|replica| replica.epoch);
         for FoundReplica { workload, epoch, handle } in found {
             let asked = Asked::of_found(&node.store, &workload, epoch);
             let mut replica = RunningReplica::found(node, &workload, epoch, asked.version, asked.at, handle);
@@ -357,7 +360,7 @@ impl Replicas {
             let cpu_ms = used.cpu.map(|cpu| cpu.as_millis() as u64);
             (workload, ReplicaUsage { memory_bytes: used.memory_bytes, cpu_ms, cpu_percent, starts })
         });
-        usage.collect()
+        usage.collect_map()
     }
 
     /// What this node reports of the workloads that it may run.
@@ -367,7 +370,7 @@ impl Replicas {
             let gap = replica.handle.gap().map(|gap| cleaned(&gap, REASON_BYTES_MAX));
             Some(RunningReport { epoch: replica.epoch, since: replica.since, gap })
         };
-        let wanted: BTreeMap<&Name, &ReplicaView> = view.replicas().collect();
+        let wanted: BTreeMap<&Name, &ReplicaView> = view.replicas().collect_map();
         let mut failures = lock(&self.failures);
         // What another program did says nothing of the present one.
         failures
@@ -380,7 +383,7 @@ impl Replicas {
             kills.get(workload).cloned().or_else(|| failures.get(workload).map(|(_, at, why)| (*at, why.clone())))
         };
         let report = |workload: &Name| ReplicaReport { running: running(workload), failure: failure(workload) };
-        let mut reports: BTreeMap<_, _> = wanted.keys().map(|name| ((*name).clone(), report(name))).collect();
+        let mut reports: BTreeMap<_, _> = wanted.keys().map(|name| ((*name).clone(), report(name))).collect_map();
         // Also one that is about to stop because the node may not run it any more, or was killed for that.
         let others = self.running().into_iter().chain(kills.keys().cloned());
         reports.extend(others.map(|workload| (workload.clone(), report(&workload))));

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use postroad_core::collect::StableSort;
+
 use super::{
     limits::{ALERT_PROBLEMS_MAX, OPEN_MAX, OPEN_PER_NODE_MAX, OUTBOX_MAX},
     message::{AlertItem, AlertKind, AlertMessage, Problem},
@@ -67,7 +69,7 @@ fn notify(records: &mut AlertRecords, entry: Entry, kind: AlertKind, mut items: 
         return false;
     }
     let count = items.len() as u32;
-    items.sort_by_key(|item| core::cmp::Reverse(item.problem.severity));
+    items.stable_sort_by_key(|item| core::cmp::Reverse(item.problem.severity));
     items.truncate(ALERT_PROBLEMS_MAX);
     while records.outbox.len() >= OUTBOX_MAX {
         let surplus = surplus(&records.outbox).and_then(|id| records.outbox.remove(&id));

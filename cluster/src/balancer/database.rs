@@ -35,6 +35,7 @@ pub use self::event::{Effect, Event, LogEvent};
 use super::epochs::{KnownEpoch, KnownEpochs};
 use postroad_core::{
     behavior::{Behavior, ReplyId, Turn},
+    collect::Collect,
     time::MonotonicTime,
 };
 
@@ -89,7 +90,7 @@ impl DatabaseBalancer {
     /// A balancer over the listed nodes, with what an earlier run of it has kept.
     #[must_use]
     pub fn new(settings: Settings, listed: BTreeMap<String, String>, memory: Memory) -> Self {
-        let unheard = listed.keys().cloned().collect();
+        let unheard = listed.keys().cloned().collect_set();
         // Epochs of another database cluster mean nothing.
         let foreign = settings.cluster.is_some() && memory.cluster.is_some() && settings.cluster != memory.cluster;
         let memory = if foreign { Memory::default() } else { memory };
@@ -97,7 +98,7 @@ impl DatabaseBalancer {
             let kept = memory.nodes.get(node).filter(|kept| kept.listed == *address);
             (node.clone(), kept.map(|kept| kept.evidence(memory.cluster.as_ref())).unwrap_or_default())
         });
-        let evidence = evidence.collect();
+        let evidence = evidence.collect_map();
         Self {
             settings,
             memory,
@@ -175,7 +176,7 @@ impl DatabaseBalancer {
             let found = KnownEpoch { listed: listed.clone(), cluster, epoch: evidence.epoch_max };
             found.is_news(self.agreed.get(node)).then(|| (node.clone(), found))
         });
-        found.collect()
+        found.collect_map()
     }
 
     /// Has what a restart must not forget be kept on disk, if it has changed.
@@ -190,7 +191,7 @@ impl DatabaseBalancer {
             let kept = if stranger { before() } else { NodeMemory::new(listed, evidence, is_chosen) };
             Some((node.clone(), kept?))
         });
-        let nodes = kept.collect();
+        let nodes = kept.collect_map();
         let primary = self.routing.write.as_ref().ok().and_then(|target| self.evidence.get(&target.node));
         let cluster = primary.and_then(|evidence| evidence.answer.as_ref()?.1.cluster.clone());
         let memory = Memory { cluster: self.memory.cluster.clone().or(cluster), nodes };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use postroad_core::{codec::Message, level::Level};
+use postroad_core::{codec::Message, collect::Collect, level::Level};
 use serde::{Deserialize, Serialize};
 
 use super::record::{CertificateRecords, Challenge, Order, Validity};
@@ -30,7 +30,7 @@ impl CertificateView {
             let issued = records.hosts.get(&host).and_then(|record| record.issued.as_ref());
             (host, issued.map(|issued| issued.sealed.clone()))
         };
-        let hosts: BTreeMap<_, _> = hosts.map(with_certificate).collect();
+        let hosts: BTreeMap<_, _> = hosts.map(with_certificate).collect_map();
         let order = records.order.clone().filter(|order| order.challenge.is_some() && hosts.contains_key(&order.host));
         Self { hosts, order }
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use postroad_core::{
     behavior::{Behavior, DeliveryClass, Turn},
+    collect::StableSort,
     retry,
 };
 use serde::{Deserialize, Serialize};
@@ -164,7 +165,7 @@ impl ControlConnections {
         let mut count = self.nodes.values().filter(|candidate| active(candidate.phase)).count();
         let mut idle: Vec<NodeId> =
             self.nodes.iter().filter(|(_, candidate)| candidate.phase == Phase::Idle).map(|(node, _)| *node).collect();
-        idle.sort_by_key(|node| (self.nodes[node].failures, self.rank(*node)));
+        idle.stable_sort_by_key(|node| (self.nodes[node].failures, self.rank(*node)));
         for node in idle {
             if count >= CONTROL_CONNECTIONS {
                 return;

@@ -5,7 +5,7 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use postroad_core::{level::Level, time::MonotonicTime};
+use postroad_core::{collect::Collect, level::Level, time::MonotonicTime};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -150,7 +150,7 @@ impl Releases {
             release: heard.release.clone(),
             age_ms: now.duration_since(heard.last).as_millis() as u64,
         };
-        self.0.iter().map(|(node, heard)| (*node, announced(heard))).collect()
+        self.0.iter().map(|(node, heard)| (*node, announced(heard))).collect_map()
     }
 
     /// Whether every member reads the next level now, none has changed its release for `wait`, and no update

@@ -3,7 +3,7 @@
 use core::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use postroad_core::time::WallTime;
+use postroad_core::{collect::Collect, time::WallTime};
 
 use crate::{
     id::{Name, NodeId, Role},
@@ -41,10 +41,10 @@ pub fn fleet<R: Borrow<FleetReport> + LoadReport>(
     reports: &BTreeMap<NodeId, R>,
     now: WallTime,
 ) -> Fleet {
-    let present: BTreeSet<NodeId> = reports.keys().copied().collect();
+    let present: BTreeSet<NodeId> = reports.keys().copied().collect_set();
     let workloads = &state.workloads.workloads;
     let consumers = workloads.values().flat_map(|record| record.spec.http_consumers());
-    let ingresses: BTreeSet<NodeId> = consumers.map(|(node, _)| node).collect();
+    let ingresses: BTreeSet<NodeId> = consumers.map(|(node, _)| node).collect_set();
     let drain_state = |relay: NodeId, drain: Drain| match drain::progress(&drain, relay, reports, &present, now).phase {
         // The leader audits what a drain cuts when its time is up, and a resume before that would lose the line.
         _ if drain.ends <= now => {
@@ -67,8 +67,8 @@ pub fn fleet<R: Borrow<FleetReport> + LoadReport>(
     };
     let leased = workloads.iter().filter(|(_, record)| record.has_lease() && record.is_wanted());
     Fleet {
-        members: state.nodes.iter().map(|(node, record)| (*node, member(*node, record))).collect(),
-        leases: leased.map(|(name, record)| (name.clone(), lease(name, record, reports))).collect(),
+        members: state.nodes.iter().map(|(node, record)| (*node, member(*node, record))).collect_map(),
+        leases: leased.map(|(name, record)| (name.clone(), lease(name, record, reports))).collect_map(),
         ..Fleet::default()
     }
 }
@@ -82,8 +82,8 @@ fn seen(report: &FleetReport) -> Seen {
     Seen {
         snapshot: report.snapshot,
         update,
-        reaches: report.relays.iter().map(|(relay, round_trip)| (*relay, round_trip.is_ok())).collect(),
-        uses: report.loads.iter().filter(|(_, load)| load.flows > 0).map(|(relay, _)| *relay).collect(),
+        reaches: report.relays.iter().map(|(relay, round_trip)| (*relay, round_trip.is_ok())).collect_map(),
+        uses: report.loads.iter().filter(|(_, load)| load.flows > 0).map(|(relay, _)| *relay).collect_set(),
         has_media_balancer: report.media.balancer.is_some(),
         is_protected: report.is_protected,
     }
@@ -104,6 +104,6 @@ fn lease<R: Borrow<FleetReport>>(name: &Name, record: &WorkloadRecord, reports: 
             holder.is_none_or(|holder| vote.holder == Some(holder) && !vote.left.is_zero() && is_reached(voter, holder))
         })
     };
-    let voters = record.lease.voters.iter().map(|voter| (voter.relay(), votes(voter.relay()))).collect();
+    let voters = record.lease.voters.iter().map(|voter| (voter.relay(), votes(voter.relay()))).collect_map();
     Lease { voters, candidates, holder }
 }

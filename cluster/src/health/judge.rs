@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use postroad_core::{
     behavior::{Behavior, DeliveryClass, Turn},
     codec::Since,
+    collect::Collect,
     level::Level,
     time::MonotonicTime,
 };
@@ -164,7 +165,7 @@ impl Agreed {
         };
         Self {
             servers: records.servers.clone(),
-            nodes: cluster.domains().into_iter().filter_map(named).collect(),
+            nodes: cluster.domains().into_iter().filter_map(named).collect_map(),
             rules,
             records_unreached: cluster.check_level(Level(2)).is_ok(),
         }
@@ -255,13 +256,13 @@ impl Judge {
     fn frame(&self) -> Frame {
         let wrong = |(name, opinions): (&Name, &BTreeMap<NodeId, Opinion>)| {
             let wrong = opinions.iter().filter(|(_, opinion)| **opinion != Opinion::Reached);
-            let wrong: BTreeMap<_, _> = wrong.map(|(node, opinion)| (*node, *opinion)).collect();
+            let wrong: BTreeMap<_, _> = wrong.map(|(node, opinion)| (*node, *opinion)).collect_map();
             (!wrong.is_empty()).then(|| (name.clone(), wrong))
         };
         let verdict = |(name, record): (&Name, &ServerRecord)| Some((name.clone(), record.verdict.as_ref()?.verdict));
         Frame {
-            opinions: self.last.opinions.iter().filter_map(wrong).collect(),
-            verdicts: self.agreed.servers.iter().filter_map(verdict).collect(),
+            opinions: self.last.opinions.iter().filter_map(wrong).collect_map(),
+            verdicts: self.agreed.servers.iter().filter_map(verdict).collect_map(),
         }
     }
 }

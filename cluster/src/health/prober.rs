@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use postroad_core::{
     behavior::{Behavior, DeliveryClass, Turn},
+    collect::Collect,
     time::{MonotonicTime, WallTime},
 };
 use serde::{Deserialize, Serialize};
@@ -162,7 +163,7 @@ impl Prober {
         HealthReport {
             run: self.run,
             is_late: self.late_at.is_some_and(|at| now.duration_since(at) <= fresh),
-            probes: probes.collect(),
+            probes: probes.collect_map(),
         }
     }
 

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use postroad_core::codec::Since;
+use postroad_core::{
+    codec::Since,
+    collect::{Collect, StableSort},
+};
 use serde::{Deserialize, Serialize};
 
 use super::server::{HealthRecords, ServerRecord};
@@ -26,7 +29,7 @@ pub struct RouteServer {
 /// Every route with the servers that clients get, the preferred ones first.
 #[must_use]
 pub fn routes(records: &HealthRecords) -> BTreeMap<Name, Vec<RouteServer>> {
-    members(records).into_iter().map(|(route, members)| (route, served(&members))).collect()
+    members(records).into_iter().map(|(route, members)| (route, served(&members))).collect_map()
 }
 
 /// Every route with all its servers.
@@ -57,6 +60,6 @@ fn served(members: &[(&Name, &ServerRecord)]) -> Vec<RouteServer> {
         })
     };
     let mut served: Vec<RouteServer> = good.filter_map(server).collect();
-    served.sort_by_key(|server| (server.marked, server.unreached));
+    served.stable_sort_by_key(|server| (server.marked, server.unreached));
     served
 }

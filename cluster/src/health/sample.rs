@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use postroad_core::collect::Collect;
+
 use super::limits::{EVERYONE_PROBES_MAX, PROBERS, PROBERS_PER_ZONE};
 use crate::{
     failure_domain::FailureDomain,
@@ -31,7 +33,7 @@ impl Sampler {
             zones[number] += 1;
             number
         };
-        let nodes = domains.iter().map(|(node, domain)| (*node, number(domain))).collect();
+        let nodes = domains.iter().map(|(node, domain)| (*node, number(domain))).collect_map();
         Self { nodes, zones }
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use postroad_core::{codec::Message, time::WallTime};
+use postroad_core::{codec::Message, collect::Collect, time::WallTime};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -154,7 +154,7 @@ pub(super) fn view(records: &HealthRecords, node: NodeId, cluster: &dyn ClusterI
     };
     HealthView {
         period_seconds: cluster.setting(&HEALTH_PROBE_SECONDS),
-        targets: records.servers.iter().filter_map(target).collect(),
+        targets: records.servers.iter().filter_map(target).collect_map(),
         routes: routes(records),
     }
 }

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use postroad_core::{
     behavior::{Behavior, DeliveryClass, Turn},
+    collect::{Collect, StableSort},
     time::MonotonicTime,
 };
 use serde::{Deserialize, Serialize};
@@ -170,7 +171,7 @@ impl Agent {
         for heard in self.heard.values_mut() {
             heard.report.relays.retain(|relay, _| is_known(relay));
         }
-        let after_ms = agreed.table.balancers.iter().map(|balancer| (balancer.clone(), None)).collect();
+        let after_ms = agreed.table.balancers.iter().map(|balancer| (balancer.clone(), None)).collect_map();
         self.rollouts.insert(agreed.version, Rollout { published: now, after_ms });
         if self.rollouts.len() > TABLES_KEPT + FINDINGS_KEPT {
             self.rollouts.pop_first();
@@ -199,13 +200,13 @@ impl Agent {
     /// middle one, however new the balancer's own is.
     fn confirmed_moments(&self, now: MonotonicTime, table: &Table) -> BTreeMap<Name, Timestamp> {
         let mut fresh: Vec<_> = self.heard.iter().filter(|(_, heard)| heard.is_fresh(now, table)).collect();
-        fresh.sort_by_key(|(_, heard)| heard.at);
+        fresh.stable_sort_by_key(|(_, heard)| heard.at);
         let moments = fresh.iter().map(|&(balancer, heard)| {
             let (made, ahead) = (heard.report.made, heard.at.duration_since(fresh[fresh.len() / 2].1.at));
             let at = MonotonicTime(made.at.0.saturating_sub(ahead.as_nanos() as u64));
             (balancer.clone(), Timestamp { at, ..made })
         });
-        moments.collect()
+        moments.collect_map()
     }
 
     /// A confirmation, if one is due or something has changed.
@@ -213,7 +214,7 @@ impl Agent {
         let agreed = self.agreed.as_ref().filter(|_| !self.is_proposing)?;
         let table = &agreed.table;
         let fresh = self.heard.iter().filter(|(_, heard)| heard.is_fresh(now, table));
-        let reports: BTreeMap<_, _> = fresh.map(|(balancer, heard)| (balancer, &heard.report)).collect();
+        let reports: BTreeMap<_, _> = fresh.map(|(balancer, heard)| (balancer, &heard.report)).collect_map();
         // The first balancer that reports to a new leader must not decide for all.
         let is_new =
             now.duration_since(self.leads_since) <= (table.max_age() / REPORTS_PER_MAX_AGE).min(REPORT_INTERVAL);
@@ -235,7 +236,7 @@ impl Agent {
             based_on: agreed.version,
             findings,
             reports: self.confirmed_moments(now, table),
-            arrived: self.rollouts.iter().filter_map(|(version, it)| Some((*version, it.slowest()?))).collect(),
+            arrived: self.rollouts.iter().filter_map(|(version, it)| Some((*version, it.slowest()?))).collect_map(),
         })
     }
 }

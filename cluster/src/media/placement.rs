@@ -4,6 +4,7 @@
 use core::{cmp::Reverse, fmt};
 use std::collections::{BTreeMap, BTreeSet};
 
+use postroad_core::collect::{Collect, StableSort};
 use serde::{Deserialize, Serialize};
 
 use super::{namespace::Namespace, table::Table};
@@ -109,7 +110,7 @@ impl Findings {
     pub fn active<'a>(&self, table: &'a Table) -> BTreeSet<&'a Name> {
         let states = table.relays.keys().map(|relay| self.state(table, relay));
         let best = states.min().filter(|best| *best != RelayState::Down);
-        table.relays.keys().filter(|relay| Some(self.state(table, relay)) == best).collect()
+        table.relays.keys().filter(|relay| Some(self.state(table, relay)) == best).collect_set()
     }
 
     /// Places a namespace; nowhere if all relays are down.
@@ -141,7 +142,7 @@ impl Findings {
 pub(super) fn hash_order<'a>(table: &'a Table, key: &Namespace) -> Vec<&'a Name> {
     let key = fnv(0xcbf2_9ce4_8422_2325, key.as_str());
     let mut relays: Vec<_> = table.relays.keys().collect();
-    relays.sort_by_cached_key(|relay| Reverse(mix(fnv(mix(key), relay.as_str()))));
+    relays.stable_sort_by_key(|relay| Reverse(mix(fnv(mix(key), relay.as_str()))));
     relays
 }
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use postroad_core::{codec::Message, time::WallTime};
+use postroad_core::{codec::Message, collect::Collect, time::WallTime};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -85,7 +85,7 @@ pub struct Confirmation {
 /// The nodes that a table names as balancers.
 pub(super) fn balancer_nodes(table: &Table, cluster: &dyn ClusterInfo) -> BTreeMap<NodeId, Name> {
     let named = |node| cluster.node_name(node).filter(|name| table.balancers.contains(name)).cloned();
-    cluster.domains().into_iter().filter_map(|(node, _)| Some((node, named(node)?))).collect()
+    cluster.domains().into_iter().filter_map(|(node, _)| Some((node, named(node)?))).collect_map()
 }
 
 impl MediaRecords {

@@ -3,7 +3,7 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use postroad_core::{codec::Message, time::MonotonicTime};
+use postroad_core::{codec::Message, collect::Collect, time::MonotonicTime};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -116,7 +116,7 @@ pub struct BalancerReport {
 impl BalancerReport {
     /// Cuts it to what a true one can hold, and makes its texts safe to show.
     pub fn clean(&mut self) {
-        self.relays = core::mem::take(&mut self.relays).into_iter().take(RELAYS_MAX).collect();
+        self.relays = core::mem::take(&mut self.relays).into_iter().take(RELAYS_MAX).collect_map();
         self.namespaces.retain(|load| load.namespace.as_str().len() <= NAMESPACE_BYTES_MAX);
         self.namespaces.truncate(NAMESPACES_REPORTED_MAX);
         let of_relays = self.relays.values_mut().map(|health| &mut health.reason);

@@ -14,7 +14,7 @@ mod timelines;
 use core::{fmt, time::Duration};
 use std::collections::{BTreeMap, BTreeSet};
 
-use postroad_core::time::MonotonicTime;
+use postroad_core::{collect::StableSort, time::MonotonicTime};
 use serde::{Deserialize, Serialize};
 
 pub use self::{
@@ -147,7 +147,7 @@ pub fn assign_relays(before: &[NodeId], paths: &BTreeMap<NodeId, PairRelay>, spr
         let count = chosen.len() + 1;
         fill(&mut chosen, before, &remote, count);
     }
-    chosen.sort_unstable();
+    chosen.stable_sort();
     chosen
 }
 

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use postroad_core::collect::{Collect, StableSort};
+
 use crate::{
     id::{Generation, LinkId, NodeId},
     limits::SESSIONS_MAX,
@@ -95,13 +97,13 @@ pub fn changes(me: NodeId, before: Option<Wanted<'_>>, after: Wanted<'_>) -> Vec
 /// The relays to hold sessions with: ready ones first, then by number, bounded.
 fn sessions(relays: &BTreeMap<NodeId, RelayView>) -> BTreeMap<NodeId, String> {
     let mut order: Vec<(&NodeId, &RelayView)> = relays.iter().collect();
-    order.sort_by_key(|(relay, view)| (!view.ready, **relay));
-    order.into_iter().take(SESSIONS_MAX).map(|(relay, view)| (*relay, view.address.clone())).collect()
+    order.stable_sort_by_key(|(relay, view)| (!view.ready, **relay));
+    order.into_iter().take(SESSIONS_MAX).map(|(relay, view)| (*relay, view.address.clone())).collect_map()
 }
 
 /// The nodes to which this node needs a circuit: the other ends of its links.
 fn peers(me: NodeId, links: &BTreeMap<LinkId, LinkView>) -> BTreeSet<NodeId> {
-    links.values().flat_map(|link| link.peers_of(me)).collect()
+    links.values().flat_map(|link| link.peers_of(me)).collect_set()
 }
 
 fn endpoints(me: NodeId, links: &BTreeMap<LinkId, LinkView>) -> BTreeMap<LinkId, (Generation, SignedGrant)> {
@@ -109,7 +111,7 @@ fn endpoints(me: NodeId, links: &BTreeMap<LinkId, LinkView>) -> BTreeMap<LinkId,
         .iter()
         .filter(|(_, view)| view.target == me)
         .filter_map(|(link, view)| view.grants.first().map(|grant| (*link, (view.generation, grant.clone()))))
-        .collect()
+        .collect_map()
 }
 
 fn session_changes(before: &BTreeMap<NodeId, RelayView>, after: &BTreeMap<NodeId, RelayView>) -> Vec<Change> {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use postroad_core::time::WallTime;
+use postroad_core::{collect::Collect, time::WallTime};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -131,9 +131,9 @@ pub fn progress<R: LoadReport>(
     now: WallTime,
 ) -> Progress {
     let there: BTreeMap<NodeId, &R> =
-        reports.iter().filter(|(node, _)| present.contains(node)).map(|(node, report)| (*node, report)).collect();
+        reports.iter().filter(|(node, _)| present.contains(node)).map(|(node, report)| (*node, report)).collect_map();
     let unreported: BTreeSet<NodeId> =
-        there.iter().filter(|(_, report)| report.snapshot() < drain.version).map(|(node, _)| *node).collect();
+        there.iter().filter(|(_, report)| report.snapshot() < drain.version).map(|(node, _)| *node).collect_set();
     let (circuits, flows) = summed(relay, there.values().copied());
     let phase = if !there.contains_key(&relay) || unreported.contains(&relay) {
         Phase::Pending

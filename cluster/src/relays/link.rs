@@ -3,7 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use postroad_core::behavior::{Behavior, DeliveryClass, Turn};
+use postroad_core::{
+    behavior::{Behavior, DeliveryClass, Turn},
+    collect::StableSort,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -210,7 +213,7 @@ pub struct AdmissionCandidate {
 /// path, then the nearest; then those that have refused lately, and last those that drain. The number breaks ties.
 #[must_use]
 pub fn admission_order(carrying: Option<NodeId>, mut relays: Vec<AdmissionCandidate>) -> Vec<NodeId> {
-    relays.sort_by_key(|asked| {
+    relays.stable_sort_by_key(|asked| {
         let far = asked.round_trip_us.unwrap_or(u64::MAX);
         (asked.draining, asked.refusing, Some(asked.relay) != carrying, far, asked.relay)
     });

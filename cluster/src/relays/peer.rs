@@ -22,6 +22,7 @@ pub use self::{
 use postroad_core::{
     behavior::{Behavior, Turn},
     codec::Since,
+    collect::Collect,
     retry,
 };
 
@@ -293,11 +294,11 @@ impl Peer {
         let busy = |circuit: &CircuitId| self.reported_circuits.get(circuit).is_some_and(|summary| summary.busy);
         let best = |circuit: &CircuitId| (!busy(circuit), *circuit);
         let at = |assigned: &NodeId| self.at(*assigned).filter(serves).min_by_key(best);
-        let needed: BTreeSet<CircuitId> = self.assigned_relays.iter().filter_map(at).collect();
+        let needed: BTreeSet<CircuitId> = self.assigned_relays.iter().filter_map(at).collect_set();
         if !needed.is_empty() {
             return needed;
         }
-        self.circuits.keys().filter(|circuit| serves(circuit)).copied().min_by_key(best).into_iter().collect()
+        self.circuits.keys().filter(|circuit| serves(circuit)).copied().min_by_key(best).into_iter().collect_set()
     }
 
     fn mark_surplus(&mut self, effects: &mut Vec<Effect>) {

@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use postroad_core::behavior::Turn;
+use postroad_core::{behavior::Turn, collect::StableSort};
 
 use crate::{
     failure_domain::{FailureDomain, Independence},
@@ -31,7 +31,7 @@ pub struct RankedRelay<'a> {
 pub fn rank(pair: [NodeId; 2], relays: &[RankedRelay<'_>], channels: usize, before: &[NodeId]) -> Vec<NodeId> {
     let held = &before[..channels.min(before.len())];
     let mut left = relays.to_vec();
-    left.sort_by_key(|it| hash(pair, it.relay));
+    left.stable_sort_by_key(|it| hash(pair, it.relay));
     let mut order = Vec::new();
     while let Some(closest) = left.iter().filter(|it| it.is_usable).filter_map(|it| it.distance).min() {
         let is_next = |it: &mut RankedRelay<'_>| {

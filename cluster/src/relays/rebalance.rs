@@ -4,6 +4,7 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
+use postroad_core::collect::{Collect, StableSort};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -79,10 +80,10 @@ impl RelayTopology {
 #[must_use]
 pub fn plan(circuits: &[CircuitLoad], relays: &RelayTopology) -> Vec<CircuitMove> {
     let mut circuits = circuits.to_vec();
-    circuits.sort_by_key(|circuit| (circuit.node, circuit.peer, circuit.circuit));
+    circuits.stable_sort_by_key(|circuit| (circuit.node, circuit.peer, circuit.circuit));
     let mut moves: Vec<CircuitMove> = Vec::new();
     while moves.len() < REBALANCE_MOVES_MAX {
-        let mut loads: BTreeMap<NodeId, (u64, u64)> = relays.usable.iter().map(|relay| (*relay, (0, 0))).collect();
+        let mut loads: BTreeMap<NodeId, (u64, u64)> = relays.usable.iter().map(|relay| (*relay, (0, 0))).collect_map();
         for circuit in &circuits {
             let (weight, flows) = loads.entry(circuit.relay).or_default();
             *weight += circuit.weight();

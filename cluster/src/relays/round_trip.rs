@@ -4,6 +4,8 @@
 use core::time::Duration;
 use std::collections::VecDeque;
 
+use postroad_core::collect::StableSort;
+
 use crate::{limits::SESSION_PINGS_FOR_CHANGE, relays::assignment::is_near_enough};
 
 /// The round trips of one node's pings to one relay.
@@ -29,7 +31,7 @@ impl RoundTripWatch {
         }
         let mut sorted = Vec::from(self.recent.clone());
         self.recent.pop_front();
-        sorted.sort_unstable();
+        sorted.stable_sort();
         let (shortest, median, longest) = (sorted[0], sorted[sorted.len() / 2], sorted[sorted.len() - 1]);
         let has_changed = !is_near_enough(shortest, self.usual) || !is_near_enough(self.usual, longest);
         if has_changed {

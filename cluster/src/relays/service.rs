@@ -48,6 +48,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use postroad_core::{
     behavior::{Behavior, ReplyId, Turn},
     codec::Since,
+    collect::Collect,
     time::{MonotonicTime, WallTime},
 };
 use serde::{Deserialize, Serialize};
@@ -250,7 +251,7 @@ impl Relay {
             AskedFor::Offer { .. } => None,
         });
         let channels = self.channels.values().flat_map(Channel::waiters);
-        asks.chain(channels).chain(self.waiting.values().map(PendingRequest::reply)).collect()
+        asks.chain(channels).chain(self.waiting.values().map(PendingRequest::reply)).collect_set()
     }
 
     /// Whether there is a policy whose lease has ended.
@@ -403,7 +404,7 @@ impl ActivePolicy {
 fn pairs(policy: &RelayPolicy) -> BTreeSet<(NodeId, NodeId)> {
     let ends =
         policy.routes.values().flat_map(|route| route.consumers.iter().map(|consumer| (*consumer, route.target)));
-    ends.map(|(one, other)| (one.min(other), one.max(other))).collect()
+    ends.map(|(one, other)| (one.min(other), one.max(other))).collect_set()
 }
 
 fn ended(found: &str) -> Refusal {

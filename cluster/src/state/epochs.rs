@@ -1,5 +1,7 @@
 //! The highest epochs of database nodes, as their balancers have seen them.
 
+use postroad_core::collect::Collect;
+
 use super::{Change, ClusterState};
 use crate::{
     balancer::{BalancerAction, database::settings::check_node_id, epochs::KnownEpochs},
@@ -37,7 +39,7 @@ impl ClusterState {
                 let listed = record.spec.databases.get(node) == Some(&found.listed);
                 valid && listed && found.is_news(before.and_then(|known| known.get(node)))
             })
-            .collect();
+            .collect_map();
         if news.is_empty() {
             return Change::None(None);
         }

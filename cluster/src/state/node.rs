@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use postroad_core::time::WallTime;
+use postroad_core::{collect, time::WallTime};
 
 use super::{Change, ClusterState, NodeRecord, audit::RemovalLine};
 use crate::{
@@ -52,7 +52,7 @@ impl ClusterState {
         first: Enrolment,
         issuer: IssuerRecord,
     ) -> Result<Change, Refusal> {
-        let roles = implied_roles(&BTreeSet::from([Role::Control]));
+        let roles = implied_roles(&collect::set([Role::Control]));
         check_certificate("the authority's certificate", &authority)?;
         check_issuer(&issuer)?;
         self.check_new_node(&first, &roles)?;

@@ -3,7 +3,7 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use postroad_core::time::WallTime;
+use postroad_core::{collect::Collect, time::WallTime};
 
 use super::{Change, ClusterState, NodeRecord};
 use crate::{
@@ -97,7 +97,7 @@ impl ClusterState {
             return Err(Refusal::new(code::RELAY_LOCAL, message, hint));
         };
         if reports.contains_key(&relay) {
-            let present: BTreeSet<NodeId> = reports.keys().copied().collect();
+            let present: BTreeSet<NodeId> = reports.keys().copied().collect_set();
             let phase = record.drain.map(|drain| drain::progress(&drain, relay, reports, &present, now).phase);
             if phase != Some(Phase::Over) {
                 let message = format!("{name} is in service, or its drain has not finished");

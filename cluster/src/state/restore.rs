@@ -5,7 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use postroad_core::time::WallTime;
+use postroad_core::{
+    collect::{self, Collect},
+    time::WallTime,
+};
 
 pub use self::record::Restore;
 use super::{Change, ClusterState, NodeRecord, capability::hooks_by_stage};
@@ -49,7 +52,7 @@ impl ClusterState {
         let version = Version(self.version.0 + RECOVERY_VERSION_JUMP + age * RESTORE_VERSIONS_PER_SECOND);
         let entry = Entry { version, at: self.time.max(now) };
         let is_control = |_: &NodeId, record: &mut NodeRecord| record.roles.contains(&Role::Control);
-        let lost: BTreeMap<NodeId, NodeRecord> = self.nodes.extract_if(.., is_control).collect();
+        let lost: BTreeMap<NodeId, NodeRecord> = self.nodes.extract_if(.., is_control).collect_map();
         let (predecessor, hint) = (predecessor(&lost, &first), take_a_lost_place(&lost));
         let mut restore = Restore {
             node,
@@ -57,7 +60,7 @@ impl ClusterState {
             version,
             backup: self.version,
             backup_time: self.time,
-            signers: lost.keys().copied().collect(),
+            signers: lost.keys().copied().collect_set(),
             ..Restore::default()
         };
         self.last_node = node;
@@ -75,7 +78,7 @@ impl ClusterState {
                 self.last_node = new;
             }
         }
-        let roles = implied_roles(&BTreeSet::from([Role::Control]));
+        let roles = implied_roles(&collect::set([Role::Control]));
         // The usual hints need a control node.
         self.check_new_node(&first, &roles).map_err(|refusal| match refusal.code {
             code::NAME_TAKEN | code::ADDRESS_TAKEN | code::RELAY_EXISTS => Refusal { hint, ..refusal },
@@ -83,7 +86,7 @@ impl ClusterState {
         })?;
         let what = format!("the cluster was restored by {} from a backup of {}", first.name, restore.backup);
         self.nodes.insert(node, NodeRecord::new(first, roles, entry.at));
-        self.issuers = BTreeMap::from([(node, issuer)]);
+        self.issuers = collect::map([(node, issuer)]);
         // A token may have been used or revoked since, and whoever has the backup could use it.
         self.revoke_open_tokens(entry.at);
         self.last_link = LinkId(self.last_link.0 + version.0 - restore.backup.0);

@@ -5,7 +5,10 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use postroad_core::codec;
+use postroad_core::{
+    codec,
+    collect::{self, Collect},
+};
 
 use super::{ClusterState, LinkRecord, NodeRecord};
 use crate::{
@@ -106,7 +109,7 @@ impl ClusterState {
         };
         self.show_capabilities(recipient, &mut snapshot);
         let own = self.database_epochs.iter().filter(|(balancer, _)| snapshot.balancers.contains_key(*balancer));
-        snapshot.database_epochs = own.map(|(balancer, epochs)| (balancer.clone(), epochs.clone())).collect();
+        snapshot.database_epochs = own.map(|(balancer, epochs)| (balancer.clone(), epochs.clone())).collect_map();
         Some(snapshot)
     }
 
@@ -143,13 +146,13 @@ impl ClusterState {
         let nodes = self.nodes.iter().filter(|(_, record)| record.roles.contains(&Role::Node));
         let route = |record: &LinkRecord| PolicyRoute {
             generation: record.generation,
-            consumers: record.spec.consumers.keys().copied().collect(),
+            consumers: record.spec.consumers.keys().copied().collect_set(),
             target: record.spec.target,
             is_reserved: record.is_reserved,
         };
         RelayPolicy {
-            nodes: nodes.map(|(node, record)| (*node, record.public)).collect(),
-            routes: self.all_links().map(|(link, record)| (link, route(&record))).collect(),
+            nodes: nodes.map(|(node, record)| (*node, record.public)).collect_map(),
+            routes: self.all_links().map(|(link, record)| (link, route(&record))).collect_map(),
             drain: self.nodes.get(&relay).and_then(|record| record.drain),
         }
     }
@@ -180,7 +183,7 @@ impl ClusterState {
     #[must_use]
     pub fn controls(&self) -> BTreeMap<NodeId, String> {
         let controls = self.nodes.iter().filter(|(node, _)| self.issuers.contains_key(node));
-        controls.filter_map(|(node, record)| Some((*node, record.advertised.clone()?))).collect()
+        controls.filter_map(|(node, record)| Some((*node, record.advertised.clone()?))).collect_map()
     }
 
     /// Every relay that may be dialled, pending and draining ones too.
@@ -197,7 +200,7 @@ impl ClusterState {
                 draining: record.drain.is_some(),
             })
         };
-        relays.filter_map(|(node, record)| Some((*node, view(record)?))).collect()
+        relays.filter_map(|(node, record)| Some((*node, view(record)?))).collect_map()
     }
 
     fn link_view(
@@ -215,7 +218,7 @@ impl ClusterState {
         LinkView {
             name: record.name.clone(),
             generation: record.generation,
-            consumers: spec.consumers.keys().copied().collect(),
+            consumers: spec.consumers.keys().copied().collect_set(),
             listen: spec.consumers.get(&recipient).filter(|listen| !listen.is_empty()).cloned(),
             target: spec.target,
             target_address: target.then(|| spec.target_address.clone()),
@@ -243,7 +246,7 @@ impl From<ReplicaLink<'_>> for LinkRecord {
     fn from(link: ReplicaLink<'_>) -> Self {
         let ReplicaLink { workload, generation, consumers, target, address, made, is_reserved, .. } = link;
         // Connections to a workload are accepted in one place, whichever link they take.
-        let consumers = consumers.into_iter().map(|consumer| (consumer, String::new())).collect();
+        let consumers = consumers.into_iter().map(|consumer| (consumer, String::new())).collect_map();
         let spec = LinkSpec { consumers, target, target_address: address, spread: SPREAD_DEFAULT };
         Self { name: workload.clone(), spec, generation, made, is_reserved }
     }
@@ -280,8 +283,8 @@ impl NodeRecord {
 /// other.
 fn ends_beyond(record: &LinkRecord, node: NodeId) -> BTreeSet<NodeId> {
     if record.spec.target == node {
-        record.spec.consumers.keys().copied().collect()
+        record.spec.consumers.keys().copied().collect_set()
     } else {
-        BTreeSet::from([record.spec.target])
+        collect::set([record.spec.target])
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use postroad_core::collect::StableSort;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -150,7 +151,7 @@ impl Fleet {
     /// The members in the order of their turns. The leader is last, so that leadership changes only once.
     pub(super) fn in_order(&self) -> Vec<(NodeId, &Member)> {
         let mut members: Vec<_> = self.members.iter().map(|(node, member)| (*node, member)).collect();
-        members.sort_by_key(|(node, member)| (member.kind, self.leader == Some(*node)));
+        members.stable_sort_by_key(|(node, member)| (member.kind, self.leader == Some(*node)));
         members
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use postroad_core::{codec::Message, level::Level, time::WallTime};
+use postroad_core::{codec::Message, collect::Collect, level::Level, time::WallTime};
 use serde::{Deserialize, Serialize};
 
 use super::limits::{ARCHITECTURES_MAX, BATCH_MAX, OBSERVE_MAX};
@@ -40,7 +40,7 @@ impl UpdateRecords {
     #[must_use]
     pub fn drains(&self) -> BTreeMap<NodeId, Version> {
         let steps = self.run.iter().flat_map(|run| &run.steps);
-        steps.filter_map(|(node, step)| Some((*node, step.drain?))).collect()
+        steps.filter_map(|(node, step)| Some((*node, step.drain?))).collect_map()
     }
 }
 

@@ -3,7 +3,10 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use postroad_core::time::MonotonicTime;
+use postroad_core::{
+    collect::{Collect, StableSort},
+    time::MonotonicTime,
+};
 
 use super::view::TargetsView;
 use crate::id::NodeId;
@@ -124,7 +127,7 @@ pub struct Replica {
 #[must_use]
 pub fn order(me: NodeId, now: MonotonicTime, mut replicas: Vec<Replica>) -> Vec<NodeId> {
     replicas.retain(|replica| replica.node != me || replica.is_reachable);
-    replicas.sort_by_key(|replica| replica.rank(me, now));
+    replicas.stable_sort_by_key(|replica| replica.rank(me, now));
     replicas.into_iter().map(|replica| replica.node).collect()
 }
 
@@ -149,7 +152,8 @@ impl Absences {
     pub fn look(&mut self, used: &BTreeMap<NodeId, bool>, replicas: &TargetsView, has_other: bool) -> Vec<NodeId> {
         let has_left = |node: &NodeId| !replicas.nodes.contains(node);
         let absent = used.iter().filter(|(node, is_reachable)| !**is_reachable || has_left(node));
-        self.0 = absent.map(|(node, _)| (*node, self.0.get(node).map_or(1, |looks| looks.saturating_add(1)))).collect();
+        self.0 =
+            absent.map(|(node, _)| (*node, self.0.get(node).map_or(1, |looks| looks.saturating_add(1)))).collect_map();
         let drained = Duration::from_secs(replicas.drain_seconds.into()) + DRAIN_MARGIN;
         let ends = |node: &NodeId, looks: u32| {
             !used[node] && has_other && looks >= LOST_LOOKS || has_left(node) && LOOK_INTERVAL * looks >= drained

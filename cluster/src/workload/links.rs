@@ -7,7 +7,7 @@
 use core::net::Ipv4Addr;
 use std::collections::{BTreeMap, BTreeSet};
 
-use postroad_core::time::WallTime;
+use postroad_core::{collect::Collect, time::WallTime};
 
 use super::{
     ingress::{HttpAddresses, RoutesView},
@@ -59,7 +59,7 @@ pub(crate) fn linked_hosts(records: &WorkloadRecords) -> LinkedHosts<'_> {
 pub(super) fn linked_from(records: &WorkloadRecords, node: NodeId) -> BTreeSet<&Name> {
     let users = records.workloads.values().filter(|record| !record.spec.links.is_empty());
     let here = users.filter(|record| hosts(records, record).any(|host| host == node));
-    here.flat_map(|record| record.spec.links.keys()).collect()
+    here.flat_map(|record| record.spec.links.keys()).collect_set()
 }
 
 /// A drained node leaves the candidates of a lease before its replica has stopped, and the replica needs its links to
@@ -75,7 +75,7 @@ pub(crate) fn to_replicas<'a>(records: &'a WorkloadRecords, linked: &LinkedHosts
     let mut links = Vec::new();
     for (workload, record) in &records.workloads {
         let consumers = record.spec.consumers.keys().chain(linked.get(workload).into_iter().flatten());
-        let consumers: BTreeSet<NodeId> = consumers.copied().collect();
+        let consumers: BTreeSet<NodeId> = consumers.copied().collect_set();
         if !consumers.is_empty() {
             let all = record.targets().filter_map(|target| link(workload, record, target));
             links.extend(all.filter_map(|link| link.used_by(&consumers)));
@@ -89,7 +89,7 @@ pub(crate) fn to_replicas<'a>(records: &'a WorkloadRecords, linked: &LinkedHosts
 pub(crate) fn to_images(records: &WorkloadRecords) -> Vec<ReplicaLink<'_>> {
     let mut links = Vec::new();
     for (workload, record) in records.workloads.iter().filter(|(_, record)| record.needs_preparation()) {
-        let hosts: BTreeSet<NodeId> = record.hosts().collect();
+        let hosts: BTreeSet<NodeId> = record.hosts().collect_set();
         let mut sources = first_sources(record.image_sources());
         sources.append(&mut first_sources(record.hosts()));
         let to = |target| ReplicaLink {
@@ -110,7 +110,7 @@ pub(crate) fn to_images(records: &WorkloadRecords) -> Vec<ReplicaLink<'_>> {
 
 fn first_sources(nodes: impl Iterator<Item = NodeId>) -> BTreeSet<NodeId> {
     let mut seen = BTreeSet::new();
-    nodes.filter(|node| seen.insert(*node)).take(IMAGE_SOURCES_MAX).collect()
+    nodes.filter(|node| seen.insert(*node)).take(IMAGE_SOURCES_MAX).collect_set()
 }
 
 /// The links of this consumer with itself, each with the port at which it accepts connections for all others too. It
@@ -134,7 +134,7 @@ pub(super) fn routes(records: &WorkloadRecords, consumer: NodeId) -> BTreeMap<Na
         let routes = RoutesView::of(link(workload, record, consumer)?.link, ingress)?;
         Some((workload.clone(), RoutesView { protocol: record.spec.protocol, ..routes }))
     });
-    routes.collect()
+    routes.collect_map()
 }
 
 /// The link to a replica, without consumers yet.
@@ -154,7 +154,7 @@ fn link<'a>(workload: &'a Name, record: &'a WorkloadRecord, target: NodeId) -> O
 impl ReplicaLink<'_> {
     /// The link with these consumers, unless only its target is among them: within one host nothing needs a link.
     fn used_by(self, consumers: &BTreeSet<NodeId>) -> Option<Self> {
-        let consumers: BTreeSet<NodeId> = consumers.iter().copied().filter(|node| *node != self.target).collect();
+        let consumers: BTreeSet<NodeId> = consumers.iter().copied().filter(|node| *node != self.target).collect_set();
         (!consumers.is_empty()).then_some(Self { consumers, ..self })
     }
 }

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use postroad_core::{
     behavior::{Behavior, DeliveryClass, Turn},
     codec::Since,
+    collect::Collect,
     time::MonotonicTime,
 };
 use serde::{Deserialize, Serialize};
@@ -175,7 +176,7 @@ impl Agreed {
             let may_run = cluster.check_role(node, Role::Node).is_ok() && !is_drained;
             (node, NodeFacts { domain: domain.clone(), may_run, is_drained, may_vote })
         };
-        Self { workloads: records.workloads.clone(), nodes: cluster.domains().into_iter().map(facts).collect() }
+        Self { workloads: records.workloads.clone(), nodes: cluster.domains().into_iter().map(facts).collect_map() }
     }
 }
 
@@ -185,7 +186,7 @@ impl Planner {
     pub fn of_reports(agreed: Agreed, reports: impl IntoIterator<Item = (NodeId, WorkloadReport)>) -> Self {
         let now = MonotonicTime::ZERO;
         let heard = |(node, report)| (node, Heard { since: now, last: now, report });
-        Self { agreed, reports: reports.into_iter().map(heard).collect(), ..Self::default() }
+        Self { agreed, reports: reports.into_iter().map(heard).collect_map(), ..Self::default() }
     }
 
     fn lead(&mut self, now: MonotonicTime, term: Option<u64>, effects: &mut Vec<Effect>) {
@@ -216,7 +217,7 @@ impl Planner {
             let change = self.next_with_rollout(now, name, record)?;
             Some((name.clone(), Step { revision: record.lease.revision, change }))
         };
-        let mut steps: BTreeMap<Name, Step> = self.agreed.workloads.iter().filter_map(step).collect();
+        let mut steps: BTreeMap<Name, Step> = self.agreed.workloads.iter().filter_map(step).collect_map();
         self.limit_changes(now, &mut steps);
         rollout::limit_failures(&mut steps);
         if !steps.is_empty() {
@@ -270,7 +271,7 @@ impl Planner {
             let known = before.get(name).filter(|(node, _)| *node == runner);
             Some((name.clone(), known.copied().unwrap_or((runner, now))))
         });
-        self.runners = runners.collect();
+        self.runners = runners.collect_map();
     }
 
     /// Whether a majority of the voters has stored the current policy and meets a condition. The same must hold for the
@@ -412,7 +413,7 @@ impl Planner {
             return None;
         }
         let nodes = self.agreed.nodes.iter().filter(|(node, facts)| facts.may_vote && !self.is_gone(now, **node));
-        let fit: BTreeMap<NodeId, &FailureDomain> = nodes.map(|(node, facts)| (*node, &facts.domain)).collect();
+        let fit: BTreeMap<NodeId, &FailureDomain> = nodes.map(|(node, facts)| (*node, &facts.domain)).collect_map();
         let present = &record.lease.voters;
         let wanted = voters::count_wanted(fit.len());
         let unfit = present.iter().find(|voter| !fit.contains_key(&voter.relay()));

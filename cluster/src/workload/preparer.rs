@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_core::{
     behavior::{Behavior, Turn},
+    collect::Collect,
     time::MonotonicTime,
 };
 use serde::{Deserialize, Serialize};
@@ -113,7 +114,8 @@ impl Findings {
         for (name, duty) in &duties.workloads {
             let report = self.preparations.entry(name.clone()).or_default();
             let known = |number: &u32| (*number, report.revisions.get(number).cloned().unwrap_or_default());
-            *report = PreparationReport { added: duty.added, revisions: duty.revisions.iter().map(known).collect() };
+            *report =
+                PreparationReport { added: duty.added, revisions: duty.revisions.iter().map(known).collect_map() };
         }
     }
 
@@ -184,7 +186,7 @@ impl Preparer {
     }
 
     fn follow(&mut self, now: MonotonicTime, duties: Duties) {
-        let mut known: BTreeMap<Job, Scheduled> = self.schedule.drain(..).map(|it| (it.job.clone(), it)).collect();
+        let mut known: BTreeMap<Job, Scheduled> = self.schedule.drain(..).map(|it| (it.job.clone(), it)).collect_map();
         let plan = |job: Job| known.remove(&job).unwrap_or(Scheduled { job, due: now, must_pull: false, errors: 0 });
         self.schedule = duties.jobs().map(plan).collect();
         self.findings.follow(&duties);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use postroad_core::level::Level;
+use postroad_core::{collect::Collect, level::Level};
 
 use self::refusals::{check_at_rest, name_of, unknown};
 use super::{
@@ -144,7 +144,7 @@ fn first_voters(cluster: &dyn ClusterInfo) -> Result<BTreeSet<VoterId>, Refusal>
             "Add relays: postroad token create --role relay",
         ));
     }
-    Ok(voters::first(&relays).into_iter().map(VoterId::of).collect())
+    Ok(voters::first(&relays).into_iter().map(VoterId::of).collect_set())
 }
 
 pub(super) fn set(

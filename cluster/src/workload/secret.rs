@@ -6,7 +6,7 @@
 use core::fmt;
 use std::collections::{BTreeMap, BTreeSet};
 
-use postroad_core::time::WallTime;
+use postroad_core::{collect::Collect, time::WallTime};
 use serde::{Deserialize, Serialize};
 
 use self::limits::{TARGET_BYTES_MAX, USES_MAX, VALUE_BYTES_MAX};
@@ -89,7 +89,7 @@ pub fn check_uses(workload: &Name, uses: &[SecretUse], environment: &BTreeMap<St
         let found = format!("{workload} uses {} secrets, and the limit is {USES_MAX}", uses.len());
         return invalid(found, "Put several values into one secret, and pass it as a file");
     }
-    let mut taken: BTreeSet<SecretTarget> = environment.keys().cloned().map(SecretTarget::Variable).collect();
+    let mut taken: BTreeSet<SecretTarget> = environment.keys().cloned().map(SecretTarget::Variable).collect_set();
     if uses.iter().any(|used| matches!(used.target, SecretTarget::File(_)))
         && !taken.insert(SecretTarget::Variable(DIRECTORY_VARIABLE.to_owned()))
     {
@@ -187,7 +187,11 @@ impl SecretRecords {
                 ));
             };
             if matches!(target, SecretTarget::Variable(_)) && !value.is_text {
-                return Err(BinarySecret { name, target }.refusal());
+                return Err(Refusal::new(
+                    code::SECRET_INVALID,
+                    format!("the value of the secret {name} is binary, so it cannot be the {target}"),
+                    format!("Use a text value, or pass the secret as a file: --secret-file {name}"),
+                ));
             }
         }
         Ok(())
@@ -195,56 +199,11 @@ impl SecretRecords {
 
     /// What a node needs for replicas with these uses.
     pub fn view<'a>(&self, uses: impl Iterator<Item = &'a SecretUse>) -> SecretsView {
-        uses.filter_map(|used| Some((used.version?, self.of(used)?.sealed.clone()))).collect()
+        uses.filter_map(|used| Some((used.version?, self.of(used)?.sealed.clone()))).collect_map()
     }
 
     /// Every version of every secret.
     pub fn versions(&self) -> impl Iterator<Item = &SecretVersion> {
         self.0.values().flat_map(BTreeMap::values)
-    }
-}
-
-/// The refusal of a binary value as a variable.
-///
-/// It shares its code with other refusals, and control nodes of earlier releases send it too. So only its wording tells
-/// it apart, and only this type writes and recognises that.
-#[doc(hidden)]
-#[derive(Debug)]
-pub struct BinarySecret<'a> {
-    name: &'a Name,
-    target: &'a SecretTarget,
-}
-
-impl BinarySecret<'_> {
-    const IS_BINARY: &'static str = " is binary";
-
-    fn refusal(&self) -> Refusal {
-        let Self { name, target } = self;
-        Refusal::new(
-            code::SECRET_INVALID,
-            format!("the value of the secret {name}{}, so it cannot be the {target}", Self::IS_BINARY),
-            format!("Use a text value, or pass the secret as a file: --secret-file {name}"),
-        )
-    }
-
-    /// Whether a refusal with this code and message is this one.
-    #[must_use]
-    pub fn is_refusal(code: &str, message: &str) -> bool {
-        code == code::SECRET_INVALID.as_str() && message.contains(Self::IS_BINARY)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_refusal_of_a_binary_value_keeps_its_released_wording_and_is_recognised() {
-        let target = SecretTarget::Variable("KEY".to_owned());
-        let Refusal { code, message, .. } = BinarySecret { name: &"db".parse().unwrap(), target: &target }.refusal();
-        assert_eq!(message, format!("the value of the secret db is binary, so it cannot be the {target}"));
-        assert!(BinarySecret::is_refusal(code.as_str(), &message));
-        assert!(!BinarySecret::is_refusal(code.as_str(), "the value is empty"));
-        assert!(!BinarySecret::is_refusal(code::WORKLOAD_INVALID.as_str(), &message));
     }
 }

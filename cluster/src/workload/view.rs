@@ -3,7 +3,7 @@
 use core::{fmt, time::Duration};
 use std::collections::{BTreeMap, BTreeSet};
 
-use postroad_core::{codec::Since, time::WallTime};
+use postroad_core::{codec::Since, collect::Collect, time::WallTime};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -154,13 +154,13 @@ pub(super) fn view(records: &WorkloadRecords, node: NodeId, has_plans: bool) -> 
     let targets = reached.filter_map(|(name, record)| Some((name.clone(), targets(record)?)));
     let own = records.workloads.iter().filter(|(_, record)| record.targets().any(|target| target == node));
     let checks =
-        own.filter_map(|(name, record)| Some((name.clone(), record.template_on(node).health_check()?))).collect();
+        own.filter_map(|(name, record)| Some((name.clone(), record.template_on(node).health_check()?))).collect_map();
     let (workloads, placements): (BTreeMap<_, WorkloadItem>, BTreeMap<_, PlacementView>) =
-        (workloads.collect(), placements.collect());
+        (workloads.collect_map(), placements.collect_map());
     let with_lease = workloads.values().filter_map(|item| item.replica.as_ref());
     let may_start = with_lease.chain(placements.values().filter(|it| it.is_wanted).map(|it| &it.replica));
     let preparations: BTreeMap<Name, PreparationView> =
-        all().filter_map(|(name, record)| Some((name.clone(), record.preparation(node)?))).collect();
+        all().filter_map(|(name, record)| Some((name.clone(), record.preparation(node)?))).collect_map();
     let mut secrets = records.secrets.view(may_start.flat_map(|replica| &replica.program.secrets));
     let definitions = preparations.values().flat_map(|it| it.revisions.values()).filter_map(ProgramSpec::definition);
     secrets.extend(definitions.filter_map(|at| Some((at, records.definitions.get(&at)?.clone()))));
@@ -168,11 +168,11 @@ pub(super) fn view(records: &WorkloadRecords, node: NodeId, has_plans: bool) -> 
         workloads,
         placements,
         secrets,
-        targets: targets.collect(),
+        targets: targets.collect_map(),
         checks,
         routes: links::routes(records, node),
         preparations,
-        originals: all().filter_map(|(name, record)| Some((name.clone(), original(record, node)?))).collect(),
+        originals: all().filter_map(|(name, record)| Some((name.clone(), original(record, node)?))).collect_map(),
     }
 }
 
@@ -193,7 +193,7 @@ fn targets(record: &WorkloadRecord) -> Option<TargetsView> {
         Scheduling::Placements => {}
     }
     let serving = record.placements.iter().filter(|(_, placement)| record.is_wanted() && !placement.is_leaving);
-    let nodes = serving.map(|(node, _)| *node).collect();
+    let nodes = serving.map(|(node, _)| *node).collect_set();
     Some(TargetsView { nodes, drain_seconds: record.spec.policy.drain_seconds })
 }
 
@@ -234,7 +234,7 @@ fn replica(record: &WorkloadRecord, node: NodeId, has_plans: bool) -> ReplicaVie
         prove_after_seconds: is_on_trial.then(|| record.spec.prove_after_seconds.unwrap_or(PROVE_AFTER_SECONDS)),
         reloaded: record.reloaded,
         revision: if record.needs_preparation() { record.revision_on(node) } else { 0 },
-        links: record.spec.links.iter().filter_map(|(name, port)| Some((name.clone(), (*port)?))).collect(),
+        links: record.spec.links.iter().filter_map(|(name, port)| Some((name.clone(), (*port)?))).collect_map(),
     }
 }
 

@@ -21,6 +21,7 @@ use std::{
 use nix::unistd::{Gid, Uid, close, execve};
 use postroad_actors::ports::replica::SecretPlace;
 use postroad_cluster::workload::{secret::DIRECTORY_VARIABLE, settings::HOME};
+use postroad_core::collect::Collect;
 use rustix::{
     fs::{Mode, OFlags, open},
     process::{Pid, Signal},
@@ -151,7 +152,7 @@ impl Launch {
         })?;
         let from_file = self.env_file.as_deref().map(environment_file::read).transpose()?.unwrap_or_default();
         say(parent, &Ok::<_, StartError>(&from_file))?;
-        let variables = self.environment.into_iter().chain(from_file).chain(self.fixed).collect();
+        let variables = self.environment.into_iter().chain(from_file).chain(self.fixed).collect_map();
         let Err(error) = exec(&self.program, &self.arguments, &variables);
         let error = script::explain(&self.program, error).to_string();
         Err(StartError::NotExecuted { program: self.program, error })

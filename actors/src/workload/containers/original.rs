@@ -7,6 +7,7 @@ use postroad_cluster::{
     id::Name,
     workload::container::original::{Original, OriginalOrder, OriginalReport, OriginalState, OriginalView},
 };
+use postroad_core::collect::Collect;
 use postroad_runtime::locks::lock;
 
 use super::host::{Host, KnownOriginal};
@@ -149,7 +150,7 @@ async fn stop_newcomers(host: &Host, workload: &Name, original: &Original) -> Re
     }
     let known = host.known(workload, |known| known.newcomers.iter().cloned().collect());
     let left = host.engine.inspect(Selection::Ids(known)).await?;
-    host.known(workload, |known| known.newcomers = left.iter().map(|it| it.id.clone()).collect());
+    host.known(workload, |known| known.newcomers = left.iter().map(|it| it.id.clone()).collect_set());
     let names: Vec<&str> = left.iter().map(|it| it.name.as_str()).collect();
     Ok((!names.is_empty()).then(|| {
         let names = names.join(" ");
@@ -217,7 +218,7 @@ async fn restore_policies(host: &Host, original: &Original) -> Result<(), Engine
 
 /// Lets go of the originals whose workloads were removed. One that was never taken over gets its policies back.
 pub(super) async fn forget_others(host: &Host, kept: &BTreeSet<Name>) -> Result<(), EngineError> {
-    let mut all: BTreeSet<Name> = lock(&host.originals).keys().cloned().collect();
+    let mut all: BTreeSet<Name> = lock(&host.originals).keys().cloned().collect_set();
     all.extend(host.fence.originals());
     for workload in all.difference(kept) {
         host.fence.unseal(workload).await.map_err(EngineError::unavailable)?;

@@ -12,7 +12,7 @@ use postroad_cluster::{
         record::ProgramSpec,
     },
 };
-use postroad_core::time::WallTime;
+use postroad_core::{collect::Collect, time::WallTime};
 use postroad_runtime::locks::lock;
 use serde::{Deserialize, Serialize};
 
@@ -80,7 +80,7 @@ impl ReplicaNotes {
 impl Replicas {
     /// The workloads of which a replica runs here, or has run.
     pub(in crate::workload) fn known(&self) -> BTreeSet<Name> {
-        let mut known: BTreeSet<Name> = self.running().into_iter().collect();
+        let mut known: BTreeSet<Name> = self.running().into_iter().collect_set();
         known.extend(lock(&self.usage).keys().cloned());
         known.extend(lock(&self.kills).keys().cloned());
         known

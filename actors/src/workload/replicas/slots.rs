@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_cluster::{id::Name, workload::lease::Epoch};
+use postroad_core::collect::Collect;
 
 use super::running::RunningReplica;
 
@@ -16,7 +17,7 @@ pub(super) struct Slots {
 
 impl Slots {
     pub(super) fn workloads(&self) -> BTreeSet<&Name> {
-        self.present.keys().chain(self.former.keys()).collect()
+        self.present.keys().chain(self.former.keys()).collect_set()
     }
 
     /// The replicas of a workload, the present one first.

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use postroad_core::{behavior::Turn, codec::Since, retry::backoff};
+use postroad_core::{behavior::Turn, codec::Since, collect::Collect, retry::backoff};
 use serde::{Deserialize, Serialize};
 
 use super::Effect;
@@ -74,7 +74,7 @@ impl Queue {
 impl Deliveries {
     pub(super) fn new(integrations: &BTreeSet<Integration>) -> Self {
         let delivering = integrations.iter().filter(|integration| **integration != Integration::Heartbeat);
-        Self(delivering.map(|integration| (*integration, Queue::default())).collect())
+        Self(delivering.map(|integration| (*integration, Queue::default())).collect_map())
     }
 
     /// Whether no integration delivers alert messages.

@@ -3,7 +3,10 @@
 use core::{cmp::Reverse, time::Duration};
 use std::collections::BTreeMap;
 
-use postroad_core::time::MonotonicTime;
+use postroad_core::{
+    collect::{Collect, StableSort},
+    time::MonotonicTime,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::alert::{
@@ -37,7 +40,7 @@ impl Grouping {
         begins_after: Duration,
     ) -> Vec<Problem> {
         let before = core::mem::take(&mut self.0);
-        let mut problems: BTreeMap<String, Problem> = problems.into_iter().map(|it| (it.key(), it)).collect();
+        let mut problems: BTreeMap<String, Problem> = problems.into_iter().map(|it| (it.key(), it)).collect_map();
         let (mut consequences, mut held) = (Vec::new(), Vec::new());
         // People who were notified of a problem are notified of its end too.
         for (key, cause) in causes.iter().filter(|(key, _)| !open.contains_key(*key)) {
@@ -69,7 +72,7 @@ impl Grouping {
             |known: &Problem| unsent.iter().any(|it| it.subject == known.subject && it.severity >= known.severity);
         let replaced = open.iter().filter(|(key, open)| !problems.contains_key(*key) && is_replaced(&open.problem));
         let replaced: Vec<Problem> = replaced.map(|(_, open)| open.problem.clone()).collect();
-        consequences.sort_by_key(|(_, problem)| (problem.reporter().is_some(), Reverse(problem.severity)));
+        consequences.stable_sort_by_key(|(_, problem)| (problem.reporter().is_some(), Reverse(problem.severity)));
         for (cause, problem) in consequences {
             let key = problem.key();
             if let Some(cause) = problems.get_mut(cause) {

@@ -3,7 +3,7 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use postroad_core::time::MonotonicTime;
+use postroad_core::{collect::StableSort, time::MonotonicTime};
 use serde::{Deserialize, Serialize};
 
 use crate::alert::{
@@ -84,7 +84,7 @@ impl Observations {
             Some(Problem { severity: *severity, ..observation.problem.clone() })
         };
         let mut found: Vec<Problem> = self.seen.values().filter_map(lasting).collect();
-        found.sort_by(|one, other| other.severity.cmp(&one.severity).then(one.since.cmp(&other.since)));
+        found.stable_sort_by(|one, other| other.severity.cmp(&one.severity).then(one.since.cmp(&other.since)));
         found
     }
 

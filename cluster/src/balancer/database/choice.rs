@@ -3,7 +3,7 @@
 use core::{fmt, net::SocketAddr};
 use std::collections::{BTreeMap, BTreeSet};
 
-use postroad_core::time::MonotonicTime;
+use postroad_core::{collect::Collect, time::MonotonicTime};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -268,7 +268,7 @@ impl<'a> ChoiceInput<'a> {
     /// Why there is none.
     pub fn primary(&self) -> Result<Target, NoPrimary> {
         let clusters: BTreeSet<&String> =
-            self.all_healthy().filter_map(|(_, answer)| answer.cluster.as_ref()).collect();
+            self.all_healthy().filter_map(|(_, answer)| answer.cluster.as_ref()).collect_set();
         if clusters.len() > 1 {
             let of = |(node, answer): (&String, &ProbeAnswer)| Some((node.clone(), answer.cluster.clone()?));
             return Err(NoPrimary::Clusters { nodes: self.all_healthy().filter_map(of).collect() });

@@ -3,6 +3,7 @@
 use core::fmt;
 use std::collections::BTreeSet;
 
+use postroad_core::collect;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -131,7 +132,7 @@ impl<'a> ChoiceInput<'a> {
             source.gaps.streams || source.replicas.iter().any(|replica| replica.is(node, answer, leads.epoch))
         };
         let mut sources = vec![leads];
-        let mut reached = BTreeSet::from([node]);
+        let mut reached = collect::set([node]);
         while let Some(source) = sources.pop() {
             if lists(source, node, answer) {
                 return true;

@@ -2,6 +2,7 @@
 
 use postroad_core::{
     codec::{self, Message},
+    collect::Collect,
     level::Level,
     time::MonotonicTime,
 };
@@ -69,7 +70,7 @@ impl DatabaseBalancer {
             self.relist(listed);
         }
         if !(is_known && is_same && is_recent) {
-            self.unheard = self.listed.keys().cloned().collect();
+            self.unheard = self.listed.keys().cloned().collect_set();
             self.doubted.clone_from(&predecessor.primary);
         }
         // The start publishes the routing.

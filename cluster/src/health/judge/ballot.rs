@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use postroad_core::{behavior::Turn, time::MonotonicTime};
+use postroad_core::{behavior::Turn, collect::Collect, time::MonotonicTime};
 
 use super::{Agreed, Judge, LastVote};
 use crate::{
@@ -26,13 +26,14 @@ pub(super) struct Numbers<'a> {
 impl<'a> Numbers<'a> {
     pub(super) fn new(agreed: &'a Agreed) -> Self {
         let nodes: BTreeMap<NodeId, &FailureDomain> =
-            agreed.nodes.iter().map(|(node, (_, domain))| (*node, domain)).collect();
+            agreed.nodes.iter().map(|(node, (_, domain))| (*node, domain)).collect_map();
         let servers: Vec<_> = agreed.servers.iter().collect();
         let of_servers = servers.iter().map(|(_, record)| record.domain(&nodes));
         let domains: Vec<&FailureDomain> = nodes.values().copied().chain(of_servers).collect();
         let verdicts = servers.iter().filter_map(|(_, record)| record.verdict.as_ref());
         let accusers = verdicts.flat_map(|verdict| verdict.accusers.iter().flatten());
-        let zones: BTreeSet<&Name> = domains.iter().filter_map(|domain| domain.zone.as_ref()).chain(accusers).collect();
+        let zones: BTreeSet<&Name> =
+            domains.iter().filter_map(|domain| domain.zone.as_ref()).chain(accusers).collect_set();
         Self {
             nodes: nodes.into_keys().collect(),
             zones: zones.into_iter().collect(),
@@ -77,7 +78,7 @@ impl<'a> Numbers<'a> {
                 last.disputed.insert((*name).clone());
             }
         }
-        last.discarded = judgement.discarded.iter().map(|(prober, doubt)| (self.nodes[*prober], *doubt)).collect();
+        last.discarded = judgement.discarded.iter().map(|(prober, doubt)| (self.nodes[*prober], *doubt)).collect_map();
         last
     }
 }
@@ -95,10 +96,11 @@ impl Agreed {
                 let is_prober = record.spec.node != Some(*node) && self.is_prober(&sampler, *node, name);
                 membership.group.filter(|group| is_prober && !membership.is_link && !related.contains(group))
             };
-            let voices: BTreeSet<usize> = numbers.nodes.iter().zip(&numbers.memberships).filter_map(voice).collect();
+            let voices: BTreeSet<usize> =
+                numbers.nodes.iter().zip(&numbers.memberships).filter_map(voice).collect_set();
             ((*name).clone(), voices.len())
         };
-        numbers.servers.iter().enumerate().map(count).collect()
+        numbers.servers.iter().enumerate().map(count).collect_map()
     }
 }
 

@@ -1,5 +1,7 @@
 //! Why a server has its verdict or mark, as a sentence (MH-24, MH-25).
 
+use postroad_core::collect::StableSort;
+
 use super::{Judge, LastVote, ballot::Numbers, memory::ProbeMemory};
 use crate::{
     health::{limits::EVIDENCE_BYTES_MAX, server::ServerRecord, view::ProbeError},
@@ -110,7 +112,7 @@ impl Judge {
             by_error.entry(error).or_default().push(self.agreed.name(*node));
         }
         let mut groups = Vec::from_iter(by_error);
-        groups.sort_by_key(|(_, names)| core::cmp::Reverse(names.len()));
+        groups.stable_sort_by_key(|(_, names)| core::cmp::Reverse(names.len()));
         let groups: Vec<String> = groups.iter().map(|(error, names)| some(names) + error).collect();
         groups.join(", ")
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use postroad_core::time::MonotonicTime;
+use postroad_core::{collect::Collect, time::MonotonicTime};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -58,7 +58,7 @@ impl ProberMemory {
                 let memory = ProbeMemory::after(known, same_run, now, probes);
                 (server, memory)
             })
-            .collect();
+            .collect_map();
         (self.run, self.is_late, self.heard) = (report.run, report.is_late, now);
     }
 }

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use postroad_core::collect::{Collect, StableSort};
+
 use crate::{
     id::Name,
     media::{
@@ -26,7 +28,7 @@ pub(super) fn judge(table: &Table, before: &Findings, reports: &Reports<'_>) -> 
     }
     for relay in table.relays.keys().filter(|relay| !findings.health.contains_key(relay)) {
         let lost = reports.iter().filter(|(_, report)| state(report, relay) > Some(RelayState::Returning));
-        let lost: BTreeSet<Name> = lost.map(|(balancer, _)| (*balancer).clone()).collect();
+        let lost: BTreeSet<Name> = lost.map(|(balancer, _)| (*balancer).clone()).collect_set();
         if !lost.is_empty() {
             findings.lost_by.insert(relay.clone(), lost);
         }
@@ -42,12 +44,12 @@ fn state(report: &BalancerReport, relay: &Name) -> Option<RelayState> {
 fn vote(table: &Table, before: &Findings, voters: &Reports<'_>, deciding: fn(usize) -> usize) -> Findings {
     let health = table.relays.keys().filter_map(|relay| {
         let mut opinions: Vec<&RelayHealth> = voters.values().filter_map(|report| report.relays.get(relay)).collect();
-        opinions.sort_by_key(|it| (it.state, &it.successor));
+        opinions.stable_sort_by_key(|it| (it.state, &it.successor));
         let known = before.health.get(relay);
         let found = opinions.get(deciding(opinions.len())).copied().or(known)?;
         // Other words for the same state make no new version.
         let same = known.filter(|known| (known.state, &known.successor) == (found.state, &found.successor));
         (found.state != RelayState::Up).then(|| (relay.clone(), same.unwrap_or(found).clone()))
     });
-    Findings { health: health.collect(), lost_by: BTreeMap::new(), overflow: before.overflow.clone() }
+    Findings { health: health.collect_map(), lost_by: BTreeMap::new(), overflow: before.overflow.clone() }
 }

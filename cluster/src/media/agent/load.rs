@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use postroad_core::collect::Collect;
+
 use crate::{
     id::Name,
     media::{
@@ -28,7 +30,7 @@ pub(super) fn bound<'a>(table: &Table, findings: &mut Findings, reported: impl I
     for load in reported {
         *subscriptions.entry(&load.namespace).or_default() += u64::from(load.subscriptions);
     }
-    let in_use: BTreeSet<_> = subscriptions.keys().map(|namespace| table.hash_key(namespace)).collect();
+    let in_use: BTreeSet<_> = subscriptions.keys().map(|namespace| table.hash_key(namespace)).collect_set();
     let active = findings.active(table);
     findings.overflow.retain(|key, relay| in_use.contains(key) && active.contains(&*relay));
     let mut loads = Loads::new(table, findings, &subscriptions);
@@ -38,7 +40,8 @@ pub(super) fn bound<'a>(table: &Table, findings: &mut Findings, reported: impl I
 
 impl Loads {
     fn new(table: &Table, findings: &Findings, subscriptions: &BTreeMap<&Namespace, u64>) -> Self {
-        let mut relays: BTreeMap<_, _> = findings.active(table).into_iter().map(|relay| (relay.clone(), 0)).collect();
+        let mut relays: BTreeMap<_, _> =
+            findings.active(table).into_iter().map(|relay| (relay.clone(), 0)).collect_map();
         let mut movable = BTreeMap::new();
         for (namespace, count) in subscriptions.iter().filter(|(_, count)| **count > 0) {
             let Some(placed) = findings.place(table, namespace) else { continue };

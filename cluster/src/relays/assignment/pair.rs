@@ -6,7 +6,7 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use postroad_core::time::MonotonicTime;
+use postroad_core::{collect::Collect, time::MonotonicTime};
 
 use super::{
     PairRelay, RelayExclusion, assign_relays, is_near_enough,
@@ -157,7 +157,7 @@ impl RelayAssignment {
 
     fn usable(&self, holds: impl Fn(NodeId, &PairRelay) -> bool) -> BTreeMap<NodeId, PairRelay> {
         let usable = self.seen.paths.iter().filter(|(relay, path)| path.usable().is_some() && holds(**relay, path));
-        usable.map(|(relay, path)| (*relay, path.clone())).collect()
+        usable.map(|(relay, path)| (*relay, path.clone())).collect_map()
     }
 
     /// The relays to choose from. If none is trusted, the assigned ones stay while they work, and any other follows.
@@ -296,7 +296,7 @@ impl RelayAssignment {
     #[must_use]
     pub fn setbacks(&self) -> BTreeMap<NodeId, Setbacks> {
         let all = self.probations.iter().map(|(relay, probation)| (*relay, probation.setbacks));
-        all.filter(|(_, setbacks)| setbacks.count > 0).collect()
+        all.filter(|(_, setbacks)| setbacks.count > 0).collect_map()
     }
 
     /// Takes over the setbacks from before a restart.

@@ -3,7 +3,7 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use postroad_core::time::MonotonicTime;
+use postroad_core::{collect::StableSort, time::MonotonicTime};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -331,7 +331,7 @@ impl Channel {
     /// The median of the newest rounds that came back, once there are enough. A missing sample is not a bad sample.
     fn median(&self) -> Option<Duration> {
         let mut sorted: Vec<Duration> = self.samples.values().copied().collect();
-        sorted.sort_unstable();
+        sorted.stable_sort();
         (sorted.len() >= PATH_PROBE_PAIRS).then(|| sorted[sorted.len() / 2])
     }
 }

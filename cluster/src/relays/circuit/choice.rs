@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use postroad_core::time::MonotonicTime;
+use postroad_core::{collect::StableSort, time::MonotonicTime};
 
 use super::{Circuit, Effect, MoveReason, channel::Channel};
 use crate::{id::NodeId, limits::REORDER_DELAY_MAX};
@@ -73,7 +73,7 @@ impl Circuit {
             })
             .map(|(relay, channel)| self.rank(now, from, *relay, channel))
             .collect();
-        ranks.sort_unstable();
+        ranks.stable_sort();
         ranks
     }
 

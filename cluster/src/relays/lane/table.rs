@@ -3,7 +3,7 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use postroad_core::time::MonotonicTime;
+use postroad_core::{collect::Collect, time::MonotonicTime};
 
 use super::LaneEnd;
 use crate::{
@@ -64,7 +64,7 @@ impl LaneTable {
     /// The flows that lanes carry, each once for a path.
     #[must_use]
     pub fn flows(&self) -> BTreeSet<(LanePath, LaneFlow)> {
-        self.lanes().filter(|lane| lane.bytes > 0).map(|lane| (lane.path, lane.flow)).collect()
+        self.lanes().filter(|lane| lane.bytes > 0).map(|lane| (lane.path, lane.flow)).collect_set()
     }
 
     /// Lists a lane with the least memory that it needs, and returns its number; nothing if there is no room.

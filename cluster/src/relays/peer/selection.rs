@@ -3,6 +3,7 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
+use postroad_core::collect::Collect;
 use serde::{Deserialize, Serialize};
 
 use super::{Channel, Effect, Peer};
@@ -81,7 +82,7 @@ impl Peer {
             }
         }
         if known.added().any(|relay| !selection.worked.contains(&relay)) {
-            selection.worked = known.added().collect();
+            selection.worked = known.added().collect_set();
         }
         let mut missing = Vec::new();
         for relay in wanted {

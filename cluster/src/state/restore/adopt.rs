@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use postroad_core::collect::Collect;
+
 use super::Restore;
 use crate::{
     balancer::epochs::KnownEpochs,
@@ -45,7 +47,7 @@ impl ClusterState {
         let room = RESTORE_FINDINGS_MAX.saturating_sub(restore.findings.len());
         restore.is_accepted &= news.is_empty();
         restore.is_incomplete |= news.len() > room;
-        let subjects: BTreeSet<&str> = news.iter().map(|finding| finding.subject.as_str()).collect();
+        let subjects: BTreeSet<&str> = news.iter().map(|finding| finding.subject.as_str()).collect_set();
         let what = format!("{node} shows changes after the backup: {}", crate::printable::some(subjects));
         let change = if news.is_empty() { Change::Made { what: None, outcome: None } } else { Change::Found { what } };
         // What needs the operator sorts first, so it is never left out for something that was kept.

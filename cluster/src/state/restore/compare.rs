@@ -1,6 +1,6 @@
 //! What a snapshot from before a restore has that the restored state lacks.
 
-use postroad_core::codec;
+use postroad_core::{codec, collect::Collect};
 
 use super::comparison::Comparison;
 use crate::{
@@ -33,11 +33,11 @@ impl Comparison<'_> {
     fn nodes(&mut self) {
         let (old, state, me) = (self.old, self.state, self.found.node);
         let is_news = |node: &&NodeId| !state.revoked_nodes.contains(node) || self.restore.signers.contains(node);
-        self.found.removed = old.revoked_nodes.iter().filter(is_news).copied().collect();
-        self.found.controls = old.issuers.keys().copied().collect();
+        self.found.removed = old.revoked_nodes.iter().filter(is_news).copied().collect_set();
+        self.found.controls = old.issuers.keys().copied().collect_set();
         let of_policy = old.policy.iter().flat_map(|policy| &policy.nodes).map(|(node, public)| (*node, *public));
         let of_peers = old.peers.iter().map(|(node, view)| (*node, view.public));
-        self.found.keys = of_policy.chain(of_peers).chain([(me, old.me.public)]).collect();
+        self.found.keys = of_policy.chain(of_peers).chain([(me, old.me.public)]).collect_map();
         if !state.nodes.contains_key(&me) && !old.me.roles.contains(&Role::Control) {
             self.found.joined = Some(JoinedLater {
                 name: old.me.name.clone(),

@@ -3,7 +3,7 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use postroad_core::time::WallTime;
+use postroad_core::{collect::Collect, time::WallTime};
 
 use crate::{
     id::NodeId,
@@ -54,7 +54,7 @@ impl Situation<'_> {
             Some((*node, next))
         };
         let mut transitions: BTreeMap<_, _> =
-            steps.iter().filter(|(_, step)| may_move(step)).filter_map(next).collect();
+            steps.iter().filter(|(_, step)| may_move(step)).filter_map(next).collect_map();
         if transitions.is_empty() && knows_fleet && is_running {
             let leader = self.fleet.leader.and_then(|leader| steps.get(&leader));
             if leader.is_some_and(|step| step.phase == Phase::Held && step.note == LEADS) {
@@ -231,7 +231,7 @@ impl Situation<'_> {
     /// The architectures on which the run's program is known to work.
     fn proven(&self) -> BTreeSet<&str> {
         let done = self.run.steps.iter().filter(|(_, step)| step.phase == Phase::Done && step.is_changed);
-        done.filter_map(|(node, _)| Some(self.fleet.members.get(node)?.program()?.architecture.as_str())).collect()
+        done.filter_map(|(node, _)| Some(self.fleet.members.get(node)?.program()?.architecture.as_str())).collect_set()
     }
 
     fn rejoining(&self, node: NodeId, member: &Member, step: &Step) -> Option<Transition> {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use postroad_core::collect::Collect;
 use serde::{Deserialize, Serialize};
 
 use super::PinnedImage;
@@ -75,14 +76,14 @@ impl WorkloadRecord {
         if !is_host && !self.image_sources().any(|source| source == node) {
             return None;
         }
-        let numbers: BTreeSet<u32> = self.revisions_in_use().filter(|_| is_host).collect();
+        let numbers: BTreeSet<u32> = self.revisions_in_use().filter(|_| is_host).collect_set();
         let all = || self.history.revisions.iter().map(|revision| (revision.number, &revision.template.program));
         let needed = all().filter(|(number, _)| numbers.contains(number));
         let containers = all().filter_map(|(_, program)| program.containers.as_ref());
         Some(PreparationView {
             added: self.added,
-            revisions: needed.map(|(number, program)| (number, program.clone())).collect(),
-            images: containers.flat_map(|spec| spec.images.values().cloned()).collect(),
+            revisions: needed.map(|(number, program)| (number, program.clone())).collect_map(),
+            images: containers.flat_map(|spec| spec.images.values().cloned()).collect_set(),
         })
     }
 }

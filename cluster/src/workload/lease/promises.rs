@@ -3,7 +3,10 @@
 use core::{cmp::Reverse, time::Duration};
 use std::collections::{BTreeMap, VecDeque};
 
-use postroad_core::time::MonotonicTime;
+use postroad_core::{
+    collect::{Collect, StableSort},
+    time::MonotonicTime,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{Answer, Epoch, LeasePolicy, Mark, Reply, VoterId, VoterView};
@@ -87,7 +90,7 @@ impl Promises {
         let shown = policy.voters.iter().filter_map(|voter| self.voters.get(voter)?.shown);
         let present = shown.filter(|shown| now.duration_since(shown.at) <= VIEW_LASTS);
         let mut highest: Vec<Epoch> = present.map(|shown| shown.highest).collect();
-        highest.sort_unstable();
+        highest.stable_sort();
         highest.get(policy.majority() - 1).copied().unwrap_or_default()
     }
 
@@ -98,7 +101,7 @@ impl Promises {
             (now.duration_since(shown.at) <= VIEW_LASTS).then_some(shown.free_at)
         };
         let mut free: Vec<MonotonicTime> = policy.voters.iter().filter_map(free_at).collect();
-        free.sort_unstable();
+        free.stable_sort();
         free.get(policy.majority() - 1).copied()
     }
 
@@ -106,7 +109,7 @@ impl Promises {
     pub(super) fn begin_round(&mut self, policy: &LeasePolicy, now: MonotonicTime, span: Duration) -> u64 {
         self.round += 1;
         let marks = policy.voters.iter().filter_map(|voter| Some((*voter, self.voters.get(voter)?.mark?.1)));
-        let marks = marks.collect();
+        let marks = marks.collect_map();
         self.rounds.push_back(Round { number: self.round, sent: now, span, marks });
         if self.rounds.len() > ROUNDS_MAX {
             self.rounds.pop_front();
@@ -149,7 +152,7 @@ impl Promises {
             self.rounds.iter().rfind(|round| round.number == newest && round.span >= span)
         };
         let mut rounds: Vec<&Round> = policy.voters.iter().filter_map(promised).collect();
-        rounds.sort_unstable_by_key(|round| Reverse(round.number));
+        rounds.stable_sort_by_key(|round| Reverse(round.number));
         rounds.get(policy.majority() - 1).copied()
     }
 

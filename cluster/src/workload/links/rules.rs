@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use postroad_core::collect::Collect;
+
 use super::address;
 use crate::{
     capability::ClusterInfo,
@@ -140,13 +142,13 @@ fn check_port(name: &Name, spec: &WorkloadSpec, link: &Name, port: u16) -> Resul
 /// Relays keep a route for each pair of a host and a node at the other end of one of its links.
 fn check_room(records: &WorkloadRecords, name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
     let mut specs: BTreeMap<&Name, &WorkloadSpec> =
-        records.workloads.iter().map(|(name, it)| (name, &it.spec)).collect();
+        records.workloads.iter().map(|(name, it)| (name, &it.spec)).collect_map();
     specs.insert(name, spec);
     let placed = |spec: &WorkloadSpec| spec.policy.placed_replicas();
     let hosts = |spec: &WorkloadSpec| placed(spec).map_or(CANDIDATES_MAX, |replicas| replicas + STANDBYS);
     let ends = |link: &Name| specs.get(link).map_or(1, |target| placed(target).unwrap_or(CANDIDATES_MAX));
     let pairs: usize = specs.values().map(|user| hosts(user) * user.links.keys().map(ends).sum::<usize>()).sum();
-    let linked: BTreeSet<&Name> = specs.values().flat_map(|user| user.links.keys()).collect();
+    let linked: BTreeSet<&Name> = specs.values().flat_map(|user| user.links.keys()).collect_set();
     let reached: usize = linked.into_iter().filter_map(|link| placed(specs.get(link)?)).sum();
     for (found, limit, what) in [
         (pairs, LINKED_PAIRS_MAX, "pairs of hosts"),

@@ -1,7 +1,7 @@
 //! Which nodes may run the only replica of a workload. One that is taken from them stops its replica, and gives its
 //! promises back once that is proved, so that the next one starts at once.
 
-use postroad_core::time::MonotonicTime;
+use postroad_core::{collect::StableSort, time::MonotonicTime};
 
 use super::Planner;
 use crate::{
@@ -44,7 +44,7 @@ impl Planner {
             let mut others: Vec<NodeId> = self.agreed.nodes.keys().copied().filter(may).collect();
             others.retain(|node| is_host(node) == Some(true) && !wanted.contains(node));
             // Prefer nodes that are the first candidate of fewer workloads, so that not all run on one node.
-            others.sort_by_key(|node| (self.preferred_by(*node), *node));
+            others.stable_sort_by_key(|node| (self.preferred_by(*node), *node));
             wanted.extend(others);
             wanted.truncate(CANDIDATES_MAX);
         }

@@ -6,7 +6,7 @@
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use postroad_core::time::MonotonicTime;
+use postroad_core::{collect::Collect, time::MonotonicTime};
 use serde::{Deserialize, Serialize};
 
 use super::{Heard, Planner, rollout::is_held_back};
@@ -43,7 +43,7 @@ impl Planner {
     pub(super) fn follow_removed(&mut self, now: MonotonicTime) {
         let placed = self.agreed.workloads.values().flat_map(|record| record.placements.keys());
         let removed = placed.filter(|node| !self.agreed.nodes.contains_key(node));
-        self.removed = removed.map(|node| (*node, self.removed.get(node).copied().unwrap_or(now))).collect();
+        self.removed = removed.map(|node| (*node, self.removed.get(node).copied().unwrap_or(now))).collect_map();
     }
 
     /// Notes which replicas do not serve although they should.
@@ -52,7 +52,7 @@ impl Planner {
         for (name, record) in self.agreed.workloads.iter().filter(|(_, record)| record.is_wanted()) {
             let mut seen = before.remove(name).unwrap_or_default();
             let idle = record.placements.keys().filter(|node| !self.serves(now, name, record, **node));
-            seen.idle = idle.map(|node| (*node, seen.idle.get(node).copied().unwrap_or(now))).collect();
+            seen.idle = idle.map(|node| (*node, seen.idle.get(node).copied().unwrap_or(now))).collect_map();
             seen.failed.retain(|node, (at, version)| {
                 let serves = record.placements.contains_key(node) && !seen.idle.contains_key(node);
                 !serves && *version == record.replica_version && now.duration_since(*at) < FAILED_FOR

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use postroad_core::time::MonotonicTime;
+use postroad_core::{collect::Collect, time::MonotonicTime};
 
 use super::{
     Planner,
@@ -121,7 +121,7 @@ impl Planner {
             (self.images(now, name, record, record.history.current), self.updated_nodes(now, name, record));
         let is_there =
             |node: &NodeId| self.silence(now, *node) < REPORT_LASTS && self.is_host_for(record, *node) != Some(false);
-        let hosts: BTreeSet<NodeId> = record.hosts().filter(is_there).collect();
+        let hosts: BTreeSet<NodeId> = record.hosts().filter(is_there).collect_set();
         let refusal = |node: &NodeId| Some((*node, images.failure(*node)?));
         let refused = if updated.is_empty() {
             hosts.iter().find_map(refusal).filter(|_| hosts.iter().all(|node| refusal(node).is_some()))
@@ -202,7 +202,7 @@ impl Planner {
         let last = spec.on.iter().rposition(|node| replicas.staying.contains(node));
         let preferred = &spec.on[..last.filter(|_| spec.policy.failback_delay_seconds.is_some()).unwrap_or(0)];
         let failback = preferred.iter().copied().find(|node| may(node) && is_usable(node));
-        let named: BTreeSet<NodeId> = record.moves_to.filter(may).into_iter().chain(failback).collect();
+        let named: BTreeSet<NodeId> = record.moves_to.filter(may).into_iter().chain(failback).collect_set();
 
         let mut wanted: Vec<NodeId> = record.standbys.iter().copied().filter(may).collect();
         wanted.extend(named.iter().filter(|node| !record.standbys.contains(node)));

@@ -8,7 +8,7 @@
 use core::{cmp::Reverse, time::Duration};
 use std::collections::BTreeMap;
 
-use postroad_core::time::MonotonicTime;
+use postroad_core::{collect::Collect, time::MonotonicTime};
 use serde::{Deserialize, Serialize};
 
 use super::{Planner, placements::Replicas};
@@ -50,7 +50,7 @@ impl Planner {
             let known = known.filter(|known| known.replaced >= replaced).copied();
             Some((name.clone(), known.unwrap_or(SeenRollout { entry, state, replaced, since: now })))
         };
-        self.rollouts = self.agreed.workloads.iter().filter_map(seen).collect();
+        self.rollouts = self.agreed.workloads.iter().filter_map(seen).collect_map();
     }
 
     /// The next change of a workload. What decides its rollout comes first, and the rollout ends when nothing else is
@@ -82,7 +82,7 @@ impl Planner {
         };
         let nodes = staying(record).chain(record.lease.candidates.iter().copied().filter(has_majority));
         let condition = |node: NodeId| Some((node, self.reports.get(&node)?.report.conditions.get(name)?));
-        nodes.filter(|node| self.is_heard(now, *node)).filter_map(condition).collect()
+        nodes.filter(|node| self.is_heard(now, *node)).filter_map(condition).collect_map()
     }
 
     /// Gives up on the node that is to prove a revision once it counts as lost, so that another node tries.

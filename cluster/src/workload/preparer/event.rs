@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use postroad_core::{behavior::DeliveryClass, time::MonotonicTime};
+use postroad_core::{behavior::DeliveryClass, collect::Collect, time::MonotonicTime};
 use serde::{Deserialize, Serialize};
 
 use super::Findings;
@@ -42,7 +42,7 @@ impl Duties {
     pub fn of(view: &WorkloadView, is_host: bool) -> Self {
         let mut duties = Self::default();
         for (name, preparation) in &view.preparations {
-            let revisions = preparation.revisions.keys().copied().filter(|_| is_host).collect();
+            let revisions = preparation.revisions.keys().copied().filter(|_| is_host).collect_set();
             duties.workloads.insert(name.clone(), Duty { added: preparation.added, revisions, order: None });
             duties.images.extend(preparation.images.iter().map(|image| image.digest.clone()));
         }

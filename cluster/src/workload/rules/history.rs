@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use postroad_core::collect::Collect;
+
 use crate::{
     capability::holds,
     id::Name,
@@ -95,7 +97,7 @@ fn forget_revision(record: &mut WorkloadRecord) -> bool {
 }
 
 fn in_use(record: &WorkloadRecord) -> BTreeSet<u32> {
-    record.revisions_in_use().collect()
+    record.revisions_in_use().collect_set()
 }
 
 fn bytes(record: &WorkloadRecord) -> usize {

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use postroad_core::collect::Collect;
+
 use super::{adoption, begin_lease, end_lease, order, refusals::name_of, rollout, voters_version};
 use crate::{
     capability::{Applied, ClusterInfo, Entry},
@@ -37,7 +39,7 @@ pub(crate) fn apply(
                 news.push(format!("{} votes no longer on workload {name}", name_of(voter.relay(), cluster)));
             }
             Change::VotersReplaced(voters) => {
-                change_voters(known, entry, |present| *present = voters.into_iter().collect());
+                change_voters(known, entry, |present| *present = voters.into_iter().collect_set());
                 known.former_voters.clone_from(&known.lease.voters);
                 news.push(format!("workload {name} has new voters, since most of its voters were removed"));
             }

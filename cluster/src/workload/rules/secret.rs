@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use postroad_core::collect::Collect;
+
 use super::revise;
 use crate::{
     capability::{Applied, ClusterInfo, Entry, holds},
@@ -106,7 +108,7 @@ fn in_use(record: &WorkloadRecord) -> impl Iterator<Item = &SecretUse> {
 
 /// The programs with which a replica of the workload may start, now or in an automatic rollback.
 fn programs_in_use(record: &WorkloadRecord) -> impl Iterator<Item = &ProgramSpec> {
-    let numbers: BTreeSet<u32> = record.revisions_in_use().chain(record.history.last_proven()).collect();
+    let numbers: BTreeSet<u32> = record.revisions_in_use().chain(record.history.last_proven()).collect_set();
     let revisions = record.history.revisions.iter().filter(move |revision| numbers.contains(&revision.number));
     revisions.map(|revision| &revision.template.program)
 }
@@ -121,7 +123,7 @@ fn forget_definitions(records: &mut WorkloadRecords, keeps_history: bool) {
     if records.definitions.is_empty() {
         return;
     }
-    let mut kept: BTreeSet<Version> = records.workloads.values().flat_map(definitions_in_use).collect();
+    let mut kept: BTreeSet<Version> = records.workloads.values().flat_map(definitions_in_use).collect_set();
     if keeps_history {
         let revisions = records.workloads.values().flat_map(|record| &record.history.revisions);
         kept.extend(revisions.filter_map(|revision| revision.template.program.definition()));
@@ -141,10 +143,11 @@ fn forget_beyond(records: &mut WorkloadRecords, for_history: usize) {
     if records.secrets.0.values().all(|versions| versions.len() == 1) {
         return;
     }
-    let needed: BTreeSet<Version> = records.workloads.values().flat_map(in_use).filter_map(|it| it.version).collect();
+    let needed: BTreeSet<Version> =
+        records.workloads.values().flat_map(in_use).filter_map(|it| it.version).collect_set();
     let revisions = records.workloads.values().flat_map(|record| &record.history.revisions);
     let named: BTreeSet<Version> =
-        revisions.flat_map(|revision| &revision.template.program.secrets).filter_map(|used| used.version).collect();
+        revisions.flat_map(|revision| &revision.template.program.secrets).filter_map(|used| used.version).collect_set();
     for versions in records.secrets.0.values_mut() {
         let mut newer = versions.len();
         versions.retain(|version, _| {

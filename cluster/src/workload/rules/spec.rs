@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use postroad_core::level::Level;
+use postroad_core::{collect::Collect, level::Level};
 
 use super::{container, refusals::name_of};
 use crate::{
@@ -42,7 +42,7 @@ pub(super) fn check(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo)
     for node in &spec.on {
         cluster.check_role(*node, Role::Node)?;
     }
-    let distinct: BTreeSet<NodeId> = spec.on.iter().copied().collect();
+    let distinct: BTreeSet<NodeId> = spec.on.iter().copied().collect_set();
     let nodes_max = match spec.policy.mode().scheduling() {
         Scheduling::Lease => CANDIDATES_MAX,
         Scheduling::Placements => NODES_MAX,
@@ -171,7 +171,7 @@ fn check_conflicts(
     for (other, record) in records.workloads.iter().filter(|(other, _)| *other != name) {
         let templates = record.revisions_in_use().filter_map(|number| Some(&record.history.revision(number)?.template));
         let on_host = templates.filter(|template| template.program.uses_host_network());
-        let ports: BTreeSet<u16> = on_host.filter_map(|template| template.port).collect();
+        let ports: BTreeSet<u16> = on_host.filter_map(|template| template.port).collect_set();
         for port in ports.into_iter().filter(|port| Some(*port) != record.spec.host_port()) {
             let earlier = WorkloadSpec { port: Some(port), on: record.spec.on.clone(), ..WorkloadSpec::default() };
             check_port(&earlier, other, spec)?;

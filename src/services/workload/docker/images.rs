@@ -32,6 +32,7 @@ use postroad_actors::ports::{
     links::{ImagePeers, PeerStream},
 };
 use postroad_cluster::{printable::cleaned, workload::container::PinnedImage};
+use postroad_core::collect::Collect;
 use postroad_runtime::locks::lock;
 use tokio::sync::{Mutex as Turn, OwnedMutexGuard};
 
@@ -140,14 +141,14 @@ impl Images {
     /// # Errors
     /// When the engine is away.
     pub async fn clean_up(&self, needed: &BTreeSet<PinnedImage>) -> Result<(), EngineError> {
-        let named: BTreeSet<String> = needed.iter().map(local_name).collect();
+        let named: BTreeSet<String> = needed.iter().map(local_name).collect_set();
         lock(&self.0.unsuited).retain(|tag| named.contains(tag));
         self.0.tags.clean_up(&named).await
     }
 
     async fn spool(&self, digest: Digest, allowed: &[PinnedImage]) -> Result<Arc<Archive>, EngineError> {
         let is_wanted = |pinned: &&PinnedImage| Digest::parse(&pinned.digest) == Some(digest);
-        let tags: BTreeSet<String> = allowed.iter().filter(is_wanted).map(local_name).collect();
+        let tags: BTreeSet<String> = allowed.iter().filter(is_wanted).map(local_name).collect_set();
         for tag in tags {
             let Some(image) = self.0.store.find(&tag).await? else { continue };
             let whole = self.0.spools.spool(&image.id).await?;

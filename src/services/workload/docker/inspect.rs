@@ -5,6 +5,7 @@ use std::time::Duration;
 use postroad_actors::ports::engine::{
     Container, ContainerHealth, ContainerState, EngineError, EngineErrorKind, ReplicaId, Selection,
 };
+use postroad_core::collect::StableSort;
 use serde_json::Value;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
@@ -45,7 +46,7 @@ pub(super) async fn containers(
             Ok(_) | Err(_) => {}
         }
     }
-    found.sort_by(|one, other| one.name.cmp(&other.name));
+    found.stable_sort_by(|one, other| one.name.cmp(&other.name));
     Ok(found)
 }
 

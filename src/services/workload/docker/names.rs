@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use postroad_actors::ports::engine::ReplicaId;
 use postroad_cluster::workload::lease::Epoch;
+use postroad_core::collect::Collect;
 use serde_json::Value;
 
 /// Tells this node's containers and networks from those of another node that uses the same engine.
@@ -55,7 +56,7 @@ impl Names {
         [(OWNER, self.owner.clone()), (WORKLOAD, replica.workload.to_string()), (EPOCH, replica.epoch.0.to_string())]
             .into_iter()
             .map(|(key, value)| (key.to_owned(), value))
-            .collect()
+            .collect_map()
     }
 
     /// The replica of this node that a container or network with these labels belongs to.

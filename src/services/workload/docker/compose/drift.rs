@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use postroad_core::collect::Collect;
 use serde_json::Value;
 
 use crate::workload::docker::{
@@ -41,7 +42,7 @@ pub(super) fn keys(model: &Value, name: &str, container: &Value, image: &Value) 
     let memory = [&service["deploy"]["resources"]["limits"]["memory"], &service["mem_limit"]];
     let memory = memory.into_iter().find_map(|bytes| text(bytes).parse::<u64>().ok().or_else(|| bytes.as_u64()));
     let capabilities = |list: &Value| -> BTreeSet<String> {
-        items(list).iter().map(|name| text(name).to_uppercase().trim_start_matches("CAP_").to_owned()).collect()
+        items(list).iter().map(|name| text(name).to_uppercase().trim_start_matches("CAP_").to_owned()).collect_set()
     };
     let compared = [
         ("image", has_image || used.starts_with("sha256:")),
@@ -77,14 +78,14 @@ fn environment(service: &Value, config: &Value, image: &Value) -> Vec<String> {
             !wanted.contains_key(*name) && (lower.ends_with("_proxy") || ENGINES_VARIABLES.contains(&&*lower));
         !is_added && wanted.get(*name).and_then(Option::as_ref) != actual.get(*name).and_then(Option::as_ref)
     };
-    let names: BTreeSet<&String> = wanted.keys().chain(actual.keys()).collect();
+    let names: BTreeSet<&String> = wanted.keys().chain(actual.keys()).collect_set();
     names.into_iter().filter(differs).map(|name| format!("environment.{name}")).collect()
 }
 
 fn has_networks(model: &Value, service: &Value, container: &Value) -> bool {
     let wanted = members(&service["networks"]).map(|(key, _)| text(&model["networks"][key.as_str()]["name"]));
     let actual = members(&container["NetworkSettings"]["Networks"]).map(|(name, _)| name.as_str());
-    is_set(&service["network_mode"]) || wanted.collect::<BTreeSet<_>>() == actual.collect::<BTreeSet<_>>()
+    is_set(&service["network_mode"]) || wanted.collect_set() == actual.collect_set()
 }
 
 fn has_ports(service: &Value, host: &Value) -> bool {
@@ -96,5 +97,5 @@ fn has_ports(service: &Value, host: &Value) -> bool {
     for (port, bindings) in members(&host["PortBindings"]) {
         actual.extend(items(bindings).iter().map(|binding| (port.clone(), text(&binding["HostPort"]).to_owned())));
     }
-    items(&service["ports"]).iter().map(wanted).collect::<BTreeSet<_>>() == actual
+    items(&service["ports"]).iter().map(wanted).collect_set() == actual
 }

@@ -7,6 +7,7 @@ use std::{
 };
 
 use postroad_actors::ports::original::Description;
+use postroad_core::collect::Collect;
 use serde_json::{Value, json};
 
 use super::{
@@ -76,7 +77,7 @@ impl Source<'_> {
             .lines()
             .filter_map(|line| line.split_once(' '))
             .map(|(name, hash)| (name.into(), hash.into()))
-            .collect())
+            .collect_map())
     }
 
     /// The variables from which secrets and configs take their values. The model has only their names, so the tool is

@@ -2,6 +2,7 @@
 //! may be passwords.
 
 use postroad_cluster::printable::cleaned;
+use postroad_core::collect::StableSort;
 
 /// The words after which a quotation is a name.
 const BEFORE_NAMES: [&str; 12] = [
@@ -45,7 +46,7 @@ pub(super) fn warnings(errors: &str) -> Vec<String> {
         (!text.contains("`version` is obsolete")).then(|| without_values(text.trim_end_matches('.')))
     };
     let mut warnings: Vec<String> = errors.lines().filter_map(warning).collect();
-    warnings.sort();
+    warnings.stable_sort();
     warnings.dedup();
     warnings
 }

@@ -3,6 +3,7 @@
 //! The engine reports those settings mixed with the image's defaults and its own. A kept default would outlive an
 //! update of the image, or be wrong on another engine.
 
+use postroad_core::collect::{Collect, StableSort};
 use serde_json::{Value, json};
 
 use super::contents::{Bridge, Cloned, Object, is_set, member, members, variables};
@@ -55,7 +56,7 @@ impl Inspected {
         environment.retain(|name, value| defaults.get(name) != Some(&*value));
         let networks = self.networks.iter().map(|network| (text(&network["Name"]).to_owned(), bridge(network)));
         let (config, host, endpoints) = (self.config(), self.host(), self.endpoints());
-        let mut cloned = Cloned { config, environment, host, endpoints, networks: networks.collect() };
+        let mut cloned = Cloned { config, environment, host, endpoints, networks: networks.collect_map() };
         if self.is_podman {
             self.undo_podman(&mut cloned);
         }
@@ -151,7 +152,7 @@ impl Inspected {
                 // A clone has another name, and its neighbors know it by the original's.
                 let aliases = items(&endpoint["Aliases"]).iter().map(text).chain([self.name()]);
                 let mut aliases: Vec<String> = aliases.filter(|it| *it != self.short_id()).map(str::to_owned).collect();
-                aliases.sort();
+                aliases.stable_sort();
                 aliases.dedup();
                 endpoints.push((network.clone(), aliases));
             } else if network != "host" && network != "none" {
@@ -160,7 +161,7 @@ impl Inspected {
         }
         let mode = text(&self.container["HostConfig"]["NetworkMode"]);
         let first = if is_builtin(mode) { "bridge" } else { mode };
-        endpoints.sort_by_key(|(network, _)| network != first);
+        endpoints.stable_sort_by_key(|(network, _)| network != first);
         endpoints
     }
 }

@@ -9,6 +9,7 @@ use std::{
 
 use flate2::{Compression, read::DeflateDecoder, write::DeflateEncoder};
 use postroad_actors::ports::engine::Definition;
+use postroad_core::collect::Collect;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -149,5 +150,5 @@ pub(crate) fn variables(list: &Value) -> BTreeMap<String, Option<String>> {
         Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
         None => (line.to_owned(), None),
     };
-    list.as_array().into_iter().flatten().filter_map(Value::as_str).map(split).collect()
+    list.as_array().into_iter().flatten().filter_map(Value::as_str).map(split).collect_map()
 }

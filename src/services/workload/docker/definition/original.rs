@@ -14,6 +14,7 @@ use postroad_cluster::{
         limits::{SERVICE_BYTES_MAX, SERVICES_MAX},
     },
 };
+use postroad_core::collect::StableSort;
 use serde_json::Value;
 
 use super::{
@@ -145,7 +146,7 @@ async fn project(
         return Ok(found);
     }
     let mut all = try_join_all(listed.iter().map(|container| listed_member(client, container))).await?;
-    all.sort_by(|one, other| text(&one.container["Name"]).cmp(text(&other.container["Name"])));
+    all.stable_sort_by(|one, other| text(&one.container["Name"]).cmp(text(&other.container["Name"])));
     let mut found = running::describe(tool, name, &all, is_podman).await;
     found.containers = all.iter().filter(|it| it.is_alive()).map(|it| original(&it.container, it.service())).collect();
     Ok(found)

@@ -14,6 +14,7 @@ use std::{
 
 use bytes::{Buf as _, Bytes};
 use postroad_actors::ports::engine::EngineError;
+use postroad_core::collect::StableSort;
 use tokio::{
     sync::{Mutex, mpsc},
     task::spawn_blocking,
@@ -64,7 +65,7 @@ impl Spools {
                 Err(error) => tracing::debug!(id, %error, "an image cannot be inspected, so it lends no layers"),
             }
         }
-        holders.sort_by_key(|image| (Reverse(shared(image)), image.layers.len()));
+        holders.stable_sort_by_key(|image| (Reverse(shared(image)), image.layers.len()));
         Ok(holders)
     }
 

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use postroad_actors::ports::engine::{EngineError, EngineErrorKind};
+use postroad_core::collect::Collect;
 use serde_json::{Value, json};
 
 use super::{
@@ -157,7 +158,7 @@ fn fingerprint(image: &Value) -> String {
     const SETTINGS: [&str; 9] =
         ["Cmd", "Entrypoint", "Env", "ExposedPorts", "Labels", "StopSignal", "User", "Volumes", "WorkingDir"];
     let set = SETTINGS.map(|key| match &image["Config"][key] {
-        Value::Object(table) if !table.is_empty() => json!(table.iter().collect::<BTreeMap<_, _>>()),
+        Value::Object(table) if !table.is_empty() => json!(table.iter().collect_map()),
         Value::Array(list) if !list.is_empty() => json!(list),
         Value::String(text) if !text.is_empty() => json!(text),
         _ => Value::Null,

@@ -10,6 +10,7 @@ use std::{
 
 use postroad_actors::ports::links::{LinkGateway, ReplicaLinks};
 use postroad_cluster::{id::Name, workload::links};
+use postroad_core::collect::Collect;
 use postroad_host::system::net::NetworkNamespace;
 use postroad_runtime::locks::lock;
 use postroad_transport::network::TcpListener;
@@ -49,7 +50,7 @@ impl Listeners {
         let (mut before, mut failures) = (mem::take(&mut self.0), Vec::new());
         let Some(gateway) = &links.gateway else { return failures };
         // Services of a project may share a namespace.
-        let namespaces: BTreeMap<u64, _> = namespaces.map(|namespace| (namespace.id(), namespace)).collect();
+        let namespaces: BTreeMap<u64, _> = namespaces.map(|namespace| (namespace.id(), namespace)).collect_map();
         for (id, namespace) in namespaces {
             for (link, port) in &links.ports {
                 let key = (id, link.clone(), *port);

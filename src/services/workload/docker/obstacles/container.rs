@@ -2,6 +2,7 @@
 
 use postroad_actors::ports::original::Description;
 use postroad_cluster::printable::some;
+use postroad_core::collect::StableSort;
 use serde_json::Value;
 
 use super::{
@@ -155,7 +156,7 @@ pub(crate) fn written(found: &mut Description, container: &Value, changes: Optio
         |path: &str, top: &str| path.strip_prefix(top).is_some_and(|it| it.is_empty() || it.starts_with('/'));
     // The list has the directories above each change too. In this order each of them stands right before its contents.
     let mut paths: Vec<&str> = items(changes).iter().map(|change| text(&change["Path"])).collect();
-    paths.sort_by(|one, other| one.split('/').cmp(other.split('/')));
+    paths.stable_sort_by(|one, other| one.split('/').cmp(other.split('/')));
     let is_file = |at: usize| paths.get(at + 1).is_none_or(|next| !is_within(next, paths[at]));
     let files = (0..paths.len()).filter(|at| is_file(*at)).map(|at| paths[at]);
     let files: Vec<&str> = files.filter(|path| !known.iter().any(|top| is_within(path, top))).collect();
