@@ -4,27 +4,24 @@
 //! | what | where |
 //! |---|---|
 //! | workloads as the cluster has agreed on them | [`record`] |
-//! | how many replicas one has, and how they are replaced | [`policy`] |
-//! | its mode and its kind, and what follows from each | `mode`, `kind` |
-//! | the user, directory and signals of a replica's process | [`settings`] |
-//! | replicas that consist of containers, their images, and adopted originals | [`container`] |
-//! | the values that they get as files or variables | [`secret`] |
-//! | how they change | [`change`], `rules` |
+//! | what an operator specifies, and the mode and kind that follow from it | `spec/`: [`policy`], [`settings`] |
+//! | replicas that consist of containers, their images, and adopted originals | [`container`], [`preparer`] |
+//! | the values that replicas get as files or variables | [`secret`] |
+//! | how workloads change | [`change`], `rules` |
 //! | what the loss of a node changes | `removal` |
-//! | what their replicas have run, and how one version replaces another | [`revision`], [`rollout`] |
+//! | what replicas have run, and how one revision replaces another | [`revision`], [`rollout`] |
 //! | what a node sees and reports | [`view`] |
 //! | at most one node runs the only replica, whatever fails | [`lease`] |
+//! | what nodes and relays tell each other about leases | [`wire`] |
 //! | a node runs one of several replicas | [`placement`] |
-//! | how a replica is checked | [`check`], [`readiness`] |
-//! | whether it is healthy, and when a failed one restarts | [`checker`], [`condition`], [`restart`] |
-//! | what nodes and relays tell each other about that | [`wire`] |
-//! | how the programs of other nodes reach it, and what its containers reach | [`links`] |
-//! | which of several replicas gets a connection | [`choice`] |
-//! | where those connect, or send HTTP requests | [`ingress`] |
-//! | when a failed request is sent again | [`request`] |
-//! | where requests begin on a connection that is reused | [`request_starts`] |
+//! | how a replica is checked | `health/`: [`check`] in `check_plan.rs`, [`readiness`] in `http_probe.rs` |
+//! | whether it is healthy, and what its node reports | `health/`: [`checker`], [`condition`] in `report.rs` |
+//! | when a failed replica restarts | `health/`: [`restart`] |
+//! | where a node accepts connections and HTTP requests for a workload | `routing/`: [`ingress`] |
+//! | how those reach a replica, and what its containers reach | `routing/`: [`links`], [`choice`] |
+//! | when a failed request is sent again, and where requests begin | `routing/`: [`request`], [`request_starts`] |
 //! | who may run a replica and who votes on it, as nodes come and go | [`planner`], `voters` |
-//! | every bound of it and its reason | [`limits`] |
+//! | every bound of workloads and its reason | [`limits`] |
 
 use std::collections::BTreeMap;
 
@@ -44,40 +41,35 @@ use crate::{
 };
 
 pub mod change;
-pub mod check;
-pub mod checker;
-pub mod choice;
-pub mod condition;
 pub mod container;
-pub mod ingress;
-mod kind;
+mod health;
 pub mod lease;
 pub mod limits;
-pub mod links;
-mod mode;
 pub mod placement;
 pub mod planner;
-pub mod policy;
 pub mod preparer;
-pub mod readiness;
 pub mod record;
 pub(crate) mod removal;
-pub mod request;
-pub mod request_starts;
-pub mod restart;
 pub mod revision;
 pub mod rollout;
+mod routing;
 mod rules;
 pub mod secret;
-pub mod settings;
+mod spec;
 pub mod view;
 mod voters;
 pub mod wire;
 
 #[doc(hidden)]
-pub use self::{
+pub use self::spec::{
     kind::WorkloadKind,
     mode::{Mode, Scheduling},
+};
+// The folders are private, so these are the only public paths of their modules.
+pub use self::{
+    health::{check_plan as check, checker, http_probe as readiness, report as condition, restart},
+    routing::{choice, ingress, links, request, request_starts},
+    spec::{policy, settings},
 };
 
 /// Workloads as a capability of the cluster.
@@ -159,7 +151,7 @@ impl Capability for Workload {
             WorkloadAction::Order { name, order } => rules::order::apply(records, entry, &name, order, cluster),
             WorkloadAction::Plan { steps } => Ok(rules::plan::apply(records, entry, steps, cluster)),
             WorkloadAction::Rollback { name, revision } => {
-                rules::rollout::roll_back_to(records, entry, &name, revision, cluster)
+                rules::deploy::roll_back_to(records, entry, &name, revision, cluster)
             }
             WorkloadAction::Secret(action) => rules::secret::apply(records, entry, action, cluster),
             WorkloadAction::Define { name, spec, changed, definition, original } => {

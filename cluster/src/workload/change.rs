@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{condition::ReplicaFailure, lease::VoterId};
+use super::{health::report::ReplicaFailure, lease::VoterId};
 use crate::id::NodeId;
 
 /// What a person wants of a workload's replica.

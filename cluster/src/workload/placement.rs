@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::slots::Former;
 use super::{
+    health::restart::STEADY_AFTER,
     lease::Epoch,
-    restart::STEADY_AFTER,
     view::{PlacementReport, PlacementView, ReplicaView},
 };
 use crate::id::Version;

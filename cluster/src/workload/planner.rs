@@ -1,6 +1,6 @@
 //! The leader's part: as nodes and relays come and go, it has the cluster agree on who may run each workload and who
 //! votes on that. It never decides where a replica with a lease runs; that works without it. Where there are several
-//! replicas, it chooses their nodes (`placements`). It also carries each update through (`rollout`), has
+//! replicas, it chooses their nodes (`placements`). It also carries each update through (`rollout_steps`), has
 //! images fetched beforehand (`preparation`), and follows originals (`adoption`).
 //!
 //! A holder that hears no control node cannot learn of a change. If other relays vote then, its replica stops. So
@@ -24,8 +24,8 @@ use super::{
         FAILBACK_INTERVAL, ONLY_NODE_WAITS, PLAN_INTERVAL, PREPARATION_WAIT, REPLACED_AFTER, REPORT_LASTS,
         REPORT_PAUSE, VOTERS_WAIT,
     },
-    mode::Scheduling,
     record::{WorkloadRecord, WorkloadRecords},
+    spec::mode::Scheduling,
     view::{VoteReport, WorkloadReport},
     voters,
 };
@@ -35,14 +35,14 @@ use crate::{
     id::{Name, NodeId, Role},
 };
 
-pub use self::{placements::SeenReplicas, rollout::SeenRollout};
+pub use self::{placements::SeenReplicas, rollout_steps::SeenRollout};
 
 mod adoption;
 mod candidates;
 mod lost_voters;
 mod placements;
 mod preparation;
-mod rollout;
+mod rollout_steps;
 
 /// The state of the planning.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -219,7 +219,7 @@ impl Planner {
         };
         let mut steps: BTreeMap<Name, Step> = self.agreed.workloads.iter().filter_map(step).collect_map();
         self.limit_changes(now, &mut steps);
-        rollout::limit_failures(&mut steps);
+        rollout_steps::limit_failures(&mut steps);
         if !steps.is_empty() {
             self.is_proposing = true;
             let returns = steps.iter().filter(|(_, step)| matches!(step.change, Change::Returned(_)));

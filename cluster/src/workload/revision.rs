@@ -6,10 +6,12 @@ use postroad_core::time::WallTime;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    check::{CheckPlan, CheckSpec},
-    readiness::HealthCheck,
+    health::{
+        check_plan::{CheckPlan, CheckSpec},
+        http_probe::HealthCheck,
+        restart::RestartBackoff,
+    },
     record::{ProgramSpec, WorkloadRecord, WorkloadSpec},
-    restart::RestartBackoff,
     rollout::{Rollout, RolloutState},
 };
 use crate::id::{NodeId, Version};

@@ -8,10 +8,10 @@ use self::refusals::{check_at_rest, name_of, unknown};
 use super::{
     lease::{LeasePolicy, VoterId, Wanted},
     limits::{CANDIDATES_MAX, VOTERS_MAX, VOTERS_MIN, WORKLOADS_MAX},
-    links,
-    mode::{Mode, Scheduling},
     record::{WorkloadRecord, WorkloadRecords, WorkloadSpec},
     revision::{History, Template},
+    routing::links,
+    spec::mode::{Mode, Scheduling},
     voters,
 };
 use crate::{
@@ -24,12 +24,12 @@ use crate::{
 pub(super) mod adoption;
 pub(super) mod container;
 pub(super) mod definition;
+pub(super) mod deploy;
 pub(super) mod drain;
 mod history;
 pub(super) mod order;
 pub(super) mod plan;
 mod refusals;
-pub(super) mod rollout;
 pub(super) mod secret;
 mod spec;
 
@@ -82,7 +82,7 @@ pub(super) fn add(
     if has_revisions(cluster) {
         history::check_room(records, &name, &record.spec)?;
         let first = Template::of(&record.spec);
-        rollout::begin(&mut record, entry, first);
+        deploy::begin(&mut record, entry, first);
     }
     records.workloads.insert(name, record);
     history::prune(records);
@@ -199,7 +199,7 @@ fn revise(
     }
     if is_rollout {
         history::adopt(known);
-        rollout::begin(known, entry, template);
+        deploy::begin(known, entry, template);
     } else if !known.spec.program.runs_like(&spec.program) || known.spec.health_check() != spec.health_check() {
         // A replica keeps the check that it began with, so that a wrong one does not stop all of them at once.
         known.replica_version = entry.version;

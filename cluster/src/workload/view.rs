@@ -7,23 +7,19 @@ use postroad_core::{codec::Since, collect::Collect, time::WallTime};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    check::CheckPlan,
-    condition::ReplicaCondition,
     container::{
         EngineReport,
         original::{AdoptionState, OriginalOrder, OriginalReport, OriginalView},
         preparation::{PreparationReport, PreparationView, Prepared},
     },
-    ingress::RoutesView,
+    health::{check_plan::CheckPlan, http_probe::HealthCheck, report::ReplicaCondition, restart::RestartBackoff},
     lease::{Epoch, LeasePolicy, VoterId},
     limits::{PROVE_AFTER_SECONDS, STOP_TIMEOUT_SECONDS},
-    links,
-    mode::Scheduling,
-    readiness::HealthCheck,
     record::{ProgramSpec, WorkloadRecord, WorkloadRecords},
-    restart::RestartBackoff,
     rollout::RolloutState,
+    routing::{ingress::RoutesView, links},
     secret::SecretsView,
+    spec::mode::Scheduling,
 };
 use crate::id::{Name, NodeId, Version};
 

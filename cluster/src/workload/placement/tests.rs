@@ -3,7 +3,7 @@
 use postroad_core::time::MonotonicTime;
 
 use super::*;
-use crate::workload::{container::ContainerSpec, restart::RestartBackoff, view::ReplicaView};
+use crate::workload::{container::ContainerSpec, health::restart::RestartBackoff, view::ReplicaView};
 
 const PORT: u16 = 8_080;
 

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use postroad_core::{collect::Collect, time::MonotonicTime};
 use serde::{Deserialize, Serialize};
 
-use super::{Heard, Planner, rollout::is_held_back};
+use super::{Heard, Planner, rollout_steps::is_held_back};
 use crate::{
     failure_domain::FailureDomain,
     id::{Name, NodeId, Version},

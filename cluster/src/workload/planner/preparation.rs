@@ -8,7 +8,7 @@ use postroad_core::{collect::Collect, time::MonotonicTime};
 use super::{
     Planner,
     placements::{Replicas, may_stay},
-    rollout::staying,
+    rollout_steps::staying,
 };
 use crate::{
     id::{Name, NodeId},
@@ -17,9 +17,9 @@ use crate::{
         change::{Change, RolloutStep},
         container::preparation::Prepared,
         limits::{END_BYTES_MAX, PREPARATION_WAIT, REPORT_LASTS, ROLLOUT_STALLS_AFTER, STANDBYS, STANDBYS_UNREADY_MAX},
-        mode::Scheduling,
         record::WorkloadRecord,
         rollout::{Rollout, RolloutState},
+        spec::mode::Scheduling,
         view::WorkloadReport,
     },
 };

@@ -1,10 +1,9 @@
 //! How a workload takes over what runs already, and gives it back.
 
 use super::{
-    add, drain,
+    add, deploy, drain,
     order::stop,
     refusals::{name_of, unknown},
-    rollout,
 };
 use crate::{
     capability::{Applied, ClusterInfo, Entry},
@@ -15,9 +14,9 @@ use crate::{
         container::original::{Adoption, AdoptionState, Original},
         lease::Wanted,
         limits::{CANDIDATES_MAX, SERVICES_MAX, SPEC_BYTES_OF_ALL_MAX},
-        links,
-        mode::Scheduling,
         record::{WorkloadRecord, WorkloadRecords, WorkloadSpec},
+        routing::links,
+        spec::mode::Scheduling,
     },
 };
 
@@ -36,7 +35,7 @@ pub(super) fn adopt(
     let audit = format!("workload {name} adopts {} on {}", original.name, name_of(original.node, cluster));
     match known.scheduling() {
         Scheduling::Lease => keep_to(known, original.node),
-        Scheduling::Placements => rollout::place(known, entry, original.node),
+        Scheduling::Placements => deploy::place(known, entry, original.node),
     }
     known.adoption = Some(Adoption { original, state: AdoptionState::Adopting, is_stop_queued: false });
     Ok(Applied::audited(audit))
@@ -153,7 +152,7 @@ pub(super) fn advance(known: &mut WorkloadRecord, entry: Entry, step: AdoptionSt
                 stop(known);
             }
             // The original has served before, so an update that follows at once has a way back (AV-12).
-            rollout::prove(known, entry, known.history.current);
+            deploy::prove(known, entry, known.history.current);
             Some(news)
         }
         (AdoptionStep::Closed, AdoptionState::Closing) => {

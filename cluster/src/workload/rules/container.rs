@@ -10,10 +10,9 @@ use crate::{
     refusal::{Refusal, code},
     workload::{
         container::{ContainerSpec, ONLY_SERVICE, is_engine_name},
-        kind::WorkloadKind,
         limits::{EXEC_NOTE_BYTES_MAX, SERVICE_BYTES_MAX, SERVICES_MAX},
         record::{ProgramSpec, WorkloadRecords, WorkloadSpec},
-        settings::HOME,
+        spec::{kind::WorkloadKind, settings::HOME},
     },
 };
 

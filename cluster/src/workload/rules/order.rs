@@ -1,9 +1,9 @@
 //! What operators order of a workload's replicas: to start, stop, move, restart or reload.
 
 use super::{
-    adoption, drain,
+    adoption, deploy, drain,
     refusals::{check_at_rest, name_of, unknown},
-    rollout, voters_version,
+    voters_version,
 };
 use crate::{
     capability::{Applied, ClusterInfo, Entry},
@@ -13,8 +13,8 @@ use crate::{
         change::ReplicaOrder,
         lease::Wanted,
         limits::CANDIDATES_MAX,
-        mode::Scheduling,
         record::{WorkloadRecord, WorkloadRecords},
+        spec::mode::Scheduling,
     },
 };
 
@@ -39,7 +39,7 @@ pub(crate) fn apply(
             for (node, placement) in &mut known.placements {
                 placement.is_leaving |= records.drained.contains(node);
             }
-            rollout::start_with_current(known, entry);
+            deploy::start_with_current(known, entry);
             // New epochs are higher than any that a node may have claimed before.
             known.lease.voters_version = voters_version(entry.version);
             format!("workload {name} is to run")
@@ -91,7 +91,7 @@ pub(crate) fn apply(
             return Ok(Applied::audited(format!("workload {name} is to restart after its rollout")));
         }
         ReplicaOrder::Restart => {
-            rollout::restart(known, entry);
+            deploy::restart(known, entry);
             format!("workload {name} is to restart")
         }
         ReplicaOrder::Reload if known.spec.program.settings.reload_signal.is_none() => {
@@ -121,7 +121,7 @@ pub(super) fn stop(known: &mut WorkloadRecord) {
 pub(super) fn begin_move(known: &mut WorkloadRecord, entry: Entry, node: NodeId) {
     match known.scheduling() {
         Scheduling::Lease => {}
-        Scheduling::Placements => rollout::place(known, entry, node),
+        Scheduling::Placements => deploy::place(known, entry, node),
     }
     known.lease.wanted = Wanted::OnlyOn(node);
 }

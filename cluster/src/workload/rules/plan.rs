@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_core::collect::Collect;
 
-use super::{adoption, begin_lease, end_lease, order, refusals::name_of, rollout, voters_version};
+use super::{adoption, begin_lease, deploy, end_lease, order, refusals::name_of, voters_version};
 use crate::{
     capability::{Applied, ClusterInfo, Entry},
     id::Name,
     workload::{
         change::{AdoptionStep, Change, Step},
         lease::{VoterId, Wanted},
-        mode::Scheduling,
         record::{PlacementRecord, Stopped, WorkloadRecord, WorkloadRecords},
+        spec::mode::Scheduling,
     },
 };
 
@@ -51,7 +51,7 @@ pub(crate) fn apply(
                 known.placements.extend(known.lease.candidates.iter().map(|node| (*node, leaving)));
                 end_lease(known);
                 for node in &nodes {
-                    rollout::place(known, entry, *node);
+                    deploy::place(known, entry, *node);
                 }
                 let nodes: Vec<String> = nodes.iter().map(|node| name_of(*node, cluster)).collect();
                 news.push(format!("workload {name} gets a replica on {}", nodes.join(", ")));
@@ -85,11 +85,11 @@ pub(crate) fn apply(
             Change::Adoption(step) => {
                 news.extend(adoption::advance(known, entry, step).map(|what| format!("workload {name} {what}")));
             }
-            Change::Renewed(node) => rollout::renew(known, entry, node),
+            Change::Renewed(node) => deploy::renew(known, entry, node),
             Change::Returned(node) => {
                 match known.scheduling() {
                     Scheduling::Lease => known.lease.wanted = Wanted::OnlyOn(node),
-                    Scheduling::Placements => rollout::place(known, entry, node),
+                    Scheduling::Placements => deploy::place(known, entry, node),
                 }
                 news.push(format!("workload {name} returns to {}", name_of(node, cluster)));
             }
@@ -111,9 +111,7 @@ pub(crate) fn apply(
             }
             // The lease's revision stays unless the replicas change, so that a proof delays no election.
             Change::Rollout(step) => {
-                news.extend(
-                    rollout::advance(known, entry, step, cluster).map(|what| format!("workload {name} {what}")),
-                );
+                news.extend(deploy::advance(known, entry, step, cluster).map(|what| format!("workload {name} {what}")));
                 continue;
             }
         }

@@ -11,19 +11,19 @@ use crate::{
     id::{Name, NodeId, Role},
     refusal::{Refusal, code},
     workload::{
-        ingress::{self, HttpAddress, Ingress},
         limits::{
             ADDRESS_BYTES_OF_ALL_MAX, CANDIDATES_MAX, CONSUMERS_MAX, HEALTH_PATH_BYTES_MAX, LEASED_MAX,
             MEMORY_BYTES_MIN, NODES_MAX, PROVE_AFTER_SECONDS_MAX, REPLICAS_OF_ALL_MAX, REPLICAS_REACHED_MAX,
             SPEC_BYTES_MAX, SPEC_BYTES_OF_ALL_MAX, STOP_TIMEOUT_SECONDS_MAX, VARIABLES_MAX, WORDS_MAX, level_1,
         },
-        mode::Scheduling,
         record::{ProgramSpec, WorkloadRecords, WorkloadSpec},
+        routing::ingress::{self, HttpAddress, Ingress},
         secret::check_uses,
+        spec::mode::Scheduling,
     },
 };
 
-/// Where each consumer accepts what is meant for the workload.
+/// Where each consumer accepts the traffic of the workload.
 type Ingresses = Vec<(NodeId, Ingress)>;
 
 /// Refuses a workload that cannot run, or that conflicts with other workloads or with links.

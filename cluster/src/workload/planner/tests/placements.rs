@@ -1,7 +1,7 @@
 //! Several replicas: which nodes get one as others fail and return, and the order in which programs are replaced.
 
 use super::*;
-use crate::workload::{policy::Policy, record::PlacementRecord, view::PlacementReport};
+use crate::workload::{record::PlacementRecord, spec::policy::Policy, view::PlacementReport};
 
 /// A workload with replicas on the first three nodes of five, none of which fails with another.
 fn fleet(policy: Policy) -> Fleet {

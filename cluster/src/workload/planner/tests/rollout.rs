@@ -12,12 +12,12 @@ use crate::{
     workload::{
         Workload, WorkloadAction,
         change::ReplicaOrder,
-        condition::{ReplicaCondition, ReplicaFailure, ReplicaHealth},
+        health::report::{ReplicaCondition, ReplicaFailure, ReplicaHealth},
         limits::{HISTORY_BYTES_OF_ALL_MAX, HISTORY_MAX},
-        links,
-        policy::Policy,
         record::ProgramSpec,
         rollout::{FailureKind, Rollout, RolloutState},
+        routing::links,
+        spec::policy::Policy,
         view::{PlacementReport, ReplicaView},
     },
 };

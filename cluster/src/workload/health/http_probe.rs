@@ -7,27 +7,27 @@ use serde::{Deserialize, Serialize};
 pub struct HealthCheck {
     /// The replica's port.
     pub port: u16,
-    /// What is requested.
+    /// The path that is requested.
     pub path: String,
 }
 
 impl HealthCheck {
-    /// So much of an answer has its status.
+    /// How many bytes of an answer are needed to read its status.
     pub const ANSWER_BYTES: usize = "HTTP/1.1 200".len();
 
-    /// What is sent to the replica.
+    /// The request that is sent to the replica.
     #[must_use]
     pub fn request(&self) -> String {
         format!("GET {} HTTP/1.1\r\nHost: 127.0.0.1:{}\r\nConnection: close\r\n\r\n", self.path, self.port)
     }
 
-    /// Whether an answer that begins so is that of a replica that is healthy.
+    /// Whether the first bytes of an answer show that the replica is healthy.
     #[must_use]
     pub fn is_passed(answer: &[u8]) -> bool {
         matches!(answer.strip_prefix(b"HTTP/1."), Some([_, b' ', b'2' | b'3', ..]))
     }
 
-    /// The same, with words for an answer that fails. They quote nothing but its status.
+    /// As [`Self::is_passed`], with a reason for an answer that fails. The reason quotes nothing but the status.
     ///
     /// # Errors
     /// What the replica has answered with.

@@ -3,8 +3,7 @@
 use postroad_core::time::WallTime;
 use serde::{Deserialize, Serialize};
 
-use super::limits::END_BYTES_MAX;
-use crate::{id::Version, printable::cleaned};
+use crate::{id::Version, printable::cleaned, workload::limits::END_BYTES_MAX};
 
 /// The most lines of output that a failure carries: enough for a stack trace.
 pub const OUTPUT_LINES_MAX: usize = 20;

@@ -1,5 +1,5 @@
-//! The links of workloads. The consumers of a workload have one to each node that may run a replica, and use those of
-//! nodes that do.
+//! The links of workloads. Each consumer of a workload has a link to every node that may run a replica, and uses the
+//! links to the nodes that run one now.
 //!
 //! Containers add two things, which are derived here and stored nowhere. Their hosts are consumers of every link and
 //! workload that the containers reach by name (AV-47), and have links to the nodes that may give them images.
@@ -9,12 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_core::{collect::Collect, time::WallTime};
 
-use super::{
-    ingress::{HttpAddresses, RoutesView},
-    limits::IMAGE_SOURCES_MAX,
-    record::{WorkloadRecord, WorkloadRecords},
+use super::ingress::{HttpAddresses, RoutesView};
+use crate::{
+    id::{Generation, LinkId, Name, NodeId},
+    workload::{
+        limits::IMAGE_SOURCES_MAX,
+        record::{WorkloadRecord, WorkloadRecords},
+    },
 };
-use crate::id::{Generation, LinkId, Name, NodeId};
 
 pub(crate) mod rules;
 
@@ -56,7 +58,7 @@ pub(crate) fn linked_hosts(records: &WorkloadRecords) -> LinkedHosts<'_> {
 }
 
 /// The links and workloads that containers on this node may reach.
-pub(super) fn linked_from(records: &WorkloadRecords, node: NodeId) -> BTreeSet<&Name> {
+pub(in crate::workload) fn linked_from(records: &WorkloadRecords, node: NodeId) -> BTreeSet<&Name> {
     let users = records.workloads.values().filter(|record| !record.spec.links.is_empty());
     let here = users.filter(|record| hosts(records, record).any(|host| host == node));
     here.flat_map(|record| record.spec.links.keys()).collect_set()
@@ -128,7 +130,7 @@ pub(crate) fn accepting(records: &WorkloadRecords, consumer: NodeId) -> Vec<(Rep
 }
 
 /// The HTTP requests that this consumer passes on, by workload.
-pub(super) fn routes(records: &WorkloadRecords, consumer: NodeId) -> BTreeMap<Name, RoutesView> {
+pub(in crate::workload) fn routes(records: &WorkloadRecords, consumer: NodeId) -> BTreeMap<Name, RoutesView> {
     let routes = records.workloads.iter().filter_map(|(workload, record)| {
         let ingress = record.spec.consumers.get(&consumer)?;
         let routes = RoutesView::of(link(workload, record, consumer)?.link, ingress)?;

@@ -16,11 +16,10 @@ pub use self::{
     progress::Progress,
 };
 use super::{
-    check::{PERIOD_SECONDS_MAX, Probe, START_PERIOD_SECONDS},
-    condition::ReplicaHealth,
-    lease::Epoch,
+    check_plan::{PERIOD_SECONDS_MAX, Probe, START_PERIOD_SECONDS},
+    report::ReplicaHealth,
 };
-use crate::id::Version;
+use crate::{id::Version, workload::lease::Epoch};
 
 mod event;
 mod progress;
@@ -87,7 +86,7 @@ pub struct Watch {
     pub delayed_since: Option<MonotonicTime>,
 }
 
-/// How far a replica has come.
+/// The stage of a replica, from its start to its stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
     /// It was running when the node started, and keeps its work until its first check says otherwise.
@@ -120,7 +119,7 @@ impl Watch {
     }
 
     /// The part of its health that is reported at once when it changes.
-    const fn news(&self) -> (Epoch, Stage, bool) {
+    const fn urgent_state(&self) -> (Epoch, Stage, bool) {
         (self.replica.epoch, self.stage, self.failed_check.is_some())
     }
 }
@@ -148,12 +147,12 @@ impl Checker {
         effects.push(Effect::TimerAfter { number: self.timer, after });
     }
 
-    fn follow(&mut self, turn: Turn, replica: Watched, effects: &mut Vec<Effect>) {
+    fn update_replica(&mut self, turn: Turn, replica: Watched, effects: &mut Vec<Effect>) {
         let is_due = if let Some(watch) = self.watch.as_mut().filter(|watch| watch.replica.epoch == replica.epoch) {
-            let had = core::mem::replace(&mut watch.replica, replica);
-            had.check != watch.replica.check || had.prove_after != watch.replica.prove_after
+            let before = core::mem::replace(&mut watch.replica, replica);
+            before.check != watch.replica.check || before.prove_after != watch.replica.prove_after
         } else {
-            self.begin(turn.now, replica);
+            self.begin_watch(turn.now, replica);
             true
         };
         let Some(watch) = &mut self.watch else { return };
@@ -172,11 +171,12 @@ impl Checker {
         }
     }
 
-    fn begin(&mut self, now: MonotonicTime, replica: Watched) {
+    fn begin_watch(&mut self, now: MonotonicTime, replica: Watched) {
         if self.earlier.version != replica.version {
             self.earlier = Earlier { version: replica.version, ..Earlier::default() };
         }
-        let (stage, reload_sent) = (if replica.is_found { Stage::Found } else { Stage::Starting }, replica.reloaded);
+        let stage = if replica.is_found { Stage::Found } else { Stage::Starting };
+        let reload_sent = replica.reloaded;
         self.watch = Some(Watch {
             replica,
             stage,
@@ -192,12 +192,12 @@ impl Checker {
     fn check(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
         let Some(watch) = self.watch.as_mut().filter(|watch| !watch.is_checking) else { return };
         self.timer += 1;
-        let Some(check) = &watch.replica.check else { return self.passed(turn, effects) };
+        let Some(check) = &watch.replica.check else { return self.note_pass(turn, effects) };
         watch.is_checking = true;
         effects.push(Effect::Check { epoch: watch.replica.epoch, probe: check.probe.clone(), timeout: check.timeout });
     }
 
-    fn passed(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
+    fn note_pass(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
         let Some(watch) = &mut self.watch else { return };
         watch.failed_check = None;
         if !matches!(watch.stage, Stage::Healthy { .. }) {
@@ -212,11 +212,11 @@ impl Checker {
         if let (Stage::Healthy { has_proved, .. }, Some(after)) = (&mut watch.stage, watch.replica.prove_after) {
             *has_proved |= turn.now.duration_since(watch.since) >= after;
         }
-        self.plan_next(turn.now, effects);
+        self.schedule_next_check(turn.now, effects);
     }
 
     /// Sets the timer for a healthy replica's next check, or for the end of its trial if it has no check.
-    fn plan_next(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
+    fn schedule_next_check(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
         let Some(watch) = &self.watch else { return };
         let is_unproved = matches!(watch.stage, Stage::Healthy { has_proved: false, .. });
         let trial = watch.replica.prove_after.filter(|_| is_unproved);
@@ -229,22 +229,22 @@ impl Checker {
         self.wake_after(after, effects);
     }
 
-    fn failed(&mut self, now: MonotonicTime, why: String, effects: &mut Vec<Effect>) {
+    fn note_failure(&mut self, now: MonotonicTime, why: String, effects: &mut Vec<Effect>) {
         let Some(watch) = &mut self.watch else { return };
         let reason = format!("it failed its health check: {why}");
         watch.failed_check = Some(why);
         if !matches!(watch.stage, Stage::Healthy { .. }) {
-            return self.failed_to_start(now, effects);
+            return self.note_failure_at_start(now, effects);
         }
         watch.streak += 1;
         if watch.replica.check.as_ref().is_none_or(|check| watch.streak < check.threshold) {
-            return self.plan_next(now, effects);
+            return self.schedule_next_check(now, effects);
         }
         (watch.stage, self.earlier.was_unhealthy) = (Stage::Ending, true);
         effects.push(Effect::Fail { epoch: watch.replica.epoch, reason, remedy: Remedy::Restart });
     }
 
-    fn failed_to_start(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
+    fn note_failure_at_start(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
         let Some(watch) = &mut self.watch else { return };
         let chosen = watch.replica.check.as_ref().and_then(|check| check.start_period);
         // The default doubles, so that a program that is only slow is not moved from node to node for ever.
@@ -275,27 +275,34 @@ impl Checker {
         self.wake_after(START_INTERVAL.saturating_mul(tens.saturating_add(1)).min(START_INTERVAL_MAX), effects);
     }
 
-    fn checked(&mut self, turn: Turn, epoch: Epoch, failure: Option<String>, effects: &mut Vec<Effect>) {
+    fn note_result(&mut self, turn: Turn, epoch: Epoch, failure: Option<String>, effects: &mut Vec<Effect>) {
         let Some(watch) = self.watch.as_mut().filter(|watch| watch.replica.epoch == epoch) else { return };
         watch.is_checking = false;
         match failure {
             _ if matches!(watch.stage, Stage::Draining | Stage::Ending) => {}
-            Some(why) if watch.replica.check.is_some() => self.failed(turn.now, why, effects),
+            Some(why) if watch.replica.check.is_some() => self.note_failure(turn.now, why, effects),
             // A check that was removed meanwhile cannot fail.
-            _ => self.passed(turn, effects),
+            _ => self.note_pass(turn, effects),
         }
     }
 
     /// A silent engine says nothing about the program, so the replica neither fails nor proves itself (AV-33).
-    fn unanswered(&mut self, turn: Turn, epoch: Epoch, reason: String, is_started: bool, effects: &mut Vec<Effect>) {
+    fn note_silent_engine(
+        &mut self,
+        turn: Turn,
+        epoch: Epoch,
+        reason: String,
+        is_started: bool,
+        effects: &mut Vec<Effect>,
+    ) {
         let Some(watch) = self.watch.as_mut().filter(|watch| watch.replica.epoch == epoch) else { return };
         watch.is_checking = false;
         match watch.stage {
             Stage::Draining | Stage::Ending => return,
-            Stage::Found if is_started => return self.passed(turn, effects),
+            Stage::Found if is_started => return self.note_pass(turn, effects),
             Stage::Healthy { .. } => {
                 watch.failed_check = Some(reason);
-                return self.plan_next(turn.now, effects);
+                return self.schedule_next_check(turn.now, effects);
             }
             Stage::Found | Stage::Starting => (watch.stage, watch.since) = (Stage::Starting, turn.now),
             Stage::Late => {}
@@ -310,7 +317,7 @@ impl Checker {
         self.wake_after(UNANSWERED_INTERVAL, effects);
     }
 
-    fn wake(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
+    fn on_timer(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
         let Some(watch) = &mut self.watch else { return };
         match watch.stage {
             Stage::Draining => {
@@ -339,30 +346,33 @@ impl Behavior for Checker {
     type Effect = Effect;
 
     fn on(&mut self, turn: Turn, event: Event, effects: &mut Vec<Effect>) {
-        let (told, health, news) = (self.verdict(), self.health(), self.watch.as_ref().map(Watch::news));
+        let verdict_before = self.verdict();
+        let health_before = self.health();
+        let urgent_before = self.watch.as_ref().map(Watch::urgent_state);
         // The actor that runs the replica may have restarted, and asks for the verdict in this way.
         let tells_again = matches!(event, Event::Changed { .. });
         let first = effects.len();
         match event {
-            Event::Changed { replica: Some(replica) } => self.follow(turn, *replica, effects),
+            Event::Changed { replica: Some(replica) } => self.update_replica(turn, *replica, effects),
             Event::Changed { replica: None } => self.watch = None,
-            Event::Checked { epoch, failure } => self.checked(turn, epoch, failure, effects),
-            Event::Timer { number } if number == self.timer => self.wake(turn, effects),
+            Event::Checked { epoch, failure } => self.note_result(turn, epoch, failure, effects),
+            Event::Timer { number } if number == self.timer => self.on_timer(turn, effects),
             Event::Timer { .. } => {}
             Event::Unanswered { epoch, reason, is_started } => {
-                self.unanswered(turn, epoch, reason, is_started, effects);
+                self.note_silent_engine(turn, epoch, reason, is_started, effects);
             }
         }
         self.reload(effects);
         let verdict = self.verdict();
-        if let Some((epoch, serves)) = verdict.filter(|_| tells_again || verdict != told) {
+        if let Some((epoch, serves)) = verdict.filter(|_| tells_again || verdict != verdict_before) {
             // Before all else, so that a replica loses its work before it is stopped.
             effects.insert(first, Effect::Tell { epoch, serves });
         }
         if let Some(watch) = &self.watch {
-            let (is_news, found) = (Some(watch.news()) != news, self.health());
-            if is_news || found != health {
-                effects.push(Effect::Report { epoch: watch.replica.epoch, health: found, is_news });
+            let is_news = Some(watch.urgent_state()) != urgent_before;
+            let health = self.health();
+            if is_news || health != health_before {
+                effects.push(Effect::Report { epoch: watch.replica.epoch, health, is_news });
             }
         }
     }

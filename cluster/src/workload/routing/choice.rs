@@ -8,8 +8,7 @@ use postroad_core::{
     time::MonotonicTime,
 };
 
-use super::view::TargetsView;
-use crate::id::NodeId;
+use crate::{id::NodeId, workload::view::TargetsView};
 
 /// For how long others are tried before a replica that has refused a connection. It doubles with each further refusal, up to
 /// [`AVOIDED_MAX`]: a replica that ends its connections at once has the fewest of all, and would get every new one.
@@ -29,7 +28,7 @@ pub const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Checks in a row that must find a node unreachable through every relay before its connections are closed, so that
 /// their clients reconnect to another replica. A restarting relay is back sooner.
-const LOST_LOOKS: u32 = 8;
+const LOST_AFTER_CHECKS: u32 = 8;
 
 /// How much longer than its drain a replica may take to end its last connections, when it gets no new ones.
 const DRAIN_MARGIN: Duration = Duration::from_secs(15);
@@ -109,7 +108,7 @@ impl ReplicaLoad {
 /// A replica that could get a connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Replica {
-    /// Where it runs.
+    /// The node on which it runs.
     pub node: NodeId,
     /// On another node, whether a relay carries a circuit there. On the consumer's own node, whether it may serve.
     pub is_reachable: bool,
@@ -142,12 +141,12 @@ impl Replica {
     }
 }
 
-/// How many looks in a row have found each node out of reach, or no longer among the replicas.
+/// For each node, how many checks in a row have found it unreachable, or no longer among the replicas.
 #[derive(Clone, Debug, Default)]
 pub struct Absences(BTreeMap<NodeId, u32>);
 
 impl Absences {
-    /// Counts one look, and returns the nodes whose connections end now. `used` has the other nodes that have connections, each
+    /// Counts one check, and returns the nodes whose connections end now. `used` has the other nodes that have connections, each
     /// with whether it is reachable. `has_other` says whether any replica is, since clients gain nothing otherwise.
     pub fn look(&mut self, used: &BTreeMap<NodeId, bool>, replicas: &TargetsView, has_other: bool) -> Vec<NodeId> {
         let has_left = |node: &NodeId| !replicas.nodes.contains(node);
@@ -156,7 +155,7 @@ impl Absences {
             absent.map(|(node, _)| (*node, self.0.get(node).map_or(1, |looks| looks.saturating_add(1)))).collect_map();
         let drained = Duration::from_secs(replicas.drain_seconds.into()) + DRAIN_MARGIN;
         let ends = |node: &NodeId, looks: u32| {
-            !used[node] && has_other && looks >= LOST_LOOKS || has_left(node) && LOOK_INTERVAL * looks >= drained
+            !used[node] && has_other && looks >= LOST_AFTER_CHECKS || has_left(node) && LOOK_INTERVAL * looks >= drained
         };
         self.0.iter().filter(|(node, looks)| ends(node, **looks)).map(|(node, _)| *node).collect()
     }
@@ -269,7 +268,7 @@ mod tests {
         }
         let (replicas, mut absences) = (TargetsView { nodes: [node].into(), drain_seconds: 5 }, Absences::default());
         for look in 1..40 {
-            let used = [(node, look % LOST_LOOKS == 0)].into();
+            let used = [(node, look % LOST_AFTER_CHECKS == 0)].into();
             assert_eq!(absences.look(&used, &replicas, true), [], "a node that comes back is counted again");
         }
     }

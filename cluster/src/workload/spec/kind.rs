@@ -1,6 +1,6 @@
 //! The kinds of a workload, and what follows from each. A kind is derived from the stored program, and is not stored.
 
-use super::container::ContainerKind;
+use crate::workload::container::ContainerKind;
 
 /// What a replica consists of.
 #[doc(hidden)]

@@ -8,8 +8,10 @@ use serde::{Deserialize, Serialize};
 use crate::{
     id::Version,
     workload::{
-        check::{CheckPlan, Probe},
-        condition::ReplicaHealth,
+        health::{
+            check_plan::{CheckPlan, Probe},
+            report::ReplicaHealth,
+        },
         lease::Epoch,
     },
 };

@@ -5,7 +5,7 @@ use core::time::Duration;
 use postroad_core::time::MonotonicTime;
 use serde::{Deserialize, Serialize};
 
-use super::limits::{REQUEST_TRIES_FOR, REQUEST_TRIES_MAX};
+use crate::workload::limits::{REQUEST_TRIES_FOR, REQUEST_TRIES_MAX};
 
 /// The protocol in which the ingress sends requests to a workload's replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,10 +18,10 @@ pub enum ReplicaProtocol {
     H2c,
 }
 
-/// A request, as far as it matters whether it is sent again.
+/// The facts about a request that decide whether it is sent again.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestAttempts {
-    /// When it came.
+    /// When the request arrived.
     pub began: MonotonicTime,
     /// How many replicas have failed it.
     pub tries: u32,
@@ -31,7 +31,7 @@ pub struct RequestAttempts {
     pub is_repeatable: bool,
 }
 
-/// A request to which so many replicas have given no answer goes to no further one.
+/// A request is not sent again once this many replicas have left it unanswered.
 const UNANSWERED_MAX: u32 = 2;
 
 /// How a replica has failed a request.
@@ -46,7 +46,8 @@ pub enum RequestFailure {
 }
 
 impl RequestAttempts {
-    /// Whether it may be repeated without harm. The operator can say so of those that write one thing as a whole.
+    /// Whether a request with this method may be repeated without harm. With `repeats_writes`, the operator has
+    /// declared that PUT and DELETE may.
     #[must_use]
     pub fn is_repeatable(method: &str, repeats_writes: bool) -> bool {
         matches!(method, "GET" | "HEAD" | "OPTIONS") || repeats_writes && matches!(method, "PUT" | "DELETE")
@@ -59,11 +60,11 @@ impl RequestAttempts {
         Self::is_repeatable(method, false)
     }
 
-    /// Whether it goes to a replica once more. `has_other` says whether there is one that has not failed it.
+    /// Whether the request is sent again. `has_other` says whether there is a replica that has not failed it.
     #[must_use]
     pub fn is_repeated(&self, now: MonotonicTime, failure: RequestFailure, has_other: bool) -> bool {
-        let may_go_on = self.tries < REQUEST_TRIES_MAX && now.duration_since(self.began) < REQUEST_TRIES_FOR;
-        may_go_on
+        let has_tries_left = self.tries < REQUEST_TRIES_MAX && now.duration_since(self.began) < REQUEST_TRIES_FOR;
+        has_tries_left
             && match failure {
                 RequestFailure::Unsent => true,
                 // A request that crashes the program must not crash every replica.
@@ -74,7 +75,7 @@ impl RequestAttempts {
     }
 }
 
-/// For how long an answer of these says that the client may come back.
+/// The `Retry-After` of an answer that the ingress gives when no replica could answer.
 pub const RETRY_AFTER: Duration = Duration::from_secs(2);
 
 #[cfg(test)]

@@ -4,13 +4,15 @@ use core::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-use super::limits::{ACCOUNT_BYTES_MAX, SETTING_PATH_BYTES_MAX};
-use crate::refusal::{Refusal, code};
+use crate::{
+    refusal::{Refusal, code},
+    workload::limits::{ACCOUNT_BYTES_MAX, SETTING_PATH_BYTES_MAX},
+};
 
 /// The working directory that stands for the home directory of the replica's user.
 pub const HOME: &str = "~";
 
-/// Before the path of an environment file, this lets the file be missing.
+/// The prefix of the path of an environment file that may be missing.
 pub const OPTIONAL: char = '-';
 
 /// Each host looks up users, groups and paths for itself, when a replica starts.
@@ -25,9 +27,9 @@ pub struct ProcessSettings {
     pub workdir: Option<String>,
     /// An absolute path, perhaps after [`OPTIONAL`]. The file's variables override the workload's own.
     pub env_file: Option<String>,
-    /// What asks the replica's processes to stop. The default is SIGTERM.
+    /// The signal that asks the replica's processes to stop. The default is SIGTERM.
     pub stop_signal: Option<ProcessSignal>,
-    /// What has the program read its configuration again. Without it, the workload cannot be reloaded.
+    /// The signal on which the program reads its configuration again. Without it, the workload cannot be reloaded.
     pub reload_signal: Option<ProcessSignal>,
 }
 
@@ -53,14 +55,14 @@ impl ProcessSettings {
         for (what, account) in [("user", &self.user), ("group", &self.group)] {
             if let Some(account) = account.as_deref().filter(|account| !is_account(account)) {
                 return invalid(
-                    format!("{} is not the name or number of a {what}", shown(account)),
+                    format!("{} is not the name or number of a {what}", quoted_start(account)),
                     format!("Give one name or number, without spaces or colons: --{what} www-data"),
                 );
             }
         }
         if let Some(path) = self.workdir.as_deref().filter(|path| *path != HOME && !is_path(path)) {
             return invalid(
-                format!("the working directory {} is not an absolute path", shown(path)),
+                format!("the working directory {} is not an absolute path", quoted_start(path)),
                 format!("Give its path on the hosts, in {SETTING_PATH_BYTES_MAX} bytes at most: --workdir /srv/api"),
             );
         }
@@ -68,7 +70,7 @@ impl ProcessSettings {
             self.env_file.as_deref().filter(|path| !is_path(path.strip_prefix(OPTIONAL).unwrap_or(path)))
         {
             return invalid(
-                format!("the environment file {} is not an absolute path", shown(path)),
+                format!("the environment file {} is not an absolute path", quoted_start(path)),
                 format!(
                     "Give its path on the hosts, in {SETTING_PATH_BYTES_MAX} bytes at most: --env-file /etc/api.env"
                 ),
@@ -100,7 +102,7 @@ fn is_path(text: &str) -> bool {
 }
 
 /// The start of a refused text, in quotes.
-fn shown(text: &str) -> String {
+fn quoted_start(text: &str) -> String {
     format!("{:?}", text.chars().take(ACCOUNT_BYTES_MAX).collect::<String>())
 }
 
@@ -157,7 +159,7 @@ impl FromStr for ProcessSignal {
         Self::ALL.into_iter().find(|signal| signal.as_str() == name).ok_or_else(|| {
             Refusal::new(
                 code::WORKLOAD_INVALID,
-                format!("{} is not a signal on which a program stops or reloads", shown(text)),
+                format!("{} is not a signal on which a program stops or reloads", quoted_start(text)),
                 "Choose TERM, INT, QUIT, HUP, USR1, USR2 or WINCH",
             )
         })

@@ -2,11 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    limits::{DRAIN_SECONDS_MAX, FAILBACK_SECONDS_MAX, REPLACE_AFTER_SECONDS, REPLACE_AFTER_SECONDS_MAX, REPLICAS_MAX},
-    mode::{Mode, Scheduling},
+use super::mode::{Mode, Scheduling};
+use crate::{
+    refusal::{Refusal, code},
+    workload::limits::{
+        DRAIN_SECONDS_MAX, FAILBACK_SECONDS_MAX, REPLACE_AFTER_SECONDS, REPLACE_AFTER_SECONDS_MAX, REPLICAS_MAX,
+    },
 };
-use crate::refusal::{Refusal, code};
 
 /// What its operator wants of a workload's replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,8 +17,8 @@ pub struct Policy {
     /// Replicas that run at a time, each on another node. A single one has a lease, so that no second one ever runs.
     #[serde(rename = "copies")]
     pub replicas: u32,
-    /// How many seconds a preferred node has to be healthy until the workload returns to it. Without that it stays
-    /// where it is.
+    /// How many seconds a preferred node has to be healthy until the workload returns to it. Without a delay, the
+    /// workload stays where it is.
     #[serde(alias = "failbackDelaySeconds")]
     pub failback_delay_seconds: Option<u32>,
     /// Seconds for which a node must be unreachable before another node gets its replica. A lease has its own timing.
@@ -44,7 +46,7 @@ impl Default for Policy {
 }
 
 impl Policy {
-    /// One replica on which nobody votes.
+    /// One replica without a lease, which may overlap with its successor.
     pub const AVAILABLE: Self = Self { available_mode: true, ..Self::STRICT };
 
     /// One replica that has a lease, so that no second one ever runs. That is the default.
@@ -88,7 +90,7 @@ impl Policy {
     }
 
     /// Refuses a policy that cannot be met. `nodes` is the number of nodes that the workload lists, if it lists any.
-    pub(super) fn check(&self, nodes: usize) -> Result<(), Refusal> {
+    pub(in crate::workload) fn check(&self, nodes: usize) -> Result<(), Refusal> {
         let invalid = |found: String, hint: String| Err(Refusal::new(code::WORKLOAD_INVALID, found, hint));
         if !(1..=REPLICAS_MAX).contains(&self.replicas) {
             return invalid(

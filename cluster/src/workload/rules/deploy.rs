@@ -1,4 +1,4 @@
-//! How rollouts begin, go on, fail and are rolled back, and which revision each placement gets.
+//! Applies rollouts to a record: how they begin, advance, fail and are rolled back, and each placement's revision.
 
 use super::{
     container, history,
@@ -12,11 +12,11 @@ use crate::{
     refusal::{Refusal, code},
     workload::{
         change::RolloutStep,
-        ingress,
         limits::{END_BYTES_MAX, ROLLOUT_ATTEMPTS_MAX},
         record::{PlacementRecord, WorkloadRecord, WorkloadRecords},
         revision::{Revision, Template},
         rollout::{Failure, FailureKind, Rollout, RolloutState},
+        routing::ingress,
     },
 };
 

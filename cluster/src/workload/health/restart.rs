@@ -51,8 +51,8 @@ impl RestartBackoff {
         }
     }
 
-    /// The wait after so many replicas in a row have failed soon after their start; zero of them if the last one was
-    /// steady.
+    /// The wait before the next start. `failures` counts the replicas in a row that have failed soon after their start,
+    /// and is 0 if the last one was steady.
     #[must_use]
     pub fn wait(&self, failures: u32) -> Duration {
         let (first, doublings) = match self.delay_seconds {

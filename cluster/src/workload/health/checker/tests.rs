@@ -1,7 +1,7 @@
 //! The checker against programs whose health is a function of time.
 
 use super::*;
-use crate::workload::check::{CheckPlan, CheckSpec};
+use crate::workload::health::check_plan::{CheckPlan, CheckSpec};
 
 /// A checker with a clock, in milliseconds. Checks take no time.
 #[derive(Default)]

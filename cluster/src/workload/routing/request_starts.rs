@@ -4,7 +4,7 @@
 //! ingress writes: HTTP/1.1 with header names in lower case, or HTTP/2 with one request at a time. It changes no byte,
 //! so other bytes can only confuse the connection of whoever has sent them.
 
-/// How much of a line tells all that matters here: `content-length: ` and 20 digits.
+/// How many bytes of a line are kept. They hold the longest line that matters: `content-length: ` and 20 digits.
 const LINE_BYTES: usize = 40;
 
 /// The first line of HTTP/2, and how many bytes of its preface follow the empty line (RFC 9113, 3.4).
@@ -15,7 +15,7 @@ const PREFACE_REST: u64 = 6;
 const FRAME_HEADER_BYTES: usize = 9;
 const HEADERS: u8 = 1;
 
-/// Follows one connection.
+/// The parser of one connection.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestStarts {
     place: Place,

@@ -1,20 +1,18 @@
-//! Where a node accepts what is meant for a workload: connections at a port, or HTTP requests by their address.
+//! Where a node accepts the traffic of a workload: connections at a port, or HTTP requests by their address.
 
 use core::{fmt, net::SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    limits::{HTTP_ADDRESS_BYTES_MAX, HTTP_ADDRESSES_MAX, level_1},
-    request::ReplicaProtocol,
-};
+use super::request::ReplicaProtocol;
 use crate::{
     address::{is_dns_name, listen_address},
     id::LinkId,
     refusal::{Refusal, code},
+    workload::limits::{HTTP_ADDRESS_BYTES_MAX, HTTP_ADDRESSES_MAX, level_1},
 };
 
-/// Where a node accepts what is meant for a workload.
+/// Where a node accepts the traffic of a workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ingress {
     /// Connections at this address.
@@ -23,12 +21,12 @@ pub enum Ingress {
     Http(Vec<HttpAddress>),
 }
 
-/// The beginning of the addresses of HTTP requests.
+/// A prefix of URLs, such as `https://example.org/shop`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HttpAddress {
-    /// Whether requests without TLS are sent to the same address with it.
+    /// Whether requests without TLS are redirected to HTTPS.
     pub is_secure: bool,
-    /// The name in lower case; any without one. In `*.example.org` the star stands for exactly one label, as in a
+    /// The host name in lower case; `None` matches every host. In `*.example.org` the star stands for exactly one label, as in a
     /// certificate.
     pub host: Option<String>,
     /// The beginning of the path, without a slash at its end.
@@ -181,17 +179,17 @@ impl HttpAddress {
             let shown: String = text.chars().take(80).collect();
             Refusal::new(code::ADDRESS_INVALID, format!("the address is {shown:?}, {why}"), hint)
         };
-        let usual = "Write for example https://example.org, http://example.org/shop or http://* for every name";
+        let examples = "Write for example https://example.org, http://example.org/shop or http://* for every name";
         let (is_secure, rest) = match text.split_once("://") {
             Some(("http", rest)) => (false, rest),
             Some(("https", rest)) => (true, rest),
             Some((scheme, _)) if scheme.eq_ignore_ascii_case("http") || scheme.eq_ignore_ascii_case("https") => {
                 return Err(refuse("whose scheme has capitals", "Write http:// or https:// in lower case"));
             }
-            _ => return Err(refuse("which begins with neither http:// nor https://", usual)),
+            _ => return Err(refuse("which begins with neither http:// nor https://", examples)),
         };
         if text.len() > HTTP_ADDRESS_BYTES_MAX {
-            return Err(refuse("which is too long", usual));
+            return Err(refuse("which is too long", examples));
         }
         let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
         if host.contains(',') {
@@ -211,11 +209,11 @@ impl HttpAddress {
             return Err(refuse("whose * is not the first label of its host", hint));
         }
         if host != "*" && !is_dns_name(name) && host.parse::<core::net::Ipv4Addr>().is_err() {
-            return Err(refuse("whose host is neither a name nor *", usual));
+            return Err(refuse("whose host is neither a name nor *", examples));
         }
         let is_plain = |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b'?' | b'#' | b'%' | b'\\' | b'"');
         if !path.bytes().all(is_plain) {
-            return Err(refuse("whose path has characters that are not allowed", usual));
+            return Err(refuse("whose path has characters that are not allowed", examples));
         }
         let host = (host != "*").then(|| host.to_ascii_lowercase());
         Ok(Self { is_secure, host, path: path.trim_end_matches('/').to_owned() })
@@ -232,7 +230,7 @@ impl HttpAddress {
         self.path.split('/').filter(|segment| !matches!(*segment, "" | "."))
     }
 
-    /// Whether a request to that normalized path of that host is meant.
+    /// Whether a request to this host and normalized path matches the address.
     #[must_use]
     pub fn matches(&self, host: &str, path: &str) -> bool {
         let is_host = |own: &str| match own.strip_prefix("*.") {
@@ -257,7 +255,7 @@ impl HttpAddress {
         (self.host.is_some(), self.path.len())
     }
 
-    /// Whether no request could tell them apart.
+    /// Whether both addresses match the same requests.
     #[must_use]
     pub fn conflicts(&self, other: &Self) -> bool {
         (&self.host, &self.path) == (&other.host, &other.path)

@@ -4,7 +4,7 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::readiness::HealthCheck;
+use super::http_probe::HealthCheck;
 use crate::{
     id::Name,
     refusal::{Refusal, code},
@@ -50,7 +50,7 @@ pub struct CheckSpec {
     pub start_period_seconds: Option<u32>,
 }
 
-/// How a replica is asked.
+/// What a node does in one check of a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Probe {
@@ -85,7 +85,7 @@ impl CheckSpec {
         self.check_with(name, port, path, self.command.is_none())
     }
 
-    /// The same for containers. They are always checked, so the timing of their check needs no port.
+    /// As [`Self::check`], for containers. They are always checked, so the timing of their check needs no port.
     ///
     /// # Errors
     /// What is wrong, and how to set it instead.
@@ -141,17 +141,19 @@ impl CheckPlan {
             (None, Some(path)) => Probe::Http(HealthCheck { port: port?, path: path.to_owned() }),
             (None, None) => Probe::Tcp { port: port? },
         };
-        Some(Self::timed(probe, spec))
+        Some(Self::with_timing(probe, spec))
     }
 
-    /// The same for containers. Unless the operator has chosen a check, their engine is asked too (AV-30).
+    /// As [`Self::of`], for containers. Unless the operator has chosen a check, their engine is asked too (AV-30).
     #[must_use]
     pub fn of_containers(port: Option<u16>, path: Option<&str>, spec: Option<&CheckSpec>) -> Self {
         let is_chosen = path.is_some() || spec.is_some_and(|spec| spec.tcp || spec.command.is_some());
-        Self::of(port, path, spec).filter(|_| is_chosen).unwrap_or_else(|| Self::timed(Probe::Engine { port }, spec))
+        Self::of(port, path, spec)
+            .filter(|_| is_chosen)
+            .unwrap_or_else(|| Self::with_timing(Probe::Engine { port }, spec))
     }
 
-    fn timed(probe: Probe, spec: Option<&CheckSpec>) -> Self {
+    fn with_timing(probe: Probe, spec: Option<&CheckSpec>) -> Self {
         let spec = spec.cloned().unwrap_or_default();
         let seconds = |seconds: u32| Duration::from_secs(seconds.into());
         Self {

@@ -1,7 +1,7 @@
-//! Rollouts: which replica is replaced next, and when a revision is proven, has failed, or runs everywhere.
+//! The next step of a rollout: which replica is replaced, and when a revision is proven, has failed, or runs everywhere.
 //!
 //! The rollout itself is in the log, and each node times the proof of its own replica. The leader remembers only how
-//! long nothing has come further, so an election can delay the end of a rollout and never causes it (AV-25).
+//! long it has made no progress, so an election can delay the end of a rollout and never causes it (AV-25).
 //!
 //! A node's word counts only for the replica that the log, or a majority of the voters, says it runs.
 
@@ -16,9 +16,11 @@ use crate::{
     id::{Name, NodeId, Version},
     workload::{
         change::{Change, RolloutStep, Step},
-        check::START_PERIOD_SECONDS,
-        condition::{ReplicaCondition, ReplicaHealth},
         container::original::OriginalState,
+        health::{
+            check_plan::START_PERIOD_SECONDS,
+            report::{ReplicaCondition, ReplicaHealth},
+        },
         lease::VoterId,
         limits::{FAILURES_PROPOSED_MAX, ROLLOUT_STALLS_AFTER, STOP_TIMEOUT_SECONDS},
         record::WorkloadRecord,
@@ -34,12 +36,12 @@ pub struct SeenRollout {
     pub state: RolloutState,
     /// The most placements that have had the current revision in that state. The arrival of images counts as one more.
     pub replaced: usize,
-    /// Since when it has come no further.
+    /// Since when it has made no progress.
     pub since: MonotonicTime,
 }
 
 impl Planner {
-    /// Notes which rollouts have come further. That of a stopped workload waits for its start.
+    /// Notes which rollouts have made progress. That of a stopped workload waits for its start.
     pub(super) fn follow_rollouts(&mut self, now: MonotonicTime) {
         let seen = |(name, record): (&Name, &WorkloadRecord)| {
             let rollout = record.history.rollout().filter(|it| it.state.is_under_way() && record.is_wanted())?;
@@ -92,7 +94,7 @@ impl Planner {
         Some(RolloutStep::NodeLost(node))
     }
 
-    /// Ends a rollout that has come no further for too long, and says what to look at (AV-24, AV-36).
+    /// Ends a rollout that has made no progress for too long, and says what to look at (AV-24, AV-36).
     fn stalled(
         &self,
         now: MonotonicTime,

@@ -1,0 +1,7 @@
+//! How connections and HTTP requests reach the replicas of a workload.
+
+pub mod choice;
+pub mod ingress;
+pub mod links;
+pub mod request;
+pub mod request_starts;

@@ -1,0 +1,222 @@
+//! What an operator specifies of a workload: its program, its nodes, its ports and its policy.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use postroad_core::codec::Since;
+use serde::{Deserialize, Serialize};
+
+use self::{kind::WorkloadKind, policy::Policy, settings::ProcessSettings};
+use super::{
+    container::{ContainerKind, ContainerSpec},
+    health::{check_plan::CheckSpec, http_probe::HealthCheck, restart::RestartBackoff},
+    lease::Terms,
+    limits::PROVE_AFTER_SECONDS,
+    routing::{ingress::HttpAddresses, request::ReplicaProtocol},
+    secret::SecretUse,
+};
+use crate::id::{Name, NodeId, Version};
+
+pub(super) mod kind;
+pub(super) mod mode;
+pub mod policy;
+pub mod settings;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkloadSpec {
+    /// What its replica runs.
+    pub program: ProgramSpec,
+    /// The nodes that may run the workload, the preferred one first. Empty means every node that runs workloads.
+    pub on: Vec<NodeId>,
+    /// How soon another node takes over.
+    pub failover: FailoverSpeed,
+    /// The port of its host on which the replica accepts connections, if it does.
+    pub port: Option<u16>,
+    /// The nodes whose programs connect to it, each with the address at which the node accepts them.
+    pub consumers: BTreeMap<NodeId, String>,
+    /// How many replicas it has, and how they are replaced.
+    pub policy: Policy,
+    /// The path at which a replica says over HTTP whether it is healthy, if it does.
+    pub health: Option<String>,
+    /// How long a replica has for a planned stop, where that is not the default.
+    #[serde(default, with = "Since::<2>")]
+    pub stop_timeout_seconds: Option<u32>,
+    /// A health check by TCP or by a command, and the timing of any check.
+    #[serde(default, with = "Since::<2>")]
+    pub check: Option<CheckSpec>,
+    #[serde(default, with = "Since::<2>")]
+    pub restart: RestartBackoff,
+    /// How long a replica must be healthy to prove its revision, where that is not the default.
+    #[serde(default, with = "Since::<2>")]
+    pub prove_after_seconds: Option<u32>,
+    /// The links and workloads that its containers reach by name, each with the port at which they do. A command may
+    /// leave a port out. Links change without a restart (AV-17).
+    #[serde(default, with = "Since::<2>")]
+    pub links: BTreeMap<Name, Option<u16>>,
+    /// How the ingress sends requests to its replicas.
+    #[serde(default, with = "Since::<2>")]
+    pub protocol: ReplicaProtocol,
+    /// Whether an overloaded relay refuses the connections to its replicas last (RP-20).
+    #[serde(default, with = "Since::<2>")]
+    pub is_reserved: bool,
+}
+
+impl WorkloadSpec {
+    /// Whether a replica's successor becomes ready beside it, on the same host.
+    #[must_use]
+    pub fn has_two_slots(&self) -> bool {
+        self.program.workload_kind().updates_in_second_slot() && self.policy.mode().allows_overlap()
+    }
+
+    /// The consumers that pass HTTP requests on, each with its addresses. The other consumers listen on a port.
+    #[doc(hidden)]
+    pub fn http_consumers(&self) -> impl Iterator<Item = (NodeId, HttpAddresses<'_>)> {
+        self.consumers.iter().filter_map(|(node, text)| Some((*node, HttpAddresses::new(text)?)))
+    }
+
+    /// How many replicas an update may start on other nodes before it stops old ones.
+    #[must_use]
+    pub fn surge(&self) -> u32 {
+        if self.has_two_slots() { 0 } else { self.policy.surge() }
+    }
+
+    /// The port that a replica takes on its host. A container has ports of its own.
+    #[must_use]
+    pub fn host_port(&self) -> Option<u16> {
+        self.port.filter(|_| self.program.uses_host_network())
+    }
+
+    /// How long a replica must be healthy to prove its revision.
+    #[must_use]
+    pub fn prove_after(&self) -> Duration {
+        Duration::from_secs(self.prove_after_seconds.unwrap_or(PROVE_AFTER_SECONDS).into())
+    }
+
+    /// Its HTTP health check, if it has one.
+    #[must_use]
+    pub fn health_check(&self) -> Option<HealthCheck> {
+        Some(HealthCheck { port: self.port?, path: self.health.clone()? })
+    }
+}
+
+/// What a replica runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProgramSpec {
+    /// The path of the program, then its arguments. For a container, it replaces the image's command unless it is empty.
+    pub command: Vec<String>,
+    /// Its environment. Consoles show it, so it is no place for passwords.
+    pub environment: BTreeMap<String, String>,
+    /// Its resource limits.
+    pub limits: Limits,
+    #[serde(default, with = "Since::<2>")]
+    pub settings: ProcessSettings,
+    /// The secrets that it gets, each with its version, so that a revision names the values that it runs with.
+    #[serde(default, with = "Since::<2>")]
+    pub secrets: Vec<SecretUse>,
+    /// Its containers. Without them it is a process of the host.
+    #[serde(default, with = "Since::<2>")]
+    pub containers: Option<ContainerSpec>,
+}
+
+impl ProgramSpec {
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn workload_kind(&self) -> WorkloadKind {
+        match &self.containers {
+            Some(containers) => WorkloadKind::new(Some(containers.kind)),
+            None => WorkloadKind::Process,
+        }
+    }
+
+    /// The kind of its containers; nothing for a process.
+    #[must_use]
+    pub fn kind(&self) -> Option<ContainerKind> {
+        self.containers.as_ref().map(|containers| containers.kind)
+    }
+
+    /// The log entry that stored its definition, if it has one.
+    #[must_use]
+    pub fn definition(&self) -> Option<Version> {
+        self.containers.as_ref()?.definition
+    }
+
+    #[must_use]
+    pub fn uses_host_network(&self) -> bool {
+        self.containers.as_ref().is_none_or(|containers| containers.uses_host_network)
+    }
+
+    /// Whether both programs run the same, so that a change from one to the other restarts no replica.
+    #[must_use]
+    pub fn runs_like(&self, other: &Self) -> bool {
+        let Self { command, environment, limits, settings, secrets, containers } = self;
+        let has_same_containers = match (containers, &other.containers) {
+            (Some(own), Some(other)) => own.runs_like(other),
+            (own, other) => own == other,
+        };
+        has_same_containers
+            && (command, environment, limits) == (&other.command, &other.environment, &other.limits)
+            && (settings, secrets) == (&other.settings, &other.secrets)
+    }
+
+    /// The words of its command, and the names and values of its variables.
+    pub fn texts(&self) -> impl Iterator<Item = &String> {
+        self.command.iter().chain(self.environment.iter().flat_map(|(name, value)| [name, value]))
+    }
+
+    /// The size of its texts, of its settings, and of the names of its secrets and images together.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        let secrets: usize = self.secrets.iter().map(SecretUse::bytes).sum();
+        let containers = self.containers.as_ref().map_or(0, ContainerSpec::bytes);
+        self.texts().map(String::len).sum::<usize>() + self.settings.bytes() + secrets + containers
+    }
+}
+
+/// Resource limits of a replica, including its child processes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Limits {
+    pub memory_bytes: Option<u64>,
+    /// CPU time, in hundredths of one core.
+    pub cpu_percent: Option<u32>,
+    /// Processes and threads.
+    pub tasks: Option<u32>,
+}
+
+/// How soon another node takes over. With faster failover, a shorter network outage is enough to stop the replica.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum FailoverSpeed {
+    /// After some 8 s. The replica stops when its node has heard no majority of the relays for 3 s.
+    #[default]
+    Fast,
+    /// After some 15 s, and 7 s.
+    Normal,
+    /// After some 40 s, and 25 s.
+    #[serde(rename = "calm")]
+    Slow,
+}
+
+impl FailoverSpeed {
+    pub const ALL: [Self; 3] = [Self::Fast, Self::Normal, Self::Slow];
+
+    /// The name that people read.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Fast => "fast",
+            Self::Normal => "normal",
+            Self::Slow => "slow",
+        }
+    }
+
+    /// The terms of its lease.
+    #[must_use]
+    pub const fn terms(self) -> Terms {
+        match self {
+            Self::Fast => Terms::FAST,
+            Self::Normal => Terms::NORMAL,
+            Self::Slow => Terms::SLOW,
+        }
+    }
+}
