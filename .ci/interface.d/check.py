@@ -1,0 +1,124 @@
+"""Compiles the uses of a release's libraries against today's, and reports those that fail: check.py DIRECTORY COMMIT
+
+.ci/interface has put rustdoc's JSON of the release, and cargo's list of today's checked crates, into the directory.
+"""
+
+import json
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+from uses import Release, Use
+
+# Its table of a release names what is known to be gone or changed.
+EXCEPTIONS = Path("docs/compatibility.md")
+
+# Other projects' items that no module above their definition exports.
+EXPORTED_ELSEWHERE = {
+    "rustls::crypto::signer::CertifiedKey": "rustls::sign::CertifiedKey",
+    "tokio::runtime::task::join::JoinHandle": "tokio::task::JoinHandle",
+    "tokio::sync::notify::Notified": "tokio::sync::futures::Notified",
+}
+
+
+class Compiler:
+    def __init__(self, directory: Path) -> None:
+        self.source = directory / "uses.rs"
+        messages = map(json.loads, (directory / "artifacts.jsonl").read_text().splitlines())
+        libraries = [it for it in messages if it["reason"] == "compiler-artifact" and "lib" in it["target"]["kind"]]
+        # Of several versions of a crate, ours use the newest.
+        libraries.sort(key=lambda it: [int(number) for number in re.findall(r"\d+", re.split("[@#]", it["package_id"])[-1])])
+        # The libraries of build scripts and macros are built, and the others only checked.
+        self.crates = {it["target"]["name"]: Path(it["filenames"][0]) for it in libraries if it["filenames"][0].endswith(".rmeta")}
+
+    def errors(self, lines: list[str]) -> dict[int, str]:
+        """The first error of each line that does not compile, by its index."""
+        found: dict[int, str] = {}
+        # An error in a name keeps the compiler from looking at types, and an error in a type from looking at lifetimes.
+        while new := self.run(["" if at in found else f"mod m{at} {{ {line} }}" for at, line in enumerate(lines)]):
+            found |= new
+        return found
+
+    def run(self, lines: list[str]) -> dict[int, str]:
+        self.source.write_text("\n".join(lines) + "\n")
+        command = ["rustc", str(self.source), "--edition=2024", "--crate-type=lib", "--emit=metadata", "--cap-lints=allow"]
+        command += ["--error-format=json", f"--out-dir={self.source.parent}", f"-Ldependency={self.crates['postroad'].parent}"]
+        command += [f"--extern={name}={file}" for name, file in self.crates.items()]
+        done = subprocess.run(command, stderr=subprocess.PIPE, text=True, check=False)
+        found: dict[int, str] = {}
+        for message in (json.loads(line) for line in done.stderr.splitlines() if line.startswith("{")):
+            for span in message["spans"]:
+                if message["level"] == "error" and span["is_primary"] and span["file_name"] == str(self.source):
+                    detail = span["label"] if message["message"] == "mismatched types" else None
+                    found.setdefault(span["line_start"] - 1, detail or message["message"])
+        if done.returncode != 0 and not found:
+            sys.exit(f"rustc failed on {self.source}:\n{done.stderr[-4000:]}")
+        return found
+
+
+def foreign_paths(release: Release, compiler: Compiler) -> dict[tuple[str, ...], str]:
+    """The public paths of other projects' items. rustdoc gives the module of the definition, which may be private."""
+    origins: set[tuple[str, ...]] = set()
+
+    def note(origin: tuple[str, ...]) -> str:
+        origins.add(origin)
+        return ""
+
+    list(release.uses(note))
+    candidates = [
+        (origin, "::".join(["std" if origin[0] in ("core", "alloc") else origin[0], *origin[1:length], origin[-1]]))
+        for origin in sorted(origins)
+        for length in range(1, len(origin))
+    ]
+    errors = compiler.errors([f"use {path} as it;" for _, path in candidates])
+    # The longest path that compiles comes last.
+    paths = {origin: path for at, (origin, path) in enumerate(candidates) if at not in errors}
+    return {origin: paths.get(origin) or EXPORTED_ELSEWHERE.get("::".join(origin), "::".join(origin)) for origin in origins}
+
+
+def expand(pattern: str) -> list[str]:
+    """The paths in `a::{b, c::{d, e}}`."""
+    group = re.search(r"([\w:]*)\{([^{}]*)\}", pattern)
+    if group is None:
+        return pattern.split(", ")
+    members = ", ".join(group[1] + member for member in group[2].split(", "))
+    return expand(pattern[: group.start()] + members + pattern[group.end() :])
+
+
+def exceptions(commit: str) -> set[str]:
+    """The paths in the first column of the table under the heading that names the commit."""
+    section = re.search(rf"^### Rust items of `{commit}`[^\n]*\n(.*?)(?=^#|\Z)", EXCEPTIONS.read_text(), re.M | re.S)
+    cells = re.findall(r"^\|([^|]*)\|", section[1] if section else "", re.M)
+    return {path for cell in cells for pattern in re.findall(r"`([^`]+)`", cell) for path in expand(pattern)}
+
+
+def owners(name: str) -> list[str]:
+    """The path, and those of the type and the modules around it."""
+    parts = name.split("::")
+    return ["::".join(parts[:length]) for length in range(1, len(parts) + 1)]
+
+
+def broken(uses: list[Use], errors: dict[int, str]) -> dict[str, str]:
+    """The errors by name, but for those that follow from a type or module which is gone."""
+    failed = {uses[at].name: error for at, error in sorted(errors.items(), reverse=True)}
+    return {name: error for name, error in sorted(failed.items()) if not failed.keys() & set(owners(name)[:-1])}
+
+
+def main(directory: Path, commit: str) -> int:
+    release, compiler = Release(directory / commit), Compiler(directory)
+    uses = list(release.uses(foreign_paths(release, compiler).__getitem__))
+    if not uses:
+        sys.exit(f"{directory / commit} describes no public item; remove it")
+    found, known = broken(uses, compiler.errors([use.code for use in uses])), exceptions(commit)
+    faults = [f"{name}: {error}" for name, error in found.items() if name not in known]
+    faults += [f"{name}: it works, so take it out of {EXCEPTIONS}" for name in sorted(known - found.keys())]
+    for fault in faults:
+        print(fault)
+    excepted = len(known & found.keys())
+    print(f"{len(uses)} uses of {len(release.crates)} crates of {commit}: {len(faults)} faults, {excepted} known exceptions")
+    return 1 if faults else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(Path(sys.argv[1]), sys.argv[2]))
