@@ -61,6 +61,7 @@ use self::context::{
     read_to_change, segment,
 };
 pub use self::context::{Context, Global};
+pub use crate::deprecated::in_cli::*;
 
 /// Connect services on your own servers, and keep them running when a machine fails
 #[derive(Debug, Parser)]

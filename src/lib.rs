@@ -13,6 +13,7 @@
 pub mod boot;
 pub mod cli;
 pub mod demo;
+mod deprecated;
 mod supervisor;
 pub mod version;
 

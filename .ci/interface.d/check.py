@@ -28,9 +28,13 @@ class Compiler:
         messages = map(json.loads, (directory / "artifacts.jsonl").read_text().splitlines())
         libraries = [it for it in messages if it["reason"] == "compiler-artifact" and "lib" in it["target"]["kind"]]
         # Of several versions of a crate, ours use the newest.
-        libraries.sort(key=lambda it: [int(number) for number in re.findall(r"\d+", re.split("[@#]", it["package_id"])[-1])])
+        libraries.sort(
+            key=lambda it: [int(number) for number in re.findall(r"\d+", re.split("[@#]", it["package_id"])[-1])]
+        )
         # The libraries of build scripts and macros are built, and the others only checked.
-        self.crates = {it["target"]["name"]: Path(it["filenames"][0]) for it in libraries if it["filenames"][0].endswith(".rmeta")}
+        self.crates = {
+            it["target"]["name"]: Path(it["filenames"][0]) for it in libraries if it["filenames"][0].endswith(".rmeta")
+        }
 
     def errors(self, lines: list[str]) -> dict[int, str]:
         """The first error of each line that does not compile, by its index."""
@@ -42,8 +46,19 @@ class Compiler:
 
     def run(self, lines: list[str]) -> dict[int, str]:
         self.source.write_text("\n".join(lines) + "\n")
-        command = ["rustc", str(self.source), "--edition=2024", "--crate-type=lib", "--emit=metadata", "--cap-lints=allow"]
-        command += ["--error-format=json", f"--out-dir={self.source.parent}", f"-Ldependency={self.crates['postroad'].parent}"]
+        command = [
+            "rustc",
+            str(self.source),
+            "--edition=2024",
+            "--crate-type=lib",
+            "--emit=metadata",
+            "--cap-lints=allow",
+        ]
+        command += [
+            "--error-format=json",
+            f"--out-dir={self.source.parent}",
+            f"-Ldependency={self.crates['postroad'].parent}",
+        ]
         command += [f"--extern={name}={file}" for name, file in self.crates.items()]
         done = subprocess.run(command, stderr=subprocess.PIPE, text=True, check=False)
         found: dict[int, str] = {}
@@ -74,7 +89,9 @@ def foreign_paths(release: Release, compiler: Compiler) -> dict[tuple[str, ...],
     errors = compiler.errors([f"use {path} as it;" for _, path in candidates])
     # The longest path that compiles comes last.
     paths = {origin: path for at, (origin, path) in enumerate(candidates) if at not in errors}
-    return {origin: paths.get(origin) or EXPORTED_ELSEWHERE.get("::".join(origin), "::".join(origin)) for origin in origins}
+    return {
+        origin: paths.get(origin) or EXPORTED_ELSEWHERE.get("::".join(origin), "::".join(origin)) for origin in origins
+    }
 
 
 def expand(pattern: str) -> list[str]:
@@ -116,7 +133,9 @@ def main(directory: Path, commit: str) -> int:
     for fault in faults:
         print(fault)
     excepted = len(known & found.keys())
-    print(f"{len(uses)} uses of {len(release.crates)} crates of {commit}: {len(faults)} faults, {excepted} known exceptions")
+    print(
+        f"{len(uses)} uses of {len(release.crates)} crates of {commit}: {len(faults)} faults, {excepted} known exceptions"
+    )
     return 1 if faults else 0
 
 

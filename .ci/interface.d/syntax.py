@@ -101,7 +101,9 @@ class Syntax:
         parts = []
         for kind, it in map(variant, bounds):
             if kind == "trait_bound":
-                parts.append(self.binder(it["generic_params"]) + "?" * (it["modifier"] == "maybe") + self.path(it["trait"]))
+                parts.append(
+                    self.binder(it["generic_params"]) + "?" * (it["modifier"] == "maybe") + self.path(it["trait"])
+                )
             elif kind == "outlives":
                 parts.append(self.lifetime(it))
             else:

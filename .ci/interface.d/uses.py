@@ -12,7 +12,23 @@ from syntax import Json, Syntax, Unnameable, listed, variant
 AUTOMATIC_TRAITS = {"Send", "Sync"}
 # Derives implement these, and no stable code can name them.
 UNSTABLE_TRAITS = {"StructuralPartialEq", "TrivialClone"}
-KEYWORDS = {"as", "async", "await", "box", "else", "fn", "for", "gen", "if", "impl", "in", "loop", "match", "mod", "move"}
+KEYWORDS = {
+    "as",
+    "async",
+    "await",
+    "box",
+    "else",
+    "fn",
+    "for",
+    "gen",
+    "if",
+    "impl",
+    "in",
+    "loop",
+    "match",
+    "mod",
+    "move",
+}
 KEYWORDS |= {"ref", "return", "static", "try", "type", "use", "where", "while", "yield"}
 
 # The path at which an item is defined, and its kind.
@@ -66,7 +82,9 @@ class Release:
                 home, item = found
                 kind = variant(item["inner"])[0]
                 self.paths[child, kind] = found
-                candidates.append((self.crates[child.split("::")[0]] is not home, child.count("::"), child, origin(home, item["id"])))
+                candidates.append(
+                    (self.crates[child.split("::")[0]] is not home, child.count("::"), child, origin(home, item["id"]))
+                )
                 if kind == "module":
                     modules.append((child, home, item))
         for *_, path, key in sorted(candidates, key=lambda candidate: candidate[:3]):
@@ -154,7 +172,9 @@ class Writer:
                     bound = f"{pattern} {{ {identifier(field['name'])}: field, .. }}"
                     return f"{head} {{ if let {bound} = it {{ let _: *const {written} = &raw const *field; }} }}"
 
-                yield attempt(f"{name}::{field['name']}", lambda: read(syntax.type(field["inner"]["struct_field"])), read("_"))
+                yield attempt(
+                    f"{name}::{field['name']}", lambda: read(syntax.type(field["inner"]["struct_field"])), read("_")
+                )
 
         if kind == "struct":
             yield from fields(path, path, it["kind"])
@@ -197,7 +217,11 @@ class Writer:
             yield Use(f"{path}::{name}", f"fn it() where {syntax.own_type}: {bound} {{}}")
         for member, value in types.items():
             projected = f"<{syntax.own_type} as {bound}>::{member}"
-            same = attempt(f"{path}::{name}", lambda: generics.head("it", f"it: *const {projected}", f"*const {syntax.type(value)}") + " { it }", "")
+            same = attempt(
+                f"{path}::{name}",
+                lambda: generics.head("it", f"it: *const {projected}", f"*const {syntax.type(value)}") + " { it }",
+                "",
+            )
             yield from [same] if same.code else []
 
     def trait(self, path: str, it: Json) -> Iterator[Use]:
@@ -206,14 +230,19 @@ class Writer:
         arguments = [{"type": {"generic": name}} for name in syntax.generics(it["generics"]).names]
         trait = {"id": self.id_of(it), "args": {"angle_bracketed": {"args": arguments, "constraints": []}}}
         bounds = [{"trait_bound": {"trait": trait, "generic_params": [], "modifier": "none"}}]
-        implementor = {"params": [{"name": "It", "kind": {"type": {"bounds": bounds, "is_synthetic": False}}}], "where_predicates": []}
+        implementor = {
+            "params": [{"name": "It", "kind": {"type": {"bounds": bounds, "is_synthetic": False}}}],
+            "where_predicates": [],
+        }
         members = [(item["name"], *variant(item["inner"])) for item in map(self.get, it["items"])]
         yield from self.members(path, syntax, f"<It as {bound}>", members, [it["generics"], implementor])
 
     def id_of(self, trait: Json) -> int:
         return next(int(id) for id, item in self.crate["index"].items() if item["inner"].get("trait") is trait)
 
-    def members(self, path: str, syntax: Syntax, owner: str, members: list[tuple[str, str, Json]], scopes: list[Json]) -> Iterator[Use]:
+    def members(
+        self, path: str, syntax: Syntax, owner: str, members: list[tuple[str, str, Json]], scopes: list[Json]
+    ) -> Iterator[Use]:
         head = syntax.generics(*scopes).head("it")
         for member, kind, it in members:
             name, callee = f"{path}::{member}", f"{owner}::{identifier(member)}"

@@ -38,6 +38,7 @@ mod component;
 pub mod components;
 pub mod context;
 pub mod control;
+mod deprecated;
 mod dial;
 pub mod health;
 pub mod identity;

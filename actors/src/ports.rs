@@ -30,6 +30,7 @@ use postroad_transport::network::Network;
 use tokio::runtime::Handle;
 
 use self::{alert::AlertSender, handover::Handover, probe::ServerProbes, replica::ReplicaRunner};
+pub use crate::deprecated::in_ports::*;
 
 pub mod alert;
 mod containers;

@@ -17,6 +17,7 @@ use self::{
     message::{Integration, Problem},
     record::AlertRecords,
 };
+pub use crate::deprecated::in_alert::*;
 use crate::{
     capability::{Applied, Capability, ClusterInfo, Entry},
     id::{Name, NodeId, Version},

@@ -19,6 +19,7 @@ use self::{
     server::{HealthRecords, Judged, ServerSpec},
     view::{HealthReport, HealthView},
 };
+pub use crate::deprecated::in_health::*;
 use crate::{
     capability::{Applied, Capability, ClusterInfo, Entry},
     id::{Name, NodeId, Version},

@@ -11,6 +11,7 @@ pub mod command;
 pub mod compat;
 pub mod control;
 pub mod delta;
+mod deprecated;
 pub mod failure_domain;
 pub mod health;
 pub mod histogram;

@@ -10,6 +10,7 @@ use postroad_core::collect::Collect;
 use serde::{Deserialize, Serialize};
 
 pub use self::opinion::{Opinion, PROBES_KEPT, Probe, is_lossy, opinion};
+pub use crate::deprecated::in_vote::*;
 
 mod opinion;
 

@@ -34,6 +34,7 @@ use self::{
     record::{WorkloadRecords, WorkloadSpec},
     view::{WorkloadReport, WorkloadView},
 };
+pub use crate::deprecated::in_workload::*;
 use crate::{
     capability::{Applied, Capability, ClusterInfo, Entry},
     id::{Name, NodeId, Version},

@@ -33,6 +33,7 @@ pub mod balancer;
 pub mod checks;
 pub mod clock;
 pub mod deploys;
+mod deprecated;
 pub mod disk;
 pub mod event_log;
 pub mod faults;
@@ -53,3 +54,5 @@ pub mod sweep;
 pub mod traffic;
 pub mod update;
 pub mod world;
+
+pub use crate::deprecated::in_root::*;

@@ -8,4 +8,5 @@
 
 pub mod api;
 pub mod console;
+mod deprecated;
 pub mod model;

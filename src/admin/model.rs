@@ -23,3 +23,5 @@ pub mod state;
 pub mod topology;
 pub mod trace;
 pub mod tree;
+
+pub use crate::deprecated::in_model::*;

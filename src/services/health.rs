@@ -2,3 +2,5 @@
 
 pub mod dns;
 pub mod probe;
+
+pub use crate::deprecated::in_health::*;

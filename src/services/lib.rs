@@ -15,6 +15,7 @@
 
 pub mod alert;
 pub mod balancer;
+mod deprecated;
 pub mod handover;
 pub mod health;
 pub mod ingress;

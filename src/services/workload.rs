@@ -44,6 +44,7 @@ use std::{ffi::OsString, process::ExitCode};
 
 use self::process::KEEPER;
 pub use self::process::OWN_PROGRAM;
+pub use crate::deprecated::in_workload::*;
 
 /// Runs a keeper or a replica's first process, if this process was started as one. They bypass the command line parser,
 /// because people never run them and they should stay small.

@@ -1,5 +1,5 @@
 //! What scripts may rely on, as the program writes it down in `tests/contract/`. A line there must stay true in every
-//! release; `docs/compatibility.md` says how lines are added.
+//! release, and every name that the program has needs a line. `docs/compatibility.md` says how lines are added.
 
 mod answers;
 mod cluster;
@@ -7,6 +7,7 @@ mod codes;
 mod commands;
 mod keys;
 mod lines;
+mod optional;
 mod shape;
 
 use std::{env, io::Write as _, process::Stdio};
@@ -45,5 +46,5 @@ fn mcp_tools_keep_their_parameters() {
             }
         }
     }
-    lines::hold(&[("mcp.txt", &found, &found)]);
+    lines::hold_all("mcp.txt", &found);
 }

@@ -35,7 +35,9 @@ fn our_commands_work_against_earlier_nodes() {
         let mut tour = Tour::new(earlier.clone(), Program::own());
         tour.take_all("build");
         let mut lines = Vec::new();
-        for step in script::section("read").into_iter().filter(|step| !step.is_lost_in_second && !step.needs_third) {
+        let is_before_third = !tour.steps("read").iter().any(|step| step.needs_third);
+        let steps = script::section("read").into_iter();
+        for step in steps.filter(|step| !(step.is_lost_in_second || (step.needs_third && is_before_third))) {
             let line = tour.fill(&step.line);
             let is_lacking = earlier.is_first && step.needs_second;
             let is_for_api =

@@ -1,4 +1,4 @@
-//! A fleet of the previous release with a link, a workload, a health server and a database balancer in use.
+//! A fleet of an earlier release with a link, a workload, a health server and a database balancer in use.
 
 use std::{fs, net::SocketAddr, os::unix::fs::PermissionsExt as _};
 
@@ -46,9 +46,9 @@ pub(crate) struct Fleet {
 }
 
 impl Fleet {
-    pub(crate) fn of_previous_release() -> Self {
+    pub(crate) fn of(release: Release) -> Self {
         let mut fleet = Self {
-            hosts: hosts_of(Release::Previous, NAMES.len()),
+            hosts: hosts_of(release, NAMES.len()),
             link: free_address(),
             echo: echo_server(),
             workload: [free_address(), free_address()],
@@ -68,13 +68,15 @@ impl Fleet {
         }
         let Self { link, echo, workload: [from, _], databases: [n0, n1], .. } = &fleet;
         let (program, port) = (fleet.hosts.path("api"), free_address().port());
+        // From level 2 on, an update waits until its revision is proven.
+        let proof = if release == Release::Second { "" } else { "--prove-after 1" };
         for line in [
             format!("link add sql --from web-1={link} --to db-1={echo}"),
             format!("health server add shop --address {echo} --on db-1 --route shop"),
             format!("balancer add orders --to n0={} --to n1={} --on web-1 --on db-1", n0.address, n1.address),
             format!(
                 "workload add api --run {} --on web-1 --on db-1 --failover normal --env ROUND=0 --env PORT={port} \
-                 --port {port} --health /up --from ams-1={from} --from ams-2=http://*",
+                 --port {port} {proof} --health /up --from ams-1={from} --from ams-2=http://*",
                 program.display()
             ),
         ] {

@@ -1,4 +1,4 @@
-//! Keepers of the previous release under a node of this one.
+//! Keepers of the second release under a node of this one.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -22,7 +22,7 @@ use crate::{releases::Release, support::turn};
 async fn an_earlier_keeper_is_adopted_and_never_ignores_a_setting() {
     let _turn = turn::shared();
     let data = tempfile::tempdir().unwrap();
-    let replicas = Replicas::open(data.path(), Release::Previous.program()).unwrap();
+    let replicas = Replicas::open(data.path(), Release::Second.program()).unwrap();
     let mut spec = ReplicaSpec {
         label: ReplicaLabel { policy: "api".parse().unwrap(), epoch: Epoch(1) },
         program: "/bin/sleep".into(),

@@ -81,11 +81,11 @@ fn has(list: &Value, is: impl Fn(&Value) -> bool) -> bool {
     list.as_array().is_some_and(|list| list.iter().any(is))
 }
 
-// RP-15: the previous release leaves a link on the nearest relay, though that is a local one and the link has no other.
+// RP-15: the second release leaves a link on the nearest relay, though that is a local one and the link has no other.
 #[test]
 fn an_upgrade_moves_a_link_from_the_local_relay_to_a_far_remote_one() {
     let _turn = turn::alone();
-    let mut hosts = hosts_of(Release::Previous, 4);
+    let mut hosts = hosts_of(Release::Second, 4);
     hosts.init_cluster();
     let far = firewall(hosts.address(FRA).parse().unwrap(), Duration::from_millis(50), Arc::default());
     hosts.say(FRA, &format!("{} --advertise {far}", Hosts::join(&hosts.token("relay"), "fra-1"))).done();

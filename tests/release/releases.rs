@@ -10,6 +10,9 @@ use crate::support::hosts::{Hosts, THIS_PROGRAM};
 pub(crate) enum Release {
     /// It has neither health servers nor workloads, and reads format 0.
     First,
+    /// It reads level 1.
+    Second,
+    /// It reads level 2.
     Previous,
     This,
 }
@@ -18,7 +21,8 @@ impl Release {
     pub(crate) fn program(self) -> PathBuf {
         let commit = match self {
             Self::First => "eb353e5",
-            Self::Previous => "ce361c7",
+            Self::Second => "ce361c7",
+            Self::Previous => "28d9111",
             Self::This => return THIS_PROGRAM.into(),
         };
         let directory = env::var_os("POSTROAD_RELEASES").expect("run these tests by .ci/run release");

@@ -129,9 +129,19 @@ fn a_stop_waits_for_a_request(bed: &Bed) {
 }
 
 #[test]
+fn a_replica_of_the_second_release_runs_on_through_a_reload() {
+    let _turn = turn::shared();
+    assert_replica_runs_on(Release::Second);
+}
+
+#[test]
 fn a_replica_of_the_previous_release_runs_on_through_a_reload() {
     let _turn = turn::shared();
-    let mut hosts = hosts_of(Release::Previous, NAMES.len());
+    assert_replica_runs_on(Release::Previous);
+}
+
+fn assert_replica_runs_on(release: Release) {
+    let mut hosts = hosts_of(release, NAMES.len());
     hosts.configure(1, &format!("{NO_CONSOLE}[workload]\nrun = \"on\"\n"));
     fs::write(hosts.path("api"), SERVER).unwrap();
     fs::set_permissions(hosts.path("api"), fs::Permissions::from_mode(0o755)).unwrap();

@@ -1,4 +1,4 @@
-//! A fleet of the previous release is upgraded node by node, while it serves and is changed.
+//! A fleet of an earlier release is upgraded node by node, while it serves and is changed.
 
 use std::process::Stdio;
 
@@ -57,7 +57,7 @@ fn assert_behind(fleet: &Fleet, control: usize, behind: &[usize]) {
 /// A node of the upgraded fleet goes back, works there, and is upgraded again.
 fn go_back(fleet: &mut Fleet, host: usize) {
     assert_behind(fleet, 2, &[]);
-    change_release(fleet, host, Release::Previous);
+    change_release(fleet, host, Release::Second);
     assert_behind(fleet, 2, &[host]);
     if CONTROLS.contains(&host) {
         fleet.elect(host);
@@ -67,12 +67,12 @@ fn go_back(fleet: &mut Fleet, host: usize) {
     change_release(fleet, host, Release::This);
 }
 
-/// The previous release does not start on a stopped node's data.
+/// The second release does not start on a stopped node's data.
 fn assert_cannot_go_back(hosts: &mut Hosts, host: usize) {
-    hosts.programs[host] = Release::Previous.program();
+    hosts.programs[host] = Release::Second.program();
     let child = hosts.command(host, &["--json", "node"]).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     let child = hosts.nodes[host].insert(child);
-    eventually("the previous release refuses the data", || child.try_wait().unwrap());
+    eventually("the second release refuses the data", || child.try_wait().unwrap());
     let output = hosts.nodes[host].take().unwrap().wait_with_output().unwrap();
     let said = String::from_utf8_lossy(&output.stdout);
     assert!(!output.status.success() && said.contains("STORE_FOREIGN_FILE"), "{said}");
@@ -107,7 +107,7 @@ fn raise_level(mut fleet: Fleet) {
 #[test]
 fn control_nodes_are_upgraded_first_and_one_goes_back() {
     let _turn = turn::alone();
-    let mut fleet = Fleet::of_previous_release();
+    let mut fleet = Fleet::of(Release::Second);
     upgrade_controls(&mut fleet);
     assert_behind(&fleet, 0, &[WEB, DB]);
     change_release(&mut fleet, WEB, Release::This);
@@ -120,11 +120,34 @@ fn control_nodes_are_upgraded_first_and_one_goes_back() {
 #[test]
 fn control_nodes_are_upgraded_last_and_a_plain_node_goes_back() {
     let _turn = turn::alone();
-    let mut fleet = Fleet::of_previous_release();
+    let mut fleet = Fleet::of(Release::Second);
     change_release(&mut fleet, DB, Release::This);
     fleet.change_everything(0);
     change_release(&mut fleet, WEB, Release::This);
     upgrade_controls(&mut fleet);
     go_back(&mut fleet, WEB);
     raise_level(fleet);
+}
+
+/// This release stores nothing that the previous one does not read, so the way back stays open.
+#[test]
+fn a_fleet_of_the_previous_release_is_upgraded_and_goes_back_at_its_level() {
+    let _turn = turn::alone();
+    let mut fleet = Fleet::of(Release::Previous);
+    change_release(&mut fleet, WEB, Release::This);
+    upgrade_controls(&mut fleet);
+    change_release(&mut fleet, DB, Release::This);
+    fleet.change_everything(2);
+    let is_upgraded = |node: &Value| node["release"] == postroad::boot::RELEASE;
+    let list = fleet.hosts.until(0, "node list", |list| list["nodes"].as_array().unwrap().iter().all(is_upgraded));
+    assert_eq!((list["level"].as_u64(), highest_level(&list)), (Some(2), Some(2)));
+    for host in [0, DB] {
+        change_release(&mut fleet, host, Release::Previous);
+    }
+    fleet.elect(0);
+    fleet.change_everything(2);
+    for host in [0, DB] {
+        assert!(!fleet.hosts.log(host).contains("unreadable"), "{}", fleet.hosts.log(host));
+    }
+    fleet.stop();
 }

@@ -1,4 +1,4 @@
-//! An upgrade under a real systemd, from the unit of the previous release.
+//! An upgrade under a real systemd, from the unit of the second release.
 
 use std::fs;
 
@@ -13,10 +13,10 @@ use crate::{
 const RUNS: &str = "postroad --json workload show api | grep -q '\"state\":\"running\"'";
 
 #[test]
-fn a_replica_of_the_previous_release_goes_on_and_the_next_one_gets_a_unit() {
+fn a_replica_of_the_second_release_goes_on_and_the_next_one_gets_a_unit() {
     let _turn = turn::shared();
     let Some(host) = Systemd::boot() else { return };
-    host.write("/srv/previous", 0o755, fs::read(Release::Previous.program()).unwrap());
+    host.write("/srv/previous", 0o755, fs::read(Release::Second.program()).unwrap());
     host.write("/etc/postroad/postroad.toml", 0o644, "[workload]\nrun = \"on\"\n");
     host.write("/srv/api", 0o755, "#!/bin/sh\ngrep ^0:: /proc/self/cgroup >>/srv/started\nexec sleep 600\n");
     host.run(&format!("mv /srv/previous /usr/local/bin/postroad; postroad {INIT}"));

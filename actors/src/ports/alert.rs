@@ -7,6 +7,8 @@ use postroad_cluster::{
     id::Name,
 };
 
+pub use crate::deprecated::in_ports_alert::*;
+
 /// An alert message as it is sent, with what its readers need to know beside it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OutgoingAlert {

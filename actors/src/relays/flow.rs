@@ -71,6 +71,7 @@ use self::{
     kept::{FlowPlace, KeptFlows},
     lane_table::NodeLanes,
 };
+pub use crate::deprecated::in_relays_flow::*;
 use crate::{
     relays::{
         RelaysContext,

@@ -19,6 +19,7 @@ use postroad_cluster::{
 };
 
 use crate::component::StatusInput;
+pub use crate::deprecated::in_workload_status::*;
 
 mod containers;
 mod loss;

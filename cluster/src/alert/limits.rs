@@ -2,6 +2,8 @@
 
 use core::time::Duration;
 
+pub use crate::deprecated::in_alert_limits::*;
+
 /// The most alerts that are open at a time. More than this have a common cause, and `status` shows no more.
 pub const OPEN_MAX: usize = 100;
 

@@ -2,6 +2,8 @@
 
 use core::time::Duration;
 
+pub use crate::deprecated::in_health_limits::*;
+
 /// The most health-checked servers in a cluster. A checker probes all of them, and every node keeps their routes.
 pub const SERVERS_MAX: usize = 1_000;
 

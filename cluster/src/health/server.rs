@@ -10,6 +10,7 @@ use postroad_core::{
 use serde::{Deserialize, Serialize};
 
 use super::limits::{HIDDEN_MAX, HIDDEN_WINDOW};
+pub use crate::deprecated::in_health_server::*;
 use crate::{
     failure_domain::FailureDomain,
     id::{Name, NodeId, Version},

@@ -11,6 +11,7 @@ use super::{
     sample::Sampler,
     server::{HealthRecords, ProbeSpec, ServerRecord, ServerSpec},
 };
+pub use crate::deprecated::in_health_view::*;
 use crate::{
     address::host_and_port,
     capability::ClusterInfo,

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{health::report::ReplicaFailure, lease::VoterId};
+pub use crate::deprecated::in_workload_change::*;
 use crate::id::NodeId;
 
 /// What a person wants of a workload's replica.

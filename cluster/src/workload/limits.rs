@@ -2,6 +2,8 @@
 
 use core::time::Duration;
 
+pub use crate::deprecated::in_workload_limits::*;
+
 /// The most workloads in a cluster, so that a node that runs all of them can report on them in one message.
 pub const WORKLOADS_MAX: usize = 500;
 

@@ -36,6 +36,7 @@ use crate::{
 };
 
 pub use self::{placements::SeenReplicas, rollout_steps::SeenRollout};
+pub use crate::deprecated::in_workload_planner::*;
 
 mod adoption;
 mod candidates;

@@ -21,6 +21,7 @@ use super::{
     secret::SecretsView,
     spec::mode::Scheduling,
 };
+pub use crate::deprecated::in_workload_view::*;
 use crate::id::{Name, NodeId, Version};
 
 /// What a node sees: the workloads that it may run, that its relay votes on, and that its programs connect to.

@@ -3,6 +3,8 @@
 
 mod certificates;
 mod recovery;
+mod rolling_updates;
+mod settings;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -1220,6 +1222,8 @@ fn every_message_keeps_its_bytes() {
     level_2(&mut golden);
     recovery::check(&mut golden);
     certificates::check(&mut golden);
+    rolling_updates::check(&mut golden);
+    settings::check(&mut golden);
     golden.end();
 }
 

@@ -2,4 +2,5 @@
 
 mod golden;
 mod health;
+mod shapes;
 mod update;

@@ -18,7 +18,11 @@ struct Release {
     format: u8,
 }
 
-const RELEASES: &[Release] = &[Release { commit: "ce361c7", format: 1 }, Release { commit: "eb353e5", format: 0 }];
+const RELEASES: &[Release] = &[
+    Release { commit: "28d9111", format: 2 },
+    Release { commit: "ce361c7", format: 1 },
+    Release { commit: "eb353e5", format: 0 },
+];
 
 /// What `make.py` has noted beside the data.
 #[derive(Deserialize)]

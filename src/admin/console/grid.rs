@@ -32,3 +32,5 @@ pub use overview::overview;
 pub use table::{Column, Columns, Grid, Mark, Row};
 pub use text::text;
 pub use trace::trace;
+
+pub use crate::deprecated::in_console_grid::*;

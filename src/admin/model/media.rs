@@ -10,6 +10,8 @@ use postroad_cluster::{
 use postroad_core::time::WallTime;
 use postroad_host::output::{format, media::mark_drained};
 
+pub use crate::deprecated::in_model_media::*;
+
 /// What one balancer knows, for when no leader answers. It has no versions.
 pub fn own_status(name: Name, mut report: BalancerReport, table: Option<Table>, now: WallTime) -> AgentStatus {
     mark_drained(&mut report, table.as_ref());

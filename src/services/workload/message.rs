@@ -19,6 +19,7 @@ use postroad_host::output::errors::Failure;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{enclosure::Enclosure, process::ProcessIdentity};
+pub use crate::deprecated::in_workload_message::*;
 
 /// The variable that tells a replica its epoch (AV-52).
 pub(super) const EPOCH_VARIABLE: &str = "POSTROAD_EPOCH";

@@ -24,6 +24,7 @@ use super::{
     output_log,
     replicas::{Replicas, RunningReplica, STOPPED},
 };
+pub use crate::deprecated::in_workload_runner::*;
 
 /// Orders that wait until a replica has started. Renewals come twice a second, and a keeper that takes longer than some
 /// seconds is given up.

@@ -70,7 +70,7 @@ fn commands_read_the_answers_of_every_earlier_release() {
         }
         releases += 1;
     }
-    assert!(releases >= 2 && too_old > 0, "{releases} releases, {too_old} features that they lack");
+    assert!(releases >= 3 && too_old > 0, "{releases} releases, {too_old} features that they lack");
 }
 
 /// Gives every object that is no map a field that this release does not know.
@@ -91,7 +91,8 @@ fn add_unknown_fields(value: &mut Value) {
 #[test]
 fn commands_pass_over_unknown_fields() {
     let _turn = turn::shared();
-    for Recorded { line, exit, mut exchanges, .. } in recorded("ce361c7.jsonl") {
+    for Recorded { line, exit, mut exchanges, .. } in ["ce361c7.jsonl", "28d9111.jsonl"].into_iter().flat_map(recorded)
+    {
         for exchange in &mut exchanges {
             add_unknown_fields(&mut exchange.answer["data"]);
         }

@@ -12,7 +12,8 @@ use postroad::{api, cli::Cli, console::html::PAGES};
 use serde_json::Value;
 
 use super::{
-    lines::{self, Lines},
+    lines::{self, Findings, Lines},
+    optional::Optional,
     shape::{self, Shapes},
 };
 use crate::support::{
@@ -173,9 +174,27 @@ fn is_incomplete(found: &Found, round: &Found) -> bool {
     })
 }
 
-#[test]
-fn json_metrics_routes_and_settings_stay() {
-    let _turn = turn::shared();
+fn keep_common(into: &mut Found, other: &Found) {
+    for (file, lines) in into {
+        *lines = lines.common(&other[file]);
+    }
+}
+
+/// The names that a file of the contract has to have, and lacks.
+fn lacking(file: &str, steady: &Found, optional: &Optional) -> Vec<String> {
+    let recorded = Lines::recorded(file);
+    let mut names = recorded.lacks(&steady[file].promised());
+    names.retain(|name| ![API, COMMANDS].contains(&file) || optional.is_certain(name, &recorded));
+    names
+}
+
+/// Whether lines are to be added, which takes more than one look.
+fn has_news(steady: &Found, optional: &Optional) -> bool {
+    lines::is_appending() || FILES.iter().any(|file| !lacking(file, steady, optional).is_empty())
+}
+
+/// Runs the tour on a new cluster. Returns all that it has shown, and the part that every round of reading has.
+fn observe(optional: &Optional) -> (Found, Found) {
     let is_own = super::other_program().is_none();
     let mut tour = Tour::new(super::program(), super::program());
     let mut once = take_all(&mut tour, "build");
@@ -189,18 +208,33 @@ fn json_metrics_routes_and_settings_stay() {
     merge(&mut found, &steady);
     for rounds in 1.. {
         let is_waiting = is_own && is_incomplete(&found, &steady) && Instant::now() < deadline;
-        if !is_waiting && (!lines::is_appending() || rounds >= STEADY_ROUNDS) {
+        if !is_waiting && (rounds >= STEADY_ROUNDS || !has_news(&steady, optional)) {
             break;
         }
         thread::sleep(BETWEEN_ROUNDS);
         let round = take_all(&mut tour, "read");
-        for (file, lines) in &mut steady {
-            *lines = lines.common(&round[file]);
-        }
+        keep_common(&mut steady, &round);
         merge(&mut found, &round);
     }
     merge(&mut once, &take_all(&mut tour, "change"));
     merge(&mut found, &once);
     merge(&mut steady, &once);
-    lines::hold(&FILES.map(|file| (file, &found[file], &steady[file])));
+    (found, steady)
+}
+
+#[test]
+fn json_metrics_routes_and_settings_stay() {
+    let _turn = turn::shared();
+    let optional = Optional::of_sources();
+    let (found, mut steady) = observe(&optional);
+    if has_news(&steady, &optional) {
+        // What only one cluster shows is chance.
+        keep_common(&mut steady, &observe(&optional).1);
+    }
+    lines::hold(&FILES.map(|file| Findings {
+        file,
+        all: &found[file],
+        steady: &steady[file],
+        lacking: lacking(file, &steady, &optional),
+    }));
 }

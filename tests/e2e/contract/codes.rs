@@ -29,5 +29,5 @@ fn codes_keep_their_statuses() {
             None => found.add(word, ANY),
         }
     }
-    lines::hold(&[("codes.txt", &found, &found)]);
+    lines::hold_all("codes.txt", &found);
 }

@@ -91,5 +91,5 @@ fn commands_and_flags_stay() {
         root.build();
         of_parser("postroad", &root, &mut found);
     }
-    lines::hold(&[("commands.txt", &found, &found)]);
+    lines::hold_all("commands.txt", &found);
 }

@@ -73,7 +73,7 @@ fn configuration_keys_stay() {
             found.add(name, kind);
         }
     }
-    lines::hold(&[("keys.txt", &found, &found)]);
+    lines::hold_all("keys.txt", &found);
 }
 
 #[test]

@@ -65,6 +65,21 @@ impl Lines {
         self.iter().filter(|(name, kind)| !found.has(name, kind)).map(sentence).collect()
     }
 
+    /// These lines without those that `outside.txt` leaves out.
+    pub(super) fn promised(&self) -> Self {
+        let (mut lines, left_out) = (self.clone(), script::lines_under("outside.txt", "left out"));
+        lines.0.retain(|(name, kind)| !left_out.iter().any(|part| format!("{name} = {kind}").contains(part)));
+        lines
+    }
+
+    /// The names of `found` that have no line here.
+    pub(super) fn lacks(&self, found: &Self) -> Vec<String> {
+        let new = found.iter().filter(|(name, _)| !self.has(name, ANY));
+        let mut names: Vec<String> = new.map(|(name, _)| name.to_owned()).collect();
+        names.dedup();
+        names
+    }
+
     /// These lines and the new ones of `found`.
     fn with(mut self, found: &Self) -> Self {
         for (name, kind) in found.iter() {
@@ -87,35 +102,62 @@ pub(super) fn is_appending() -> bool {
     !wanted.is_empty()
 }
 
-/// Holds the program to files of the contract. Each comes with all that was found, and with the part of it that every
-/// run finds, which alone is appended. Another release only adds its lines: it cannot have those of later ones.
-pub(super) fn hold(files: &[(&str, &Lines, &Lines)]) {
-    let left_out = script::lines_under("outside.txt", "left out");
-    let mut report = Vec::new();
-    for (file, found, steady) in files {
+/// What a run has found for one file of the contract.
+pub(super) struct Findings<'a> {
+    pub(super) file: &'a str,
+    pub(super) all: &'a Lines,
+    /// The part that every run finds, which alone is appended.
+    pub(super) steady: &'a Lines,
+    /// The names among those that the file has to have, and lacks.
+    pub(super) lacking: Vec<String>,
+}
+
+/// Holds the program to a file whose lines are the same in every run.
+pub(super) fn hold_all(file: &str, found: &Lines) {
+    hold(&[Findings { file, all: found, steady: found, lacking: Lines::recorded(file).lacks(&found.promised()) }]);
+}
+
+/// Holds the program to files of the contract. Another release only adds its lines: it cannot have those of later ones.
+pub(super) fn hold(files: &[Findings]) {
+    let (mut broken, mut unlisted) = (String::new(), String::new());
+    for Findings { file, all, steady, lacking } in files {
         let recorded = Lines::recorded(file);
         if is_appending() {
-            let mut new = Lines::clone(steady);
-            new.0.retain(|(name, kind)| !left_out.iter().any(|part| format!("{name} = {kind}").contains(part)));
-            fs::write(script::path(file), recorded.clone().with(&new).text()).unwrap();
+            fs::write(script::path(file), recorded.clone().with(&steady.promised()).text()).unwrap();
             if super::other_program().is_some() {
                 continue;
             }
+        } else {
+            assert!(!recorded.0.is_empty(), "tests/contract/{file} is empty");
+            unlisted += &report(file, lacking);
         }
-        assert!(is_appending() || !recorded.0.is_empty(), "tests/contract/{file} is empty");
-        let broken = recorded.broken_by(found);
-        report.extend(broken.iter().take(SHOWN_MAX).map(|sentence| format!("{file}: {sentence}")));
-        report.extend((broken.len() > SHOWN_MAX).then(|| format!("{file}: and {} more", broken.len() - SHOWN_MAX)));
+        broken += &report(file, &recorded.broken_by(all));
     }
-    let report = report.join("\n");
     assert!(
-        report.is_empty(),
-        "{report}\nScripts rely on these. Keep the old name beside the new one: docs/compatibility.md"
+        broken.is_empty(),
+        "{broken}Scripts rely on these. Keep the old name beside the new one: docs/compatibility.md"
+    );
+    assert!(
+        unlisted.is_empty(),
+        "{unlisted}The contract lacks these. Run this test with POSTROAD_CONTRACT=append: docs/compatibility.md"
     );
 }
 
+fn report(file: &str, sentences: &[String]) -> String {
+    let more = (sentences.len() > SHOWN_MAX).then(|| format!("and {} more", sentences.len() - SHOWN_MAX));
+    sentences.iter().take(SHOWN_MAX).chain(&more).flat_map(|sentence| [file, ": ", sentence, "\n"]).collect()
+}
+
 #[test]
-fn a_removal_or_another_type_is_named_and_an_addition_passes() {
+fn a_new_name_is_lacking_and_a_new_type_is_not() {
+    let _turn = turn::shared();
+    let found =
+        Lines::parse("a = integer\na = number\nb = any\nb = string\nc = string\npostroad_problem{code} = label");
+    assert_eq!(Lines::parse("a = integer\nc = any").lacks(&found.promised()), ["b"]);
+}
+
+#[test]
+fn a_removal_or_another_type_breaks_a_line_and_an_addition_does_not() {
     let _turn = turn::shared();
     let recorded = Lines::parse("a .x = string\na .y = any\n");
     for (found, expected) in [

@@ -11,6 +11,7 @@ use super::{
     lag::LogPositionHistory,
     settings::Settings,
 };
+pub use crate::deprecated::in_balancer_database_choice::*;
 
 /// The whole input of a choice. Earlier choices and the order of events are not part of it.
 #[derive(Clone, Copy, Debug)]

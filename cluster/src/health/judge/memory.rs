@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use postroad_core::{collect::Collect, time::MonotonicTime};
 use serde::{Deserialize, Serialize};
 
+pub use crate::deprecated::in_health_judge_memory::*;
 use crate::{
     health::view::{HealthReport, ProbeError, ProbeFigures, ProbeReport},
     id::{Name, Version},

@@ -174,6 +174,12 @@ fn a_fleet_goes_on_with_its_state_links_and_workloads() {
                 (replicas.places(&name("pinned")), replicas.places(&name("stopped"))),
                 (vec![host(FRA)], vec![])
             );
+            if release.format >= 2 {
+                until("the workload with a secret runs", seconds(90), || {
+                    replicas.places(&name("secretive")) == [host(DB)]
+                })
+                .await;
+            }
             let vote: VoteRecord = codec::decode(&vote.unwrap()).unwrap();
             assert!(replicas.running(&name("strict")).unwrap().1 > vote.highest, "a fencing token only grows");
         }
@@ -267,7 +273,7 @@ fn every_row_of_the_databases_is_read() {
                     "voted" => votes += codec::decode::<VoteRecord>(&bytes).map(|_| 1).unwrap(),
                     "balancer" => memories.push(codec::decode::<Memory>(&bytes).unwrap()),
                     // The tests above prove these: no link and no workload runs without them.
-                    "accepted" | "asked" => {}
+                    "accepted" | "asked" | "signed" => {}
                     other => panic!("{release:?}: no test reads the row {other} of {name}"),
                 }
             }

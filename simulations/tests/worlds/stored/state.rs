@@ -6,8 +6,12 @@ use postroad_cluster::{
     id::{Name, NodeId},
     setting::Setting,
     state::ClusterState,
-    workload::{policy::Policy, record::FailoverSpeed},
+    workload::{
+        policy::Policy,
+        record::{FailoverSpeed, WorkloadRecord},
+    },
 };
+use postroad_core::level::Level;
 
 use super::Release;
 
@@ -54,11 +58,15 @@ pub(super) fn assert_whole(state: &ClusterState, release: Release) {
     if release.format >= 1 {
         assert_eq!(state.database_epochs[&name("orders")]["pg-2"].epoch, 2);
         assert_servers(state);
-        assert_workloads(state);
+        assert_workloads(state, release);
         let (_, table) = state.media.current().unwrap();
         assert_eq!((names(&table.balancers), names(table.relays.keys())), (vec!["web-1"], vec!["ams", "fra"]));
         assert_eq!((names(table.prefix_pins.values()), state.media.tables.len()), (vec!["fra"], 2));
         assert!(state.alerts.open.values().any(|alert| alert.notified.is_some()), "{:?}", state.alerts);
+    }
+    if release.format >= 2 {
+        assert_eq!((state.level, links[0].is_reserved, links[1].is_reserved), (Level(2), false, true));
+        assert_secret_and_history(state);
     }
 }
 
@@ -71,9 +79,20 @@ fn assert_servers(state: &ClusterState) {
     assert_eq!((shop.node, names(&shop.routes)), (Some(DB), vec!["shop", "web"]));
 }
 
-fn assert_workloads(state: &ClusterState) {
+fn assert_secret_and_history(state: &ClusterState) {
+    assert_eq!(names(state.workloads.secrets.0.keys()), ["token"]);
+    let WorkloadRecord { spec, history, .. } = &state.workloads.workloads[&name("secretive")];
+    assert_eq!(names(spec.program.secrets.iter().map(|secret| &secret.name)), ["token"]);
+    assert_eq!((spec.is_reserved, spec.prove_after_seconds), (true, Some(1)));
+    assert_eq!(spec.program.settings.workdir.as_deref(), Some("/"));
+    assert_eq!((history.current, history.revisions.len()), (2, 2));
+}
+
+fn assert_workloads(state: &ClusterState, release: Release) {
     let workloads = &state.workloads.workloads;
-    assert_eq!(names(workloads.keys()), ["available", "pinned", "several", "stopped", "strict"]);
+    let mut expected = vec!["available", "pinned", "secretive", "several", "stopped", "strict"];
+    expected.retain(|name| release.format >= 2 || *name != "secretive");
+    assert_eq!(names(workloads.keys()), expected);
     let strict = Policy { failback_delay_seconds: Some(300), ..Policy::STRICT };
     let several = Policy { replicas: 2, max_surge: 1, ..Policy::STRICT };
     for (workload, port, policy, health, from) in [

@@ -1,0 +1,87 @@
+//! The names that release 0.1.0 had for items of this crate. Each module `in_PATH` is exported at that path.
+//! `docs/compatibility.md` lists the names that cannot have their old meaning.
+
+use std::sync::Arc;
+
+use postroad_cluster::health::prober::Prober;
+
+use crate::{health::Health, workload::Workloads};
+
+pub(crate) mod in_ports {
+    #[deprecated(note = "use `ports::replica`")]
+    pub mod copy {
+        pub use crate::ports::replica::{
+            EndFuture, FindFuture, HostUsage, OutputFuture, OutputPart, ReplicaHandle as CopyHandle,
+            ReplicaRunner as CopyRunner,
+        };
+        #[deprecated(note = "use `ports::replica::ReplicaEnd`")]
+        pub type CopyEnd = crate::ports::replica::ReplicaEnd;
+        #[deprecated(note = "use `ports::replica::ReplicaStart`")]
+        pub type CopyStart = crate::ports::replica::ReplicaStart;
+        #[deprecated(note = "use `ports::replica::FoundReplica`")]
+        pub type FoundCopy = crate::ports::replica::FoundReplica;
+    }
+
+    #[deprecated(note = "use `ports::probe`")]
+    pub mod knock {
+        #![allow(deprecated, reason = "the old trait is implemented here")]
+
+        use std::{fmt, time::Duration};
+
+        use postroad_cluster::health::view::Target;
+
+        use crate::ports::probe::{ProbeFuture, ServerProbes};
+
+        pub type KnockFuture = ProbeFuture;
+
+        pub trait Knocker: Send + Sync + fmt::Debug + 'static {
+            fn knock(&self, target: Target, within: Duration) -> ProbeFuture;
+        }
+
+        impl<T: ServerProbes + ?Sized> Knocker for T {
+            fn knock(&self, target: Target, within: Duration) -> ProbeFuture {
+                self.probe(target, within)
+            }
+        }
+    }
+}
+
+pub(crate) mod in_ports_alert {
+    #[deprecated(note = "use `ports::alert::OutgoingAlert`")]
+    pub type OutgoingNotification = crate::ports::alert::OutgoingAlert;
+}
+
+pub(crate) mod in_relays_flow {
+    #[deprecated(note = "use `workload::routing::stream`")]
+    pub mod copy_stream {
+        #[deprecated(note = "use `workload::routing::stream::ReplicaStream`")]
+        pub type CopyStream = crate::workload::routing::stream::ReplicaStream;
+    }
+
+    #[deprecated(note = "use `workload::routing::requests`")]
+    pub mod requests {
+        pub use crate::workload::routing::requests::{HttpRequests, REQUEST_BOUNDS_MS, RequestCounts};
+    }
+}
+
+pub(crate) mod in_workload_status {
+    #[deprecated(note = "use `workload::status::ReplicaStatus`")]
+    pub type CopyStatus = crate::workload::status::ReplicaStatus;
+    #[deprecated(note = "an obstacle is a text for people")]
+    pub const DRAINED: &str = "it is drained";
+}
+
+impl Health {
+    #[deprecated(note = "use `probes`")]
+    #[must_use]
+    pub fn knocks(&self) -> Option<Arc<Prober>> {
+        self.probes()
+    }
+}
+
+impl Workloads {
+    #[deprecated(note = "use `stop_replicas`")]
+    pub async fn end_copies(&self) {
+        self.stop_replicas().await;
+    }
+}

@@ -1,0 +1,141 @@
+//! The shape of every type in a message: its fields, and all its variants. `golden.txt` has only samples, so it does not
+//! notice a change in a type or variant that no sample holds.
+
+mod tracer;
+
+use std::collections::BTreeSet;
+
+use postroad_cluster::{
+    alert::{AlertReport, AlertView, record::AlertRecords},
+    balancer::{
+        database::{memory::Memory, succession::Predecessor},
+        view::{BalancerRecord, BalancerReport, BalancerView},
+    },
+    certificate::{
+        record::CertificateRecords,
+        view::{CertificateReport, CertificateView},
+    },
+    control::wire::{
+        control::{ControlRequest, ControlResponse},
+        directory::{DirectoryRequest, DirectoryResponse},
+        join::{JoinRequest, JoinResponse},
+        raft::{LogRecord, RaftRequest, RaftResponse},
+    },
+    health::{
+        server::HealthRecords,
+        view::{HealthReport, HealthView},
+    },
+    media::{
+        record::MediaRecords,
+        view::{MediaReport, MediaView},
+    },
+    relays::{
+        grant::Grant,
+        handover::FlowRecord,
+        revocation::RevocationList,
+        wire::{
+            detach::{AttachFrame, DetachFrame, DetachMessage},
+            flow::{CertifiedFrame, CircuitCloseFrame, LaneFrame, LinkTestFrame, RequestsFrame},
+            session::{NodeRequest, NodeResponse, RelayRequest, RelayResponse},
+        },
+    },
+    snapshot::{ActiveSnapshot, SnapshotHeader},
+    state::ClusterState,
+    update::{
+        record::UpdateRecords,
+        view::{UpdateReport, UpdateView},
+    },
+    workload::{
+        lease::voter::VoteRecord,
+        record::WorkloadRecords,
+        view::{WorkloadReport, WorkloadView},
+        wire::{LeaseRequest, LeaseResponse},
+    },
+};
+use postroad_core::{
+    codec::{Message, decode_partly},
+    level::Level,
+};
+use serde::{Deserialize, Deserializer, Serialize};
+
+use self::tracer::Tracer;
+
+/// The lines of each level. Level 1 is older than this test, and has frozen types in `compat/v1/` instead.
+const LEVELS: [(Level, &str); 1] = [(Level(2), include_str!("../shapes/2.txt"))];
+
+/// The highest level that has been released.
+const RELEASED: Level = Level(2);
+
+macro_rules! trace {
+    ($tracer:ident: $($message:ty),+ $(,)?) => { $($tracer.trace::<$message>();)+ };
+}
+
+/// What the types have at one level.
+#[derive(Serialize)]
+struct Shapes {
+    lines: Vec<String>,
+    with_later_fields: Vec<String>,
+}
+
+impl Message for Shapes {
+    const NAME: &'static str = "shapes";
+}
+
+/// Only the codec puts a level in scope, so the types are traced while it decodes this.
+impl<'de> Deserialize<'de> for Shapes {
+    fn deserialize<D: Deserializer<'de>>(_: D) -> Result<Self, D::Error> {
+        let mut tracer = Tracer::default();
+        // Every message that is not a plain field of another one. A part is only bytes there.
+        trace!(tracer:
+            ActiveSnapshot, ClusterState, LogRecord, SnapshotHeader, RaftRequest, RaftResponse,
+            ControlRequest, ControlResponse, DirectoryRequest, DirectoryResponse, JoinRequest, JoinResponse,
+            NodeRequest, NodeResponse, RelayRequest, RelayResponse, Grant, RevocationList, FlowRecord,
+            AttachFrame, CertifiedFrame, CircuitCloseFrame, DetachFrame, DetachMessage, LaneFrame, LinkTestFrame, RequestsFrame,
+            BalancerRecord, BalancerView, BalancerReport, Memory, Predecessor,
+            AlertRecords, AlertView, AlertReport,
+            CertificateRecords, CertificateView, CertificateReport,
+            HealthRecords, HealthView, HealthReport,
+            MediaRecords, MediaView, MediaReport,
+            UpdateRecords, UpdateView, UpdateReport,
+            WorkloadRecords, WorkloadView, WorkloadReport, LeaseRequest, LeaseResponse, VoteRecord,
+        );
+        Ok(Self { lines: tracer.lines, with_later_fields: tracer.with_later_fields })
+    }
+}
+
+fn shapes(level: Level) -> Shapes {
+    // The tracer has no real bytes for a part, so those are stepped over.
+    decode_partly(&[level.0]).expect("the level is known").0
+}
+
+fn missing_in<'a>(present: &BTreeSet<&str>, wanted: &BTreeSet<&'a str>) -> String {
+    wanted.iter().filter(|line| !present.contains(**line)).flat_map(|line| [*line, "\n"]).collect()
+}
+
+#[test]
+fn released_levels_keep_their_shapes() {
+    assert_eq!(LEVELS.last().map(|(level, _)| *level), Some(Level::NEWEST), "each level has a file in shapes/");
+    for (level, file) in LEVELS {
+        let found = shapes(level).lines;
+        let found: BTreeSet<&str> = found.iter().map(String::as_str).collect();
+        let recorded: BTreeSet<&str> = file.lines().filter(|line| !line.starts_with('#')).collect();
+        // A later level's variants are there at every level, and nodes make them only at theirs.
+        let new = if level == Level::NEWEST { missing_in(&recorded, &found) } else { String::new() };
+        let gone = missing_in(&found, &recorded);
+        let advice = if level <= RELEASED {
+            format!("It is released, so new data goes to level {}: docs/design/format-levels.md", RELEASED.next())
+        } else {
+            format!("Update shapes/{level}.txt")
+        };
+        assert!(gone.is_empty() && new.is_empty(), "level {level} has lost\n{gone}and has gained\n{new}{advice}");
+    }
+}
+
+/// Such a field would never be written.
+#[test]
+fn no_field_waits_for_a_level_that_does_not_exist() {
+    let waiting = shapes(Level::NEWEST).with_later_fields;
+    assert!(waiting.is_empty(), "{waiting:?}: add the level to FIRST_RELEASES");
+    let earlier = shapes(Level::FIRST).with_later_fields;
+    assert!(earlier.iter().any(|name| name == "LinkRecord"), "{earlier:?}");
+}

@@ -1,0 +1,10 @@
+//! The names that release 0.1.0 had for items of this crate. Each module `in_PATH` is exported at that path.
+//! `docs/compatibility.md` lists the names that cannot have their old meaning.
+
+pub(crate) mod in_cli {
+    #[deprecated(note = "use `cli::media`")]
+    pub mod agent {
+        #[deprecated(note = "use `cli::media::Command`")]
+        pub type Command = crate::cli::media::Command;
+    }
+}
