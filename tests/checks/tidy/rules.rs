@@ -85,6 +85,16 @@ pub(crate) const IMPORTS: &[Import] = &[
         allowed: &["simulations/"],
         why: "the product never depends on its proof",
     },
+    Import {
+        library: "postroad-api",
+        allowed: &["actors/src/", "actors/Cargo.toml", "simulations/", "src/", "tests/", "Cargo.toml"],
+        why: "decisions know no JSON of the API",
+    },
+    Import {
+        library: "postroad-client",
+        allowed: &["src/admin/", "src/client/", "src/cli", "src/demo", "src/boot", "tests/", "Cargo.toml"],
+        why: "a change of an option must not rebuild the services",
+    },
     Import { library: "postroad-host", allowed: PRODUCT, why: "the simulation has ports of its own" },
     Import { library: "postroad-services", allowed: TOP, why: "services and the console build side by side" },
     Import { library: "postroad-admin", allowed: TOP, why: "services and the console build side by side" },
@@ -277,6 +287,7 @@ pub(crate) const ORDER: &[Order] = &[
             "clock_offset locks mailbox",
             "journal testing",
             "inspect",
+            "erased",
             "registry",
             "handle",
             "actor",
@@ -503,6 +514,13 @@ pub(crate) const BANS: &[Ban] = &[
         except: NOWHERE,
         why: "bad input may never panic, and a panic should say why it cannot be",
         instead: "return an error, or `expect` with the reason why it cannot happen",
+    },
+    Ban {
+        word: "debug_assert!",
+        within: &["cluster/src/", "actors/src/", "src/api/", "simulations/"],
+        except: NOWHERE,
+        why: "no profile builds these crates with debug assertions",
+        instead: "use `assert!`",
     },
     Ban {
         word: "dbg!",
