@@ -12,7 +12,11 @@ use postroad_api::{
     endpoint,
     types::recovery::{BackupDocument, RestoreReport},
 };
-use postroad_cluster::{command::evidence::Finding, id::Name, state::ClusterState};
+use postroad_cluster::{
+    command::evidence::{AddedLinkEnd, Finding},
+    id::Name,
+    state::ClusterState,
+};
 use postroad_host::{
     output::{
         errors::Failure,
@@ -261,8 +265,9 @@ fn describe_report(report: &RestoreReport) -> String {
 /// Each end of a new link shows only its own flag. The findings are sorted, so these are joined into one command.
 fn finding_lines<'a>(findings: impl Iterator<Item = &'a Finding>) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
-    for Finding { subject, what, .. } in findings {
-        let Some((link, flag)) = subject.strip_prefix("link ").zip(what.strip_prefix("was added: ")) else {
+    for finding in findings {
+        let Finding { subject, what, .. } = finding;
+        let Some(AddedLinkEnd { link, flag }) = finding.added_link_end() else {
             lines.push(format!("{subject} {what}"));
             continue;
         };

@@ -9,7 +9,7 @@ use postroad_client::{
         Present, Step, Wanted, carry_out, draft::Draft, goal::Goal, outcome::Outcome, plan, present, rollout::Subject,
     },
 };
-use postroad_cluster::{id::Name, workload::ingress::Ingress};
+use postroad_cluster::{id::Name, workload::ingress::HttpAddresses};
 use postroad_host::output::progress::ProgressOutput;
 
 use super::{
@@ -47,7 +47,7 @@ fn await_addition(context: &Context, draft: Draft, answer: Output, detach: bool)
 
 /// The nodes that have reported that they accept none of the workload's HTTP requests.
 fn closed_ingresses(workload: &Workload) -> Vec<String> {
-    let is_ingress = |node: &String| workload.spec.from.get(node).is_some_and(|at| Ingress::is_http(at));
+    let is_ingress = |node: &String| workload.spec.from.get(node).is_some_and(|at| HttpAddresses::new(at).is_some());
     let closed = workload.status.iter().flat_map(|status| &status.closed);
     closed.filter(|(node, _)| is_ingress(node)).map(|(node, reason)| format!("{node}: {reason}")).collect()
 }

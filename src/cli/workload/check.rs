@@ -8,7 +8,7 @@ use postroad_cluster::{
     id::Name,
     printable::{printable, some},
     refusal::Kind,
-    workload::{container::ContainerKind, lease::Terms},
+    workload::{Mode, WorkloadKind, lease::Terms},
 };
 use postroad_host::output::{
     format,
@@ -63,13 +63,18 @@ pub(super) fn output(workload: &Workload, style: Style) -> Output {
 fn notes(workload: &Workload) -> Vec<Obstacle> {
     let (name, spec) = (&workload.name, &workload.spec);
     let Some(containers) = &spec.containers else { return Vec::new() };
-    let (mut notes, is_project) = (Vec::new(), containers.kind == ContainerKind::Compose);
-    if spec.policy.has_lease() && containers.kind != ContainerKind::Container {
+    let kind = WorkloadKind::new(spec.kind());
+    let could_overlap = match kind {
+        WorkloadKind::Deployment | WorkloadKind::Compose => true,
+        WorkloadKind::Process | WorkloadKind::Container => false,
+    };
+    let mut notes = Vec::new();
+    if spec.policy.mode().needs_lease() && could_overlap {
         let message =
             "each update has a short gap, since in strict mode the old replica stops before the new one starts";
         let hint = format!("If two replicas may run at once: postroad workload set {name} --mode available");
         notes.push(finding("AVAILABILITY_UPDATE_GAP", message.to_owned(), hint));
-    } else if is_project && spec.is_unmoved() {
+    } else if kind.has_services() && spec.is_unmoved() {
         let message = "each update has a short gap, since no other node may run the new version meanwhile";
         let hint = format!("Allow another node: postroad workload set {name} --on NODE");
         notes.push(finding("AVAILABILITY_UPDATE_GAP", message.to_owned(), hint));
@@ -94,7 +99,7 @@ fn notes(workload: &Workload) -> Vec<Obstacle> {
     notes
 }
 
-/// What its clients notice of an accident.
+/// What the workload's clients notice of a failure.
 pub(super) fn promises(workload: &Workload) -> Vec<String> {
     let policy = &workload.spec.policy;
     if workload.spec.is_unmoved() {
@@ -103,26 +108,29 @@ pub(super) fn promises(workload: &Workload) -> Vec<String> {
             workload.spec.on.join(", ")
         )];
     }
-    if policy.available_mode {
-        return vec![
+    match policy.mode() {
+        Mode::Available => vec![
             format!(
                 "if its node dies, a control node starts it on another node after {} s",
                 policy.replace_after_seconds
             ),
-            if workload.spec.kind() == Some(ContainerKind::Deployment) {
+            if WorkloadKind::new(workload.spec.kind()).updates_in_second_slot() {
                 "an update becomes ready beside the old replica on its node, and then gets the connections".to_owned()
             } else {
                 "a change starts the new replica before it stops the old one, if another node is free".to_owned()
             },
             "a node that is cut off keeps running its replica alongside the new one, so both may write".to_owned(),
-        ];
-    }
-    if !policy.has_lease() {
-        return vec![format!(
+        ],
+        Mode::Replicated => vec![format!(
             "if a node dies, the other replicas keep serving, and a control node starts a replacement after {} s",
             policy.replace_after_seconds
-        )];
+        )],
+        Mode::Strict => lease_promises(workload),
     }
+}
+
+/// The promises of strict mode, which follow from the terms of the lease.
+fn lease_promises(workload: &Workload) -> Vec<String> {
     let terms: Terms = workload.spec.failover.terms();
     let silence = terms.usable().saturating_sub(terms.ending());
     let has_spare = workload.status.as_ref().is_none_or(|status| status.spares().next().is_some());

@@ -8,6 +8,7 @@ use postroad_api::{
     types::{Link, LinkAdd, LinkSet},
 };
 use postroad_cluster::{id::Name, limits::SPREAD_DEFAULT};
+use postroad_core::collect::{Collect as _, StableSort as _};
 
 use super::{Adding, Argument, Field, Given, Kind, Removal, Show, check_name, key_of_pair, set_given};
 
@@ -163,7 +164,7 @@ impl LinkOptions {
 
     /// The request that changes only these options of a link.
     pub fn into_change(self) -> LinkSet {
-        LinkSet { from: self.from.into_iter().map(|end| (end.node, end.address)).collect(), ..self.rest }
+        LinkSet { from: self.from.into_iter().map(|end| (end.node, end.address)).collect_map(), ..self.rest }
     }
 
     /// The request that adds a link with these options.
@@ -230,7 +231,7 @@ pub struct Change {
 pub fn changes(before: &Link, after: &Link) -> Vec<Change> {
     let by_node_name = |link: &Link| {
         let mut options = LinkOptions::from(link);
-        options.from.sort_unstable_by(|one, other| one.node.cmp(&other.node));
+        options.from.stable_sort_by(|one, other| one.node.cmp(&other.node));
         options
     };
     let name = &after.name;

@@ -4,7 +4,10 @@ use postroad_api::{
     Failure,
     types::{Workload, WorkloadSpec},
 };
-use postroad_cluster::{id::Name, workload::container::original::Original};
+use postroad_cluster::{
+    id::Name,
+    workload::{Mode, container::original::Original},
+};
 
 use crate::options::workload::Flags;
 
@@ -57,12 +60,13 @@ impl Draft {
 
     /// Warns if a new workload is in available mode although no flag has said so (AV-15).
     pub fn warn_of_default_mode(&mut self, flags: &Flags) {
-        if self.spec.policy.available_mode && !flags.has("mode") {
-            self.warnings.push(
+        match self.spec.policy.mode() {
+            Mode::Available if !flags.has("mode") => self.warnings.push(
                 "a deployment is in available mode, so two replicas may run at once; --mode strict rules that out, at \
                  the cost of a short gap in each update"
                     .to_owned(),
-            );
+            ),
+            Mode::Available | Mode::Strict | Mode::Replicated => {}
         }
     }
 

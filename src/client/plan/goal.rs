@@ -51,7 +51,7 @@ impl<'a> Goal<'a> {
         }
         let is_placed_alike = sent.on == before.on
             && sent.policy.replicas == before.policy.replicas
-            && sent.policy.available_mode == before.policy.available_mode;
+            && sent.policy.mode() == before.policy.mode();
         (!is_placed_alike).then_some(Self::Moved)
     }
 

@@ -1,6 +1,6 @@
 //! Turns `--image` and `--compose` into pinned images and a definition (AV-5).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use data_encoding::BASE64;
 use postroad_api::{
@@ -15,6 +15,7 @@ use postroad_cluster::{
         limits::{STOP_TIMEOUT_SECONDS, STOP_TIMEOUT_SECONDS_MAX},
     },
 };
+use postroad_core::collect::{self, Collect as _};
 use serde_json::json;
 
 use super::{
@@ -49,7 +50,7 @@ impl Draft {
         report: &mut dyn FnMut(Progress<'_>),
     ) -> Result<(), Failure> {
         let images = if let Some(reference) = flags.image() {
-            BTreeMap::from([(ONLY_SERVICE.to_owned(), UsedImage { reference: reference.to_owned(), id: None })])
+            collect::map([(ONLY_SERVICE.to_owned(), UsedImage { reference: reference.to_owned(), id: None })])
         } else if let Some(project) = project {
             self.warnings.extend(project.warnings.iter().map(sentence));
             project.images
@@ -177,7 +178,7 @@ fn source(
 ) -> Result<EngineHost, Failure> {
     let mut holders = BTreeMap::new();
     if hosts.usable.len() > 1 {
-        for reference in images.values().map(|image| image.reference.as_str()).collect::<BTreeSet<_>>() {
+        for reference in images.values().map(|image| image.reference.as_str()).collect_set() {
             let answers = hosts.ask::<Option<String>>(client, &Task::FindImage { reference: reference.to_owned() })?;
             holders.insert(reference, answers.into_iter().filter_map(|(host, found)| Some((host, found?))).collect());
         }

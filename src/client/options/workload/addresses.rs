@@ -6,7 +6,7 @@ use postroad_api::types::WorkloadSpec;
 use postroad_cluster::{
     id::Name,
     workload::{
-        ingress::{HttpAddress, Ingress},
+        ingress::{HttpAddress, HttpAddresses},
         limits::CONSUMERS_MAX,
     },
 };
@@ -87,10 +87,11 @@ fn port(text: &str) -> Result<Option<u16>, String> {
 fn check(text: &str) -> Result<(), String> {
     let (node, address) = text.split_once('=').ok_or(FORMS)?;
     node.parse::<Name>().map_err(|error| error.to_string())?;
-    if Ingress::is_http(address) {
-        return Ingress::parse(address).map(drop).map_err(|refusal| refusal.to_string());
+    match HttpAddresses::new(address) {
+        Some(addresses) => addresses.parse().map(drop).map_err(|refusal| refusal.to_string()),
+        None if end(text).is_ok() => Ok(()),
+        None => Err(format!("{address:?} is not an address with a port, and not a URL; {FORMS}")),
     }
-    end(text).map(drop).map_err(|_| format!("{address:?} is not an address with a port, and not a URL; {FORMS}"))
 }
 
 /// A node accepts requests at several addresses, and connections at one. The cluster refuses more.
@@ -104,14 +105,14 @@ fn add(spec: &mut WorkloadSpec, text: &str) -> Result<(), String> {
 /// A line for each node, in the order of the nodes' names.
 fn show(spec: &WorkloadSpec) -> Vec<Line> {
     let line = |(node, listen): (&String, &String)| {
-        let how = if Ingress::is_http(listen) { "HTTP requests" } else { "programs" };
+        let how = if HttpAddresses::new(listen).is_some() { "HTTP requests" } else { "programs" };
         ("from", format!("{node}: {how} reach it at {listen}"))
     };
     spec.from.iter().map(line).collect()
 }
 
 fn http(text: &str) -> Vec<HttpAddress> {
-    Ingress::parse(text).map(|ingress| ingress.http().to_vec()).unwrap_or_default()
+    HttpAddresses::new(text).and_then(|addresses| addresses.parse().ok()).unwrap_or_default()
 }
 
 /// Paths that are valid, and hardly do what their writer meant.

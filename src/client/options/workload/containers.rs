@@ -4,7 +4,10 @@
 use postroad_api::{format::bytes, types::WorkloadSpec};
 use postroad_cluster::{
     id::Name,
-    workload::container::{ContainerKind, PinnedImage},
+    workload::{
+        WorkloadKind,
+        container::{ContainerKind, PinnedImage},
+    },
 };
 
 use super::{
@@ -200,11 +203,11 @@ pub(super) const OPTIONS: &[Entry] = &[
 ];
 
 fn has_containers(spec: &WorkloadSpec) -> bool {
-    spec.containers.is_some()
+    WorkloadKind::new(spec.kind()).needs_engine()
 }
 
 fn is_project(spec: &WorkloadSpec) -> bool {
-    spec.kind() == Some(ContainerKind::Compose)
+    WorkloadKind::new(spec.kind()).has_services()
 }
 
 fn is_single(spec: &WorkloadSpec) -> bool {

@@ -6,6 +6,7 @@ use postroad_api::{Failure, types::WorkloadSpec};
 use postroad_cluster::{
     id::Name,
     workload::{
+        WorkloadKind,
         check::CheckSpec,
         container::{ContainerKind, ContainerSpec},
         policy::Policy,
@@ -68,7 +69,7 @@ impl Flags {
     pub fn new_spec(&self, kind: Option<ContainerKind>) -> Result<WorkloadSpec, Failure> {
         let mut spec = empty(kind);
         // Two slots are two replicas, which strict mode does not allow (AV-12).
-        spec.policy.available_mode = kind == Some(ContainerKind::Deployment);
+        spec.policy.available_mode = WorkloadKind::new(kind).updates_in_second_slot();
         self.set(&mut spec)?;
         Ok(spec)
     }
@@ -122,7 +123,7 @@ impl Flags {
         if policy.replicas == 1 {
             reset("max-unavailable", &mut policy.max_unavailable, default.max_unavailable);
             reset("surge", &mut policy.max_surge, default.max_surge);
-            if policy.has_lease() {
+            if policy.mode().needs_lease() {
                 reset("replace-after", &mut policy.replace_after_seconds, default.replace_after_seconds);
                 reset("drain", &mut policy.drain_seconds, default.drain_seconds);
             }
@@ -160,10 +161,10 @@ impl Flags {
         let Some(field) = TABLE.iter().find(|field| self.has(field.flag) && !(field.applies)(&spec)) else {
             return Ok(());
         };
-        let what = match kind {
-            None => "a process",
-            Some(ContainerKind::Container | ContainerKind::Deployment) => "a single container",
-            Some(ContainerKind::Compose) => "a Compose project",
+        let what = match WorkloadKind::new(kind) {
+            WorkloadKind::Process => "a process",
+            WorkloadKind::Container | WorkloadKind::Deployment => "a single container",
+            WorkloadKind::Compose => "a Compose project",
         };
         Err(Failure::usage(format!("--{} does not apply to {name}, which is {what}", field.flag))
             .hint("Leave it out, or add another workload with --image or --compose"))

@@ -2,7 +2,7 @@
 
 use postroad_api::types::WorkloadSpec;
 use postroad_cluster::workload::{
-    container::ContainerKind,
+    Mode, WorkloadKind,
     limits::{DRAIN_SECONDS_MAX, FAILBACK_SECONDS_MAX, REPLACE_AFTER_SECONDS, REPLACE_AFTER_SECONDS_MAX, REPLICAS_MAX},
     policy::Policy,
     record::FailoverSpeed,
@@ -210,9 +210,12 @@ fn speed(text: &str) -> Result<FailoverSpeed, String> {
 }
 
 fn mode(spec: &WorkloadSpec) -> Option<&'static str> {
-    // A new deployment would be in available mode without the flag.
-    let is_named = spec.kind() == Some(ContainerKind::Deployment) && spec.policy.replicas == 1;
-    if spec.policy.available_mode { Some(MODES[1]) } else { is_named.then_some(MODES[0]) }
+    match spec.policy.mode() {
+        Mode::Available => Some(MODES[1]),
+        // A new deployment would be in available mode without the flag.
+        Mode::Strict => WorkloadKind::new(spec.kind()).updates_in_second_slot().then_some(MODES[0]),
+        Mode::Replicated => None,
+    }
 }
 
 fn show_failback(spec: &WorkloadSpec) -> Vec<Line> {

@@ -5,6 +5,7 @@ use postroad_cluster::{
     id::Name,
     workload::secret::{SecretTarget, SecretUse},
 };
+use postroad_core::collect::StableSort as _;
 
 use super::{
     Entry,
@@ -110,7 +111,7 @@ fn as_file(text: &str) -> (&str, SecretTarget) {
 fn add(spec: &mut WorkloadSpec, name: &str, target: SecretTarget) -> Result<(), String> {
     let name = name.parse().map_err(|_| "give the name of a secret, as postroad secret list shows it")?;
     spec.secrets.push(SecretUse::newest(name, target));
-    spec.secrets.sort_by(|one, other| one.target.cmp(&other.target));
+    spec.secrets.stable_sort_by(|one, other| one.target.cmp(&other.target));
     Ok(())
 }
 
