@@ -57,8 +57,7 @@ use postroad_host::{
 };
 
 use self::context::{
-    BadValue, confirm, confirm_by, describe_domain, host_port, milliseconds, name_or_host, own_peer, read,
-    read_to_change, segment,
+    BadValue, confirm, confirm_by, describe_domain, host_port, milliseconds, name_or_host, own_peer, read, segment,
 };
 pub use self::context::{Context, Global};
 pub use crate::deprecated::in_cli::*;

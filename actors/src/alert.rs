@@ -21,7 +21,7 @@ use postroad_cluster::{
     report::FleetReport,
     snapshot::ActiveSnapshot,
 };
-use postroad_core::{level::Level, supervision::Restart};
+use postroad_core::{collect::StableSort, level::Level, supervision::Restart};
 use postroad_raft::Consensus;
 use postroad_runtime::supervisor::ChildSpec;
 use tokio::task::JoinSet;
@@ -125,7 +125,7 @@ impl Alerts {
             });
         }
         let mut results = tests.join_all().await;
-        results.sort_by_key(|result| result.integration);
+        results.stable_sort_by_key(|result| result.integration);
         results
     }
 

@@ -23,7 +23,7 @@ use postroad_cluster::{
     snapshot::ActiveSnapshot,
     state::ClusterState,
 };
-use postroad_core::time::MonotonicTime;
+use postroad_core::{collect::Collect, time::MonotonicTime};
 use postroad_runtime::{locks::lock, supervisor::ChildSpec};
 use tokio::sync::{Notify, futures::Notified};
 
@@ -86,7 +86,7 @@ impl Certificates {
         let now = self.node.now();
         let mut heard = lock(&self.heard);
         heard.retain(|_, (at, _)| now.duration_since(*at) < REPORT_STALE);
-        let reports = heard.iter().map(|(node, (_, report))| (*node, report.clone())).collect();
+        let reports = heard.iter().map(|(node, (_, report))| (*node, report.clone())).collect_map();
         drop(heard);
         let (hosts, now) = (state.secure_hosts(None), self.node.wall().max(state.time));
         decide(&Situation { records: &state.certificates, hosts: &hosts, reports: &reports, now })

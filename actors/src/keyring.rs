@@ -6,7 +6,10 @@ use std::{
 };
 
 use postroad_cluster::{id::SecretKeyId, workload::secret::limits::KEY_UNUSED_FOR};
-use postroad_core::time::{Entropy, WallTime};
+use postroad_core::{
+    collect::Collect,
+    time::{Entropy, WallTime},
+};
 use postroad_runtime::locks::lock;
 use postroad_store::{KeyWrite, NodeStore, StoreError, Table};
 use postroad_trust::{SecretKey, SigningKey};
@@ -52,7 +55,7 @@ impl Keyring {
 
     /// The numbers of all keys.
     pub fn ids(&self) -> BTreeSet<SecretKeyId> {
-        lock(&self.keys).keys().copied().collect()
+        lock(&self.keys).keys().copied().collect_set()
     }
 
     pub(crate) fn get(&self, id: SecretKeyId) -> Option<SecretKey> {

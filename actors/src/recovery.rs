@@ -17,7 +17,10 @@ use postroad_cluster::{
     refusal::{Refusal, code},
     state::ClusterState,
 };
-use postroad_core::time::Clock as _;
+use postroad_core::{
+    collect::{self, Collect},
+    time::Clock as _,
+};
 use postroad_raft::{LostMember, StoppedMember};
 use postroad_store::Databases;
 use postroad_transport::join::{JoinError, SeedFailure};
@@ -87,7 +90,7 @@ fn check_named(state: &ClusterState, others: &BTreeSet<NodeId>, lost: &BTreeSet<
         let message = "this is the only control node that votes, so nothing is lost".to_owned();
         return Err(refused(message, "Start it: postroad node"));
     }
-    let expected: BTreeSet<String> = others.iter().map(|node| name(state, *node)).collect();
+    let expected: BTreeSet<String> = others.iter().map(|node| name(state, *node)).collect_set();
     if expected == *lost {
         return Ok(());
     }
@@ -150,7 +153,7 @@ impl NodeHandle {
         // This way also serves a node that the backup lacks, which shows its snapshot once it is connected.
         if let Some(found) = search::control_at(node, address).await {
             search::add_control(control, found, address);
-            return Ok(BTreeMap::from([(found, address.to_owned())]));
+            return Ok(collect::map([(found, address.to_owned())]));
         }
         // And this one a node whose certificate has expired.
         let joined = Claimant::of(node, &identity).ask(&[address.to_owned()]).await.map_err(|error| match error {

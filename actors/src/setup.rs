@@ -12,7 +12,7 @@ use postroad_cluster::{
     id::{Name, NodeId, Role},
     refusal::{Kind, Refusal, code},
 };
-use postroad_core::time::Entropy;
+use postroad_core::{collect, time::Entropy};
 use postroad_raft::{Consensus, ConsensusError, Options};
 use postroad_store::{Databases, NodeStore, StoreError};
 use postroad_transport::{
@@ -203,7 +203,7 @@ pub async fn init(
         &key,
         Vec::new(),
         vec![authority.certificate().to_vec()],
-        BTreeMap::from([(node, address.clone())]),
+        collect::map([(node, address.clone())]),
         secret(ports),
     );
     identity.set_issuing(&keys);

@@ -241,3 +241,11 @@ impl WorkloadView {
         self.replicas()
     }
 }
+
+impl crate::workload::routing::request::RequestAttempts {
+    #[deprecated(note = "no request goes to two replicas at once any more; use `is_repeatable`")]
+    #[must_use]
+    pub fn may_overlap(method: &str) -> bool {
+        Self::is_repeatable(method, false)
+    }
+}

@@ -14,7 +14,7 @@ use clap::{
 };
 use postroad_api::Request;
 pub(super) use postroad_api::{format::describe_domain, segment};
-pub(super) use postroad_client::answer::{read, read_to_change, unknown_values};
+pub(super) use postroad_client::answer::{read, unknown_values};
 use postroad_client::{Client, LastChange};
 use postroad_cluster::id::Name;
 use postroad_core::trace::TraceId;

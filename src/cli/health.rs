@@ -12,6 +12,7 @@ use postroad_api::{
     status::health::{ServerHealth, ServerState},
 };
 use postroad_cluster::{health::server::VerdictEvent, id::Name, printable::some, vote::Opinion};
+use postroad_core::collect::StableSort;
 use postroad_host::output::{
     errors::Failure,
     format::{count, plural, relative_time, time_of_day},
@@ -177,7 +178,7 @@ fn is_slow(server: &ServerHealth) -> bool {
 /// The median of what probers usually measure.
 fn usual_ms(server: &ServerHealth) -> Option<u32> {
     let mut all: Vec<u32> = server.probers.values().filter_map(|sight| sight.usual_ms).collect();
-    all.sort_unstable();
+    all.stable_sort();
     all.get(all.len() / 2).copied()
 }
 

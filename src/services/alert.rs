@@ -20,6 +20,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use postroad_actors::ports::alert::{AlertSender, DeliveryFuture, OutgoingAlert};
 use postroad_cluster::alert::message::Integration;
+use postroad_core::collect::Collect;
 use postroad_host::{config::alert::Alert, output::errors::Failure};
 
 use self::{endpoint::Endpoint, errors::not_configured, mail::Mailer, webhook::Webhook};
@@ -65,7 +66,7 @@ impl AlertSender for SystemAlertSender {
         integrations
             .into_iter()
             .filter_map(|(integration, is_configured)| is_configured.then_some(integration))
-            .collect()
+            .collect_set()
     }
 
     fn send(&self, integration: Integration, outgoing: OutgoingAlert) -> DeliveryFuture {

@@ -18,8 +18,10 @@ pub mod balancer;
 mod deprecated;
 pub mod handover;
 pub mod health;
-pub mod ingress;
 pub mod media;
 pub mod release;
 pub mod resources;
 pub mod workload;
+
+// It is a crate of its own, so that it alone is fully optimized.
+pub use postroad_ingress as ingress;

@@ -7,6 +7,7 @@ use postroad_cluster::{
     id::{Name, NodeId, Role},
     state::ClusterState,
 };
+use postroad_core::collect::Collect;
 
 /// What a problem would follow from.
 enum Source {
@@ -27,11 +28,11 @@ struct Losses<'a> {
 }
 
 pub(super) fn find(problems: &[Problem], state: &ClusterState) -> Causes {
-    let ids: BTreeMap<&str, NodeId> = state.nodes.iter().map(|(id, node)| (node.name.as_str(), *id)).collect();
+    let ids: BTreeMap<&str, NodeId> = state.nodes.iter().map(|(id, node)| (node.name.as_str(), *id)).collect_map();
     let of_fleet = || problems.iter().filter(|problem| problem.reporter().is_none());
     let lost = |codes: &[&str]| {
         let found = of_fleet().filter(|problem| codes.contains(&problem.code.as_str()));
-        found.filter_map(|problem| Some((*ids.get(name(problem))?, problem))).collect::<BTreeMap<_, _>>()
+        found.filter_map(|problem| Some((*ids.get(name(problem))?, problem))).collect_map()
     };
     let nodes = lost(&["NODE_SILENT", "CONTROL_SILENT"]);
     let mut relays = lost(&["RELAY_UNREACHABLE"]);
@@ -46,7 +47,7 @@ pub(super) fn find(problems: &[Problem], state: &ClusterState) -> Causes {
         let cause = losses.cause(source(problem, &ids, state)?);
         Some((problem.key(), cause.map(Problem::key)))
     };
-    problems.iter().filter_map(explained).collect()
+    problems.iter().filter_map(explained).collect_map()
 }
 
 /// The name in a subject such as `relay fra-1` or `link sql on web-1`.

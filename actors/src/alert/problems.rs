@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_cluster::{alert::message::Integration, id::NodeId};
+use postroad_core::collect::Collect;
 
 use super::status::AlertSummary;
 use crate::{
@@ -29,10 +30,10 @@ fn missing_integrations(status: &AlertSummary, input: &StatusInput<'_>, collecto
     let Some(state) = &input.agreed else { return };
     let reports = input.reports.iter().map(|(node, report)| (*node, &report.alerts.integrations));
     let integrations: BTreeMap<NodeId, &BTreeSet<Integration>> =
-        reports.chain([(input.me, &status.integrations)]).collect();
+        reports.chain([(input.me, &status.integrations)]).collect_map();
     let integrations: BTreeMap<_, _> =
-        integrations.into_iter().filter(|(node, _)| state.issuers.contains_key(node)).collect();
-    let all: BTreeSet<Integration> = integrations.values().copied().flatten().copied().collect();
+        integrations.into_iter().filter(|(node, _)| state.issuers.contains_key(node)).collect_map();
+    let all: BTreeSet<Integration> = integrations.values().copied().flatten().copied().collect_set();
     for (node, own) in integrations {
         let missing: Vec<&str> = all.difference(own).map(|integration| integration.as_str()).collect();
         if missing.is_empty() {

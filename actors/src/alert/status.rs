@@ -8,7 +8,7 @@ use postroad_cluster::{
     id::NodeId,
     state::ClusterState,
 };
-use postroad_core::time::WallTime;
+use postroad_core::{collect::StableSort, time::WallTime};
 
 /// The state of the alerts on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub(super) fn alerts(state: &ClusterState, notifier: Option<&Notifier>, now: Wal
     };
     let records = &state.alerts;
     let mut open: Vec<AlertDetails> = records.open.values().map(details).collect();
-    open.sort_by_key(|open| (std::cmp::Reverse(open.problem.severity), open.problem.since));
+    open.stable_sort_by_key(|open| (std::cmp::Reverse(open.problem.severity), open.problem.since));
     let waiting = records.outbox.iter().map(|(id, message)| Waiting {
         id: id.0,
         kind: message.kind,

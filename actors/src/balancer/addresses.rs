@@ -3,6 +3,7 @@
 use std::{io, net::SocketAddr, sync::Mutex, time::Duration};
 
 use postroad_cluster::balancer::{database::settings::Settings, limits::LOOKUP_WAIT_SHARE};
+use postroad_core::collect::StableSort;
 use postroad_runtime::locks::lock;
 use postroad_transport::network::{Pending, race::race};
 
@@ -133,7 +134,7 @@ impl Addresses {
     fn begin_probe(&self) -> (Vec<SocketAddr>, bool) {
         let mut known = lock(&self.known);
         let mut order = known.all.clone();
-        order.sort_by_key(|address| Some(*address) != known.used);
+        order.stable_sort_by_key(|address| Some(*address) != known.used);
         known.unanswered += 1;
         let waits = order.first().copied() == known.used && known.unanswered <= self.patience;
         (order, waits)

@@ -17,7 +17,7 @@ use postroad_cluster::{
     report::FleetReport,
     snapshot::ActiveSnapshot,
 };
-use postroad_core::supervision::Restart;
+use postroad_core::{collect::StableSort, supervision::Restart};
 use postroad_runtime::{
     handle::SendError,
     locks::lock,
@@ -122,7 +122,7 @@ impl Balancers {
         };
         let listed = self.node.snapshot().map(|accepted| accepted.content.balancers.clone()).unwrap_or_default();
         let mut names: Vec<&Name> = self.configs.keys().chain(listed.keys()).chain(running.keys()).collect();
-        names.sort();
+        names.stable_sort();
         names.dedup();
         let view = |name: &Name| {
             let found = running.get(name);

@@ -11,7 +11,7 @@ use postroad_cluster::{
     limits::{ARCHIVE_PART_BYTES, ARCHIVE_PART_TIMEOUT, ARCHIVE_STALL_MAX, CALL_TIMEOUT},
     refusal::{Refusal, code},
 };
-use postroad_core::level::Level;
+use postroad_core::{collect::Collect, level::Level};
 use tokio::task::JoinSet;
 
 use super::{ControlContext, client::ControlError};
@@ -83,7 +83,7 @@ pub async fn spread(context: &Arc<ControlContext>, id: Digest) -> BTreeMap<NodeI
             (other, held)
         });
     }
-    asking.join_all().await.into_iter().collect()
+    asking.join_all().await.into_iter().collect_map()
 }
 
 /// The control nodes that this node can ask.

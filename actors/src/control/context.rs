@@ -16,7 +16,7 @@ use postroad_cluster::{
     id::NodeId,
     report::FleetReport,
 };
-use postroad_core::{level::Level, time::MonotonicTime};
+use postroad_core::{collect::Collect, level::Level, time::MonotonicTime};
 use postroad_raft::Consensus;
 use postroad_runtime::locks::{lock, read, write};
 use postroad_transport::connection::Connection;
@@ -137,7 +137,7 @@ impl ControlContext {
     pub(super) fn fleet_reports(&self) -> Option<BTreeMap<NodeId, FleetReport>> {
         self.consensus.as_ref().filter(|consensus| consensus.is_leader())?;
         let (leader, _) = addresses::leader(&self.node.registry)?.published()?;
-        Some(leader.reports.iter().map(|(node, report)| (*node, FleetReport::clone(report))).collect())
+        Some(leader.reports.iter().map(|(node, report)| (*node, FleetReport::clone(report))).collect_map())
     }
 
     /// The control nodes say that this node was removed from the cluster.

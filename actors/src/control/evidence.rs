@@ -10,6 +10,7 @@ use postroad_cluster::{
     snapshot::{ActiveSnapshot, HeldSnapshot, SignedSnapshot},
     state::ClusterState,
 };
+use postroad_core::collect::Collect;
 use postroad_trust::{Anchors, PeerIdentity, verify_snapshot};
 
 use super::{
@@ -75,7 +76,7 @@ fn verify(
 ) -> Result<ActiveSnapshot, String> {
     let restore = state.restore.as_ref().filter(|restore| signed.signer < restore.node);
     let restore = restore.ok_or("its signer is not from before the restore")?;
-    let revoked_nodes = state.revoked_nodes.difference(&restore.signers).copied().collect();
+    let revoked_nodes = state.revoked_nodes.difference(&restore.signers).copied().collect_set();
     let anchors = Anchors { revoked_nodes, ..node.stored_identity().anchors() };
     let held = verify_snapshot(signed, &anchors, None).map_err(|error| error.to_string())?.into_inner();
     if !held.unreadable.is_empty() {

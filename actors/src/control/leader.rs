@@ -9,6 +9,7 @@ use postroad_cluster::{
     state::ClusterState,
 };
 use postroad_core::{
+    collect::Collect,
     context::{ContextGuard, TraceContext},
     time::Clock as _,
 };
@@ -56,7 +57,7 @@ impl LeaderHandler {
             let Some((leader, _)) = back.published().filter(|(leader, _)| leader.term == term) else { return };
             let (now, wall) = (node.now(), node.wall());
             let heard = leader.heard.iter().map(|(from, at)| (*from, wall.before(now.duration_since(*at))));
-            let changes = consensus.state().offline_changes(&heard.collect(), leader.since, wall);
+            let changes = consensus.state().offline_changes(&heard.collect_map(), leader.since, wall);
             for action in changes.into_iter().filter(|action| action.needs_level() <= context.level()) {
                 let command = Command { at: node.wall(), proposer: node.me, expected: None, action };
                 if let Err(error) = log_trace::propose(&context, &consensus, command).await {
@@ -89,9 +90,9 @@ fn agreed(state: &ClusterState, consensus: &Consensus) -> Event {
             .iter()
             .filter(|(_, it)| it.roles.contains(&Role::Relay))
             .map(|(id, it)| (*id, it.ready))
-            .collect(),
-        strangers: state.controls().into_iter().filter(|(node, _)| !member(node)).collect(),
-        drains: state.nodes.iter().filter_map(|(id, it)| Some((*id, it.drain?))).collect(),
+            .collect_map(),
+        strangers: state.controls().into_iter().filter(|(node, _)| !member(node)).collect_map(),
+        drains: state.nodes.iter().filter_map(|(id, it)| Some((*id, it.drain?))).collect_map(),
     }
 }
 

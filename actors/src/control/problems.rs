@@ -6,6 +6,7 @@ use postroad_cluster::{
     id::NodeId,
     limits::{CLOCK_AHEAD_MAX, CLOCK_OFF_MIN, RAFT_PROMOTE_LAG_MAX, SNAPSHOT_LAG_MAX},
 };
+use postroad_core::collect::{Collect, StableSort};
 
 use super::status::{ControlConnection, ControlView, Member, NodeSummary, Status};
 use crate::{
@@ -200,7 +201,7 @@ fn snapshots(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>) {
 /// that may itself be the wrong one.
 fn deviations(measured: &BTreeMap<NodeId, i64>) -> impl Iterator<Item = (NodeId, i64)> {
     let mut sorted: Vec<i64> = measured.values().copied().collect();
-    sorted.sort_unstable();
+    sorted.stable_sort();
     // Of two in the middle, the leader's time is nearer to the better one.
     let middle = [sorted.len().saturating_sub(1) / 2, sorted.len() / 2].into_iter().filter_map(|at| sorted.get(at));
     let middle = middle.min_by_key(|ahead| ahead.unsigned_abs()).copied().unwrap_or_default();
@@ -209,7 +210,7 @@ fn deviations(measured: &BTreeMap<NodeId, i64>) -> impl Iterator<Item = (NodeId,
 }
 
 fn clocks(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>) {
-    let measured = input.reports.iter().map(|(node, report)| (*node, report.clock_ahead_seconds)).collect();
+    let measured = input.reports.iter().map(|(node, report)| (*node, report.clock_ahead_seconds)).collect_map();
     for (node, ahead) in deviations(&measured) {
         let (name, by) = (input.name(node), Duration::from_secs(ahead.unsigned_abs()));
         let far = match by.as_secs() {

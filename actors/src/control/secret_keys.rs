@@ -25,6 +25,7 @@ use postroad_cluster::{
         view::WorkloadView,
     },
 };
+use postroad_core::collect::Collect;
 use postroad_raft::Consensus;
 use postroad_transport::connection::Connection;
 use postroad_trust::{PeerIdentity, SecretKey};
@@ -38,7 +39,7 @@ type Missing = BTreeMap<SecretKeyId, Sealed>;
 
 fn missing<'a>(context: &ControlContext, values: impl Iterator<Item = &'a Sealed>) -> Missing {
     let values = values.filter(|sealed| context.node.keyring.get(sealed.key).is_none());
-    values.map(|sealed| (sealed.key, sealed.clone())).collect()
+    values.map(|sealed| (sealed.key, sealed.clone())).collect_map()
 }
 
 /// Every value whose key a node with this state and this snapshot needs.
@@ -75,7 +76,7 @@ fn accept(context: &ControlContext, answer: Option<ControlResponse>, missing: &m
 }
 
 fn request(missing: &Missing) -> ControlRequest {
-    ControlRequest::SecretKeys { ids: missing.keys().copied().collect() }
+    ControlRequest::SecretKeys { ids: missing.keys().copied().collect_set() }
 }
 
 /// Asks several control nodes at once, until all keys are here or each has answered. A control node asks all others,
@@ -148,7 +149,7 @@ fn forget_unused(context: &ControlContext) {
         None if held.active.content.issuers.contains_key(&context.node.me) => return,
         None => held.active.header.issued,
     };
-    let named = needed(state.as_deref(), Some(&held.active)).map(|sealed| sealed.key).collect();
+    let named = needed(state.as_deref(), Some(&held.active)).map(|sealed| sealed.key).collect_set();
     context.node.keyring.forget_unused(&named, context.node.wall(), agreed);
 }
 
@@ -191,7 +192,7 @@ fn allowed(state: &ClusterState, node: NodeId) -> BTreeSet<SecretKeyId> {
     }
     let secrets = Workload::view(&state.workloads, node, state).secrets;
     let certificates = Certificate::view(&state.certificates, node, state);
-    secrets.values().chain(certificates.sealed()).map(|sealed| sealed.key).collect()
+    secrets.values().chain(certificates.sealed()).map(|sealed| sealed.key).collect_set()
 }
 
 /// Answers with those of the requested keys that this control node has and that the peer may have.
@@ -200,10 +201,10 @@ pub(super) fn give(context: &ControlContext, peer: &PeerIdentity, mut ids: BTree
         return ControlResponse::Refused(client::not_control());
     };
     if !is_control(&state, peer) {
-        ids = allowed(&state, peer.node).intersection(&ids).copied().collect();
+        ids = allowed(&state, peer.node).intersection(&ids).copied().collect_set();
     }
     let keys = ids.into_iter().filter_map(|id| Some((id, context.node.keyring.get(id)?.expose())));
-    ControlResponse::SecretKeys(keys.collect())
+    ControlResponse::SecretKeys(keys.collect_map())
 }
 
 /// Stores the key of a value that a control node is about to propose.

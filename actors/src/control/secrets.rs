@@ -21,7 +21,7 @@ use postroad_cluster::{
         },
     },
 };
-use postroad_core::level::Level;
+use postroad_core::{collect::Collect, level::Level};
 use postroad_raft::Consensus;
 use postroad_trust::{SecretKey, SecretValue};
 use tokio::task::JoinSet;
@@ -108,7 +108,7 @@ async fn store_on_majority(context: &ControlContext, group: &Consensus, key: &Se
             matches!(client.ask(other, &request, CALL_TIMEOUT).await, Ok(ControlResponse::Done)).then_some(other)
         });
     }
-    let mut lacking: BTreeSet<NodeId> = group.status().voters.into_keys().collect();
+    let mut lacking: BTreeSet<NodeId> = group.status().voters.into_keys().collect_set();
     let voters = lacking.len();
     lacking.remove(&context.node.me);
     let mut limit = sleep(&*context.node.clock, KEY_STORE_TIMEOUT);

@@ -12,7 +12,10 @@ use postroad_cluster::{
     id::{Name, NodeId, Role},
     state::NodeRecord,
 };
-use postroad_core::time::{MonotonicTime, WallTime};
+use postroad_core::{
+    collect::StableSort,
+    time::{MonotonicTime, WallTime},
+};
 use postroad_raft::{Consensus, RaftStatus, TermCause};
 
 use crate::{
@@ -90,7 +93,7 @@ fn view(consensus: &Consensus, seen: &ProblemAges, now: WallTime) -> ControlView
     let controls = state.nodes.iter().filter(|(_, record)| record.roles.contains(&Role::Control));
     let mut ids: Vec<NodeId> = controls.map(|(id, _)| *id).collect();
     ids.extend(status.voters.keys().chain(status.learners.keys()).copied());
-    ids.sort_unstable();
+    ids.stable_sort();
     ids.dedup();
     let leading = status.leader.map_or_else(|| "nobody".to_owned(), |leader| leader.to_string());
     ControlView {

@@ -13,7 +13,7 @@ use postroad_cluster::{
     id::Name,
     vote::Verdict,
 };
-use postroad_core::time::WallTime;
+use postroad_core::{collect::StableSort, time::WallTime};
 
 use super::status::HealthSummary;
 use crate::{
@@ -157,7 +157,7 @@ fn certificates(servers: &BTreeMap<Name, ServerRecord>, input: &StatusInput<'_>,
         }
     }
     for (name, mut ends) in seen {
-        ends.sort_unstable();
+        ends.stable_sort();
         // Where several probers reach a server, two have to agree: a compromised one could accuse every server.
         let Some(end) = ends.get(1).or(ends.first()) else { continue };
         let left = end.since(input.now);

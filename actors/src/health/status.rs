@@ -12,7 +12,10 @@ use postroad_cluster::{
     state::ClusterState,
     vote::{Opinion, Verdict},
 };
-use postroad_core::time::{MonotonicTime, WallTime};
+use postroad_core::{
+    collect::StableSort,
+    time::{MonotonicTime, WallTime},
+};
 
 use crate::component::StatusInput;
 
@@ -47,7 +50,7 @@ pub fn servers(state: &ClusterState, judge: Option<&Judge>, now: MonotonicTime, 
     let independent = judge.map(|judge| judge.agreed.independent_probers()).unwrap_or_default();
     let seen = Seen { state, judge, independent, now, wall };
     let mut servers: Vec<_> = state.health.servers.iter().map(|(name, record)| seen.server(name, record)).collect();
-    servers.sort_by(|one, other| (one.state, &one.name).cmp(&(other.state, &other.name)));
+    servers.stable_sort_by(|one, other| (one.state, &one.name).cmp(&(other.state, &other.name)));
     servers
 }
 

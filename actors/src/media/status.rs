@@ -14,7 +14,10 @@ use postroad_cluster::{
     },
     printable::some,
 };
-use postroad_core::time::{MonotonicTime, WallTime};
+use postroad_core::{
+    collect::StableSort,
+    time::{MonotonicTime, WallTime},
+};
 
 /// Namespaces in a status, which has to fit into one message.
 const NAMESPACES_MAX: usize = 256;
@@ -88,7 +91,7 @@ fn namespaces(reports: &[&BalancerReport]) -> Vec<NamespaceLoad> {
         sums.entry((&load.namespace, &load.relay)).and_modify(add).or_insert_with(|| load.clone());
     }
     let mut sums: Vec<_> = sums.into_values().collect();
-    sums.sort_by_key(|sum| Reverse(sum.subscriptions));
+    sums.stable_sort_by_key(|sum| Reverse(sum.subscriptions));
     sums.truncate(NAMESPACES_MAX);
     sums
 }

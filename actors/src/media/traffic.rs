@@ -17,6 +17,7 @@ use postroad_cluster::{
         view::{NamespaceLoad, Totals},
     },
 };
+use postroad_core::collect::StableSort;
 use postroad_runtime::locks::lock;
 
 /// The counters of a balancer; [`Totals`] says what each means.
@@ -81,7 +82,7 @@ impl Traffic {
     pub(super) fn namespaces(&self, reason: impl Fn(&Namespace, &Name) -> String) -> Vec<NamespaceLoad> {
         let open = lock(&self.open);
         let mut listed: Vec<_> = open.iter().filter(|((it, _), _)| it.as_str().len() <= NAMESPACE_BYTES_MAX).collect();
-        listed.sort_by_cached_key(|(_, requests)| Reverse(requests.subscriptions().sum::<u32>()));
+        listed.stable_sort_by_key(|(_, requests)| Reverse(requests.subscriptions().sum::<u32>()));
         let loads = listed.into_iter().take(NAMESPACES_REPORTED_MAX).map(|((namespace, relay), requests)| {
             let viewers = requests.subscriptions().count() as u32;
             NamespaceLoad {

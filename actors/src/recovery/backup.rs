@@ -14,6 +14,7 @@ use postroad_cluster::{
 };
 use postroad_core::{
     codec::{self, Message},
+    collect::{self, Collect},
     level::Level,
     time::{Clock as _, Entropy},
 };
@@ -65,7 +66,7 @@ impl Backup {
         let state = ClusterState::clone(&group.state());
         secret_keys::fetch_missing(context).await;
         let held = state.sealed().filter_map(|sealed| context.node.keyring.get(sealed.key));
-        let keys: BTreeMap<_, _> = held.map(|key| (key.id(), key.expose())).collect();
+        let keys: BTreeMap<_, _> = held.map(|key| (key.id(), key.expose())).collect_map();
         let secrets = state.workloads.secrets.0.iter();
         let lacking = secrets.filter(|(_, versions)| versions.values().any(|it| !keys.contains_key(&it.sealed.key)));
         let lacking = lacking.map(|(name, _)| name.clone()).collect();
@@ -132,7 +133,7 @@ pub async fn restore(
         authority.cluster().clone(),
         node,
         name,
-        BTreeSet::from([Role::Control, Role::Relay, Role::Node]),
+        collect::set([Role::Control, Role::Relay, Role::Node]),
         &key,
         Vec::new(),
         state.authorities.clone(),

@@ -10,6 +10,7 @@ use postroad_cluster::{
     id::{LinkId, Name, NodeId},
     relays::link::Listener,
 };
+use postroad_core::collect::Collect;
 use postroad_transport::{flow::FlowCounters, network::TcpStream};
 
 use super::{
@@ -59,7 +60,7 @@ impl LinkCarrier for RelaysContext {
     fn image_links(&self, name: &Name) -> BTreeMap<NodeId, LinkId> {
         let Some(accepted) = self.node.snapshot() else { return BTreeMap::new() };
         let links = accepted.content.links.iter().filter(|(link, view)| link.carries_images() && view.name == *name);
-        links.filter(|(_, view)| view.target != self.node.me).map(|(link, view)| (view.target, *link)).collect()
+        links.filter(|(_, view)| view.target != self.node.me).map(|(link, view)| (view.target, *link)).collect_map()
     }
 
     fn open_images(self: Arc<Self>, link: LinkId) -> BoxFuture<'static, Option<Box<dyn PeerStream>>> {

@@ -17,7 +17,7 @@ use postroad_cluster::{
     report::{CircuitReport, FleetReport},
     snapshot::ActiveSnapshot,
 };
-use postroad_core::supervision::Restart;
+use postroad_core::{collect::Collect, supervision::Restart};
 use postroad_runtime::{
     locks::lock,
     supervisor::{AddError, ChildSpec, SupervisorHandle},
@@ -96,7 +96,7 @@ impl Component for RelaysContext {
 
     fn report(&self, report: &mut FleetReport) {
         let measured = self.sessions().into_iter();
-        report.relays = measured.filter_map(|(relay, session)| Some((relay, Ok(session.round_trip_us?)))).collect();
+        report.relays = measured.filter_map(|(relay, session)| Some((relay, Ok(session.round_trip_us?)))).collect_map();
         if let Some(accepted) = self.node.snapshot() {
             for relay in accepted.content.relays.keys() {
                 let Some(session) = addresses::session(&self.node.registry, *relay) else { continue };
@@ -107,8 +107,8 @@ impl Component for RelaysContext {
             }
         }
         (report.loads, report.circuits) = self.carried();
-        report.failing_targets = self.failing_targets().into_iter().take(REPORT_TARGETS_MAX).collect();
-        report.failing_listeners = self.failing_listeners().into_iter().take(REPORT_TARGETS_MAX).collect();
+        report.failing_targets = self.failing_targets().into_iter().take(REPORT_TARGETS_MAX).collect_map();
+        report.failing_listeners = self.failing_listeners().into_iter().take(REPORT_TARGETS_MAX).collect_map();
         report.failed_moves = self.circuits.pairs.failed_moves();
         report.is_protected = self.node.settings.is_protected;
         report.applied = self.applied();

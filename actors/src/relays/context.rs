@@ -22,7 +22,7 @@ use postroad_cluster::{
     },
     report::ListenFailure,
 };
-use postroad_core::{level::Level, time::Clock as _};
+use postroad_core::{collect::Collect, level::Level, time::Clock as _};
 use postroad_runtime::locks::{lock, read, write};
 use postroad_transport::{
     connection::{CloseCode, Connection},
@@ -290,7 +290,7 @@ impl RelaysContext {
         let is_present = |(link, failure): &(LinkId, TargetFailure)| {
             accepted.content.links.get(link).is_some_and(|view| view.generation == failure.generation)
         };
-        lock(&self.flows.targets).failing(self.node.now()).filter(is_present).collect()
+        lock(&self.flows.targets).failing(self.node.now()).filter(is_present).collect_map()
     }
 
     /// A link has opened its listener, or has not for this reason.

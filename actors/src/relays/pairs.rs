@@ -7,7 +7,7 @@ use postroad_cluster::{
     limits::{REBALANCE_PROBES_MAX, RESTART_GRACE},
     relays::assignment::{RatedRelay, RelayAssignment},
 };
-use postroad_core::time::MonotonicTime;
+use postroad_core::{collect::Collect, time::MonotonicTime};
 use postroad_runtime::locks::lock;
 use postroad_transport::connection::{CloseCode, ClosedBy, Connection};
 use tokio::sync::Semaphore;
@@ -56,7 +56,7 @@ impl Pairs {
     /// The relays to which a move has failed, each with one of the peers that it was for.
     pub fn failed_moves(&self) -> BTreeMap<NodeId, NodeId> {
         let assignments = lock(&self.assignments);
-        assignments.iter().flat_map(|(peer, assignment)| assignment.failed().map(|relay| (relay, *peer))).collect()
+        assignments.iter().flat_map(|(peer, assignment)| assignment.failed().map(|relay| (relay, *peer))).collect_map()
     }
 
     /// The relays that are avoided since they have failed, each with the most failures that a pair has counted.

@@ -22,6 +22,7 @@ use postroad_cluster::{
         wire::session::{NodeRequest, NodeResponse},
     },
 };
+use postroad_core::collect::Collect;
 use postroad_runtime::{actor::EffectHandler, handle::Handle};
 use postroad_transport::{
     connection::{CloseCode, Connection},
@@ -152,7 +153,7 @@ impl PeerHandler {
             address: session.address,
             token_out: tokens.outgoing.0,
             token_in: tokens.incoming.0,
-            shares_domain_with: relays.iter().filter(|(_, view)| shares(view)).map(|(other, _)| *other).collect(),
+            shares_domain_with: relays.iter().filter(|(_, view)| shares(view)).map(|(other, _)| *other).collect_set(),
         };
         if let Err(error) = self.context.socket.channel_add(self.key(circuit), spec) {
             tracing::error!(peer = %self.peer, %relay, %error, "channel not added");

@@ -8,6 +8,8 @@ pub(super) mod trust;
 
 use std::collections::BTreeSet;
 
+use postroad_core::collect::Collect;
+
 use super::status::{Relay, RelayState, Relays, Session, Status};
 use crate::{
     component::StatusInput,
@@ -214,7 +216,7 @@ fn circuits(collector: &mut ProblemCollector<'_>, status: &Status) {
 /// Relays that do not carry the packets of a circuit, each reported once.
 fn too_small(collector: &mut ProblemCollector<'_>, status: &Status) {
     let channels = status.circuits.iter().filter(|circuit| circuit.connected).flat_map(|circuit| &circuit.channels);
-    let relays: BTreeSet<_> = channels.filter(|it| it.candidate && it.too_small).map(|it| &it.name).collect();
+    let relays: BTreeSet<_> = channels.filter(|it| it.candidate && it.too_small).map(|it| &it.name).collect_set();
     for relay in relays {
         let message = format!("relay {relay} drops full-size packets, so circuits use it only as a last resort");
         let hint = "Look for a smaller MTU on the path to it, or lower fabric.packet_bytes_max on both nodes";

@@ -15,7 +15,7 @@ use postroad_cluster::{
     snapshot::ActiveSnapshot,
     verified::Verified,
 };
-use postroad_core::codec;
+use postroad_core::{codec, collect::Collect};
 use postroad_runtime::{
     handle::Handle,
     locks::{read, write},
@@ -98,7 +98,7 @@ impl RevokedRoutes {
         }
         *present = new;
         keep(node, present.as_ref());
-        node.set_revoked_nodes(&present.iter().flat_map(|known| known.all.get().nodes()).collect());
+        node.set_revoked_nodes(&present.iter().flat_map(|known| known.all.get().nodes()).collect_set());
         // With the lock held, so that nobody hears of older ones last.
         if let Some(relay) = addresses::relay_service(&node.registry) {
             tell(&relay, present.as_ref());

@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use postroad_cluster::{id::NodeId, limits::PROBATION_FORGOTTEN_AFTER, relays::assignment::Setbacks};
-use postroad_core::time::{MonotonicTime, WallTime};
+use postroad_core::{
+    collect::Collect,
+    time::{MonotonicTime, WallTime},
+};
 use postroad_store::{KeyWrite, StoreError, Table};
 use serde::{Deserialize, Serialize};
 
@@ -34,7 +37,7 @@ pub(super) fn load(node: &NodeContext, peer: NodeId) -> BTreeMap<NodeId, Setback
         let ended = MonotonicTime(now.0.saturating_sub(wall.since(wait_ends).as_nanos() as u64));
         (relay, Setbacks { count, has_failed, wait_ends: ended.saturating_add(wait_ends.since(wall)) })
     });
-    restored.collect()
+    restored.collect_map()
 }
 
 fn read(node: &NodeContext, peer: NodeId) -> Result<Vec<Stored>, String> {

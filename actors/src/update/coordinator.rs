@@ -8,6 +8,7 @@ use postroad_cluster::{
     limits::REPORT_STALE,
     update::coordinator::{Coordinator, Effect, Event},
 };
+use postroad_core::collect::Collect;
 use postroad_raft::Consensus;
 use postroad_runtime::{actor::EffectHandler, handle::Handle};
 
@@ -40,7 +41,7 @@ impl CoordinatorHandler {
         };
         let mut fleet = update::fleet(&state, &reports, self.node.wall());
         fleet.leader = raft.leader;
-        fleet.control_voters = raft.voters.keys().map(|voter| (*voter, follows(*voter))).collect();
+        fleet.control_voters = raft.voters.keys().map(|voter| (*voter, follows(*voter))).collect_map();
         Event::Surveyed { run: state.updates.run.clone(), fleet: Box::new(fleet) }
     }
 }

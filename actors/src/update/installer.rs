@@ -8,6 +8,7 @@ use postroad_cluster::{
     refusal::Refusal,
     update::installer::{Effect, Event, Installer, Standing},
 };
+use postroad_core::collect::Collect;
 use postroad_runtime::{actor::EffectHandler, handle::Handle, locks::lock};
 
 use super::Updates;
@@ -62,7 +63,7 @@ impl EffectHandler<Installer> for InstallerHandler {
         match effect {
             Effect::Prepare { attempt, archive, keep } => {
                 let (store, fetcher) = (Arc::clone(&self.store), Arc::clone(&self.updates.fetcher));
-                let preparing = prepare(store, fetcher, *archive, keep.into_iter().collect());
+                let preparing = prepare(store, fetcher, *archive, keep.into_iter().collect_set());
                 finish(me, async move { Event::Prepared { attempt, result: preparing.await } });
             }
             Effect::Check => {

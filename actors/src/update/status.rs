@@ -7,6 +7,7 @@ use postroad_cluster::{
     state::ClusterState,
     update::record::{Phase, RunState, has_gone_back},
 };
+use postroad_core::collect::StableSort;
 
 use crate::{
     component::StatusInput,
@@ -31,7 +32,7 @@ pub fn run(state: &ClusterState) -> Option<RunStatus> {
         })
     });
     let mut nodes: Vec<NodeStep> = nodes.collect();
-    nodes.sort_by_key(|node| node.kind);
+    nodes.stable_sort_by_key(|node| node.kind);
     let is_open = !run.is_restore && !run.is_confirmed;
     Some(RunStatus {
         id: run.id,

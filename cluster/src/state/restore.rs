@@ -3,7 +3,7 @@
 //! Nodes hold signed snapshots that are newer than the backup. Each node shows its last one before it gets a new one.
 //! `compare` finds what that snapshot proves, and `adopt` takes over whatever must never go back.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use postroad_core::{
     collect::{self, Collect},

@@ -133,7 +133,8 @@ pub fn pump_tethered<'a>(
 ) -> impl Future<Output = Pumped> + Send + 'a {
     // Outside the future, which would otherwise have room for both the whole and its halves.
     let (mut source, mut sink) = end.split(tether);
-    async move {
+    // As a trait object, it is compiled in this crate, which is fully optimized, and not in its caller's.
+    let pumping: Pin<Box<dyn Future<Output = Pumped> + Send + 'a>> = Box::pin(async move {
         let mut sides = Sides { sink: &mut sink, send: &mut send, recv: &mut recv, code: RESET_BY_NODE, done: false };
         poll_fn(|context| {
             tether.watch(context.waker());
@@ -187,7 +188,8 @@ pub fn pump_tethered<'a>(
         } else {
             Pumped::Delivering(Box::new(LocalEnd::join(source, sink, failure)))
         }
-    }
+    });
+    pumping
 }
 
 /// Lets the opposite direction go on if only the other end takes no more. An error ends the flow at once.

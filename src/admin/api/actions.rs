@@ -14,6 +14,7 @@ use postroad_cluster::{
     },
     state::THE_CLUSTER,
 };
+use postroad_core::collect::StableSort;
 use postroad_host::{api::exchange, output::errors::Failure};
 use postroad_runtime::inspect::Status;
 use postroad_transport::node_socket::CircuitKey;
@@ -210,7 +211,7 @@ impl ApiState {
                 Err(failure) => warnings.push(format!("{} has not retried its moves: {failure}", name(node))),
             }
         }
-        retried.sort_unstable();
+        retried.stable_sort();
         retried
     }
 

@@ -8,7 +8,10 @@ use postroad_cluster::{
     id::{Name, TokenId},
     state::{ClusterState, TokenHolder},
 };
-use postroad_core::time::{Clock as _, WallTime};
+use postroad_core::{
+    collect::StableSort,
+    time::{Clock as _, WallTime},
+};
 use postroad_host::{
     config::keys::{Kind, refuse_impossible},
     output::{errors::Failure, shell::quoted},
@@ -125,7 +128,7 @@ impl ApiState {
         let (state, warnings) = self.state().await?;
         let now = self.context().clock.wall();
         let mut rows: Vec<types::TokenRow> = state.tokens.keys().filter_map(|id| row(&state, *id, now)).collect();
-        rows.sort_by_key(|row| (row.state != "open", row.expires));
+        rows.stable_sort_by_key(|row| (row.state != "open", row.expires));
         Ok(endpoint::TOKEN_LIST.answer(&types::TokenList { tokens: rows }).warn(warnings))
     }
 

@@ -2,6 +2,7 @@
 
 use std::{cmp::Ordering, collections::BTreeSet};
 
+use postroad_core::collect::StableSort;
 use postroad_runtime::inspect::{ActorRow, Status};
 use serde::{Deserialize, Serialize};
 
@@ -103,7 +104,7 @@ pub fn actors(node: &str, all: &[ActorRow], query: &Query, seconds: impl Fn(&str
     if end > 0 && end < rows.len() {
         rows.select_nth_unstable_by(end - 1, by);
     }
-    rows[..end].sort_unstable_by(by);
+    rows[..end].stable_sort_by(by);
     let shown = rows[first..end].iter().map(|row| Row { actor: (*row).clone(), seconds: seconds(&row.path) });
     Actors {
         node: node.to_owned(),

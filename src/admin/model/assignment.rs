@@ -8,6 +8,7 @@ use postroad_cluster::{
     printable::cleaned,
     relays::assignment::{RatedRelay, RelayRole},
 };
+use postroad_core::collect::StableSort;
 use postroad_host::output::format::{bytes, plural};
 
 use super::{
@@ -25,7 +26,7 @@ pub fn assignment(overview: &Overview, circuits: &mut [CircuitExplanation]) -> V
         let rated = |relay: &Relay| ratings.iter().find(|rated| rated.relay == relay.id);
         rows.extend(overview.relays.list.iter().map(|relay| row(ends, relay, rated(relay))));
     }
-    rows.sort_by_cached_key(|it| (it.node.clone(), it.peer.clone(), it.role, it.path_us));
+    rows.stable_sort_by_key(|it| (it.node.clone(), it.peer.clone(), it.role, it.path_us));
     rows
 }
 

@@ -18,6 +18,7 @@ use postroad_cluster::{
     media::{placement::RelayState, table::Table, view::BalancerReport},
     printable::{cleaned, some},
 };
+use postroad_core::collect::StableSort;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -135,7 +136,7 @@ pub fn balancers(
     query: &Query,
 ) -> Balancers {
     let mut all: Vec<Balancer> = definitions.iter().map(|(node, it)| balancer(*node, *it, answers)).collect();
-    all.sort_by(|a, b| (a.state, a.kind, &a.name, &a.node).cmp(&(b.state, b.kind, &b.name, &b.node)));
+    all.stable_sort_by(|a, b| (a.state, a.kind, &a.name, &a.node).cmp(&(b.state, b.kind, &b.name, &b.node)));
     let excerpt = Excerpt::take(&mut all, query, LIMIT, |it| it.state, Balancer::has_text);
     Balancers { excerpt, balancers: all }
 }
@@ -285,7 +286,7 @@ impl Balancer {
 
     /// The row with short lists and texts. Its node may be compromised, and the page has to fit into one message.
     fn checked(mut self) -> Self {
-        self.backends.sort_by_key(|backend| backend.state);
+        self.backends.stable_sort_by_key(|backend| backend.state);
         self.backends.truncate(BACKENDS_MAX);
         self.reads_to.truncate(BACKENDS_MAX);
         let of_backends = self

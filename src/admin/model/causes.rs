@@ -3,6 +3,7 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use postroad_cluster::printable::some;
+use postroad_core::collect::StableSort;
 
 /// A sentence for each reason with the nodes that give it, the most frequent first.
 pub fn by_cause<'a>(reasons: impl IntoIterator<Item = (&'a String, &'a String)>) -> Vec<String> {
@@ -11,7 +12,7 @@ pub fn by_cause<'a>(reasons: impl IntoIterator<Item = (&'a String, &'a String)>)
         causes.entry(reason).or_default().push(node);
     }
     let mut causes = Vec::from_iter(causes);
-    causes.sort_by_key(|(_, nodes)| Reverse(nodes.len()));
+    causes.stable_sort_by_key(|(_, nodes)| Reverse(nodes.len()));
     let describe = |(reason, nodes): (&String, Vec<&String>)| match nodes[..] {
         [node] => format!("{node}: {reason}"),
         _ => format!("{} nodes ({}): {reason}", nodes.len(), some(&nodes)),

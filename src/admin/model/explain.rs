@@ -11,7 +11,7 @@ use postroad_cluster::{
     id::NodeId,
     relays::circuit::{Circuit, Effect, Event, RelayRank},
 };
-use postroad_core::time::MonotonicTime;
+use postroad_core::{collect::StableSort, time::MonotonicTime};
 use postroad_host::output::format::plural;
 
 use super::causes::by_cause;
@@ -36,7 +36,7 @@ pub fn choices(circuit: &Circuit, now: MonotonicTime, name: impl Fn(NodeId) -> S
     let present = circuit.path().relay;
     let mut ranks: Vec<RelayRank> = circuit.ranks(now);
     // The relay in use first, then those that could take over in their order, then the others.
-    ranks.sort_by_key(|rank| (Some(rank.relay) != present, !rank.candidate, *rank));
+    ranks.stable_sort_by_key(|rank| (Some(rank.relay) != present, !rank.candidate, *rank));
     let mut place = 0;
     let choice = |rank: RelayRank| {
         let carries = Some(rank.relay) == present;

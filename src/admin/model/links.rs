@@ -14,6 +14,7 @@ use postroad_cluster::{
     id::{LinkId, NodeId},
     printable::some,
 };
+use postroad_core::collect::StableSort;
 use serde::{Deserialize, Serialize};
 
 use self::report::{End, LinkReport, Path};
@@ -100,7 +101,7 @@ pub fn links(definitions: &[Definition<'_>], answers: &Answers<LinkReport>, quer
         Assessed { is_idle: seen.connections().unwrap_or(0) == 0, seen, state, why }
     };
     let mut all: Vec<Assessed<'_>> = definitions.iter().map(assess).collect();
-    all.sort_by_key(|it| (it.state, it.is_idle, it.seen.link.name));
+    all.stable_sort_by_key(|it| (it.state, it.is_idle, it.seen.link.name));
     let causes = causes(&all);
     let excerpt = Excerpt::take(&mut all, query, LIMIT, |it| it.state, |it, text| it.seen.has_text(text));
     Links { excerpt, causes, links: all.into_iter().map(Assessed::row).collect() }
@@ -114,7 +115,7 @@ fn causes(all: &[Assessed<'_>]) -> Vec<Cause> {
         }
     }
     let mut causes = Vec::from_iter(by_cause);
-    causes.sort_by_key(|(_, (state, names))| (*state, Reverse(names.len())));
+    causes.stable_sort_by_key(|(_, (state, names))| (*state, Reverse(names.len())));
     let causes = causes.into_iter().take(CAUSES_MAX);
     causes
         .map(|(why, (state, names))| Cause { state, why: why.to_owned(), links: names.len(), names: some(names) })

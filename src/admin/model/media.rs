@@ -8,7 +8,7 @@ use postroad_cluster::{
     media::{placement::RelayState, table::Table, view::BalancerReport},
 };
 use postroad_core::time::WallTime;
-use postroad_host::output::{format, media::mark_drained};
+use postroad_host::output::format;
 
 pub use crate::deprecated::in_model_media::*;
 

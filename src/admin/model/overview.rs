@@ -9,7 +9,7 @@ use postroad_actors::{
 };
 pub use postroad_api::page::overview::{LastReport, NodeCard, Overview};
 use postroad_cluster::id::{NodeId, Role};
-use postroad_core::time::WallTime;
+use postroad_core::{collect::StableSort, time::WallTime};
 
 use super::{alerts, fleet_checks::lints};
 
@@ -74,7 +74,7 @@ pub fn overview(
             NodeCard { id, name, roles, leads, heard, severity, workloads }
         })
         .collect();
-    cards.sort_by_key(|card| (rank(&card.roles), card.id));
+    cards.stable_sort_by_key(|card| (rank(&card.roles), card.id));
     let mut problems = alerts::alerts(status.problems, &cards, status.node.id);
     let own = format!("node {}", status.node.name);
     let known: Vec<(String, String)> = problems.iter().map(|it| (it.code.clone(), it.subject.clone())).collect();
@@ -83,7 +83,7 @@ pub fn overview(
     };
     let seen = lints(&cards, &status.relays, now, &since).into_iter();
     problems.extend(seen.filter(|lint| !is_known(lint)));
-    problems.sort_by(|one, other| other.severity.cmp(&one.severity).then(one.since.cmp(&other.since)));
+    problems.stable_sort_by(|one, other| other.severity.cmp(&one.severity).then(one.since.cmp(&other.since)));
     let health = problems.iter().map(|problem| problem.severity).max().unwrap_or_default();
     Overview {
         cluster: status.cluster.to_string(),

@@ -1,5 +1,6 @@
 //! A state as lines of text, each marked with its change since the turn before.
 
+use postroad_core::collect::StableSort;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -163,7 +164,7 @@ fn parts<'a>(before: Option<&'a Value>, after: Option<&'a Value>) -> Vec<Part<'a
     let fields = |value: Option<&'a Value>| value.and_then(Value::as_object);
     let (before, after) = (fields(before), fields(after));
     let mut keys: Vec<&String> = after.into_iter().chain(before).flat_map(|fields| fields.keys()).collect();
-    keys.sort_unstable_by(|one, other| natural(one).cmp(&natural(other)));
+    keys.stable_sort_by(|one, other| natural(one).cmp(&natural(other)));
     keys.dedup();
     let get =
         |fields: Option<&'a serde_json::Map<String, Value>>, key: &String| fields.and_then(|fields| fields.get(key));

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, btree_map::Entry};
 
 use postroad_actors::relays::status::RelayState;
 use postroad_cluster::id::{NodeId, Role};
-use postroad_core::time::WallTime;
+use postroad_core::{collect::StableSort, time::WallTime};
 use serde::{Deserialize, Serialize};
 
 use super::overview::{NodeCard, Overview};
@@ -153,7 +153,7 @@ pub fn topology(overview: &Overview) -> Topology {
     }
     let mut domains: Vec<Domain> = Vec::new();
     let mut relays: Vec<_> = overview.relays.list.iter().collect();
-    relays.sort_by_key(|relay| (!relay.local, relay.domain.host.clone(), relay.name.clone()));
+    relays.stable_sort_by_key(|relay| (!relay.local, relay.domain.host.clone(), relay.name.clone()));
     for relay in relays {
         let card = overview.cards.iter().find(|card| card.id == relay.id);
         let service = card.and_then(|card| card.current()?.relay.as_ref());

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_actors::trace;
 use postroad_cluster::limits::{TRACE_PAGE_STEPS_MAX, TRACE_SHOWN_MAX};
-use postroad_core::{time::WallTime, trace::TraceId};
+use postroad_core::{collect::StableSort, time::WallTime, trace::TraceId};
 use postroad_host::output::format::{self, microseconds};
 use postroad_runtime::{clock_offset, inspect::JournalEntryView};
 use serde::{Deserialize, Serialize};
@@ -162,7 +162,7 @@ pub fn part(
         cause: None,
     });
     let mut steps: Vec<TraceSpan> = turns.chain(own).collect();
-    steps.sort_by(|one, other| one.order().cmp(&other.order()));
+    steps.stable_sort_by(|one, other| one.order().cmp(&other.order()));
     let cut = steps.len() > max;
     steps.truncate(max);
     NodeTrace { steps, cut }
@@ -195,7 +195,7 @@ pub fn trace(
             step.sender.clone_from(name);
         }
     }
-    steps.sort_by(|one, other| one.order().cmp(&other.order()));
+    steps.stable_sort_by(|one, other| one.order().cmp(&other.order()));
     cut.extend(steps.drain(steps.len().min(TRACE_PAGE_STEPS_MAX)..).map(|step| step.node));
     let first = steps.iter().map(TraceSpan::sent_us).min();
     let last = steps.iter().map(TraceSpan::ended_us).max();

@@ -7,7 +7,7 @@ use postroad_cluster::{
     printable::some,
     vote::{Opinion, Verdict},
 };
-use postroad_core::time::WallTime;
+use postroad_core::{collect::StableSort, time::WallTime};
 use serde::{Deserialize, Serialize};
 
 /// A probe that takes so many times longer than usual is slow.
@@ -166,7 +166,7 @@ pub fn describe_failures(probes: impl Iterator<Item = (String, Option<String>)>)
         }
     }
     let mut causes = Vec::from_iter(causes);
-    causes.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+    causes.stable_sort_by_key(|(_, count)| std::cmp::Reverse(*count));
     let causes = match &causes[..] {
         [] => return None,
         [(only, _)] => only.clone(),

@@ -1,6 +1,6 @@
 //! A problem of a node or of the cluster, and its severity.
 
-use postroad_core::time::WallTime;
+use postroad_core::{collect::StableSort, time::WallTime};
 use serde::{Deserialize, Serialize};
 
 /// The maximum of problems that are shown; more of them have a common cause.
@@ -70,7 +70,7 @@ impl Problem {
 /// Puts the worst first, and leaves out those beyond [`PROBLEMS_MAX`] except for the [`CAUSES`].
 #[doc(hidden)]
 pub fn sort(problems: &mut Vec<Problem>) {
-    problems.sort_by(|one, other| other.severity.cmp(&one.severity).then(one.since.cmp(&other.since)));
+    problems.stable_sort_by(|one, other| other.severity.cmp(&one.severity).then(one.since.cmp(&other.since)));
     let beyond = problems.split_off(problems.len().min(PROBLEMS_MAX));
     problems.extend(beyond.into_iter().filter(|problem| CAUSES.contains(&problem.code.as_str())));
 }

@@ -14,6 +14,7 @@ use postroad_api::{
     endpoint,
     page::overview::{NodeCard, Overview},
 };
+use postroad_core::collect::StableSort;
 use postroad_host::output::{errors::Failure, shell::quoted_path};
 use serde_json::{Map, Value, json};
 
@@ -76,7 +77,7 @@ fn affected<'a>(fleet: &'a Overview, diagnosis: &Diagnosis) -> impl Iterator<Ite
         [card.name == fleet.node, has_failed, has_problem].into_iter().position(|is| is)
     };
     let mut cards: Vec<_> = fleet.cards.iter().filter_map(|card| Some((rank(card)?, card))).collect();
-    cards.sort_by_key(|(rank, _)| *rank);
+    cards.stable_sort_by_key(|(rank, _)| *rank);
     cards.into_iter().map(|(_, card)| card).take(LOGS_MAX)
 }
 

@@ -8,7 +8,7 @@ use postroad_api::{
     status::health::{ServerHealth, ServerState, Sight},
 };
 use postroad_cluster::{health::limits::CERTIFICATE_ENDS_SOON, id::Name, vote::Opinion};
-use postroad_core::time::WallTime;
+use postroad_core::{collect::StableSort, time::WallTime};
 use postroad_host::{
     config::keys::closest_match,
     output::{
@@ -87,7 +87,7 @@ fn matrix(now: WallTime, fresh: Duration, server: &ServerHealth, style: Style) -
     let ms = |ms: Option<u32>| ms.map_or_else(|| "-".to_owned(), |ms| format!("{ms} ms"));
     let mut rows: Vec<(&String, &Sight)> = server.probers.iter().collect();
     // Who does not reach it comes first, and who is silent last.
-    rows.sort_by_key(|(_, sight)| sight.opinion.map_or(u8::MAX, |opinion| u8::from(opinion != Opinion::Missed)));
+    rows.stable_sort_by_key(|(_, sight)| sight.opinion.map_or(u8::MAX, |opinion| u8::from(opinion != Opinion::Missed)));
     for (name, sight) in rows {
         table.row([
             name.clone(),

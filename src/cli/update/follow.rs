@@ -19,6 +19,7 @@ use postroad_cluster::{
         record::{Phase, RunState},
     },
 };
+use postroad_core::collect::StableSort;
 use postroad_host::output::{errors::Failure, progress::ProgressOutput, result::Output};
 use serde_json::json;
 
@@ -125,7 +126,7 @@ impl Shown {
     fn show(&mut self, run: &RunStatus) {
         let is_first = self.last.is_empty();
         let mut nodes: Vec<&NodeStep> = run.nodes.iter().collect();
-        nodes.sort_by_key(|node| node.since);
+        nodes.stable_sort_by_key(|node| node.since);
         for node in nodes {
             let before = self.last.insert(node.id, (node.phase, node.note.clone()));
             let (phase, note) = before.unwrap_or_default();

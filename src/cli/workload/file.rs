@@ -10,6 +10,7 @@ use postroad_client::options::{
     workload::{Entry, Flags, TABLE, values::command},
 };
 use postroad_cluster::{id::Name, printable::cleaned};
+use postroad_core::collect::StableSort;
 use postroad_host::{
     config::{
         ConfigError, Location,
@@ -57,7 +58,7 @@ fn parse(path: &Path, content: &str) -> Result<(Name, Flags), Failure> {
     match name {
         Some(name) if reader.content.errors.is_empty() => Ok((name, given.into())),
         _ => {
-            reader.content.errors.sort_by_key(|error| values::start(&error.location));
+            reader.content.errors.stable_sort_by_key(|error| values::start(&error.location));
             Err(invalid(&reader.content.errors, EXAMPLE))
         }
     }

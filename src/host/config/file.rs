@@ -9,6 +9,7 @@ use std::{
 };
 
 use postroad_cluster::{limits::CONFIG_BYTES_MAX, printable::cleaned};
+use postroad_core::collect::StableSort;
 use toml_edit::{
     Document, Item, TableLike,
     visit::{Visit, visit_table_like_kv},
@@ -142,7 +143,7 @@ pub fn read(schema: &'static Schema, path: &Path, text: &str) -> Content {
         Ok(document) => reader.sections(document.as_table()),
         Err(error) => reader.content.errors.push(error),
     }
-    reader.content.errors.sort_by_key(|complaint| match complaint.location {
+    reader.content.errors.stable_sort_by_key(|complaint| match complaint.location {
         Location::File { line, column, .. } => (line, column),
         _ => (0, 0),
     });

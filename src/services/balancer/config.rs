@@ -13,6 +13,7 @@ use postroad_cluster::balancer::{
     limits::NODES_MAX,
     proxy_header::TrustedSources,
 };
+use postroad_core::collect::Collect;
 use postroad_host::{
     config::{
         ConfigError, Location,
@@ -96,7 +97,7 @@ impl Config {
     /// The keys that `other` sets to something else, without those of lists.
     pub fn changed_keys(&self, other: &Self) -> Vec<String> {
         let (ours, others) = (&self.set.0, &other.set.0);
-        let keys: BTreeSet<_> = ours.keys().chain(others.keys()).collect();
+        let keys: BTreeSet<_> = ours.keys().chain(others.keys()).collect_set();
         let differing = keys.into_iter().filter(|key| ours.get(key) != others.get(key));
         differing.map(|(section, name)| format!("{section}.{name}")).collect()
     }
@@ -154,7 +155,7 @@ pub fn parse(path: &Path, text: &str, list: NodeSource, password: Option<String>
     if !complaints.is_empty() {
         return Err(invalid(&complaints, EXAMPLE));
     }
-    let nodes = nodes.into_iter().map(|(node, address)| (node, address.to_string())).collect();
+    let nodes = nodes.into_iter().map(|(node, address)| (node, address.to_string())).collect_map();
     reader.config(nodes, password)
 }
 
@@ -377,7 +378,7 @@ impl Reader<'_> {
             settings: self.settings(),
             probe,
             warnings,
-            set: Set(self.values.iter().map(|(key, (value, _))| (*key, value.clone())).collect()),
+            set: Set(self.values.iter().map(|(key, (value, _))| (*key, value.clone())).collect_map()),
         })
     }
 }

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc};
 
 use postroad_actors::{balancer::BalancerConfig, start::NodeHandle};
 use postroad_cluster::{balancer::limits::BALANCERS_PER_NODE_MAX, id::Name};
+use postroad_core::collect::Collect;
 use postroad_host::{api::admin::AdminListener, output::errors::Failure};
 use rustix::process::{Resource, getrlimit};
 
@@ -83,7 +84,7 @@ impl BalancerConfigs {
         // A connection takes two.
         let each = (descriptors / DESCRIPTORS_SHARE / 2 / self.0.len().max(1) as u64).max(1) as usize;
         let setup = |config: &Config| setup(config.clone(), SystemProbes::new(config.probe.clone()), each);
-        self.0.iter().map(|(name, config)| (name.clone(), setup(config))).collect()
+        self.0.iter().map(|(name, config)| (name.clone(), setup(config))).collect_map()
     }
 
     /// Serves the admin port of each, whether the cluster has assigned it to this node or not yet. If one is in use,

@@ -20,6 +20,7 @@ use std::{
 
 use postroad_actors::health::Health;
 use postroad_cluster::{health::route::RouteServer, id::Name};
+use postroad_core::collect::Collect;
 use postroad_host::{
     config,
     output::errors::Failure,
@@ -310,7 +311,7 @@ impl Follower {
     /// The host names whose addresses are to be found now. Those that no server has any more are forgotten.
     fn unresolved(&mut self, routes: &[(Name, Vec<RouteServer>)]) -> Vec<String> {
         let addresses = routes.iter().flat_map(|(_, servers)| servers).map(|server| &server.address);
-        let named: BTreeSet<&String> = addresses.filter(|address| address.parse::<SocketAddr>().is_err()).collect();
+        let named: BTreeSet<&String> = addresses.filter(|address| address.parse::<SocketAddr>().is_err()).collect_set();
         self.hosts.retain(|address, _| named.contains(address));
         let due = |host: &Host| host.asked.elapsed() >= ADDRESSES_KEPT;
         let wanted: Vec<String> =
@@ -351,7 +352,7 @@ impl Follower {
     /// Logs which servers cannot be found by their own names, whenever that changes.
     fn warn_of_shadowed(&mut self, zone: &Zone) {
         let is_shadowed = |name: &&Name| zone.routes.get(*name).is_some_and(|servers| servers[..] != [(*name).clone()]);
-        let shadowed: BTreeSet<Name> = zone.servers.keys().filter(is_shadowed).cloned().collect();
+        let shadowed: BTreeSet<Name> = zone.servers.keys().filter(is_shadowed).cloned().collect_set();
         if !shadowed.is_empty() && self.shadowed.as_ref() != Some(&shadowed) {
             tracing::warn!(?shadowed, "over DNS these names lead to routes, not to the servers of the same names");
         }

@@ -13,7 +13,7 @@ use postroad_cluster::{
     id::Name,
     media::{balancer::Routing, namespace::Namespace},
 };
-use postroad_core::time::MonotonicTime;
+use postroad_core::{collect::Collect, time::MonotonicTime};
 use tokio::{
     sync::{mpsc, watch},
     task::JoinSet,
@@ -57,14 +57,14 @@ enum State {
 fn wanted(routing: &Routing, now: MonotonicTime, namespace: &Namespace, current: &BTreeSet<Name>) -> BTreeSet<Name> {
     let relays: BTreeSet<Name> = match current.first() {
         _ if routing.table().is_some_and(|table| table.splits(namespace)) => {
-            routing.active(now).into_iter().cloned().collect()
+            routing.active(now).into_iter().cloned().collect_set()
         }
         Some(relay) => routing
             .place_open(now, namespace, relay)
             .into_iter()
             .map(|to| to.map_or_else(|| relay.clone(), |to| to.relay))
-            .collect(),
-        None => routing.place(now, namespace).into_iter().map(|placed| placed.relay).collect(),
+            .collect_set(),
+        None => routing.place(now, namespace).into_iter().map(|placed| placed.relay).collect_set(),
     };
     // With nowhere to go, the best hope is that they come back.
     if relays.is_empty() { current.clone() } else { relays }

@@ -16,6 +16,7 @@ use postroad_cluster::{
     limits::{ARCHIVE_BYTES_MAX, ARCHIVES_KEPT_MAX},
     refusal::Refusal,
 };
+use postroad_core::collect::StableSort;
 
 use super::{
     archive,
@@ -95,7 +96,7 @@ fn by_age(directory: &Directory) -> io::Result<Vec<(SystemTime, Digest, PathBuf)
             all.push((fs::metadata(&path)?.modified()?, id, path));
         }
     }
-    all.sort();
+    all.stable_sort();
     Ok(all)
 }
 

@@ -16,6 +16,7 @@ use postroad_cluster::{
     archive::{Archive, Digest, ReleaseVersion, damaged},
     refusal::{Refusal, code},
 };
+use postroad_core::collect::Collect;
 use postroad_runtime::locks::lock;
 
 use super::{
@@ -229,7 +230,7 @@ impl ReleaseStore for SystemReleases {
     }
 
     fn keys(&self) -> BTreeSet<String> {
-        self.0.keys.ids().collect()
+        self.0.keys.ids().collect_set()
     }
 
     fn installation(&self) -> Installation {

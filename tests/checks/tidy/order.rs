@@ -125,7 +125,9 @@ impl<'a> Tree<'a> {
             let mut at = 0;
             while at < file.tokens.len() {
                 let before = if at == 0 { "" } else { token(at - 1) };
-                if token(at + 1) != "::" || !token(at).starts_with(in_word) || before == "::" {
+                // `pub(in path)` imports nothing.
+                let is_visibility = before == "in" && at > 1 && token(at - 2) == "(";
+                if token(at + 1) != "::" || !token(at).starts_with(in_word) || before == "::" || is_visibility {
                     at += 1;
                     continue;
                 }

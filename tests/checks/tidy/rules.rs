@@ -237,6 +237,7 @@ pub(crate) const ORDER: &[Order] = &[
             "state",
             "control node",
             "compat invariant",
+            "deprecated",
         ],
         why: "a capability knows no other, and what lists them all stands above, so that a new one changes none",
     },
@@ -273,6 +274,7 @@ pub(crate) const ORDER: &[Order] = &[
         source: "cluster/transport/src/",
         layers: &[
             "address congestion datagram_queue mutation network packet tls",
+            "delivery",
             "connection lane proxy_header refusal resend_buffer splice tcp_fallback writable",
             "flow node_socket switch",
             "runtime",
@@ -306,6 +308,7 @@ pub(crate) const ORDER: &[Order] = &[
             "node status",
             "start",
             "recovery",
+            "deprecated",
         ],
         why: "a capability knows the node's context and no other capability, so that a new one changes none",
     },
@@ -321,8 +324,28 @@ pub(crate) const ORDER: &[Order] = &[
             "balancer report",
             "run",
             "scale shrink sweep",
+            "deprecated",
         ],
         why: "a world knows nothing of what is done to it and checked in it",
+    },
+    Order {
+        source: "src/api/",
+        layers: &["failure format output query spelling status", "compat envelope page request types", "endpoint"],
+        why: "an endpoint names the types that it carries",
+    },
+    Order {
+        source: "src/client/",
+        layers: &["answer connect options", "exchange", "client", "plan"],
+        why: "a plan is made of options and sent by the client",
+    },
+    Order {
+        source: "src/ingress/",
+        layers: &[
+            "host path routes",
+            "tls",
+            "access+downstream+gate+grpc+headers+http2_body+interim+proxy+upstream+websocket",
+        ],
+        why: "names and certificates know nothing of a request, whose two sides work together",
     },
     Order {
         source: "src/host/",
@@ -331,17 +354,17 @@ pub(crate) const ORDER: &[Order] = &[
     },
     Order {
         source: "src/services/",
-        layers: &["handover", "*"],
+        layers: &["handover", "*", "deprecated"],
         why: "a service knows no other, so that a new one changes none",
     },
     Order {
         source: "src/admin/",
-        layers: &["model", "api", "console"],
+        layers: &["model", "api", "console", "deprecated"],
         why: "the console shows what the API answers, so that the two cannot differ",
     },
     Order {
         source: "src/",
-        layers: &["build version", "demo", "boot", "supervisor", "cli"],
+        layers: &["build version", "demo", "boot", "supervisor", "cli", "deprecated"],
         why: "commands are the top",
     },
 ];
@@ -385,7 +408,7 @@ pub(crate) struct Ban {
 }
 
 /// Every crate that the simulation links.
-const SIMULATED: &[&str] = &["cluster/", "actors/", "simulations/"];
+const SIMULATED: &[&str] = &["cluster/", "actors/", "src/api/", "simulations/"];
 /// The crates of the behaviors.
 const BEHAVIORS: &[&str] = &["cluster/core/src/", "cluster/src/"];
 const NOWHERE: &[&str] = &[];
@@ -573,13 +596,26 @@ pub(crate) const WIRE_NAMES: &[&str] = &[
     "├─ witness",
     "\"knock-timer\"",
     "\"knocked\"",
+    // A flag.
+    ".aliases(&[\"knock\"])",
     // A key of systemd.
     "ProtectControlGroups",
 ];
 
 /// Files that tell what earlier releases called things.
-pub(crate) const OLD_WORD_FILES: &[&str] =
-    &["CHANGELOG.md", "docs/compatibility.md", "tests/checks/aliases.rs", "tests/contract/", "tests/fixtures/"];
+pub(crate) const OLD_WORD_FILES: &[&str] = &[
+    "CHANGELOG.md",
+    "docs/compatibility.md",
+    "tests/checks/aliases.rs",
+    "tests/contract/",
+    "tests/fixtures/",
+    "actors/src/deprecated.rs",
+    "cluster/src/deprecated.rs",
+    "simulations/src/deprecated.rs",
+    "src/admin/deprecated.rs",
+    "src/deprecated.rs",
+    "src/services/deprecated.rs",
+];
 
 /// Files that must name what is banned.
 pub(crate) const RULE_FILES: &[&str] = &["tests/checks/tidy.rs", "tests/checks/tidy/"];

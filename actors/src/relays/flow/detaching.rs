@@ -10,7 +10,7 @@ use postroad_cluster::{
     limits::{DETACH_CHECK_INTERVAL, DETACH_MESSAGE_BYTES_MAX},
     relays::wire::detach::{DetachFrame, DetachMessage},
 };
-use postroad_core::{codec, time::Clock};
+use postroad_core::{codec, collect::Collect, time::Clock};
 use postroad_transport::{
     connection::CloseCode,
     flow::{Receiver, Sender},
@@ -94,7 +94,7 @@ async fn stop_flows(circuit: &Circuit, messages: &mut Messages) -> Option<()> {
     named.retain(|(_, tether)| tether.name());
     messages.write(&DetachMessage::Streams(named.iter().map(|(stream, _)| *stream).collect())).await?;
     let DetachMessage::Marked(marked) = messages.read().await? else { return None };
-    let marked: BTreeSet<u64> = marked.into_iter().collect();
+    let marked: BTreeSet<u64> = marked.into_iter().collect_set();
     for (stream, tether) in named {
         // Where the other end has finished, its end of the stream is a real end of file.
         if marked.contains(&stream) && circuit.mark(stream).is_some() {

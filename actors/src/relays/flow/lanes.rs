@@ -26,7 +26,7 @@ use postroad_cluster::{
         },
     },
 };
-use postroad_core::codec;
+use postroad_core::{codec, collect::Collect};
 use postroad_runtime::locks::lock;
 use postroad_transport::{
     flow::Sender,
@@ -287,7 +287,7 @@ impl fmt::Display for OpenError {
 fn choose(context: &RelaysContext, circuit: &Circuit) -> Option<UsableChannel> {
     let mut channels = context.socket.usable_channels(circuit.key);
     channels.retain(|channel| !context.is_draining(channel.relay));
-    let round_trips = channels.iter().map(|channel| (channel.relay, channel.round_trip)).collect();
+    let round_trips = channels.iter().map(|channel| (channel.relay, channel.round_trip)).collect_map();
     let ends = [context.node.me, circuit.key.peer];
     let current = channels.iter().find(|channel| channel.is_current).map(|channel| channel.relay);
     let relay = lock(&context.flows.lanes.table).choose(context.node.now(), ends, current, &round_trips)?;

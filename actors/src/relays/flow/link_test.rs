@@ -9,7 +9,10 @@ use postroad_cluster::{
     limits::{LINK_TEST_BLOCK_DURATION, LINK_TEST_DURATION_MAX, LINK_TEST_MESSAGE_BYTES, LINK_TEST_MESSAGES_MAX},
     relays::wire::flow::LinkTestKind,
 };
-use postroad_core::time::{Clock as _, MonotonicTime};
+use postroad_core::{
+    collect::StableSort,
+    time::{Clock as _, MonotonicTime},
+};
 use postroad_transport::{
     flow::{Receiver, Sender},
     node_socket::CircuitKey,
@@ -147,7 +150,7 @@ pub async fn latency(context: &Arc<RelaysContext>, link: LinkId, duration: Durat
         test.read(&mut message).await?;
         round_trips.push(micros(context.node.now().duration_since(sent)));
     }
-    round_trips.sort_unstable();
+    round_trips.stable_sort();
     let at = |percent: usize| round_trips.get((round_trips.len().max(1) - 1) * percent / 100).copied().unwrap_or(0);
     let exchanges = round_trips.len() as u64;
     Ok(Latency { exchanges, p50_us: at(50), p99_us: at(99), max_us: at(100), relay: test.relay(context) })

@@ -16,7 +16,10 @@ use postroad_cluster::{
         peer::{CircuitSummary, Event},
     },
 };
-use postroad_core::time::{Clock as _, MonotonicTime};
+use postroad_core::{
+    collect::Collect,
+    time::{Clock as _, MonotonicTime},
+};
 use postroad_transport::node_socket::{CircuitKey, CircuitStatus};
 
 use super::{Me, probe, selection::Ranking};
@@ -86,7 +89,7 @@ pub(super) async fn run_checks(
                 stored = present;
             }
             let circuits = established.iter().map(|(circuit, details)| (*circuit, details.summary()));
-            let now = (pairs.with(peer, |assignment| assignment.chosen().to_vec()), circuits.collect());
+            let now = (pairs.with(peer, |assignment| assignment.chosen().to_vec()), circuits.collect_map());
             if state.0.swap(false, Ordering::Relaxed) || reported.as_ref() != Some(&now) {
                 let _ = me.send(Event::Assigned { relays: now.0.clone(), circuits: now.1.clone() });
                 reported = Some(now);
@@ -143,7 +146,7 @@ impl Pair {
             let status = self.context.socket.status(circuit.key).ok()?;
             Some((circuit.key.circuit, EstablishedCircuit { status, busy: circuit.is_busy() }))
         };
-        circuits.filter_map(details).collect()
+        circuits.filter_map(details).collect_map()
     }
 
     fn observe(&self, established: &BTreeMap<CircuitId, EstablishedCircuit>) -> Observation {
@@ -166,8 +169,8 @@ impl Pair {
         };
         let paths = recent_round_trips(channels()).into_iter();
         Observation {
-            paths: paths.map(|(relay, round_trip)| (relay, pair_relay(relay, round_trip))).collect(),
-            circuits: established.iter().filter_map(placed).collect(),
+            paths: paths.map(|(relay, round_trip)| (relay, pair_relay(relay, round_trip))).collect_map(),
+            circuits: established.iter().filter_map(placed).collect_map(),
             spread: links.spread(*peer),
             is_paused: snapshot.as_ref().is_some_and(|accepted| accepted.content.is_updating()),
         }
@@ -220,5 +223,8 @@ fn shares(context: &RelaysContext, relay: NodeId) -> BTreeSet<NodeId> {
     let relays = &accepted.content.relays;
     let Some(domain) = relays.get(&relay).map(|view| &view.domain) else { return BTreeSet::new() };
     let others = relays.iter().filter(|(other, _)| **other != relay);
-    others.filter(|(_, view)| !domain.independence(&view.domain).is_independent()).map(|(other, _)| *other).collect()
+    others
+        .filter(|(_, view)| !domain.independence(&view.domain).is_independent())
+        .map(|(other, _)| *other)
+        .collect_set()
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_cluster::id::NodeId;
+use postroad_core::collect::Collect;
 
 use crate::{
     component::StatusInput,
@@ -50,7 +51,7 @@ fn on_control_alone(status: &Status, input: &StatusInput<'_>, collector: &mut Pr
         return;
     }
     let ends = status.ends.iter().flat_map(|link| link.consumers.iter().chain([&link.target]));
-    for node in ends.collect::<BTreeSet<_>>() {
+    for node in ends.collect_set() {
         let Some(report) = input.reports.get(node) else { continue };
         let reaches = |local| ready(local).any(|relay| report.relays.get(&relay.id).is_some_and(Result::is_ok));
         if reaches(true) && !reaches(false) {

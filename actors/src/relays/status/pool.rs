@@ -15,7 +15,7 @@ use postroad_cluster::{
     },
     report::CircuitReport,
 };
-use postroad_core::level::Level;
+use postroad_core::{collect::StableSort, level::Level};
 
 use super::reach;
 use crate::{addresses, component::StatusInput, relays::RelaysContext};
@@ -93,7 +93,7 @@ fn drain_view(input: &StatusInput<'_>, relay: NodeId, drain: &Drain) -> DrainVie
 fn circuits(input: &StatusInput<'_>) -> Vec<CircuitLoad> {
     let all = input.reports.iter().flat_map(|(from, report)| report.circuits.iter().map(|circuit| (*from, circuit)));
     let mut all: Vec<_> = all.filter(|(from, circuit)| *from < circuit.peer).collect();
-    all.sort_by_key(|(from, circuit)| (std::cmp::Reverse(circuit.flows), *from, circuit.peer));
+    all.stable_sort_by_key(|(from, circuit)| (std::cmp::Reverse(circuit.flows), *from, circuit.peer));
     let carried = |(from, circuit): (NodeId, &CircuitReport)| CircuitLoad {
         between: [input.name(from), input.name(circuit.peer)],
         circuit: circuit.circuit.0.to_string(),

@@ -7,6 +7,7 @@ use postroad_cluster::{
     report::FleetReport,
     vote::{self, Ballot, Opinion, Rules, Subject},
 };
+use postroad_core::collect::Collect;
 
 /// Observers that it takes to call a relay unreachable. Where its own node is silent too, one is enough.
 const QUORUM: usize = 2;
@@ -17,7 +18,7 @@ pub(super) fn unreachable(
     reports: &BTreeMap<NodeId, FleetReport>,
     is_silent: impl Fn(NodeId) -> bool,
 ) -> BTreeSet<NodeId> {
-    let places: BTreeMap<NodeId, usize> = relays.iter().enumerate().map(|(place, relay)| (*relay, place)).collect();
+    let places: BTreeMap<NodeId, usize> = relays.iter().enumerate().map(|(place, relay)| (*relay, place)).collect_map();
     let observer = |(place, (from, report)): (usize, (&NodeId, &FleetReport))| {
         // A relay's own report says nothing of the path to it.
         let others = report.relays.iter().filter(|(relay, _)| *relay != from);
@@ -38,7 +39,7 @@ pub(super) fn unreachable(
         let findings = if is_silent(**relay) { &silent } else { &usual };
         findings[**place].verdict.is_some()
     };
-    places.iter().filter(found).map(|(relay, _)| *relay).collect()
+    places.iter().filter(found).map(|(relay, _)| *relay).collect_set()
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use postroad_cluster::{
         wire::{LeaseRequest, LeaseRequestKind, LeaseResponse},
     },
 };
-use postroad_core::codec;
+use postroad_core::{codec, collect::Collect};
 use tokio::task::JoinSet;
 
 use super::Routing;
@@ -88,7 +88,7 @@ fn end_lost(routing: &Routing, own: &OwnLink, replicas: &TargetsView, absences: 
     routing.loads.keep(own.id, &replicas.nodes);
     let (me, reaches) = (routing.node.me, |node| routing.links.reaches(node));
     let used = routing.loads.get(own.id).into_iter().filter(|(node, load)| *node != me && load.open > 0);
-    let used = used.map(|(node, _)| (node, reaches(node) || routing.links.awaits(node))).collect();
+    let used = used.map(|(node, _)| (node, reaches(node) || routing.links.awaits(node))).collect_map();
     let has_other = routing.may_serve(&own.name) || replicas.nodes.iter().any(|node| *node != me && reaches(*node));
     for lost in absences.look(&used, replicas, has_other) {
         routing.links.end_flows(own.id, &|peer| peer == lost);

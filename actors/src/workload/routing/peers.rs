@@ -14,6 +14,7 @@ use postroad_cluster::{
     limits::REASON_BYTES_MAX,
     printable::cleaned,
 };
+use postroad_core::collect::{Collect, StableSort};
 use postroad_runtime::locks::lock;
 use postroad_transport::network::{Pending, TcpListener, TcpStream};
 use tokio::runtime::Handle;
@@ -77,7 +78,7 @@ impl Peers {
     /// The workloads whose containers cannot reach a link, each with the reason.
     pub(super) fn failures(&self) -> BTreeMap<Name, String> {
         let gateways: Vec<Arc<Gateway>> = lock(&self.gateways).iter().filter_map(Weak::upgrade).collect();
-        gateways.iter().filter_map(|it| Some((it.workload.clone(), lock(&it.failure).clone()?))).collect()
+        gateways.iter().filter_map(|it| Some((it.workload.clone(), lock(&it.failure).clone()?))).collect_map()
     }
 }
 
@@ -118,7 +119,7 @@ impl ImagePeers for Gateway {
         let accepted = self.peers.node.upgrade().and_then(|node| node.snapshot());
         let (Some(accepted), Some(carrier)) = (accepted, self.peers.carrier.upgrade()) else { return Vec::new() };
         let mut sources: Vec<NodeId> = carrier.image_links(&self.workload).into_keys().collect();
-        sources.sort_by_cached_key(|source| !carrier.reaches(*source));
+        sources.stable_sort_by_key(|source| !carrier.reaches(*source));
         sources.into_iter().filter_map(|node| Some((node, accepted.content.peers.get(&node)?.name.clone()))).collect()
     }
 

@@ -7,6 +7,7 @@ use postroad_cluster::{
     printable::cleaned,
     workload::{container::preparation::Prepared, record::WorkloadRecord, view::WorkloadReport},
 };
+use postroad_core::collect::StableSort;
 
 use super::View;
 
@@ -59,7 +60,7 @@ impl View<'_> {
         if record.history.held.is_some() {
             nodes.extend(record.hosts());
         }
-        nodes.sort_unstable();
+        nodes.stable_sort();
         nodes.dedup();
         let why = |node: NodeId| {
             let report = self.input.reports.get(&node).map(|report| &report.workloads);

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use postroad_cluster::{id::NodeId, workload::record::WorkloadRecord};
+use postroad_core::collect::Collect;
 
 use super::View;
 
@@ -11,7 +12,7 @@ impl View<'_> {
     pub(super) fn unreached(&self, record: &WorkloadRecord) -> Vec<(String, String)> {
         let Some(state) = self.input.agreed.as_ref().filter(|_| self.input.knows_fleet()) else { return Vec::new() };
         let voters = record.lease.voters.iter().map(|voter| voter.relay());
-        let nodes: BTreeSet<NodeId> = record.targets().chain(voters).collect();
+        let nodes: BTreeSet<NodeId> = record.targets().chain(voters).collect_set();
         let why = |node: &NodeId| {
             if self.input.is_silent(*node) {
                 return Some("it does not report to the control nodes".to_owned());
@@ -36,7 +37,7 @@ impl View<'_> {
             return Vec::new();
         }
         let (voters, what): (BTreeSet<NodeId>, _) = if record.has_lease() {
-            (record.lease.voters.iter().map(|voter| voter.relay()).collect(), "relays that vote on it")
+            (record.lease.voters.iter().map(|voter| voter.relay()).collect_set(), "relays that vote on it")
         } else {
             (self.input.control_voters.clone(), "control nodes")
         };

@@ -1,7 +1,6 @@
 //! Which nodes take reads, as a pure function of the evidence, and why the others do not.
 
 use core::fmt;
-use std::collections::BTreeSet;
 
 use postroad_core::collect;
 use serde::{Deserialize, Serialize};

@@ -53,13 +53,6 @@ impl RequestAttempts {
         matches!(method, "GET" | "HEAD" | "OPTIONS") || repeats_writes && matches!(method, "PUT" | "DELETE")
     }
 
-    /// Whether a request may go to a second replica while the first still has it. A write never may: the first replica
-    /// could carry it out after a later write.
-    #[must_use]
-    pub fn may_overlap(method: &str) -> bool {
-        Self::is_repeatable(method, false)
-    }
-
     /// Whether the request is sent again. `has_other` says whether there is a replica that has not failed it.
     #[must_use]
     pub fn is_repeated(&self, now: MonotonicTime, failure: RequestFailure, has_other: bool) -> bool {
@@ -100,7 +93,6 @@ mod tests {
             assert_eq!((repeated(Unavailable, true), repeated(Unavailable, false)), (unanswered, false), "{method}");
         }
         assert!(RequestAttempts::is_repeatable("PUT", true) && !RequestAttempts::is_repeatable("POST", true));
-        assert_eq!(["GET", "PUT", "POST"].map(RequestAttempts::may_overlap), [true, false, false]);
         let request =
             |tries| RequestAttempts { began: MonotonicTime(0), tries, unanswered: tries, is_repeatable: true };
         assert!(!request(2).is_repeated(MonotonicTime(1), Unanswered, true), "it may be what crashes the program");

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use postroad_api::endpoint;
 use postroad_cluster::id::NodeId;
+use postroad_core::collect::StableSort;
 use postroad_host::output::errors::Failure;
 use tokio::task::JoinSet;
 
@@ -98,7 +99,7 @@ impl ApiState {
         if !relay.is_empty() && (link.is_empty() || circuits.iter().any(is_there)) {
             circuits.retain(is_there);
         }
-        circuits.sort_by(|one, other| (&one.node, &one.peer).cmp(&(&other.node, &other.peer)));
+        circuits.stable_sort_by(|one, other| (&one.node, &one.peer).cmp(&(&other.node, &other.peer)));
         let about = match (link, relay) {
             ("", "") => None,
             (link, "") => Some(format!("link {link}")),
@@ -154,7 +155,7 @@ impl ApiState {
                 None => silent.push(name),
             }
         }
-        silent.sort_unstable();
+        silent.stable_sort();
         (circuits, silent)
     }
 }

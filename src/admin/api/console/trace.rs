@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use postroad_cluster::{id::NodeId, limits::TRACE_SHOWN_MAX};
-use postroad_core::trace::TraceId;
+use postroad_core::{collect::StableSort, trace::TraceId};
 use postroad_host::output::errors::Failure;
 use tokio::{
     sync::Semaphore,
@@ -110,7 +110,7 @@ impl ApiState {
         }
         let late = format!("no answer within {} ms", SPANS_TIMEOUT.as_millis());
         silent.extend(missing.into_values().map(|node| UnreachableNode { node, reason: late.clone() }));
-        silent.sort_by(|one, other| one.node.cmp(&other.node));
+        silent.stable_sort_by(|one, other| one.node.cmp(&other.node));
         (parts, silent, names)
     }
 }

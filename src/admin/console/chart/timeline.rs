@@ -4,6 +4,7 @@
 use std::fmt::Write as _;
 
 use maud::{Markup, PreEscaped};
+use postroad_core::collect::StableSort;
 use postroad_host::output::format::microseconds;
 
 use super::topology::text;
@@ -45,7 +46,7 @@ impl Scale {
             (step.after_us.saturating_sub(step.waited_us), end)
         };
         let mut spans: Vec<(u64, u64)> = steps.iter().map(duration).collect();
-        spans.sort_unstable();
+        spans.stable_sort();
         let last = spans.iter().map(|(_, to)| *to).max().unwrap_or(0);
         // A gap is skipped if it is long compared with the whole; the more gaps there are, the longer it must be.
         let mut min = last / 16;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use postroad_core::trace::TraceId;
+use postroad_core::{collect::StableSort, trace::TraceId};
 use postroad_host::output::{errors::Failure, result::Output};
 use ratatui::{
     crossterm::event::{KeyCode, KeyModifiers},
@@ -21,7 +21,7 @@ use crate::{
 /// The pages of the bar: those with digits in their order, then those with letters.
 pub(super) fn bar_pages() -> Vec<&'static Page> {
     let mut pages: Vec<&Page> = html::PAGES.iter().filter(|page| page.terminal_key.is_some()).collect();
-    pages.sort_by_key(|page| page.terminal_key.and_then(|key| key.to_digit(10)).unwrap_or(10));
+    pages.stable_sort_by_key(|page| page.terminal_key.and_then(|key| key.to_digit(10)).unwrap_or(10));
     pages
 }
 

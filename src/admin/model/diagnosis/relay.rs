@@ -7,6 +7,7 @@ use postroad_actors::{
 use postroad_cluster::{
     limits::{POLICY_STALE_AFTER, REASON_BYTES_MAX},
     printable::{cleaned, some},
+    relays::session::failure::SessionFailure,
 };
 use postroad_core::time::WallTime;
 use postroad_host::output::format::duration;
@@ -84,9 +85,9 @@ impl<'a> RelayFacts<'a> {
     }
 
     /// A reason for a failed session that has one of these words. If any node reaches the relay, the fault is elsewhere.
-    fn all_fail_with(&self, words: &[&str]) -> Option<&'a str> {
+    fn all_fail_with(&self, is_meant: fn(SessionFailure<'a>) -> bool) -> Option<&'a str> {
         let mut reasons = self.missed_by.iter().map(|(_, reason)| *reason).filter(|_| self.reached_by == 0);
-        reasons.find(|reason| words.iter().any(|word| reason.contains(word)))
+        reasons.find(|reason| is_meant(SessionFailure(reason)))
     }
 
     /// The relay's own problem of this code.
@@ -112,8 +113,7 @@ impl<'a> RelayFacts<'a> {
 
 fn process(facts: &RelayFacts<'_>) -> Finding {
     // Whatever refuses a handshake runs.
-    let answers =
-        facts.reached_by > 0 || facts.all_fail_with(&["another key", "CERTIFICATE_", "POLICY_", "_ALLOWED"]).is_some();
+    let answers = facts.reached_by > 0 || facts.all_fail_with(SessionFailure::is_refusal).is_some();
     match facts.own {
         Some(_) => facts.problem("ACTOR_DOWN").unwrap_or(Finding::Ok),
         None if answers => Finding::Ok,
@@ -135,7 +135,7 @@ fn identity(facts: &RelayFacts<'_>) -> Finding {
         let advice = format!("Renew it: postroad relay renew-certificate {}", facts.relay.name);
         return failed(format!("its certificate {what}{why}"), advice);
     }
-    match facts.all_fail_with(&["another key", "CERTIFICATE_"]).filter(|_| facts.distrust.is_none()) {
+    match facts.all_fail_with(SessionFailure::is_of_identity).filter(|_| facts.distrust.is_none()) {
         Some(reason) => failed(format!("nodes refuse its identity: {reason}"), facts.new_identity()),
         None => facts.problem("STORE_UNWRITABLE").unwrap_or_else(|| facts.passed()),
     }
@@ -145,7 +145,7 @@ fn authorization(facts: &RelayFacts<'_>) -> Finding {
     if let Some(problem) = facts.distrust {
         return failed("it trusts no key that the cluster signs its policy with", &problem.hint);
     }
-    match facts.all_fail_with(&["POLICY_", "SESSION_NOT_ALLOWED"]) {
+    match facts.all_fail_with(SessionFailure::is_of_authorization) {
         Some(reason) => {
             failed(format!("it admits no node: {reason}"), "Check that it reaches a control node, to get its policy")
         }

@@ -5,6 +5,7 @@ use std::{cmp::Reverse, collections::BTreeMap, ops::Range};
 
 use postroad_actors::health::status::{ServerHealth, ServerState, Sight};
 use postroad_cluster::{printable::some, vote::Opinion};
+use postroad_core::collect::StableSort;
 
 use super::Mesh;
 
@@ -178,7 +179,7 @@ impl<'a> Matrix<'a> {
             zone.cut_off = cut_off.map(|row| row.server.name.as_str()).collect();
         }
         let missed_by = |row: &Row<'_>| zones.iter().filter(|zone| misses(row, &zone.columns)).count();
-        rows.sort_by_cached_key(|row| {
+        rows.stable_sort_by_key(|row| {
             let ServerHealth { name, zone, state, no_data, .. } = row.server;
             let fault = (*state, row.is_doubtful, Reverse((missed_by(row), *no_data)));
             (fault, zone.is_none(), zone.as_deref(), natural(name))
@@ -197,7 +198,7 @@ fn row<'a>(server: &'a ServerHealth, numbers: &BTreeMap<&str, usize>, columns: &
         Some(Cell { column: *numbers.get(prober.as_str())?, kind: CellKind::of(server, prober, sight), sight })
     };
     let mut cells: Vec<Cell<'a>> = server.probers.iter().filter_map(cell).collect();
-    cells.sort_by_key(|cell| cell.column);
+    cells.stable_sort_by_key(|cell| cell.column);
     let mut wrong = cells.iter().filter(|cell| matches!(cell.kind, CellKind::Missed | CellKind::Lossy)).peekable();
     let is_doubtful = server.state == ServerState::Marked
         && wrong.peek().is_some()
@@ -218,7 +219,7 @@ fn columns(mesh: &Mesh) -> (Vec<Column<'_>>, Vec<Zone<'_>>) {
         probers.insert(name, sight);
     }
     let mut probers: Vec<(&str, &Sight)> = probers.into_iter().collect();
-    probers.sort_by_key(|(name, sight)| (sight.zone.is_none(), sight.zone.as_deref(), natural(name)));
+    probers.stable_sort_by_key(|(name, sight)| (sight.zone.is_none(), sight.zone.as_deref(), natural(name)));
     let mut zones: Vec<Zone<'_>> = Vec::new();
     for (number, (_, sight)) in probers.iter().enumerate() {
         let name = sight.zone.as_deref();

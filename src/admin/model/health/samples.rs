@@ -13,7 +13,7 @@ use postroad_cluster::{
     id::{Name, NodeId},
     vote::{self, Ballot, Group, Judgement, Opinion, Rules, Subject, Verdict},
 };
-use postroad_core::time::WallTime;
+use postroad_core::{collect::StableSort, time::WallTime};
 
 use super::Mesh;
 
@@ -50,7 +50,7 @@ pub(crate) fn mesh(lines: &[impl AsRef<str>]) -> Mesh {
         server(name, &judgement.findings[number], row, probers)
     };
     let mut servers: Vec<ServerHealth> = (0..lines.len()).map(server).collect();
-    servers.sort_by(|one, other| (one.state, &one.name).cmp(&(other.state, &other.name)));
+    servers.stable_sort_by(|one, other| (one.state, &one.name).cmp(&(other.state, &other.name)));
     let events = events(&servers);
     let past = past(&servers);
     let judged_by = names.first().map(|name| (*name).to_owned());

@@ -9,7 +9,7 @@ use postroad_cluster::{
     printable::cleaned,
     relays::target_health::TargetFailure,
 };
-use postroad_core::time::MonotonicTime;
+use postroad_core::{collect::StableSort, time::MonotonicTime};
 use postroad_host::output::format::{microseconds, plural};
 use serde::{Deserialize, Serialize};
 
@@ -104,7 +104,7 @@ impl LinkReport {
             }
         });
         let mut circuits: Vec<_> = status.circuits.iter().filter(|it| it.connected && !it.stranded).collect();
-        circuits.sort_by_key(|circuit| (std::cmp::Reverse(circuit.flows), circuit.circuit));
+        circuits.stable_sort_by_key(|circuit| (std::cmp::Reverse(circuit.flows), circuit.circuit));
         let mut paths = BTreeMap::<NodeId, Path>::new();
         for circuit in circuits {
             let Some(relay) = &circuit.relay_name else { continue };
@@ -124,8 +124,8 @@ impl LinkReport {
     /// The report in order and with short texts. Its node may be compromised, and a page repeats its words.
     #[must_use]
     pub fn checked(mut self) -> Self {
-        self.ends.sort_by_key(|end| end.id);
-        self.paths.sort_by_key(|path| path.peer);
+        self.ends.stable_sort_by_key(|end| end.id);
+        self.paths.stable_sort_by_key(|path| path.peer);
         let of_ends = self.ends.iter_mut().map(|end| (&mut end.relays, end.failure.as_mut()));
         let of_paths = self.paths.iter_mut().map(|path| (&mut path.relays, None));
         for (relays, reason) in of_ends.chain(of_paths) {

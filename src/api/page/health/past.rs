@@ -7,7 +7,7 @@ use postroad_cluster::{
     printable::some,
     vote::{Opinion, Verdict},
 };
-use postroad_core::time::WallTime;
+use postroad_core::{collect::StableSort, time::WallTime};
 
 use super::Mesh;
 use crate::status::health::{Moment, ServerHealth, ServerState, Sight};
@@ -75,7 +75,7 @@ impl Mesh {
         let known: BTreeSet<&String> = self.servers.iter().map(|server| &server.name).collect();
         let named: BTreeSet<&String> = moment.verdicts.keys().chain(moment.opinions.keys()).collect();
         servers.extend(named.difference(&known).map(|name| view.server(&removed(name))));
-        servers.sort_by(|one, other| (one.state, &one.name).cmp(&(other.state, &other.name)));
+        servers.stable_sort_by(|one, other| (one.state, &one.name).cmp(&(other.state, &other.name)));
         let (judged_by, rules) = (self.judged_by.clone(), self.rules.clone());
         Self { now: moment.at, judged_by, rules, servers, events, past: Vec::new() }
     }

@@ -1,7 +1,7 @@
 //! Sentences that say why a workload is not in its desired state, and what would happen if a node failed.
 
 use postroad_cluster::{printable::some, workload::container::original::AdoptionState};
-use postroad_core::time::WallTime;
+use postroad_core::{collect::StableSort, time::WallTime};
 
 use super::{CandidateStatus, REPLACED_WITHIN, WorkloadState, WorkloadStatus};
 
@@ -11,7 +11,7 @@ impl WorkloadStatus {
     pub fn without(&self, node: &str) -> String {
         let others = self.voters.iter().filter(|voter| voter.obstacle.is_none() && voter.relay != node);
         let mut promises: Vec<u64> = others.map(|voter| voter.left_ms).collect();
-        promises.sort_unstable();
+        promises.stable_sort();
         match (&self.next, promises.get(self.majority() - 1)) {
             (None, _) => "no other node could run it".to_owned(),
             (Some(_), _) if self.voters.is_empty() && self.is_single_point(node) => {

@@ -16,6 +16,7 @@ use postroad_cluster::{
     },
     printable::cleaned,
 };
+use postroad_core::collect::StableSort;
 use toml_edit::{Item, Key, TableLike, Value};
 
 use crate::{
@@ -124,7 +125,7 @@ pub fn parse(path: &Path, text: &str) -> Result<Table, Failure> {
     if reader.errors.is_empty() {
         return Ok(table);
     }
-    reader.errors.sort_by_key(|(span, _)| span.start);
+    reader.errors.stable_sort_by_key(|(span, _)| span.start);
     let lines = Lines::new(path, text);
     let located = |(span, message): (Range<usize>, String)| ConfigError {
         is_unknown_name: reader.unknown.contains(&span.start),

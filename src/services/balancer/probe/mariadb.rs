@@ -6,6 +6,7 @@ use postroad_cluster::balancer::{
     database::evidence::{Galera, Gaps, Position, ProbeAnswer, ProbeError, ProbeErrorKind, Replica, Role},
     limits::REPLICAS_MAX,
 };
+use postroad_core::collect::Collect;
 
 use super::{
     row::{Row, number, only, text, yes},
@@ -203,7 +204,7 @@ fn unless_refused<T>(
 /// `NAME=value,…` as a row.
 fn variables(list: &str) -> Row {
     let pairs = list.split(',').filter_map(|pair| pair.split_once('='));
-    pairs.map(|(name, value)| (name.to_lowercase(), Some(value.to_owned()))).collect()
+    pairs.map(|(name, value)| (name.to_lowercase(), Some(value.to_owned()))).collect_map()
 }
 
 fn galera(status: &Row) -> Option<Galera> {

@@ -7,6 +7,7 @@ use postroad_cluster::balancer::database::{
     evidence::{ProbeError, ProbeErrorKind},
     settings::{Engine, Protocol},
 };
+use postroad_core::collect::Collect;
 use tokio_postgres::{Client, SimpleQueryMessage, config::SslMode, error::SqlState};
 
 use super::{
@@ -52,7 +53,7 @@ impl Session {
                 });
                 let texts = |row: tokio_postgres::SimpleQueryRow| {
                     let names = row.columns().iter().map(|column| column.name().to_lowercase());
-                    names.enumerate().map(|(at, name)| (name, row.get(at).map(str::to_owned))).collect()
+                    names.enumerate().map(|(at, name)| (name, row.get(at).map(str::to_owned))).collect_map()
                 };
                 Ok(rows.map(texts).collect())
             }
@@ -73,7 +74,7 @@ fn mysql_texts(row: mysql_async::Row) -> Row {
         other => Some(other.as_sql(true)),
     };
     let names = row.columns_ref().iter().map(|column| column.name_str().to_lowercase());
-    names.enumerate().map(|(at, name)| (name, text(at))).collect()
+    names.enumerate().map(|(at, name)| (name, text(at))).collect_map()
 }
 
 async fn mysql(login: &Login, password: Option<&str>) -> Result<Session, ProbeError> {

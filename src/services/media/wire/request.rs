@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use postroad_cluster::media::namespace::Namespace;
+use postroad_core::collect::StableSort;
 
 use super::{Message, REQUEST_BYTES_MAX, Reader, Writer, kind};
 
@@ -116,7 +117,7 @@ impl Request {
         let (mut all, newer) = (parameters(&mut own, self.draft)?, parameters(&mut update, self.draft)?);
         all.retain(|(key, _)| newer.binary_search_by_key(key, |(key, _)| *key).is_err());
         all.extend(newer);
-        all.sort_by_key(|(key, _)| *key);
+        all.stable_sort_by_key(|(key, _)| *key);
         let (mut tail, mut last) = (Writer::default().integer(all.len() as u64), 0);
         for (key, value) in all {
             (tail, last) = (tail.integer(key - last).raw(value), key);

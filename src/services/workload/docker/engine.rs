@@ -26,7 +26,7 @@ use postroad_cluster::{
     id::Name,
     workload::{container::PinnedImage, lease::Epoch},
 };
-use postroad_core::time::Entropy as _;
+use postroad_core::{collect::Collect, time::Entropy as _};
 use postroad_host::{config::Workload, output::errors::Failure, system::entropy::SystemEntropy};
 use postroad_runtime::locks::lock;
 use serde_json::{Value, json};
@@ -280,7 +280,7 @@ impl Engine for SystemEngine {
     }
 
     fn keep_images(&self, images: Vec<PinnedImage>) -> EngineFuture<()> {
-        let needed: BTreeSet<PinnedImage> = images.into_iter().collect();
+        let needed: BTreeSet<PinnedImage> = images.into_iter().collect_set();
         self.with(|it| async move { it.images.clean_up(&needed).await })
     }
 
@@ -311,7 +311,7 @@ impl Engine for SystemEngine {
         self.with(|it| async move {
             let mut owned = inspect::owned(&it.client, &it.names, CONTAINERS).await?;
             owned.extend(inspect::owned(&it.client, &it.names, NETWORKS).await?);
-            let replicas: BTreeSet<ReplicaId> = owned.into_iter().map(|(replica, _)| replica).collect();
+            let replicas: BTreeSet<ReplicaId> = owned.into_iter().map(|(replica, _)| replica).collect_set();
             Ok(replicas.into_iter().collect())
         })
     }

@@ -1,6 +1,6 @@
 //! The engine's calls about images.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use postroad_actors::ports::engine::{EngineError, EngineErrorKind};
 use postroad_core::collect::Collect;

@@ -39,7 +39,7 @@ use super::{
     exchange::{self, Answered, BUFFER_BYTES_MAX, Content, ContentError, Unanswered},
     upload::{Upload, UploadState},
 };
-use crate::ingress::{
+use crate::{
     http2_body::{self, Received},
     interim::InterimCount,
 };

@@ -11,7 +11,7 @@ use hyper::{
     header::{self, HeaderName, HeaderValue},
 };
 
-use crate::ingress::headers::has_unknown_coding;
+use crate::headers::has_unknown_coding;
 
 /// The most fields of a head or of trailers. A page has some twenty, and one for each cookie.
 const FIELDS_MAX: usize = 200;

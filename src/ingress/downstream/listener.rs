@@ -22,7 +22,7 @@ use super::{
     drain::{OpenConnections, Stage},
     serve::{HANDSHAKE_TIMEOUT, serve},
 };
-use crate::ingress::{proxy::Proxy, tls::certificates::Certificates};
+use crate::{proxy::Proxy, tls::certificates::Certificates};
 
 /// The connections that a client may have for each request that it may have: browsers keep idle ones open.
 const CONNECTIONS_PER_REQUEST: usize = 2;

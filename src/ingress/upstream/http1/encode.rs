@@ -12,7 +12,7 @@ use hyper::{
     http::request::Parts,
 };
 
-use crate::ingress::upstream::{exchange::has_body, upload::Upload};
+use crate::upstream::{exchange::has_body, upload::Upload};
 
 /// Room for the head of most requests.
 const HEAD_BYTES: usize = 1 << 10;

@@ -166,7 +166,7 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::ingress::downstream::client::tests::LIMITS;
+    use crate::downstream::client::tests::LIMITS;
 
     /// What a connection in this state needs attention for within an hour, and after how many seconds.
     async fn outcome(reports_pause: bool, prepare: impl FnOnce(&Activity)) -> Option<(Quiet, u64)> {

@@ -26,7 +26,7 @@ use postroad_trust::SecretValue;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::transport::Transport;
-use crate::ingress::tls::certificates::Held;
+use crate::tls::certificates::Held;
 
 /// How an order is polled while the authority validates or issues. [`ORDER_TIMEOUT`] ends the wait.
 const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(ORDER_LEASE);

@@ -17,7 +17,7 @@ use hyper::{
 use postroad_runtime::locks::lock;
 use tokio::time::{Instant, sleep};
 
-use crate::ingress::downstream::body::{BodyError, RequestBody};
+use crate::downstream::body::{BodyError, RequestBody};
 
 /// The largest body that is kept, so that it can be sent again.
 const HELD_BYTES_MAX: usize = 64 << 10;

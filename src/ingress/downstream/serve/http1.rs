@@ -24,7 +24,7 @@ use tokio::{
 };
 
 use super::{BUFFER_BYTES_MAX, close, drained, log_refusal};
-use crate::ingress::{
+use crate::{
     access::LoggedBody,
     downstream::{
         activity::Quiet,

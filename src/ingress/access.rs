@@ -81,6 +81,8 @@ impl Drop for AccessEntry {
     fn drop(&mut self) {
         let is_cut_off = self.status.is_some() && !self.is_whole;
         tracing::info!(
+            // Log collectors select these lines by this field.
+            target: "postroad_services::ingress::access",
             client = %self.origin.client,
             method = %self.method,
             host = &*shown(self.origin.host()),

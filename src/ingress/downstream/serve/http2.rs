@@ -14,7 +14,7 @@ use hyper::{
 };
 
 use super::{BUFFER_BYTES_MAX, drained};
-use crate::ingress::{
+use crate::{
     downstream::{
         activity::Quiet,
         body::{AnswerBody, OpenRequest, Piece, RequestBody},

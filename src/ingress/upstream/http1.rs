@@ -29,7 +29,7 @@ use super::{
     exchange::{Answered, BUFFER_BYTES_MAX, Content, ContentError, Unanswered},
     upload::Upload,
 };
-use crate::ingress::{downstream::body::BodyError, interim::InterimCount};
+use crate::{downstream::body::BodyError, interim::InterimCount};
 
 thread_local! {
     /// Every read of a thread goes through this, and only what has come is copied out.

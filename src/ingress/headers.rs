@@ -249,7 +249,7 @@ mod tests {
     use hyper::Request;
 
     use super::*;
-    use crate::ingress::downstream::client::tests::client;
+    use crate::downstream::client::tests::client;
 
     const STRANGER: &str = "192.0.2.7";
     const PROXY: &str = "10.0.0.1";

@@ -23,7 +23,7 @@ use tokio::{
 };
 
 use super::client::Client;
-use crate::ingress::{grpc, headers, http2_body::Received};
+use crate::{grpc, headers, http2_body::Received};
 
 /// How long the rest of a refused request is read and dropped. Otherwise its connection or its stream is reset, and the
 /// client may lose the answer (RFC 9112, 9.6). Over HTTP/2, curl 7.88 does.

@@ -23,7 +23,7 @@ use tokio::{
 use tokio_io_timeout::TimeoutStream;
 
 use super::{body::LINGER, client::Client, client_stream::ClientStream, drain::Stage};
-use crate::ingress::proxy::Proxy;
+use crate::proxy::Proxy;
 
 /// How many bytes of an answer are buffered for a client that reads slowly.
 const BUFFER_BYTES_MAX: usize = 64 << 10;

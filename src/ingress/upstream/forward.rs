@@ -28,7 +28,7 @@ use super::{
     http1, http2,
     upload::Upload,
 };
-use crate::ingress::{downstream::body::RequestBody, grpc, interim::Interims, routes::HttpRoute};
+use crate::{downstream::body::RequestBody, grpc, interim::Interims, routes::HttpRoute};
 
 /// How long a request on a reused connection may wait until its host is known to be lost, and still have all its time
 /// for other replicas. On a new connection it would have waited for a takeover for as long.

@@ -15,7 +15,7 @@ use hyper::{
 use postroad_actors::workload::routing::stream::ReplicaStream;
 
 use super::upload::Upload;
-use crate::ingress::downstream::body::BodyError;
+use crate::downstream::body::BodyError;
 
 /// How many bytes of an answer are read ahead of the client. This also limits the size of its head.
 pub(crate) const BUFFER_BYTES_MAX: usize = 64 << 10;
