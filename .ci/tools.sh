@@ -37,6 +37,7 @@ needed=(
     'nft nftables'
     'shellcheck shellcheck'
     'pyflakes3 pyflakes3'
+    '/usr/bin/mypy mypy'
     'eslint eslint'
     'promtool prometheus'
     'dockerd docker.io'

@@ -89,9 +89,8 @@ def foreign_paths(release: Release, compiler: Compiler) -> dict[tuple[str, ...],
     errors = compiler.errors([f"use {path} as it;" for _, path in candidates])
     # The longest path that compiles comes last.
     paths = {origin: path for at, (origin, path) in enumerate(candidates) if at not in errors}
-    return {
-        origin: paths.get(origin) or EXPORTED_ELSEWHERE.get("::".join(origin), "::".join(origin)) for origin in origins
-    }
+    defined = {origin: "::".join(origin) for origin in origins}
+    return {origin: EXPORTED_ELSEWHERE.get(path, path) for origin, path in defined.items()} | paths
 
 
 def expand(pattern: str) -> list[str]:

@@ -95,7 +95,7 @@ class Syntax:
 
     def constraint(self, constraint: Json) -> str:
         kind, it = variant(constraint["binding"])
-        return constraint["name"] + (f" = {self.type(it['type'])}" if kind == "equality" else f": {self.bounds(it)}")
+        return str(constraint["name"]) + (f" = {self.type(it['type'])}" if kind == "equality" else f": {self.bounds(it)}")
 
     def bounds(self, bounds: list[Json]) -> str:
         parts = []

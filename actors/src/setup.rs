@@ -1,11 +1,6 @@
 //! How nodes are set up: the first one creates a cluster, every other one joins it, and control nodes are certified.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-    net::SocketAddr,
-    sync::Arc,
-};
+use std::{collections::BTreeSet, fmt, net::SocketAddr, sync::Arc};
 
 use postroad_cluster::{
     command::{Action, Command, Enrolment, IssuerRecord, Outcome},

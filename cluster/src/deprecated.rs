@@ -242,7 +242,7 @@ impl WorkloadView {
     }
 }
 
-impl crate::workload::routing::request::RequestAttempts {
+impl crate::workload::request::RequestAttempts {
     #[deprecated(note = "no request goes to two replicas at once any more; use `is_repeatable`")]
     #[must_use]
     pub fn may_overlap(method: &str) -> bool {

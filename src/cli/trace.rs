@@ -25,7 +25,7 @@ impl Command {
     /// # Errors
     /// When the node does not answer.
     pub fn run(&self, context: &Context) -> Result<Output, Failure> {
-        let mut output = context.send(endpoint::TRACE_PAGE.request(&self.id))?;
+        let mut output = context.send(endpoint::TRACE_PAGE.request(self.id))?;
         output.human = grid::text(&[grid::trace(&read(&output)?)], context.style);
         Ok(output)
     }

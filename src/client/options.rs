@@ -215,7 +215,7 @@ pub fn lines<R>(fields: &[Field<R>], resource: &R) -> Vec<Line> {
                 (Show::Values(label), _) => lines.push((label, printable(&value).into_owned())),
                 (Show::Part(_), _) if value == field.default => {}
                 (Show::Part(label), Some((last, text))) if *last == label => {
-                    text.extend([", ", field.flag, " ", &value])
+                    text.extend([", ", field.flag, " ", &value]);
                 }
                 (Show::Part(label), _) => lines.push((label, format!("{} {value}", field.flag))),
                 (Show::Nothing | Show::Lines(_), _) => {}

@@ -150,12 +150,15 @@ impl From<SendError> for AskError {
     }
 }
 
+/// Names a type without holding a value of it, so it is `Send` and `Sync` whatever the type.
+type Invariant<T> = PhantomData<fn(T) -> T>;
+
 /// A handle of an actor with the behavior `B` that replies with `R`. What an actor's handler is given is bound to the
 /// present incarnation and good for nothing after it; [`Handle::address`] and [`ActorRegistry::find`] give lasting
 /// ones.
 pub struct Handle<B: Behavior, R = ()> {
     address: Address,
-    types: PhantomData<fn(B, R) -> (B, R)>,
+    types: Invariant<(B, R)>,
 }
 
 impl<B: Behavior, R> Clone for Handle<B, R> {

@@ -1,9 +1,6 @@
 //! Backups of a running cluster, and their restore on a new host.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use postroad_cluster::{
     command::Enrolment,

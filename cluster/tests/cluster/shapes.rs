@@ -108,7 +108,7 @@ fn shapes(level: Level) -> Shapes {
     decode_partly(&[level.0]).expect("the level is known").0
 }
 
-fn missing_in<'a>(present: &BTreeSet<&str>, wanted: &BTreeSet<&'a str>) -> String {
+fn missing_in(present: &BTreeSet<&str>, wanted: &BTreeSet<&str>) -> String {
     wanted.iter().filter(|line| !present.contains(**line)).flat_map(|line| [*line, "\n"]).collect()
 }
 

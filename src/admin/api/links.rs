@@ -99,7 +99,7 @@ impl ApiState {
         let link = pick(name, links.iter().map(|link| (link.id, link.name.as_str(), link)));
         let link = link.ok_or_else(|| missing(name, links.iter().map(|link| link.name.as_str())))?;
         let problems = self.link_problems(call, &link.name).await;
-        Ok(endpoint::LINK_SHOW.answer(&link).warn(warnings).warn(problems))
+        Ok(endpoint::LINK_SHOW.answer(link).warn(warnings).warn(problems))
     }
 
     async fn link_add(&self, call: &ApiRequest) -> ApiResult {

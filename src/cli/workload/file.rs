@@ -335,7 +335,7 @@ mod tests {
             let (Some(Key { name, kind, .. }), Some(value)) = (field.key, values.first()) else { continue };
             match kind {
                 KeyKind::Number(..) | KeyKind::TextOrNumber if value.parse::<u64>().is_ok() => {
-                    keys.push(format!("{name} = {value}"))
+                    keys.push(format!("{name} = {value}"));
                 }
                 KeyKind::Boolean => keys.push(format!("{name} = {}", *value != "off")),
                 KeyKind::Items => keys.push(format!("{name} = {values:?}")),

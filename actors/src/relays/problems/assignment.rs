@@ -1,6 +1,6 @@
 //! Problems of which relays links can use: failed moves, nodes that depend on the control nodes, and protected hosts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use postroad_cluster::id::NodeId;
 use postroad_core::collect::Collect;
