@@ -36,7 +36,9 @@ pub(super) async fn carry(client: impl AsyncRead + AsyncWrite, replica: impl Asy
                 return copy(&mut from_client.take(DISCARDED_BYTES_MAX), &mut sink()).await.map(drop);
             }
         }
-        to_replica.shutdown().await
+        // It fails if the replica is gone. Reading tells whether it had ended before.
+        let _ = to_replica.shutdown().await;
+        Ok(())
     };
     let down = pass_down(from_replica, to_client, member);
     let overdue = async {

@@ -86,9 +86,9 @@ impl Delivery {
             self.unwritten = unwritten;
             self.progress_at = self.clock.now();
         }
-        if self.has_input_ended {
+        if self.has_input_ended && unwritten.is_none() {
             // This is an ordinary half-closed connection, and the kernel sends the rest after the close.
-            return if unwritten.is_none() { write.poll_finish(context) } else { Poll::Pending };
+            return write.poll_finish(context);
         }
         loop {
             let now = self.clock.now();

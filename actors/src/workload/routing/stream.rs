@@ -56,6 +56,8 @@ pub struct ReplicaStream {
     bulk_bytes: u64,
     has_ended: bool,
     was_refused: bool,
+    /// Linux reports a reset once. If a write took it, reads would end as if the replica had closed.
+    was_reset: bool,
     _listed: Box<dyn RoutedFlow>,
     /// Nothing while it is idle.
     counted: Option<Counted>,
@@ -116,6 +118,7 @@ impl Routing {
             bulk_bytes: self.node.settings.lane_after_bytes / 2,
             has_ended: false,
             was_refused: false,
+            was_reset: false,
             _listed: flow,
             counted: Some(self.loads.count(own, node)),
         })
@@ -227,6 +230,7 @@ impl AsyncRead for ReplicaStream {
             Reached::Here(tcp) => loop {
                 ready!(tcp.read.poll_readable(waker))?;
                 match tcp.read.try_read(buffer.initialize_unfilled()) {
+                    Ok(0) if this.was_reset => return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into())),
                     Ok(count) => break buffer.advance(count),
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                     Err(error) => return Poll::Ready(Err(error)),
@@ -246,7 +250,8 @@ impl AsyncWrite for ReplicaStream {
     fn poll_write(mut self: Pin<&mut Self>, waker: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = &mut *self;
         let written = match &mut this.ends {
-            Reached::Here(tcp) => ready!(tcp.write.poll_write(waker, &[IoSlice::new(bytes)]))?,
+            Reached::Here(tcp) => ready!(tcp.write.poll_write(waker, &[IoSlice::new(bytes)]))
+                .inspect_err(|error| this.was_reset |= error.kind() == io::ErrorKind::ConnectionReset)?,
             Reached::There(stream) => ready!(Pin::new(stream).poll_write(waker, bytes))
                 .inspect_err(|error| this.was_refused |= is_request_refused(error))?,
         };

@@ -204,15 +204,20 @@ async fn a_reset_behind_unread_bytes_arrives_at_once_and_as_a_reset() {
 
 #[tokio::test(start_paused = true)]
 async fn a_reader_that_never_takes_the_rest_is_reset_after_half_an_hour() {
-    let (world, circuit) = world().await;
-    let Flow { ends, pumps, .. } = open(&world, &circuit).await;
-    ends[0].leave(pattern(0, MIB), true);
-    pause(1_000).await;
-    circuit.connections[0].close(1_u32.into(), b"idle");
-    pause(29 * 60_000).await;
-    assert!(!pumps[1].is_finished());
-    pause(2 * 60_000).await;
-    assert!(pumps[1].is_finished() && ends[1].read_all().await.is_err());
+    for has_half_closed in [false, true] {
+        let (world, circuit) = world().await;
+        let Flow { ends, pumps, .. } = open(&world, &circuit).await;
+        ends[0].leave(pattern(0, MIB), true);
+        pause(1_000).await;
+        if has_half_closed {
+            ends[1].end();
+        }
+        circuit.connections[0].close(1_u32.into(), b"idle");
+        pause(29 * 60_000).await;
+        assert!(!pumps[1].is_finished());
+        pause(2 * 60_000).await;
+        assert!(pumps[1].is_finished() && ends[1].read_all().await.is_err());
+    }
 }
 
 #[tokio::test(start_paused = true)]
