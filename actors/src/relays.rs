@@ -34,3 +34,5 @@ pub mod status;
 
 pub use self::context::RelaysContext;
 pub(crate) use self::peer::{accept_circuit, dispatch_events};
+#[doc(hidden)]
+pub use self::setbacks::StoredSetbacks;

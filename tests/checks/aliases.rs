@@ -28,5 +28,5 @@ fn old_names_work_and_are_hidden() {
         let help = parse(format!("{command} --help").trim()).unwrap_err();
         assert!(help.contains(present) && !help.contains(old), "{help}");
     }
-    assert!(parse("workload set api --failover calm").unwrap().contains("Some(Slow)"));
+    assert!(parse("workload set api --failover calm").unwrap().contains("\"slow\""));
 }

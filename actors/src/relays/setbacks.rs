@@ -14,7 +14,7 @@ use crate::context::NodeContext;
 
 /// By the wall clock, since the monotonic one begins again with each boot.
 #[derive(Serialize, Deserialize)]
-struct Stored {
+pub struct StoredSetbacks {
     relay: NodeId,
     count: u32,
     has_failed: bool,
@@ -33,14 +33,14 @@ pub(super) fn load(node: &NodeContext, peer: NodeId) -> BTreeMap<NodeId, Setback
     });
     let (now, wall) = (node.now(), node.wall());
     let recent = stored.into_iter().filter(|it| wall.since(it.wait_ends) <= PROBATION_FORGOTTEN_AFTER);
-    let restored = recent.map(|Stored { relay, count, has_failed, wait_ends }| {
+    let restored = recent.map(|StoredSetbacks { relay, count, has_failed, wait_ends }| {
         let ended = MonotonicTime(now.0.saturating_sub(wall.since(wait_ends).as_nanos() as u64));
         (relay, Setbacks { count, has_failed, wait_ends: ended.saturating_add(wait_ends.since(wall)) })
     });
     restored.collect_map()
 }
 
-fn read(node: &NodeContext, peer: NodeId) -> Result<Vec<Stored>, String> {
+fn read(node: &NodeContext, peer: NodeId) -> Result<Vec<StoredSetbacks>, String> {
     let bytes = node.store.get(Table::Setting, &key(peer)).map_err(|error| error.to_string())?;
     bytes.map_or(Ok(Vec::new()), |bytes| serde_json::from_slice(&bytes).map_err(|error| error.to_string()))
 }
@@ -48,7 +48,7 @@ fn read(node: &NodeContext, peer: NodeId) -> Result<Vec<Stored>, String> {
 /// Replaces the stored setbacks, without waiting for the disk.
 pub(super) fn store(node: &NodeContext, peer: NodeId, all: &BTreeMap<NodeId, Setbacks>) {
     let (now, wall) = (node.now(), node.wall());
-    let stored = all.iter().map(|(relay, &Setbacks { count, has_failed, wait_ends })| Stored {
+    let stored = all.iter().map(|(relay, &Setbacks { count, has_failed, wait_ends })| StoredSetbacks {
         relay: *relay,
         count,
         has_failed,

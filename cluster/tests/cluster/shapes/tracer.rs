@@ -20,24 +20,38 @@ pub(super) struct Tracer {
     explored: Vec<(&'static str, usize)>,
     /// How often an enum with unseen variants was met.
     unfinished: usize,
+    /// The variants that hold an enum without a value, by the place of their enum. They are never written, and have no line.
+    unwritten: Vec<(usize, usize)>,
 }
 
 /// The word for a field without bytes.
 const ABSENT: &str = "()";
 
+/// The error of an enum without a value, and what the variant around it makes of that.
+const NO_VALUE: &str = "an enum has no value";
+const READ_AGAIN: &str = "a variant is never written";
+
+/// Far more readings than a type has variants. A type that holds itself would need them without end.
+const READINGS_MAX: usize = 10_000;
+
 impl Tracer {
     /// Reads the type again and again, until each variant in it has been read.
     pub(super) fn trace<T: DeserializeOwned>(&mut self) {
-        loop {
+        for _ in 0..READINGS_MAX {
             let unfinished = self.unfinished;
-            if let Err(error) = T::deserialize(&mut *self) {
-                panic!("{} refuses the tracer's values after {:?}: {error}", type_name::<T>(), self.words);
+            match T::deserialize(&mut *self) {
+                Ok(_) => {}
+                Err(error) if error.to_string() == READ_AGAIN => self.unfinished += 1,
+                Err(error) => {
+                    panic!("{} refuses the tracer's values after {:?}: {error}", type_name::<T>(), self.words)
+                }
             }
             self.words.clear();
             if self.unfinished == unfinished {
                 return;
             }
         }
+        panic!("{} has variants without end", type_name::<T>());
     }
 
     /// Begins the line of a type, and returns the fields of the type around it.
@@ -185,14 +199,22 @@ impl<'de> Deserializer<'de> for &mut Tracer {
         visitor: V,
     ) -> Result<V::Value, Error> {
         let (place, unfinished) = (self.place_of(type_name::<V::Value>()), self.unfinished);
-        let number = self.explored[place].1.min(variants.len() - 1);
+        let written: Vec<usize> = (0..variants.len()).filter(|it| !self.unwritten.contains(&(place, *it))).collect();
+        let last = *written.last().ok_or_else(|| Error::custom(NO_VALUE))?;
+        let number = written.into_iter().find(|it| *it >= self.explored[place].1).unwrap_or(last);
         let outer = self.open(name);
-        let value = visitor.visit_enum(Variant { tracer: &mut *self, number })?;
+        let value = match visitor.visit_enum(Variant { tracer: &mut *self, number }) {
+            Err(error) if error.to_string() == NO_VALUE => {
+                self.unwritten.push((place, number));
+                return Err(Error::custom(READ_AGAIN));
+            }
+            read => read?,
+        };
         self.close(&format!("{name}::{} {number}", variants[number]), outer);
         if self.unfinished == unfinished {
             self.explored[place].1 = number + 1;
         }
-        self.unfinished += usize::from(self.explored[place].1 < variants.len());
+        self.unfinished += usize::from(self.explored[place].1 <= last);
         Ok(value)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use postroad_actors::{identity::NodeIdentity, setup::SetupError, start::NodeHandle};
+use postroad_actors::{identity::NodeIdentity, relays::StoredSetbacks, setup::SetupError, start::NodeHandle};
 use postroad_cluster::{
     balancer::database::memory::Memory,
     control::wire::raft::LogRecord,
@@ -272,6 +272,7 @@ fn every_row_of_the_databases_is_read() {
                     "revocations" => revocations += codec::decode::<SignedRevocations>(&bytes).map(|_| 1).unwrap(),
                     "voted" => votes += codec::decode::<VoteRecord>(&bytes).map(|_| 1).unwrap(),
                     "balancer" => memories.push(codec::decode::<Memory>(&bytes).unwrap()),
+                    "setbacks" => assert!(!serde_json::from_slice::<Vec<StoredSetbacks>>(&bytes).unwrap().is_empty()),
                     // The tests above prove these: no link and no workload runs without them.
                     "accepted" | "asked" | "signed" => {}
                     other => panic!("{release:?}: no test reads the row {other} of {name}"),
