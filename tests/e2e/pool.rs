@@ -83,8 +83,11 @@ fn explain(hosts: &Hosts) {
 
 // RP-70
 fn headroom(hosts: &Hosts) {
-    let test = hosts.until(WEB, "relay test --from web-1 --bandwidth 1000", |test| test["passed"] == true);
-    assert_eq!((&test["nodes"], &test["largest_spread"]), (&serde_json::json!(["web-1"]), &3.into()), "{test}");
+    // A relay counts as unreachable until the reports from before its start are replaced.
+    let test = hosts.until(WEB, "relay test --from web-1 --bandwidth 1000", |test| {
+        test["passed"] == true && test["largest_spread"] == 3
+    });
+    assert_eq!(test["nodes"], serde_json::json!(["web-1"]), "{test}");
     assert!(rows(&test["relays"]).all(|relay| relay["headroom_percent"].as_i64() > Some(50)), "{test}");
 }
 

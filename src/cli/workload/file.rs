@@ -273,11 +273,17 @@ mod tests {
         parsed(&text).unwrap();
     }
 
+    fn flags(line: &str) -> Flags {
+        flags::tests::parse(shlex::split(line).unwrap().into_iter()).expect(line)
+    }
+
+    fn added(flags: Flags) -> WorkloadSpec {
+        flags.new_spec(flags.new_kind()).unwrap()
+    }
+
     #[test]
     fn every_option_survives_its_flag_the_export_and_a_file_and_can_be_undone() {
         let name: Name = "api".parse().unwrap();
-        let flags = |line: &str| flags::tests::parse(shlex::split(line).unwrap().into_iter()).expect(line);
-        let added = |flags: Flags| flags.new_spec(flags.new_kind()).unwrap();
         for field in &TABLE {
             let (flag, example) = (field.flag, example(field));
             // These three go to the host that pins the images, and change no workload by themselves.
@@ -308,6 +314,15 @@ mod tests {
                 assert_eq!(after, before, "{undo}");
             }
         }
+    }
+
+    #[test]
+    fn an_undo_names_a_flag_once_when_it_clears_two_options() {
+        let name = "api".parse().unwrap();
+        let before = added(flags(" --run /srv/a --on any --port 80"));
+        let mut after = before.clone();
+        flags(" --health /up --health-tcp").change(&name, &mut after).unwrap();
+        assert_eq!(undo::command(&name, &before, &after).unwrap(), "postroad workload set api --health=");
     }
 
     /// Arguments that give an option another value than its default.

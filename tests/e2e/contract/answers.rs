@@ -73,12 +73,14 @@ fn commands_read_the_answers_of_every_earlier_release() {
     assert!(releases >= 3 && too_old > 0, "{releases} releases, {too_old} features that they lack");
 }
 
-/// Gives every object that is no map a field that this release does not know.
+/// Gives every object that is no map and no variant of an enum a field that this release does not know.
 fn add_unknown_fields(value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(add_unknown_fields),
         Value::Object(fields) => {
-            fields.values_mut().for_each(add_unknown_fields);
+            let is_secret = fields.contains_key("version");
+            let inner = fields.iter_mut().filter(|(key, _)| !(is_secret && *key == "target"));
+            inner.for_each(|(_, value)| add_unknown_fields(value));
             // The value of another field suits a map whose keys are words, too.
             if let Some(other) = fields.values().next().cloned().filter(|_| fields.keys().all(|key| is_field(key))) {
                 fields.insert("of_a_later_release".to_owned(), other);

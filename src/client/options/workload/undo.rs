@@ -26,7 +26,10 @@ pub fn command(name: &Name, before: &WorkloadSpec, after: &WorkloadSpec) -> Opti
     let fields = arranged(&TABLE, EXPORT_ORDER);
     let mut arguments = difference(&fields, before, after).gone;
     for field in &fields {
-        arguments.append(&mut field.clearing(before, after));
+        // One flag may clear several options, and a command that repeats it is refused.
+        let mut clearing = field.clearing(before, after);
+        clearing.retain(|argument| !arguments.contains(argument));
+        arguments.append(&mut clearing);
     }
     let mut given = Given::default();
     for argument in &arguments {
