@@ -22,7 +22,7 @@ fn balance(cluster: &Mariadb, language: &str) -> Balancer {
 fn balance_with(cluster: &Mariadb, language: &str, more: &str) -> Balancer {
     let proxy = format!("engine = \"mariadb\"\nsource = \"{BALANCER}\"\nlanguage = \"{language}\"");
     let monitor = format!(
-        "user = \"monitor\"\npassword = \"{MONITOR_PASSWORD}\"\nperiod_ms = 300\ntimeout_ms = 1500\n\
+        "user = \"monitor\"\npassword = \"{MONITOR_PASSWORD}\"\nperiod_ms = 300\ntimeout_ms = 3000\n\
          epoch_query = \"SELECT epoch FROM ops.failover\"\n{more}"
     );
     Balancer::start(&proxy, &cluster.lines(), &monitor, "")

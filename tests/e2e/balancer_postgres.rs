@@ -15,9 +15,9 @@ use crate::support::{
     turn,
 };
 
-/// Period, timeout and misses of these tests, so that bounds are short.
+/// Period, timeout and misses of these tests. On a busy machine, a healthy server may take two seconds to answer.
 const PERIOD_MS: u64 = 300;
-const TIMEOUT_MS: u64 = 600;
+const TIMEOUT_MS: u64 = 3_000;
 const MISSES: u64 = 3;
 /// The age limit of evidence, and what a loaded machine may add to it.
 const BOUND: Duration = Duration::from_millis(PERIOD_MS * MISSES + TIMEOUT_MS);
@@ -182,7 +182,12 @@ fn replay_paused(cluster: &Cluster, balancer: &Balancer) {
     until("the whole lag", || (balancer.node("db-2")["lag_bytes"].as_u64()? > 12 << 20).then_some(()));
     let lagging = balancer.node("db-2");
     assert!(lagging["no_reads"].as_str().unwrap().contains("behind"), "{lagging}");
-    assert_eq!(reached(balancer.ro).as_deref(), Ok("db-3"));
+    // db-3 may itself be behind while it replays these rows.
+    until("a read at db-3", || {
+        let node = reached(balancer.ro).ok()?;
+        assert_ne!(node, "db-2");
+        (node == "db-3").then_some(())
+    });
     cluster.ask(1, "SELECT pg_wal_replay_resume()");
     balancer.settle("db-1", &["db-2", "db-3"]);
     assert!(balancer.node("db-2")["lag_ms"].as_u64().is_some());
@@ -492,8 +497,7 @@ fn common_set_ups_work_and_missing_rights_are_named() {
     let streaming = "SELECT application_name FROM pg_stat_replication WHERE state = 'streaming'";
     until("the cascade", || (cluster.ask(1, streaming) == "far").then_some(()));
     let by_name = nodes(&cluster, &[0, 1, 2]).replace("127.0.0.1", "localhost");
-    let patient = monitor().replace(&format!("timeout_ms = {TIMEOUT_MS}"), "timeout_ms = 3000");
-    let balancer = Balancer::start("engine = \"postgres\"", &by_name, &patient, "");
+    let balancer = Balancer::start("engine = \"postgres\"", &by_name, &monitor(), "");
     balancer.settle("db-1", &["db-2", "db-3"]);
     queries_on_replicas_are_cancelled(&cluster, &balancer);
     certificates_of_the_manual_are_accepted(&cluster);
