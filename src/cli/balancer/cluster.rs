@@ -69,7 +69,8 @@ impl Add {
         output.human = format!(
             "balancer {name} runs on {nodes} and routes to {databases}\n\
              Each of these nodes needs a file with the ports and the monitoring account. Set {name} = FILE under \
-             [balancers] in its postroad.toml, and restart it. For a template: postroad balancer example\n\
+             [balancers] in its postroad.toml, and run postroad node reload there. For a template: postroad balancer \
+             example\n\
              To undo: postroad balancer remove {name}"
         );
         Ok(output)

@@ -112,7 +112,9 @@ fn check_health(name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
     }
     if !path.starts_with('/') || path.len() > HEALTH_PATH_BYTES_MAX || !path.bytes().all(|byte| byte.is_ascii_graphic())
     {
-        let hint = format!("Write it without spaces, in {HEALTH_PATH_BYTES_MAX} characters at most: --health /healthz");
+        let hint = format!(
+            "Begin it with /, and use no spaces and {HEALTH_PATH_BYTES_MAX} characters at most: --health /healthz"
+        );
         return Err(Refusal::new(
             code::WORKLOAD_INVALID,
             format!("the health check of {name} is not a valid HTTP path"),
@@ -297,7 +299,7 @@ fn check_program(name: &Name, program: &ProgramSpec) -> Result<(), Refusal> {
     {
         return invalid(
             format!("{name} could not run within its limits"),
-            "Raise the limits, for example --memory 512M --cpu 50",
+            "A size without a unit is in bytes. Raise the limits, for example --memory 512M --cpu 50",
         );
     }
     Ok(())

@@ -85,7 +85,7 @@ pub(super) fn positive(text: &str) -> Result<Option<u32>, String> {
     match text.trim_end_matches('%').parse() {
         Ok(number @ 1..) => Ok(Some(number)),
         _ if text.is_empty() => Ok(None),
-        _ => Err("it must be a number above 0".to_owned()),
+        _ => Err("it must be a whole number above 0, such as 50".to_owned()),
     }
 }
 
@@ -132,5 +132,6 @@ mod tests {
         }
         assert!(command("api --port 1").is_err() && command("/bin/sh 'x").is_err());
         assert_eq!((positive("150%"), positive(""), positive("0").is_err()), (Ok(Some(150)), Ok(None), true));
+        assert!(positive("0.5").unwrap_err().contains("a whole number"));
     }
 }

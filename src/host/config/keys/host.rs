@@ -20,6 +20,7 @@ pub(super) fn why_impossible(text: &str) -> Option<&'static str> {
         Ok(ip) if ip.is_multicast() || ip == IpAddr::V4(Ipv4Addr::BROADCAST) => {
             Some("this is a multicast or broadcast address, not the address of a host")
         }
+        Err(_) if ends_in_number(host) && host.contains("://") => Some("this is a URL, not the address of a host"),
         Err(_) if ends_in_number(host) => Some("an IPv4 address has four numbers from 0 to 255, without leading zeros"),
         _ => None,
     }
@@ -62,4 +63,16 @@ pub(super) fn is_url_host(text: &str) -> bool {
         None => is_host(host.strip_suffix('.').unwrap_or(host)),
     };
     is_named && port.parse::<u16>().is_ok_and(|port| port > 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_url_is_told_from_a_misspelled_address() {
+        for (text, expected) in [("http://127.0.0.1:8080/up", "a URL"), ("127.1:8080", "four numbers")] {
+            assert!(why_impossible(text).unwrap().contains(expected), "{text}");
+        }
+    }
 }
