@@ -228,6 +228,6 @@ pub(super) mod tests {
     fn a_secret_with_two_targets_is_taken_back() {
         let (plain, changed) = (spec("--on any"), spec("--on any --secret-file db --secret-env A=db"));
         let undo = command(&"api".parse().unwrap(), &plain, &changed);
-        assert_eq!(undo.unwrap(), "postroad workload set api --no-secret db --no-secret db");
+        assert_eq!(undo.unwrap(), "postroad workload set api --no-secret db");
     }
 }
