@@ -277,7 +277,7 @@ mod tests {
         flags::tests::parse(shlex::split(line).unwrap().into_iter()).expect(line)
     }
 
-    fn added(flags: Flags) -> WorkloadSpec {
+    fn added(flags: &Flags) -> WorkloadSpec {
         flags.new_spec(flags.new_kind()).unwrap()
     }
 
@@ -290,7 +290,7 @@ mod tests {
             let is_for_host = ["image", "compose", "host"].contains(&flag);
             let (source, before) = [("run", "/srv/a"), ("image", "a:1"), ("compose", "a.yaml")]
                 .map(|(flag, value)| vec![Argument::new(flag, value), Argument::new("on", "any")])
-                .map(|source| (source.clone(), added(flags(&written(&source)))))
+                .map(|source| (source.clone(), added(&flags(&written(&source)))))
                 .into_iter()
                 .find(|(_, spec)| (field.applies)(spec))
                 .expect(flag);
@@ -306,7 +306,7 @@ mod tests {
             let (from_file, from_flags) =
                 (parse(Path::new("a.toml"), &file(&exported)).unwrap().1, flags(&written(&exported)));
             assert!(from_file.has(flag) && from_flags.has(flag), "{flag}");
-            assert_eq!([added(from_file), added(from_flags)], [after.clone(), after.clone()], "{flag}");
+            assert_eq!([added(&from_file), added(&from_flags)], [after.clone(), after.clone()], "{flag}");
 
             if !is_for_host {
                 let undo = undo::command(&name, &before, &after).expect(flag);
@@ -319,7 +319,7 @@ mod tests {
     #[test]
     fn an_undo_names_a_flag_once_when_it_clears_two_options() {
         let name = "api".parse().unwrap();
-        let before = added(flags(" --run /srv/a --on any --port 80"));
+        let before = added(&flags(" --run /srv/a --on any --port 80"));
         let mut after = before.clone();
         flags(" --health /up --health-tcp").change(&name, &mut after).unwrap();
         assert_eq!(undo::command(&name, &before, &after).unwrap(), "postroad workload set api --health=");
