@@ -13,7 +13,7 @@ use std::{
 
 use postroad_cluster::{
     id::{Generation, LinkId, NodeId, Version},
-    limits::{FLOW_WAIT_DEFAULT_SECONDS, SESSION_DISTANCE_STEP, SNAPSHOT_CHECK_INTERVAL},
+    limits::{FLOW_WAIT_DEFAULT_SECONDS, NEW_CONSUMER_TIMEOUT, SESSION_DISTANCE_STEP, SNAPSHOT_CHECK_INTERVAL},
     relays::{
         drain::{self, DrainNotice},
         grant::SignedGrant,
@@ -22,7 +22,11 @@ use postroad_cluster::{
     },
     report::ListenFailure,
 };
-use postroad_core::{collect::Collect, level::Level, time::Clock as _};
+use postroad_core::{
+    collect::Collect,
+    level::Level,
+    time::{Clock as _, MonotonicTime},
+};
 use postroad_runtime::locks::{lock, read, write};
 use postroad_transport::{
     connection::{CloseCode, Connection},
@@ -75,6 +79,8 @@ struct LinkEnds {
     endpoints: RwLock<BTreeMap<LinkId, (Generation, SignedGrant)>>,
     /// The links whose last attempt to listen has failed.
     listen_failures: Mutex<BTreeMap<LinkId, ListenFailure>>,
+    /// The routes that only their target has called revoked so far, and until when new connections wait for the next route.
+    doubted: Mutex<BTreeMap<LinkId, (Generation, MonotonicTime)>>,
 }
 
 impl fmt::Debug for RelaysContext {
@@ -212,18 +218,38 @@ impl RelaysContext {
         self.revoked.look(|revocations| revocations.is_revoked(link, generation))
     }
 
-    /// The link, once this node knows where it leads (RP-31): the revocation of its former target may come before the snapshot
-    /// that has the next one.
+    /// The link, once this node knows where it leads (RP-31): the revocation of its former target, or that target's reset of a
+    /// flow, may come before the snapshot that has the next one.
     pub async fn settled_link(&self, link: LinkId) -> Option<LinkView> {
         let limit = self.node.now().saturating_add(self.flow_wait());
         loop {
             let view = self.link(link)?;
             let is_changed = self.revoked.look(|revocations| revocations.is_changed(link, view.generation));
-            if !is_changed || self.node.now() >= limit {
+            if !(is_changed || self.is_doubted(link, view.generation)) || self.node.now() >= limit {
                 return Some(view);
             }
             sleep(&*self.node.clock, SNAPSHOT_CHECK_INTERVAL).await;
         }
+    }
+
+    /// The target has ended a flow because its route is revoked. The application may reconnect before this node hears why. The
+    /// wait is not renewed, so a consumer that was removed and hears no control node resets its connections after it.
+    pub(super) fn doubt_route(&self, link: LinkId, generation: Generation) {
+        // The next connection to a workload goes to another replica.
+        let Some(accepted) = self.node.snapshot().filter(|_| !link.leads_to_replica()) else { return };
+        let mut doubted = lock(&self.link_ends.doubted);
+        let is_present = |link: &LinkId, generation| {
+            accepted.content.links.get(link).is_some_and(|view| view.generation == generation)
+        };
+        doubted.retain(|link, (generation, _)| is_present(link, *generation));
+        if is_present(&link, generation) && !self.is_revoked(link, generation) {
+            doubted.entry(link).or_insert((generation, self.node.now().saturating_add(NEW_CONSUMER_TIMEOUT)));
+        }
+    }
+
+    fn is_doubted(&self, link: LinkId, generation: Generation) -> bool {
+        let doubt = lock(&self.link_ends.doubted).get(&link).copied();
+        doubt.is_some_and(|(doubted, until)| doubted == generation && self.node.now() < until)
     }
 
     /// Whether a relay is stale for a link, so that its new flows avoid that relay (RP-35).

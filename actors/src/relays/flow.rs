@@ -349,7 +349,11 @@ impl Flows {
 
     pub(super) fn revoke_where(&self, is_revoked: impl Fn(&FlowView) -> bool) -> usize {
         let open = lock(&self.open);
-        open.values().filter(|flow| is_revoked(&flow.view)).inspect(|flow| flow.revoked.notify_one()).count()
+        let end = |flow: &&Open| {
+            flow.view.counters.note_revoked();
+            flow.revoked.notify_one();
+        };
+        open.values().filter(|flow| is_revoked(&flow.view)).inspect(end).count()
     }
 
     /// Ends every flow at once, with a reset: the node stops.

@@ -110,7 +110,7 @@ pub const TARGET_RECENT: Duration = Duration::from_mins(2);
 pub const TARGET_FAILURES_MIN: u64 = 3;
 
 /// How long a target waits for the snapshot that lists a new consumer, which may have got its own snapshot earlier. A
-/// removed consumer is reset after the same wait.
+/// removed consumer is reset after the same wait. A consumer waits as long for the snapshot that its target has got earlier.
 pub const NEW_CONSUMER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How often a connection that is ahead of its node's snapshot checks for a newer one.

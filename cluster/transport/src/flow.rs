@@ -28,7 +28,7 @@ use std::{
 use bytes::{Buf, Bytes};
 use postroad_cluster::{
     limits::{FLOW_CHUNKS, FLOW_COPY_BYTES, FLOW_READ_BYTES},
-    relays::lane::sender::Burst,
+    relays::{lane::sender::Burst, wire::flow::ResetCode},
 };
 use quinn::{RecvStream, SendStream, StoppedError, VarInt};
 use tokio::task::yield_now;
@@ -74,6 +74,7 @@ struct Sides<'a> {
     sink: &'a mut Sink,
     send: &'a mut SendStream,
     recv: &'a mut RecvStream,
+    counters: &'a FlowCounters,
     code: u32,
     done: bool,
 }
@@ -89,6 +90,9 @@ impl Sides<'_> {
 impl Drop for Sides<'_> {
     fn drop(&mut self) {
         if !self.done {
+            if self.counters.is_revoked() {
+                self.code = ResetCode::Revoked as u32;
+            }
             self.sink.reset();
             self.reset_stream();
         }
@@ -135,7 +139,8 @@ pub fn pump_tethered<'a>(
     let (mut source, mut sink) = end.split(tether);
     // As a trait object, it is compiled in this crate, which is fully optimized, and not in its caller's.
     let pumping: Pin<Box<dyn Future<Output = Pumped> + Send + 'a>> = Box::pin(async move {
-        let mut sides = Sides { sink: &mut sink, send: &mut send, recv: &mut recv, code: RESET_BY_NODE, done: false };
+        let mut sides =
+            Sides { sink: &mut sink, send: &mut send, recv: &mut recv, counters, code: RESET_BY_NODE, done: false };
         poll_fn(|context| {
             tether.watch(context.waker());
             Poll::Ready(())

@@ -377,6 +377,35 @@ fn rp31_a_connection_waits_for_its_new_route() {
     });
 }
 
+// RP-31: the target learns of the change first, and its reset is all that the consumer's node has heard.
+#[test]
+fn rp31_a_client_that_reconnects_at_once_waits_for_the_new_route() {
+    run(|| async {
+        let case = Revoked::new(34).await;
+        let (web, db) = (case.fleet.web, case.fleet.db);
+        let mut flow = case.open().await;
+        case.fleet.cut_both(AMS, web, true);
+        flow.busy(seconds(2)).await;
+        let target_address = SocketAddr::new(case.fleet.world.hosts[db].host.ip(), FAR + 1).to_string();
+        let moved = listen(&case.fleet.world, db, FAR + 1);
+        let applications = case.fleet.world.hosts[web].applications.clone();
+        let address = SocketAddr::new(case.fleet.world.hosts[web].host.ip(), NEAR);
+        let reconnects = async {
+            assert_eq!(ended(&mut *flow.near.read).await, End::Reset);
+            assert!(!case.fleet.node(web).relays().is_revoked(case.link, Generation(1)), "it has heard already");
+            let mut near = applications.tcp_connect(address).await.unwrap();
+            send(&mut *near.write, 9, 0, 8).await.unwrap();
+            near
+        };
+        let retarget = case.fleet.world.propose(Action::LinkRetarget { link: case.link, target_address });
+        let (_near, done) = tokio::join!(reconnects, retarget);
+        done.unwrap();
+        case.fleet.cut_both(AMS, web, false);
+        let mut far = within("it goes to the new target", seconds(20), moved.accept()).await.unwrap();
+        assert_eq!(receive(&mut *far.read, 9, 0, 8).await, Ok(()));
+    });
+}
+
 // RP-31: a connection of the new route that is ahead of the target's snapshot is held, not refused.
 #[test]
 fn rp31_a_new_route_waits_for_its_target() {

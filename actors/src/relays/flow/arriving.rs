@@ -6,10 +6,11 @@ use postroad_cluster::relays::{
     handover::{FlowIdentity, FlowRecord, Position, Stage},
     link::{RouteState, route},
     view::LinkView,
+    wire::flow::ResetCode,
 };
 use postroad_runtime::locks::lock;
 use postroad_transport::{
-    flow::{EarlyData, FlowCounters, LocalEnd, Pumped},
+    flow::{EarlyData, FlowCounters, FlowEnd, LocalEnd, Pumped},
     network::TcpStream,
 };
 
@@ -97,7 +98,7 @@ fn carry_on(
     stage: Stage,
     end: LocalEnd,
 ) -> impl Future<Output = ()> + Send + 'static {
-    let FlowIdentity { link: id, peer, consumer, .. } = place.identity;
+    let FlowIdentity { link: id, generation, peer, consumer, .. } = place.identity;
     let context = Arc::clone(&guard.context);
     let router = context.flows.router().filter(|_| id.leads_to_replica());
     let counted = router.filter(|_| consumer).map(|router| router.count_flow(id, peer));
@@ -120,7 +121,12 @@ fn carry_on(
         tokio::select! {
             biased;
             () = guard.revoked() => {}
-            end = carried => tracing::debug!(link = %id, %end, "flow closed"),
+            end = carried => {
+                if consumer && end == FlowEnd::PeerReset(ResetCode::Revoked as u64) {
+                    context.doubt_route(id, generation);
+                }
+                tracing::debug!(link = %id, %end, "flow closed");
+            }
         }
     }
 }

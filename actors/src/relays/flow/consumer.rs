@@ -90,6 +90,9 @@ async fn run(
     match outcome {
         Ok(end) => tracing::debug!(%link, %end, "flow closed"),
         Err(OpenRefusal { code, reason }) => {
+            if code == code::ROUTE_REVOKED {
+                context.doubt_route(link, view.generation);
+            }
             refused(&context, FlowSide::Consumer, code, &view.name, &reason);
         }
     }

@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -19,6 +19,7 @@ pub struct FlowCounters {
     sent_bytes: AtomicU64,
     received_bytes: AtomicU64,
     last_activity: AtomicU64,
+    is_revoked: AtomicBool,
 }
 
 impl FlowCounters {
@@ -33,6 +34,7 @@ impl FlowCounters {
             sent_bytes: zero,
             received_bytes: AtomicU64::new(0),
             last_activity: AtomicU64::new(began.0),
+            is_revoked: AtomicBool::new(false),
         }
     }
 
@@ -80,6 +82,16 @@ impl FlowCounters {
     /// Notes bytes that came from there.
     pub fn note_received(&self, bytes: usize) {
         self.count(&self.received_bytes, bytes);
+    }
+
+    /// Notes that the flow's route was revoked, which its pump tells the other end when it is dropped.
+    #[doc(hidden)]
+    pub fn note_revoked(&self) {
+        self.is_revoked.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_revoked(&self) -> bool {
+        self.is_revoked.load(Ordering::Relaxed)
     }
 
     fn count(&self, counter: &AtomicU64, bytes: usize) {
