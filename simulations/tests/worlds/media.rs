@@ -16,7 +16,7 @@ use postroad_simulations::{
 use rand::RngExt;
 
 use self::fleet::{FIRST, MediaFleet, name};
-use crate::support::{ms, run, seconds};
+use crate::support::{cases, ms, run, seconds};
 
 const HOUR_MS: i64 = 3_600_000;
 
@@ -68,7 +68,7 @@ async fn churn(fleet: &mut MediaFleet) {
 // old health, and that all with one version place alike.
 #[test]
 fn fifty_balancers_never_go_back_nor_place_by_old_health() {
-    for (seed, mode) in [(1, Mode::Proxy), (2, Mode::Redirect), (3, Mode::Redirect)] {
+    for (seed, mode) in [(1, Mode::Proxy), (2, Mode::Redirect), (3, Mode::Redirect)].into_iter().take(cases(2, 3)) {
         run(move || async move {
             let mut fleet = MediaFleet::new(seed, 50, Table { mode, max_age_seconds: 15, ..Table::default() }).await;
             let leader = fleet.leader();
