@@ -48,13 +48,15 @@ impl Message for Grant {
 /// A grant with its signature.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignedGrant {
-    /// The encoded [`Grant`].
+    /// The encoded [`Grant`]. Every connection carries it, so it is copied as a whole and not byte by byte.
+    #[serde(with = "serde_bytes")]
     pub grant: Vec<u8>,
     /// The control node that signed.
     pub signer: NodeId,
     /// Its snapshot key.
     pub key: PublicKeyBytes,
     /// The Ed25519 signature over the grant.
+    #[serde(with = "serde_bytes")]
     pub signature: Vec<u8>,
     /// The authority's signature over the key, for a verifier whose snapshot is older than the signer (RP-26). It is
     /// empty in snapshots, which hold it once: the holder adds it when it presents the grant.

@@ -42,8 +42,10 @@ impl Message for RequestsFrame {
 /// leave that field out. It is sent only on circuits above format level 1.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertifiedFrame {
+    #[serde(with = "serde_bytes")]
     pub key_signature: Vec<u8>,
     /// An encoded [`OpenFrame`], [`RequestsFrame`] or [`LinkTestFrame`].
+    #[serde(with = "serde_bytes")]
     pub frame: Vec<u8>,
 }
 
