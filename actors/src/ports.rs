@@ -38,6 +38,8 @@ pub mod alert;
 #[doc(hidden)]
 pub mod command;
 mod containers;
+#[doc(hidden)]
+pub mod data;
 pub mod driver;
 pub mod engine;
 pub mod fence;

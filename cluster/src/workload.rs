@@ -52,6 +52,8 @@ pub mod before_rollout;
 mod capacity;
 pub mod change;
 pub mod container;
+#[doc(hidden)]
+pub mod data;
 mod health;
 pub mod lease;
 pub mod limits;

@@ -185,6 +185,19 @@ pub trait FenceHandle: Send + Sync + fmt::Debug {
     /// failure. This fails once a stop has begun, and while a clone runs.
     fn detach(&self) -> OutcomeFuture;
 
+    /// Has the keeper freeze every process, and completes when they are frozen. The keeper thaws them after `at_most`,
+    /// and before any stop.
+    #[doc(hidden)]
+    fn freeze(&self, _at_most: Duration) -> OutcomeFuture {
+        Box::pin(std::future::ready(Err("the replica cannot be frozen".to_owned())))
+    }
+
+    /// Thaws them, and says for how long they were frozen. It fails unless the freeze was unbroken.
+    #[doc(hidden)]
+    fn thaw(&self) -> super::data::Pending<Result<Duration, String>> {
+        Box::pin(std::future::ready(Err("the replica was not frozen".to_owned())))
+    }
+
     /// What this host cannot promise of the replica, as a sentence; nothing where it is as strict as can be.
     fn gap(&self) -> Option<String>;
 

@@ -72,6 +72,12 @@ pub trait ReplicaRunner: Send + Sync + fmt::Debug + 'static {
         Box::pin(ready(Err("this host records no times".to_owned())))
     }
 
+    /// The data of workloads on this host.
+    #[doc(hidden)]
+    fn data(&self) -> Option<Arc<dyn super::data::DataHost>> {
+        None
+    }
+
     /// The driver of containers, if the host's configuration names an engine.
     fn containers(&self) -> Option<Arc<dyn ContainerDriver>> {
         None
@@ -165,6 +171,19 @@ pub trait ReplicaHandle: Send + Sync + fmt::Debug {
 
     /// Sends a signal to the replica's program, and not to the processes that the program has started.
     fn reload(&self, signal: ProcessSignal) -> OutcomeFuture;
+
+    /// Has the keeper freeze every process, and completes when they are frozen. The keeper thaws them after `at_most`,
+    /// and before any stop.
+    #[doc(hidden)]
+    fn freeze(&self, _at_most: Duration) -> OutcomeFuture {
+        Box::pin(std::future::ready(Err("the replica cannot be frozen".to_owned())))
+    }
+
+    /// Thaws them, and says for how long they were frozen. It fails unless the freeze was unbroken.
+    #[doc(hidden)]
+    fn thaw(&self) -> super::data::Pending<Result<Duration, String>> {
+        Box::pin(std::future::ready(Err("the replica was not frozen".to_owned())))
+    }
 
     /// Its containers; nothing for a process.
     fn containers(&self) -> Option<&dyn ContainerHandle> {

@@ -293,3 +293,11 @@ pub const VOTERS_WAIT: Duration = Duration::from_secs(1);
 /// The most bytes that a report has on the state of one service. A project may have [`SERVICES_MAX`] of them.
 #[doc(hidden)]
 pub const SERVICE_STATE_BYTES_MAX: usize = 160;
+
+/// How often an owner copies its data by default. Each copy pauses the replica, and a promotion loses this much.
+#[doc(hidden)]
+pub const COPY_EVERY_SECONDS: u32 = 300;
+
+/// How long a copy may pause a replica by default. Requests wait that out, and no health check fails.
+#[doc(hidden)]
+pub const MAX_PAUSE_MS: u32 = 1_000;

@@ -83,6 +83,9 @@ pub struct WorkloadRecord {
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub unleased: Option<NodeId>,
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<3>")]
+    pub ownership: Option<Box<super::data::Ownership>>,
 }
 
 /// A node that runs one of several replicas.

@@ -81,6 +81,7 @@ pub(super) fn add(
         adoption: None,
         spares: Spares::default(),
         unleased: None,
+        ownership: None,
         reloaded: Version(0),
     };
     if has_revisions(cluster) {

@@ -71,6 +71,10 @@ pub struct WorkloadSpec {
     /// Whether an overloaded relay refuses the connections to its replicas last (RP-20).
     #[serde(default, with = "Since::<2>")]
     pub is_reserved: bool,
+    /// Where a process keeps data, and how data is copied.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<3>")]
+    pub data: super::data::DataSpec,
 }
 
 impl WorkloadSpec {

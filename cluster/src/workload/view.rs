@@ -82,6 +82,10 @@ pub struct WorkloadView {
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub spares: BTreeMap<Name, SparesView>,
+    /// The workloads whose data the node has, or may get.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<3>")]
+    pub data: BTreeMap<Name, super::data::DataView>,
 }
 
 /// The replicas of a workload, as its consumers see them.
@@ -249,6 +253,7 @@ pub(super) fn view(records: &WorkloadRecords, node: NodeId, level: Level) -> Wor
         trials,
         commands,
         spares: spares.collect_map(),
+        data: BTreeMap::new(),
         originals: all().filter_map(|(name, record)| Some((name.clone(), original(record, node)?))).collect_map(),
     }
 }
@@ -400,6 +405,9 @@ pub struct WorkloadReport {
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub confirmed: BTreeMap<Name, u64>,
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<3>")]
+    pub data: BTreeMap<Name, super::data::DataReport>,
 }
 
 /// Why a node accepts nothing for a workload.

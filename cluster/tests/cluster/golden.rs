@@ -365,6 +365,7 @@ pub(crate) fn workload_record(spec: WorkloadSpec) -> WorkloadRecord {
         standbys: Vec::new(),
         spares: postroad_cluster::workload::spare::Spares::default(),
         unleased: None,
+        ownership: None,
         moves_to: None,
         adoption: None,
         reloaded: Version(0),

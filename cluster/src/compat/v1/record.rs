@@ -78,6 +78,7 @@ impl From<WorkloadRecord> for Record {
             adoption: _,
             spares: _,
             unleased: _,
+            ownership: _,
         } = record;
         Self { spec: spec.into(), made, added, changed, replica_version, links_version, lease, former_voters, stopped }
     }
@@ -104,6 +105,7 @@ impl From<Record> for WorkloadRecord {
             adoption: None,
             spares: Spares::default(),
             unleased: None,
+            ownership: None,
             reloaded: Version(0),
         }
     }

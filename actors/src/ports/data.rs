@@ -1,0 +1,46 @@
+//! The port to the data that workloads keep on this host.
+
+use std::{fmt, sync::Arc};
+
+use postroad_cluster::{
+    id::Name,
+    workload::{data::DataRoot, record::ProgramSpec},
+};
+pub use postroad_copier::ports::Pending;
+use postroad_copier::{Error, files::Files, ports::Threads};
+
+pub trait DataHost: Send + Sync + fmt::Debug + 'static {
+    fn threads(&self) -> Arc<dyn Threads>;
+
+    /// The workloads of which this host has a record.
+    fn recorded(&self) -> Pending<Result<Vec<Name>, String>>;
+
+    /// Finds the data, within a bounded time. A root may be missing, which its `about` then says. Without roots this
+    /// needs no engine.
+    fn open(&self, wanted: WantedData) -> Pending<Result<OpenData, Error>>;
+}
+
+#[derive(Clone, Debug)]
+pub struct WantedData {
+    pub workload: Name,
+    pub roots: Vec<DataRoot>,
+    pub program: ProgramSpec,
+    pub purpose: DataPurpose,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DataPurpose {
+    /// Nothing is made, and nothing is refused for being unfit for copies.
+    Look,
+    /// What cannot be copied soundly is refused.
+    Send,
+    /// The same. Missing volumes are made, and the directories above missing paths.
+    Receive,
+}
+
+#[derive(Clone, Debug)]
+pub struct OpenData {
+    pub files: Arc<dyn Files>,
+    /// The architecture and the mapping of users, as words that people can read.
+    pub platform: String,
+}

@@ -1,0 +1,42 @@
+//! Deliberate faults, with which tests prove that their checks find them. The switch is per thread, since one thread is
+//! one simulated world.
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CopyFault {
+    /// The last pass reads while the program runs.
+    NoFreeze,
+    /// The last pass freezes and thaws once for each root.
+    FreezePerRoot,
+    /// Files are hashed without `fdatasync`.
+    NoDataSync,
+    /// Writes that are under way are not ended by a first freeze.
+    NoFirstFreeze,
+    /// A stamp counts however young it is.
+    YoungStampTrusted,
+    /// A pass counts although the freeze was broken.
+    EarlyThawIgnored,
+    /// A journal is marked as complete and acknowledged before it is on the disk.
+    UnsyncedJournal,
+    /// A standby takes a copy of a term that it has refused.
+    OldTermAccepted,
+}
+
+#[cfg(feature = "mutations")]
+thread_local! {
+    static PLANTED: std::cell::Cell<Option<CopyFault>> = const { std::cell::Cell::new(None) };
+}
+
+#[cfg(feature = "mutations")]
+pub fn plant(fault: Option<CopyFault>) {
+    PLANTED.set(fault);
+}
+
+#[cfg(feature = "mutations")]
+pub(crate) fn is_planted(fault: CopyFault) -> bool {
+    PLANTED.get() == Some(fault)
+}
+
+#[cfg(not(feature = "mutations"))]
+pub(crate) const fn is_planted(_fault: CopyFault) -> bool {
+    false
+}

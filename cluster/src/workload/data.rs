@@ -1,0 +1,226 @@
+//! The data of a workload that may run on several nodes. One node, the *owner*, has it and runs the replica. It sends
+//! copies to a *standby*. The log says who is which, and each host records that beside its data.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use postroad_core::time::WallTime;
+use serde::{Deserialize, Serialize};
+
+use super::record::ProgramSpec;
+use crate::id::{NodeId, Version};
+
+/// What an operator specifies of a workload's data. A change restarts no replica.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DataSpec {
+    /// The absolute paths at which a process keeps data. Containers have mounts instead.
+    pub directories: Vec<String>,
+    pub copy_every_seconds: Option<u32>,
+    pub max_pause_ms: Option<u32>,
+    /// Both of these, or neither: they allow an automatic promotion.
+    pub promote_after_seconds: Option<u32>,
+    pub max_loss_seconds: Option<u32>,
+}
+
+impl DataSpec {
+    #[must_use]
+    pub fn copy_every(&self) -> Duration {
+        Duration::from_secs(self.copy_every_seconds.unwrap_or(super::limits::COPY_EVERY_SECONDS).into())
+    }
+
+    #[must_use]
+    pub fn max_pause(&self) -> Duration {
+        Duration::from_millis(self.max_pause_ms.unwrap_or(super::limits::MAX_PAUSE_MS).into())
+    }
+}
+
+/// Where a host keeps one part of the data.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum DataRoot {
+    /// The engine's name of a volume.
+    Volume(String),
+    /// An absolute path.
+    Path(String),
+}
+
+/// A finished copy. Later ones are greater.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Generation {
+    pub term: u64,
+    pub counter: u64,
+}
+
+/// What the cluster has agreed on. It begins when a workload with data first names two nodes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ownership {
+    pub owner: NodeId,
+    /// It grows with each change of owner, and with each promotion that has come as far as the standby.
+    pub term: u64,
+    /// The term in which this node has become the owner.
+    pub since: u64,
+    pub origin: Origin,
+    /// Whether the owner has reported that it has recorded `since`. From then on, an owner without that record has lost
+    /// its disk.
+    pub is_recorded: bool,
+    /// The node that would be promoted. It may have no copy yet.
+    pub standby: Option<NodeId>,
+    /// A node that gets copies too, and replaces the standby once it has one.
+    pub next_standby: Option<NodeId>,
+    /// Former owners whose data stays until it is discarded, each with the time of the promotion.
+    pub replaced: BTreeMap<NodeId, WallTime>,
+    /// The nodes that are to discard their data.
+    pub discarding: BTreeSet<NodeId>,
+    pub change: Option<OwnerChange>,
+    /// How the latest change has ended.
+    pub outcome: Option<ChangeOutcome>,
+    /// Set by a restore: the hosts may know a later owner than the backup does.
+    pub is_doubted: bool,
+}
+
+/// Which files an owner begins with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Origin {
+    /// Those that it has.
+    Own,
+    /// The last copy of a move. The node that has sent it has the same files.
+    Moved(Generation),
+    Promoted(Generation),
+}
+
+/// A move or a promotion that is under way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OwnerChange {
+    /// The entry that began it.
+    pub id: Version,
+    pub began: WallTime,
+    pub to: NodeId,
+    pub cause: ChangeCause,
+    pub step: ChangeStep,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ChangeCause {
+    Move,
+    Drain,
+    Promotion,
+    AutomaticPromotion,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ChangeStep {
+    /// A move: the owner sends while the replica runs.
+    Copying,
+    /// A move: the lease is closed. The owner stops the replica, and sends the rest.
+    Stopping,
+    /// A promotion: the lease is closed, and promises may still run.
+    Closing,
+    /// A promotion: `term` has grown, and the standby is to refuse lower ones and to name its generation.
+    Fencing,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeOutcome {
+    pub change: OwnerChange,
+    pub ended: WallTime,
+    /// Why the owner has stayed the same; nothing if it has changed.
+    pub failure: Option<String>,
+}
+
+/// What a person orders. A move begins with `ReplicaOrder::MoveTo`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DataOrder {
+    /// Gives up the move or promotion that is under way.
+    Cancel,
+    /// Makes the standby the owner. For the owner itself, or a replaced one, it accepts the files that it has now.
+    Promote(NodeId),
+    /// Has a node that is not the owner delete its data.
+    Discard(NodeId),
+}
+
+/// What a node that has or gets the data sees.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataView {
+    /// The entry that added the workload.
+    pub added: Version,
+    /// The entry that last changed this. A node relies on it only once its snapshot on disk is as new.
+    pub revision: u64,
+    pub ownership: Ownership,
+    /// Sorted, and none inside another.
+    pub roots: Vec<DataRoot>,
+    /// What runs on the data, which says whose it is.
+    pub program: ProgramSpec,
+    pub copy_every: Duration,
+    pub max_pause: Duration,
+}
+
+/// What a host says of its data.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataReport {
+    pub added: Version,
+    /// The highest term on its disk; 0 if it has no record.
+    pub term: u64,
+    pub role: Option<DataRole>,
+    /// The copy that a standby has whole, or the last one that an owner has sent.
+    pub copy: Option<CopyReport>,
+    /// The copy that an owner is sending.
+    pub sending: Option<SendingReport>,
+    pub trouble: Option<DataTrouble>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DataRole {
+    Owner { since: u64 },
+    Standby,
+    Replaced,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyReport {
+    pub generation: Generation,
+    /// How long ago its moment was, rounded up. An age needs no clocks that agree.
+    pub age_seconds: u64,
+    pub ends_move: Option<Version>,
+    pub files: u64,
+    pub bytes: u64,
+    pub sent_bytes: u64,
+    pub pause_ms: u32,
+    /// How many files differed unexpectedly when both hosts last hashed everything.
+    pub differences: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SendingReport {
+    pub to: NodeId,
+    pub for_move: Option<Version>,
+    /// Whether a move's rest no longer shrinks, so that the replica should stop.
+    pub awaits_stop: bool,
+    pub total_bytes: u64,
+    pub read_bytes: u64,
+    pub sent_bytes: u64,
+}
+
+/// Why the latest thing that a host has tried with its data has failed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataTrouble {
+    pub kind: TroubleKind,
+    pub reason: String,
+    /// The move that has failed by it.
+    pub of_move: Option<Version>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TroubleKind {
+    /// This host's data is missing or was replaced, so it neither starts a replica nor sends.
+    Lost,
+    /// The receiving host has other files at that place.
+    Occupied,
+    /// A host knows a later term than the log does.
+    Superseded,
+    /// The data cannot be copied soundly, or not to that host.
+    Unsound,
+    NoRoom,
+    PauseTooShort,
+    /// Another try may succeed.
+    Failed,
+}
