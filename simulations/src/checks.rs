@@ -12,6 +12,7 @@
 //! - [`rollouts`]: enough healthy replicas stay, every rollout ends, a rollback aims at a proven revision, and two strict
 //!   replicas never run
 //! - `certificates`: none expires while the authority can be reached, and there are never two orders at a time
+//! - `data`: each copy shows one moment, only the owner runs, and only a promotion loses writes
 //! - `requests`: none reaches a strict replica without its lease, and none that is unsafe arrives twice
 //! - `room`: no first replica overfills its host while another host has room for it
 //! - `spares`: without a leader, one spare steps in for each lost replica, and none for any other
@@ -22,6 +23,8 @@ pub mod balancer;
 pub mod certificates;
 pub mod control;
 pub mod convergence;
+#[doc(hidden)]
+pub mod data;
 pub mod level;
 pub mod relays;
 mod requests;

@@ -10,6 +10,7 @@ use crate::{
     disk::Failure,
     lanes::Tampering,
     network::PathCondition,
+    owners::DataEvent,
     replicas::EngineFault,
     world::{CONTROLS, HOSTS, RELAYS, World, host},
 };
@@ -141,6 +142,9 @@ pub enum Fault {
         /// How long each of its workers lives, if it is a bad one.
         crashes_after_ms: Option<u64>,
     },
+    /// Something happens to the workload with data. The world has one if it has such a fault.
+    #[doc(hidden)]
+    Data(DataEvent),
 }
 
 /// What costs a reload some flows. They must be reset then, and never get a wrong byte.
@@ -235,7 +239,7 @@ impl Fault {
     pub fn is_sound(&self) -> bool {
         match self {
             Self::Loss { percent, .. } | Self::Duplicate { percent, .. } => *percent <= 100,
-            Self::Delay { .. } | Self::Election { .. } | Self::Deploy(_) | Self::Update { .. } => true,
+            Self::Delay { .. } | Self::Election { .. } | Self::Deploy(_) | Self::Update { .. } | Self::Data(_) => true,
             Self::Cut { from, to, .. } => *from < HOSTS && *to < HOSTS,
             Self::Partition { hosts, .. } => hosts.iter().all(|host| *host < HOSTS),
             Self::Slow { host, .. }
@@ -281,7 +285,7 @@ impl Fault {
             Self::Election { for_ms, voter_for_ms } => *for_ms.max(voter_for_ms),
             // The node notices it, has it confirmed, and dials again.
             Self::ClockSet { .. } => 40_000,
-            Self::Deploy(_) | Self::Update { .. } => 0,
+            Self::Deploy(_) | Self::Update { .. } | Self::Data(_) => 0,
         };
         Duration::from_millis(ms)
     }

@@ -10,10 +10,12 @@
 //! | `replicas.rs`     | replicas of workloads, their keepers, and container engines               |
 //! | `update.rs`       | the releases on a host                                                    |
 //! | `disk.rs`         | files that lose and tear what was not synced                              |
+//! | `data.rs`         | the files of a workload, the program that writes them, and their history  |
 //! | `clock.rs`        | clocks with an offset, a rate and pauses of their own                     |
 //! | `scenario.rs`     | all inputs of a world, as a value                                         |
 //! | `faults.rs`       | faults of the network and of hosts                                        |
 //! | `deploys.rs`      | the workloads of a random world, and their updates                        |
+//! | `owners.rs`       | the workload with data, its moves and its promotions                      |
 //! | `orders.rs`       | certificates by ACME, from an authority that fails                        |
 //! | `traffic.rs`      | flows with verified content                                               |
 //! | `visitors.rs`     | HTTP requests through the ingress                                         |
@@ -34,6 +36,7 @@ pub mod alert;
 pub mod balancer;
 pub mod checks;
 pub mod clock;
+pub mod data;
 pub mod deploys;
 mod deprecated;
 pub mod disk;
@@ -46,6 +49,7 @@ pub mod mutation;
 pub mod network;
 #[doc(hidden)]
 pub mod orders;
+pub mod owners;
 pub mod probe;
 pub mod recording;
 pub mod replicas;

@@ -46,6 +46,24 @@ pub enum Mutation {
     UnguardedReuse,
     /// Any request is sent again after a reused connection has failed it.
     ResentWrite,
+    /// The last pass of a copy reads while the program runs.
+    NoFreeze,
+    /// It freezes the program once for each root.
+    FreezePerRoot,
+    /// Files are hashed without `fdatasync`.
+    NoDataSync,
+    /// No first freeze ends the writes that are under way.
+    NoFirstFreeze,
+    /// A file's stamp counts however young it is.
+    YoungStampTrusted,
+    /// A copy counts although its freeze was broken.
+    EarlyThawIgnored,
+    /// A standby acknowledges a copy before it is on its disk.
+    UnsyncedJournal,
+    /// A standby takes a copy of a term that it has refused.
+    OldTermAccepted,
+    /// An owner that returns with an empty disk starts on it.
+    LostDataForgotten,
 }
 
 impl Mutation {
@@ -57,7 +75,20 @@ impl Mutation {
 #[cfg(feature = "mutations")]
 pub fn apply(mutation: Option<Mutation>) {
     use postroad_cluster::mutation::{OrderFault, RolloutFault};
+    use postroad_copier::mutation::CopyFault;
 
+    postroad_copier::mutation::plant(match mutation {
+        Some(Mutation::NoFreeze) => Some(CopyFault::NoFreeze),
+        Some(Mutation::FreezePerRoot) => Some(CopyFault::FreezePerRoot),
+        Some(Mutation::NoDataSync) => Some(CopyFault::NoDataSync),
+        Some(Mutation::NoFirstFreeze) => Some(CopyFault::NoFirstFreeze),
+        Some(Mutation::YoungStampTrusted) => Some(CopyFault::YoungStampTrusted),
+        Some(Mutation::EarlyThawIgnored) => Some(CopyFault::EarlyThawIgnored),
+        Some(Mutation::UnsyncedJournal) => Some(CopyFault::UnsyncedJournal),
+        Some(Mutation::OldTermAccepted) => Some(CopyFault::OldTermAccepted),
+        _ => None,
+    });
+    postroad_cluster::mutation::forget_lost_data(mutation == Some(Mutation::LostDataForgotten));
     postroad_cluster::mutation::break_rollouts(match mutation {
         Some(Mutation::HastyRollout) => Some(RolloutFault::Hasty),
         Some(Mutation::EndlessRollout) => Some(RolloutFault::Endless),

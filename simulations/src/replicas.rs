@@ -3,16 +3,15 @@
 
 use std::{
     collections::BTreeMap,
-    convert::Infallible,
     fmt,
-    future::{pending, ready},
-    net::SocketAddr,
+    future::ready,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use postroad_actors::ports::{
     command::CommandFuture,
+    data::{DataHost, Pending},
     engine::WakeFuture,
     one_off::{OneOff, OneOffStart},
     replica::{
@@ -32,12 +31,9 @@ use postroad_cluster::{
         settings::ProcessSignal,
     },
 };
+use postroad_copier::ports::Freezer as _;
 use postroad_core::time::{Clock as _, MonotonicTime};
-use postroad_transport::network::Network as _;
-use tokio::{
-    sync::{Notify, mpsc},
-    task::JoinSet,
-};
+use tokio::sync::{Notify, mpsc};
 
 #[doc(hidden)]
 pub use self::one_off::SeenOneOff;
@@ -48,12 +44,14 @@ pub use self::{
 };
 use crate::{
     clock::SimClock,
+    data::{SimData, SimDataHost},
     network::{Host, SimNetwork},
 };
 
 mod containers;
 mod keeper;
 mod one_off;
+mod port;
 mod program;
 pub(crate) mod visit;
 
@@ -82,6 +80,7 @@ struct Truth {
     one_offs: Vec<one_off::SimOneOff>,
     /// The visits that no check has seen yet.
     arrivals: Vec<Arrival>,
+    data: SimData,
 }
 
 /// The truth about a replica that runs.
@@ -103,6 +102,7 @@ pub(crate) struct SimReplicaRunner {
     replicas: SimReplicas,
     host: Host,
     clock: SimClock,
+    data: Arc<SimDataHost>,
 }
 
 #[derive(Clone, Debug)]
@@ -110,6 +110,7 @@ struct SimReplica(Arc<ReplicaProcess>);
 
 struct ReplicaProcess {
     epoch: Epoch,
+    data: Arc<SimDataHost>,
     /// What it was started with.
     command: Vec<String>,
     secrets: Vec<ReplicaSecret>,
@@ -156,6 +157,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl SimReplicas {
+    pub(crate) fn with(data: SimData) -> Self {
+        Self(Arc::new(Mutex::new(Truth { data, ..Truth::default() })))
+    }
+
     fn truth(&self) -> MutexGuard<'_, Truth> {
         lock(&self.0)
     }
@@ -168,7 +173,7 @@ impl SimReplicas {
         for (_, replica) in truth.running.iter().filter(|((of, _), _)| *of == host) {
             replica.0.has_network.notify_one();
         }
-        SimReplicaRunner { replicas: self.clone(), host, clock }
+        SimReplicaRunner { replicas: self.clone(), host, clock, data: Arc::new(truth.data.on(host)) }
     }
 
     /// All replicas of the workload that run.
@@ -344,6 +349,14 @@ impl ReplicaHandle for SimReplica {
         let replica = self.clone();
         Box::pin(async move { replica.check_runs().map(|()| lock(&replica.0.reloads).push(signal)) })
     }
+
+    fn freeze(&self, at_most: Duration) -> OutcomeFuture {
+        self.check_runs().map_or_else(|why| Box::pin(ready(Err(why))) as _, |()| self.0.data.freeze(at_most))
+    }
+
+    fn thaw(&self) -> Pending<Result<Duration, String>> {
+        self.0.data.thaw()
+    }
 }
 
 impl ReplicaRunner for SimReplicaRunner {
@@ -360,6 +373,7 @@ impl ReplicaRunner for SimReplicaRunner {
         let has_lease = deadline.until < self.clock.now().saturating_add(OUTLIVES_NODE / 2);
         let process = ReplicaProcess {
             epoch,
+            data: Arc::clone(&self.data),
             command: program.command,
             secrets,
             clock: self.clock.clone(),
@@ -389,6 +403,10 @@ impl ReplicaRunner for SimReplicaRunner {
             }
         }
         Arc::new(replica)
+    }
+
+    fn data(&self) -> Option<Arc<dyn DataHost>> {
+        Some(self.data.clone())
     }
 
     fn find(&self) -> FindFuture {
@@ -436,6 +454,7 @@ impl SimReplicaRunner {
         truth
             .doubles
             .extend(beside.map(|host| format!("{workload} starts on {:?} beside a one-off on {host:?}", self.host)));
+        truth.data.start(self.host, workload);
         truth.running.insert((self.host, workload.clone()), replica.clone());
     }
 
@@ -443,45 +462,5 @@ impl SimReplicaRunner {
     fn write(&self, workload: &Name, replica: &SimReplica, what: &str) {
         let line = format!("{} {what}", SimProgram::of(&replica.0.command).version);
         self.replicas.truth().output.entry((self.host, workload.clone())).or_default().push(line);
-    }
-
-    /// The program's port, which closes with all its connections when this is dropped.
-    async fn serve(self, workload: Name, replica: SimReplica, program: SimProgram) -> Infallible {
-        let Some(port) = program.port else { return pending().await };
-        let body = format!("{} {}", program.version, self.host.0);
-        // They outlast a reload of the node.
-        let mut connections = JoinSet::new();
-        loop {
-            let network = self.replicas.truth().networks[&self.host].clone();
-            // This fails while the host's node is dead.
-            let listener = network.tcp_listen(SocketAddr::new(self.host.ip(), port));
-            let accepting = async {
-                while let Ok(listener) = &listener
-                    && let Ok(tcp) = listener.accept().await
-                {
-                    while connections.try_join_next().is_some() {}
-                    let (this, workload, own, replica) =
-                        (self.clone(), workload.clone(), replica.clone(), replica.clone());
-                    let note = move |visit, admitted| {
-                        let (workload, lease_ends) = (workload.clone(), *lock(&own.0.lease_ends));
-                        this.replicas.truth().arrivals.push(Arrival {
-                            visit,
-                            workload,
-                            host: this.host,
-                            admitted,
-                            lease_ends,
-                        });
-                    };
-                    let defect = move || replica.defect();
-                    connections.spawn(program::answer(tcp, body.clone(), self.clock.clone(), defect, note));
-                }
-                pending::<()>().await;
-            };
-            tokio::select! {
-                biased;
-                () = replica.0.has_network.notified() => {}
-                () = accepting => {}
-            }
-        }
     }
 }

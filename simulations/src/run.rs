@@ -2,6 +2,7 @@
 
 mod cluster;
 mod commands;
+mod data;
 mod orders;
 mod panics;
 mod reloads;
@@ -121,6 +122,7 @@ enum Step {
     Reload(usize),
     /// The supervisors do what an update asks of them.
     Supervise,
+    Data(data::DataStep),
     Check,
     Command,
 }
@@ -151,6 +153,7 @@ struct Life {
     reloads: BTreeMap<usize, Reload>,
     update: updates::Update,
     ordering: Option<orders::Ordering>,
+    owning: Option<data::Owning>,
     /// How long the next control node that votes goes down.
     ambush: Option<Duration>,
     faulty_until: Instant,
@@ -188,6 +191,7 @@ impl Life {
             reloads: BTreeMap::new(),
             update: updates::Update::default(),
             ordering: None,
+            owning: None,
             ambush: None,
             faulty_until: Instant::now(),
             datagrams,
@@ -256,10 +260,12 @@ impl Life {
             Step::Drain(index, draining) => self.drain(index, draining).await,
             Step::Reload(index) => self.continue_reload(index).await,
             Step::Supervise => self.supervise(),
+            Step::Data(step) => self.continue_data_event(step),
             Step::Check => {
                 self.findings.expect("world", self.visitors.follow(&self.world));
                 self.check(|check, input| check.step(input));
                 self.look_at_orders();
+                self.look_at_data().await;
                 self.plan(Instant::now() + CHECK_INTERVAL, Step::Check);
             }
             Step::Command => {
@@ -324,6 +330,7 @@ impl Life {
             Fault::ClockSet { host, .. } => self.world.hosts[host].clock.set_wall_ahead(0),
             Fault::Update { crashes_after_ms } => self.begin_update(crashes_after_ms),
             Fault::Deploy(deploy) => deploy.propose(number, &self.world),
+            Fault::Data(event) => self.begin_data_event(number, event),
             of_paths => {
                 let end = now + of_paths.lasts();
                 self.faults.begin(number, of_paths, &self.world);
@@ -395,6 +402,7 @@ impl Life {
             self.plan(Instant::now(), Step::Drain(index, false));
         }
         self.faults.clear(&self.world);
+        self.end_data_faults();
         for index in 0..self.world.hosts.len() {
             self.start(index).await;
         }
@@ -410,6 +418,7 @@ impl Life {
                 .and_then(|()| level::has_risen(&self.world))
                 .and_then(|()| self.update_has_ended())
                 .and_then(|()| rollouts::have_settled(&self.world))
+                .and_then(|()| self.data_has_settled(since))
             {
                 Ok(()) => {
                     self.converged_after = Some(since.elapsed());

@@ -11,6 +11,7 @@ use crate::{
     faults::{Fault, Mishap, ScheduledFault},
     mutation::Mutation,
     orders::Orders,
+    owners::DataEvent,
     traffic::ROUTES,
     world::{CONTROLS, HOSTS, RELAYS},
 };
@@ -44,6 +45,12 @@ const CONTAINERS_EVERY: u64 = 2 * ROLLOUTS_EVERY;
 
 /// Every so many seeds update their nodes, unless they begin at format level 1. Three of four releases crash.
 const UPDATES_EVERY: u64 = 10;
+
+/// Every so many seeds have a workload with data, unless they begin at format level 1. In a third it has containers.
+const DATA_EVERY: u64 = 10;
+
+/// The moves, discards and full disks of such a seed. In every other one, the owner is lost too.
+const DATA_EVENTS: usize = 4;
 
 /// The faults of engines in such a seed: about one for each host.
 const ENGINE_FAULTS: usize = 6;
@@ -193,6 +200,17 @@ impl Scenario {
             let at_ms = clocks.random_range(1_000..SECONDS * 500);
             faults.push(ScheduledFault { at_ms, fault: Fault::draw_of_clock(&mut clocks) });
         }
+        if seed % DATA_EVERY == 3 && !is_upgraded {
+            let mut data = StdRng::seed_from_u64(seed ^ 0x6F77_6E65_7273);
+            for _ in 0..DATA_EVENTS {
+                let at_ms = data.random_range(1_000..SECONDS * 1_000 - 5_000);
+                faults.push(ScheduledFault { at_ms, fault: Fault::Data(DataEvent::draw(&mut data)) });
+            }
+            if data.random_bool(0.5) {
+                let at_ms = data.random_range(10_000..SECONDS * 500);
+                faults.push(ScheduledFault { at_ms, fault: Fault::Data(DataEvent::draw_loss(&mut data)) });
+            }
+        }
         let mut seconds = SECONDS;
         if seed % OUTAGES_EVERY == 3 * ROLLOUTS_EVERY && !is_upgraded {
             faults.extend(draw_outage(&mut StdRng::seed_from_u64(seed ^ 0x6F75_7461_6765)));
@@ -215,6 +233,14 @@ impl Scenario {
             _ => None,
         };
         self.faults.iter().filter_map(updated).collect()
+    }
+
+    /// Whether its workload with data has containers; nothing if it has no such workload.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn data_in_containers(&self) -> Option<bool> {
+        let has_data = self.faults.iter().any(|timed| matches!(timed.fault, Fault::Data(_)));
+        has_data.then_some(self.seed / DATA_EVERY % 3 == 1)
     }
 
     /// How much a flow of a host sends until it gets a lane. Flows are small here, so on every other host a little is enough;

@@ -29,6 +29,7 @@ pub use self::reload::{Departure, SimHandover};
 use crate::{
     alert::SimReceiver,
     clock::{SimClock, SimEntropy, Skew},
+    data::SimData,
     disk::SimDisk,
     lanes::LaneTap,
     network::{Host, PathCondition, SimNetwork, VirtualNetwork},
@@ -124,6 +125,8 @@ pub struct World {
     pub replicas: SimReplicas,
     /// The same for containers.
     pub engines: SimEngines,
+    #[doc(hidden)]
+    pub data: SimData,
     /// What relays see of lanes, and do to them.
     pub lanes: LaneTap,
 }
@@ -149,6 +152,7 @@ impl World {
         postroad_raft::runtime::seed(seed);
         let fabric = VirtualNetwork::new(seed ^ 0x4e65_7477_6f72_6b00, condition);
         tokio::spawn(fabric.clone().run());
+        let data = SimData::new(seed);
         Self {
             seed,
             lanes: LaneTap::new(seed, &fabric, PORT),
@@ -159,8 +163,9 @@ impl World {
             began: Instant::now(),
             observer,
             receiver: SimReceiver::default(),
-            replicas: SimReplicas::default(),
-            engines: SimEngines::default(),
+            replicas: SimReplicas::with(data.clone()),
+            engines: SimEngines::with(data.clone()),
+            data,
         }
     }
 
@@ -195,14 +200,15 @@ impl World {
         settings.retention = Retention { snapshot_entries: 50, keep_entries: 10 };
         settings.level_raise_wait = release::RAISE_WAIT;
         self.fabric.name(plan.name, host);
-        let applications = self.fabric.boot(host);
+        let (applications, clock) = (self.fabric.boot(host), SimClock::new(self.began, skew));
+        self.data.add(host, clock.clone());
         self.hosts.push(SimHost {
             host,
             name: name(plan.name),
             id: None,
             role: plan.role,
             disk: SimDisk::new(),
-            clock: SimClock::new(self.began, skew),
+            clock,
             node: None,
             applications,
             handover: SimHandover::default(),
@@ -396,6 +402,7 @@ impl World {
     pub fn crash(&mut self, index: usize) {
         let host = &mut self.hosts[index];
         self.fabric.crash(host.host);
+        self.data.cut_power(host.host);
         self.replicas.crash(host.host);
         self.engines.crash(host.host);
         host.disk.crash(&mut self.rng);
@@ -408,6 +415,7 @@ impl World {
     pub fn kill(&mut self, index: usize) {
         let host = &mut self.hosts[index];
         self.fabric.crash(host.host);
+        self.data.kill(host.host);
         host.disk.kill();
         if let Some(node) = host.node.take() {
             node.kill();

@@ -35,6 +35,7 @@ use super::{
 };
 use crate::{
     clock::SimClock,
+    data::SimData,
     network::{Host, SimNetwork},
 };
 
@@ -90,6 +91,7 @@ struct Truth {
     gated: usize,
     /// The visits that no check has seen yet.
     arrivals: Vec<Arrival>,
+    data: SimData,
 }
 
 #[derive(Debug, Default)]
@@ -248,13 +250,21 @@ impl Truth {
         let Some(container) = machine.containers.get_mut(id).filter(|container| container.runs()) else { return false };
         container.seen.state = ContainerState::Exited { status, is_out_of_memory: false };
         let line = format!("{} exits with status {status}", SimProgram::of(&container.command).version);
-        machine.output.entry(container.workload.clone()).or_default().push(line);
+        let workload = container.workload.clone();
+        machine.output.entry(workload.clone()).or_default().push(line);
         machine.events += 1;
+        if !machine.containers.values().any(|it| it.workload == workload && it.runs()) {
+            self.data.stop(host, &workload);
+        }
         true
     }
 }
 
 impl SimEngines {
+    pub(crate) fn with(data: SimData) -> Self {
+        Self(Arc::new(Shared { truth: Mutex::new(Truth { data, ..Truth::default() }), changed: Notify::new() }))
+    }
+
     fn truth(&self) -> MutexGuard<'_, Truth> {
         lock(&self.0.truth)
     }
@@ -291,6 +301,7 @@ impl SimEngines {
         let service = container.seen.service.clone();
         let program = SimProgram::of(&container.command);
         machine.events += 1;
+        truth.data.start(host, &workload);
         let is_beside = |(on, other): &(Host, &SimContainer)| {
             let is_apart = *on != host || other.seen.service == service || truth.epoch_of(host, other) != epoch;
             let is_other = (*on, other.epoch) != (host, epoch) && is_apart;

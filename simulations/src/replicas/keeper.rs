@@ -63,7 +63,11 @@ impl SimReplicaRunner {
                 }
             }
             was_asked = keeper.phase > Phase::Running;
+            if was_asked {
+                self.replicas.truth().data.terminate(self.host, &workload);
+            }
         }
+        self.replicas.truth().data.stop(self.host, &workload);
         self.write(&workload, &replica, if was_asked { "stops" } else { "crashes" });
         self.replicas.truth().running.remove(&(self.host, workload));
         if was_asked {

@@ -23,7 +23,7 @@ const POWER_CUT: Duration = Duration::from_hours(4);
 impl Life {
     /// Creates the cluster on the first control node; the others join by seeds and are promoted.
     pub(super) async fn create_cluster(&mut self) -> Result<(), String> {
-        let workloads = self.scenario.workloads();
+        let (workloads, data) = (self.scenario.workloads(), self.scenario.data_in_containers());
         for (name, role) in [
             ("ams", Role::Control),
             ("fra", Role::Control),
@@ -37,9 +37,9 @@ impl Life {
                 self.world.run_releases(index);
             }
             self.world.set_memory(index, self.scenario.memory_bytes()[index]);
-            if workloads.iter().any(|kind| kind.containers().is_some()) {
+            if data == Some(true) || workloads.iter().any(|kind| kind.containers().is_some()) {
                 self.world.run_containers(index);
-            } else if !workloads.is_empty() {
+            } else if data.is_some() || !workloads.is_empty() {
                 self.world.run_workloads(index);
             }
         }
@@ -63,7 +63,7 @@ impl Life {
             self.world.link(route.name, &[route.consumer], route.listen, route.target, route.port).await?;
         }
         self.open_site().await?;
-        if !workloads.is_empty() {
+        if data.is_some() || !workloads.is_empty() {
             // The leader can choose only among the hosts that have reported.
             tokio::time::sleep(REPORT_INTERVAL).await;
         }
@@ -71,6 +71,7 @@ impl Life {
             let consumers = self.visitors.addresses(workload, &self.world);
             workload.add_with(consumers, &self.world).await.map_err(|refusal| refusal.to_string())?;
         }
+        self.add_data().await?;
         let limit = Instant::now() + READY_WITHIN;
         while let Err(missing) = convergence::is_ready(&self.world).and_then(|()| rollouts::have_settled(&self.world)) {
             if Instant::now() >= limit {

@@ -12,6 +12,7 @@ mod closed_port;
 mod compromise;
 mod containers;
 mod control;
+mod data;
 mod disk;
 mod drain;
 mod first;

@@ -316,9 +316,11 @@ pub(crate) const ORDER: &[Order] = &[
         source: "simulations/src/",
         layers: &[
             "clock disk lease mesh mutation network recording",
+            "data",
             "alert replicas probe lanes update",
             "event_log world",
             "deploys orders",
+            "owners",
             "faults traffic visitors",
             "checks scenario",
             "balancer report",

@@ -1,8 +1,9 @@
 //! The simulated keepers of containers. They have the decisions of the real one, and never wait for the engine.
 
-use std::{future::ready, sync::Arc};
+use std::{future::ready, sync::Arc, time::Duration};
 
 use postroad_actors::ports::{
+    data::Pending,
     engine::{Gate, ReplicaId, WakeFuture},
     fence::{
         Fence, FenceHandle, FenceStart, FenceSubject, FindFencesFuture, FirstProcess, FoundFence, HeldProject,
@@ -199,6 +200,7 @@ impl Handle {
     /// Closes the gate, and says how the held containers take their stop signal: at once if there are none.
     fn terminate(&self, now: MonotonicTime) -> MonotonicTime {
         let (mut truth, host) = (self.access.engines.truth(), self.access.host);
+        truth.data.terminate(host, &self.replica.workload);
         let Machine { keepers, containers, .. } = truth.machine(host);
         let Some(keeper) = keepers.get_mut(&self.replica) else { return now };
         (keeper.is_open, keeper.is_stopping) = (false, true);
@@ -327,6 +329,17 @@ impl FenceHandle for Handle {
         self.ask(|keeper| (keeper.is_open, keeper.orders, keeper.end) = (false, None, Some(end(Cause::Kept, None))));
         self.access.engines.0.changed.notify_waiters();
         outcome(Ok(()))
+    }
+
+    fn freeze(&self, at_most: Duration) -> OutcomeFuture {
+        if self.ask(|keeper| keeper.is_stopping) != Some(false) {
+            return outcome(Err("a stop has begun"));
+        }
+        self.access.engines.truth().data.freeze(self.access.host, at_most)
+    }
+
+    fn thaw(&self) -> Pending<Result<Duration, String>> {
+        self.access.engines.truth().data.thaw(self.access.host)
     }
 
     fn gap(&self) -> Option<String> {

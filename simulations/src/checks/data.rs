@@ -1,0 +1,219 @@
+//! A workload's data is never lost unseen. What nodes have agreed on and report is compared with the files that hosts
+//! really have, and with those that they would have after a power cut.
+//!
+//! | property       | what must hold                                                                              |
+//! |----------------|---------------------------------------------------------------------------------------------|
+//! | `data-owner`   | One replica runs at most, and only on the newest owner.                                     |
+//! | `data-start`   | It starts on the files that it has left, or on the copy that a recorded promotion names.    |
+//! | `data-moment`  | Each copy equals the files at one moment, which is no earlier than its host says.           |
+//! | `data-standby` | A copy that a standby has reported survives a power cut, and so does the term.              |
+//! | `data-term`    | No standby takes a copy of a term that it has refused.                                      |
+//! | `data-kept`    | Only a discard changes the files of an owner, or of one that was replaced.                  |
+//! | `data-pause`   | Each freeze has a deadline within the pause that the workload allows.                       |
+//! | `data-room`    | The copier does not fill the owner's disk.                                                  |
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use postroad_cluster::{
+    id::NodeId,
+    workload::data::{DataRole, Generation, Origin, Ownership},
+};
+use postroad_copier::{Finished, Record};
+use postroad_core::time::Clock as _;
+use tokio::time::Instant;
+
+use crate::{
+    data::{Image, Start},
+    owners,
+    world::{World, host},
+};
+
+/// How much younger a host may call its copy: a message takes time, and the thaw follows the moment.
+const AGE_SLACK: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Default)]
+pub struct DataCheck {
+    /// Each owner that any node has known of, by the term in which it became one.
+    owners: BTreeMap<u64, (NodeId, Origin)>,
+    /// The owners up to this term have had their first start, and may lose nothing more.
+    started_in: Option<u64>,
+    starts: usize,
+    freezes: usize,
+    hosts: BTreeMap<usize, Seen>,
+    copies: BTreeMap<Generation, Image>,
+    /// The hosts whose copies somebody has harmed, or had discarded.
+    harmed: BTreeSet<usize>,
+    discarded: BTreeSet<usize>,
+    /// Whether any wall clock was set, after which ages mean nothing.
+    pub has_wrong_clocks: bool,
+    found: Vec<(&'static str, String)>,
+}
+
+#[derive(Debug, Default)]
+struct Seen {
+    changes: u64,
+    /// The highest that the host has reported as a standby.
+    reported: (u64, Option<Generation>),
+    /// The copy with which it would take over, and when the files were last like that.
+    copy: Option<(Generation, Instant)>,
+}
+
+impl DataCheck {
+    /// The operator asks that a host's data be deleted.
+    pub fn allow_discard(&mut self, world: &World, index: usize) {
+        world.data.allow_discard(host(index));
+        self.discarded.insert(index);
+    }
+
+    /// A host's files were changed behind its back, so it may have lost its record or refuse its copy.
+    pub fn excuse(&mut self, index: usize) {
+        self.harmed.insert(index);
+    }
+
+    #[must_use]
+    pub fn is_excused(&self, index: usize) -> bool {
+        self.harmed.contains(&index)
+    }
+
+    /// When the program's files were last like the copy that a host has.
+    #[must_use]
+    pub fn copy_of(&self, index: usize) -> Option<Instant> {
+        self.hosts.get(&index)?.copy.map(|(_, moment)| moment)
+    }
+
+    /// What was wrong since the last look, each with the name of its property.
+    pub async fn look(&mut self, world: &World) -> Vec<(&'static str, String)> {
+        let known = self.owners.keys().next_back().copied().unwrap_or_default();
+        self.follow_owners(world);
+        let reports = owners::reports(world);
+        for index in 0..world.hosts.len() {
+            let seen = self.hosts.entry(index).or_default();
+            let before = (seen.changes, seen.reported);
+            seen.changes = world.data.changes(host(index));
+            if let Some(report) = reports.get(&index).filter(|report| report.role == Some(DataRole::Standby)) {
+                seen.reported = seen.reported.max((report.term, report.copy.map(|copy| copy.generation)));
+            }
+            if before != (seen.changes, seen.reported) {
+                self.look_at_host(world, index).await;
+            }
+        }
+        for start in world.data.starts(self.starts) {
+            self.starts += 1;
+            self.judge(world, &start, known);
+        }
+        if let (Some(place), Some((since, (owner, _)))) = (world.data.place(), self.owners.last_key_value())
+            && world.index_of(*owner).map(host) != Some(place)
+        {
+            self.found
+                .push(("data-owner", format!("it runs on {place:?}, and {owner} is the owner since term {since}")));
+        }
+        let freezes = world.data.freezes().split_off(self.freezes);
+        self.freezes += freezes.len();
+        if let Some(longest) = freezes.into_iter().max()
+            && owners::record(world).is_some_and(|record| longest > record.spec.data.max_pause())
+        {
+            self.found.push(("data-pause", format!("a freeze may last {longest:?}")));
+        }
+        let doubles = world.replicas.doubles().into_iter().chain(world.engines.doubles());
+        self.found.extend(doubles.map(|double| ("data-owner", double)).chain(world.data.take_findings()));
+        std::mem::take(&mut self.found)
+    }
+
+    /// A node may know more than the control nodes that run.
+    fn follow_owners(&mut self, world: &World) {
+        let snapshots = world.hosts.iter().filter_map(|host| host.node.as_ref()?.context().snapshot());
+        let views = snapshots.filter_map(|it| Some(it.content.workloads.data.get(&owners::name())?.ownership.clone()));
+        for Ownership { owner, since, origin, .. } in views.chain(owners::ownership(world)) {
+            let (first, _) = *self.owners.entry(since).or_insert((owner, origin));
+            if first != owner {
+                self.found.push(("data-owner", format!("both {first} and {owner} became the owner in term {since}")));
+            }
+        }
+        self.started_in = self.started_in.or_else(|| self.owners.keys().next().copied());
+    }
+
+    async fn look_at_host(&mut self, world: &World, index: usize) {
+        let (name, is_harmed) = (&world.hosts[index].name, self.harmed.contains(&index));
+        let seen = self.hosts.entry(index).or_default();
+        let ((term, reported), before) = (seen.reported, seen.copy.take());
+        let (record, image) = match world.data.after_power_cut(host(index)).await {
+            Ok(Some(recovered)) => recovered,
+            Ok(None) if term == 0 => return,
+            _ if is_harmed => return,
+            Ok(None) => return self.found.push(("data-standby", format!("{name} would forget term {term}"))),
+            Err(error) => return self.found.push(("data-standby", format!("{name} would not take over: {error}"))),
+        };
+        let Record { term: recorded, role, copy, .. } = record;
+        let generation = copy.map(|copy| copy.generation);
+        let is_excused = is_harmed || generation.is_none() && self.discarded.contains(&index);
+        if role == postroad_copier::Role::Standby {
+            let generation = generation.map(|it| Generation { term: it.term, counter: it.counter });
+            if (recorded < term || generation < reported) && !is_excused {
+                let what = format!("{name} has reported {reported:?} in term {term}, and would have {record:?}");
+                self.found.push(("data-standby", what));
+            }
+            if generation > reported && generation.is_some_and(|it| it.term < term) && !is_harmed {
+                self.found.push(("data-term", format!("{name} has taken {generation:?} in term {term}")));
+            }
+        }
+        let (Some(Finished { generation, taken, .. }), Some(image)) = (copy, image) else { return };
+        let generation = Generation { term: generation.term, counter: generation.counter };
+        if before.is_some_and(|(known, _)| known == generation) && self.copies.get(&generation) == Some(&image) {
+            seen.copy = before;
+            return;
+        }
+        match world.data.moment_of(&image) {
+            Ok(moment) => {
+                let (age, said) = (moment.elapsed(), world.hosts[index].clock.wall().since(taken));
+                if age > said + AGE_SLACK && !self.has_wrong_clocks {
+                    self.found.push(("data-moment", format!("{generation:?} on {name} is {age:?} old, not {said:?}")));
+                }
+                seen.copy = Some((generation, moment));
+            }
+            Err(why) => self.found.push(("data-moment", format!("{generation:?} on {name} shows no moment: {why}"))),
+        }
+        self.copies.insert(generation, image);
+    }
+
+    /// `known` is the term of the newest owner at the last look, which was before the start.
+    fn judge(&mut self, world: &World, start: &Start, known: u64) {
+        let is_own = |owner: &NodeId| world.index_of(*owner).map(host) == Some(start.host);
+        let since = self.owners.range(known..).find(|(_, (owner, _))| is_own(owner)).map(|(since, _)| *since);
+        if since.is_none() && known > 0 {
+            self.found.push(("data-owner", format!("it has started on {:?} under {:?}", start.host, self.owners)));
+        }
+        let explains = |origin: &Origin| match origin {
+            // The operator has accepted whatever is there.
+            Origin::Own => true,
+            Origin::Moved(_) => false,
+            Origin::Promoted(generation) => self.copies.get(generation) == Some(&start.files),
+        };
+        let mut fresh = self.owners.iter().filter(|(since, _)| Some(**since) > self.started_in);
+        let is_explained = fresh.any(|(_, (_, origin))| explains(origin));
+        match &start.loss {
+            Some(loss) if !is_explained => {
+                self.found.push(("data-start", format!("it has started on other files on {:?}: {loss}", start.host)));
+            }
+            Some(_) => self.started_in = self.owners.keys().next_back().copied(),
+            None => self.started_in = self.started_in.max(since),
+        }
+    }
+
+    /// Whether the workload runs on its owner, and the standby has a copy that was taken after `since`.
+    ///
+    /// # Errors
+    /// What is still missing.
+    pub fn has_settled(&self, world: &World, since: Instant) -> Result<(), String> {
+        let ownership = owners::ownership(world).ok_or("the data has no owner")?;
+        let copy = ownership.standby.and_then(|standby| self.copy_of(world.index_of(standby)?));
+        let (place, owner) = (world.data.place(), world.index_of(ownership.owner).map(host));
+        if place == owner && ownership.change.is_none() && copy.is_some_and(|moment| moment >= since) {
+            return Ok(());
+        }
+        let (age, reports) = (copy.map(|moment| moment.elapsed()), owners::reports(world));
+        Err(format!("the data is in use on {place:?} with a copy of age {age:?}: {ownership:?}, {reports:?}"))
+    }
+}

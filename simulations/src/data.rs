@@ -1,0 +1,308 @@
+//! The data of one workload in a simulated world: each host's files, the program that writes them, and every moment that
+//! they have had. The real copier runs on them.
+#![doc(hidden)]
+
+use std::{
+    fmt,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use postroad_cluster::{id::Name, workload::data::DataRoot};
+use postroad_copier::{
+    Error, Record, Role, Site,
+    files::Kind,
+    ports::{Pending, Threads},
+};
+use rand::RngExt as _;
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep},
+};
+
+use self::{
+    disk::Disk,
+    truth::{Machine, Truth},
+};
+pub use self::{history::Image, host::SimDataHost, truth::Start};
+use crate::{clock::SimClock, network::Host};
+
+mod content;
+mod disk;
+mod files;
+mod history;
+mod host;
+mod program;
+mod truth;
+
+/// How often the program writes while no copier calls.
+const WRITE_EVERY: Duration = Duration::from_millis(250);
+
+#[derive(Clone)]
+pub struct SimData(Arc<Mutex<Truth>>);
+
+/// What somebody does to a host's data while the program does not run there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Harm {
+    /// The first root is gone, as with a disk that is not mounted.
+    RootRemoved,
+    /// A new, empty directory has its name.
+    RootReplaced,
+    /// It is the same directory, with nothing in it.
+    RootEmptied,
+    /// One file has other bytes.
+    FileEdited,
+    /// The copier's records are gone too, and each root is a new, empty directory.
+    DiskReplaced,
+}
+
+/// Threads that take no time, so that a look at a disk leaves the world as it is.
+#[derive(Debug)]
+struct Inline;
+
+impl Threads for Inline {
+    fn run(&self, work: Box<dyn FnOnce() + Send>) -> Pending<()> {
+        work();
+        Box::pin(std::future::ready(()))
+    }
+}
+
+impl fmt::Debug for SimData {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SimData")
+    }
+}
+
+impl Default for SimData {
+    fn default() -> Self {
+        Self::new(0)
+    }
+}
+
+impl SimData {
+    #[must_use]
+    pub fn new(seed: u64) -> Self {
+        Self(Arc::new(Mutex::new(Truth::new(seed))))
+    }
+
+    fn truth(&self) -> MutexGuard<'_, Truth> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Gives a host an empty disk.
+    pub fn add(&self, host: Host, clock: SimClock) {
+        self.truth().machines.insert(host, Machine::new(Disk::new(), clock));
+    }
+
+    /// Puts the first files on a host. From now on the replicas of this workload write to them.
+    pub fn install(&self, workload: &Name, roots: &[DataRoot], host: Host) {
+        let (mut truth, roots) = (self.truth(), roots.iter().map(host::root_name).collect::<Vec<_>>());
+        assert!(truth.history.is_empty(), "a world has one workload with data");
+        let (machine, rng) = truth.parts(host);
+        program::install(&mut machine.disk, &roots, rng).expect("the disk is empty");
+        (truth.workload, truth.roots) = (Some(workload.clone()), roots);
+        truth.note_moment(host);
+        let image = truth.image(host);
+        truth.kept.insert(host, image.clone());
+        truth.last = Some((host, vec![image]));
+    }
+
+    /// The port for a node that starts. What its last run has left on threads has ended.
+    #[must_use]
+    pub fn on(&self, host: Host) -> SimDataHost {
+        self.kill(host);
+        let mut truth = self.truth();
+        let machine = truth.machine(host);
+        SimDataHost { data: self.clone(), host, clock: machine.clock.clone(), run: machine.run }
+    }
+
+    /// The node's process ends. The program goes on.
+    pub fn kill(&self, host: Host) {
+        self.truth().machine(host).run += 1;
+    }
+
+    pub fn cut_power(&self, host: Host) {
+        self.truth().cut_power(host);
+    }
+
+    /// Cuts the power before the copier's `calls`-th call from now on, and then notifies.
+    #[must_use]
+    pub fn cut_power_at(&self, host: Host, calls: u64) -> Arc<Notify> {
+        let (mut truth, cut) = (self.truth(), Arc::new(Notify::new()));
+        let machine = truth.machine(host);
+        machine.cut_at = Some((machine.calls + calls, Arc::clone(&cut)));
+        cut
+    }
+
+    /// How many calls the copier has made on a host.
+    #[must_use]
+    pub fn calls(&self, host: Host) -> u64 {
+        self.truth().machine(host).calls
+    }
+
+    /// Grows whenever anything on a host's disk may have changed.
+    #[must_use]
+    pub fn changes(&self, host: Host) -> u64 {
+        self.truth().machine(host).disk.changes
+    }
+
+    pub(crate) fn is_written_by(&self, workload: &Name) -> bool {
+        self.truth().workload.as_ref() == Some(workload)
+    }
+
+    /// A replica of a workload starts. Nothing happens if it has no data, or runs there already.
+    pub fn start(&self, host: Host, workload: &Name) {
+        if !self.is_written_by(workload) || self.truth().machine(host).program.is_some() {
+            return;
+        }
+        self.truth().start(host);
+        let (data, starts) = (self.clone(), self.truth().starts.len());
+        tokio::spawn(async move {
+            loop {
+                sleep(WRITE_EVERY).await;
+                let mut truth = data.truth();
+                if truth.starts.len() != starts || truth.machine(host).program.is_none() {
+                    return;
+                }
+                truth.tick(host);
+            }
+        });
+    }
+
+    /// Its keeper thaws it, and asks it to stop.
+    pub(crate) fn terminate(&self, host: Host, workload: &Name) {
+        if self.is_written_by(workload) {
+            let mut truth = self.truth();
+            let machine = truth.machine(host);
+            (machine.freeze, machine.is_stopping) = (None, machine.program.is_some());
+        }
+    }
+
+    pub fn stop(&self, host: Host, workload: &Name) {
+        if self.is_written_by(workload) {
+            self.truth().stop(host);
+        }
+    }
+
+    /// Where the program runs.
+    #[must_use]
+    pub fn place(&self) -> Option<Host> {
+        self.truth().machines.iter().find(|(_, machine)| machine.program.is_some()).map(|(host, _)| *host)
+    }
+
+    /// Every start of the program from the one with this index on.
+    #[must_use]
+    pub fn starts(&self, from: usize) -> Vec<Start> {
+        self.truth().starts[from..].to_vec()
+    }
+
+    /// The longest time that each freeze so far was to last.
+    #[must_use]
+    pub fn freezes(&self) -> Vec<Duration> {
+        self.truth().freezes.clone()
+    }
+
+    /// How many freezes nobody has ended before their deadline.
+    #[must_use]
+    pub fn expired_freezes(&self) -> usize {
+        self.truth().expired
+    }
+
+    #[must_use]
+    pub fn is_frozen(&self, host: Host) -> bool {
+        self.truth().machine(host).freeze.as_ref().is_some_and(|freeze| freeze.until > Instant::now())
+    }
+
+    /// From now on a freeze ends by itself with this probability.
+    pub fn thaw_early(&self, probability: f64) {
+        self.truth().early_thaws = probability;
+    }
+
+    /// Other files take all but so much of a host's disk, or with nothing, leave it plenty again.
+    pub fn leave_free(&self, host: Host, bytes: Option<u64>) {
+        let mut truth = self.truth();
+        let disk = &mut truth.machine(host).disk;
+        disk.room = disk::TOTAL_BYTES / 2;
+        disk.room = bytes.map_or(disk.room, |bytes| disk.room - disk.free() + bytes);
+    }
+
+    /// The operator has asked that this host's data be deleted.
+    pub fn allow_discard(&self, host: Host) {
+        self.truth().discardable.insert(host);
+    }
+
+    pub fn harm(&self, host: Host, harm: Harm) {
+        let mut truth = self.truth();
+        truth.check_kept();
+        let roots = truth.roots.clone();
+        let machine = truth.machine(host);
+        assert!(machine.program.is_none(), "only the workload writes while it runs");
+        let (disk, first) = (&mut machine.disk, &roots[0]);
+        let harmed = match harm {
+            Harm::DiskReplaced => disk.roots(),
+            Harm::FileEdited => Vec::new(),
+            Harm::RootRemoved | Harm::RootReplaced | Harm::RootEmptied => vec![first.clone()],
+        };
+        for root in &harmed {
+            for (path, _) in disk.walk(root).into_iter().skip(usize::from(harm == Harm::RootEmptied)).rev() {
+                disk.remove(root, &path).expect("a directory is empty by its turn");
+            }
+        }
+        if harm == Harm::FileEdited {
+            let file = disk.find(first, b"pages").expect("the host has the data");
+            disk.modify(file).content.write(0, b"edited by hand");
+        }
+        for root in roots.iter().filter(|_| harm != Harm::RootRemoved) {
+            // Those that are there stay.
+            _ = disk.create(root, b"", Kind::Directory, b"");
+        }
+        harmed.iter().chain(&roots).for_each(|root| disk.sync(root));
+        let image = truth.image(host);
+        truth.kept.entry(host).and_modify(|kept| *kept = image);
+    }
+
+    #[must_use]
+    pub fn image(&self, host: Host) -> Image {
+        self.truth().image(host)
+    }
+
+    /// When the program's files were last like this.
+    ///
+    /// # Errors
+    /// How it differs from the nearest moment.
+    pub fn moment_of(&self, image: &Image) -> Result<Instant, String> {
+        self.truth().history.find(image)
+    }
+
+    /// What a host would have if its power failed now: its record, and for a standby with a copy, the files with which it
+    /// would take over. The copier itself recovers a twin of the disk.
+    ///
+    /// # Errors
+    /// Why the record cannot be read, or why the standby would not take over.
+    pub async fn after_power_cut(&self, host: Host) -> Result<Option<(Record, Option<Image>)>, Error> {
+        let twin = {
+            let mut truth = self.truth();
+            let mut twin = Truth::new(truth.rng.random());
+            let machine = truth.machine(host);
+            twin.machines.insert(host, Machine::new(machine.disk.clone(), machine.clock.clone()));
+            (twin.workload, twin.roots) = (truth.workload.clone(), truth.roots.clone());
+            Self(Arc::new(Mutex::new(twin)))
+        };
+        twin.cut_power(host);
+        twin.leave_free(host, None);
+        let port = twin.on(host);
+        let (files, mut site) = (port.files(), Site::new(Arc::new(Inline), Arc::new(port.clock.clone())));
+        let Some(record) = site.record(&files).await? else { return Ok(None) };
+        let Some(copy) = record.copy.filter(|_| record.role == Role::Standby) else { return Ok(Some((record, None))) };
+        site.take_over(&files, copy.generation, record.term + 1).await?;
+        Ok(Some((record, Some(twin.image(host)))))
+    }
+
+    /// What has gone wrong since the last look, each with the name of its property.
+    #[must_use]
+    pub fn take_findings(&self) -> Vec<(&'static str, String)> {
+        let mut truth = self.truth();
+        truth.check_kept();
+        std::mem::take(&mut truth.findings)
+    }
+}

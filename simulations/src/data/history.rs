@@ -1,0 +1,114 @@
+//! What the files were at each moment at which a program has had them.
+
+use std::collections::BTreeMap;
+
+use postroad_copier::files::Kind;
+use tokio::time::Instant;
+
+use super::{
+    content::Content,
+    disk::{Details, Disk, Id},
+};
+
+/// The index of a root, and a path in it.
+type Path = (usize, Vec<u8>);
+
+/// All that a copy has to keep of the data.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Image(BTreeMap<Path, Entry>);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Entry {
+    kind: Kind,
+    content: Content,
+    details: Details,
+    /// The first other name of the same file.
+    same_as: Option<Vec<u8>>,
+}
+
+#[derive(Debug)]
+struct Moment {
+    image: Image,
+    /// What files become when the asynchronous write lands that each has under way. A program that is killed cannot
+    /// know which have landed, so a copy may have any of them.
+    landing: BTreeMap<Path, Content>,
+    /// When the next moment began.
+    ended: Option<Instant>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct History(Vec<Moment>);
+
+impl Image {
+    pub(super) fn of(disk: &Disk, roots: &[String]) -> Self {
+        let mut image = BTreeMap::new();
+        for (index, root) in roots.iter().enumerate() {
+            let mut names: BTreeMap<Id, Vec<u8>> = BTreeMap::new();
+            for (path, id) in disk.walk(root).into_iter().filter(|(_, id)| disk.inode(*id).kind != Kind::Socket) {
+                let inode = disk.inode(id);
+                let mode = if inode.kind == Kind::Symlink { 0 } else { inode.body.details.mode };
+                let details = Details { mode, changed: 0, ..inode.body.details.clone() };
+                let same_as = names.get(&id).cloned();
+                names.entry(id).or_insert_with(|| path.clone());
+                image.insert(
+                    (index, path),
+                    Entry { kind: inode.kind, content: inode.body.content.clone(), details, same_as },
+                );
+            }
+        }
+        Self(image)
+    }
+
+    /// Whether it has nothing but empty roots.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.iter().all(|((_, path), entry)| path.is_empty() && entry.content.size == 0)
+    }
+
+    fn differing<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Path> {
+        let changed = self.0.iter().filter(|(path, entry)| other.0.get(*path) != Some(*entry)).map(|(path, _)| path);
+        changed.chain(other.0.keys().filter(|path| !self.0.contains_key(*path)))
+    }
+
+    /// The first few paths at which it differs from what was expected.
+    #[must_use]
+    pub fn difference(&self, expected: &Self) -> String {
+        let line = |path: &Path| {
+            let (has, wanted) = (self.0.get(path), expected.0.get(path));
+            format!("{}:{} is {has:?}, not {wanted:?}", path.0, path.1.escape_ascii())
+        };
+        self.differing(expected).take(3).map(line).collect::<Vec<_>>().join("; ")
+    }
+}
+
+impl Moment {
+    fn shows(&self, image: &Image) -> bool {
+        let is_same = |((path, entry), (own_path, own)): ((&Path, &Entry), (&Path, &Entry))| {
+            let has_landed = || self.landing.get(path) == Some(&entry.content) && entry.details == own.details;
+            path == own_path && (entry == own || has_landed())
+        };
+        image.0.len() == self.image.0.len() && image.0.iter().zip(&self.image.0).all(is_same)
+    }
+}
+
+impl History {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn add(&mut self, image: Image, landing: BTreeMap<Path, Content>) {
+        if let Some(last) = self.0.last_mut() {
+            last.ended = Some(Instant::now());
+        }
+        self.0.push(Moment { image, landing, ended: None });
+    }
+
+    /// When the files were last like this, or else how it differs from the nearest moment.
+    pub(super) fn find(&self, image: &Image) -> Result<Instant, String> {
+        if let Some(moment) = self.0.iter().rev().find(|moment| moment.shows(image)) {
+            return Ok(moment.ended.unwrap_or_else(Instant::now));
+        }
+        let nearest = self.0.iter().rev().min_by_key(|moment| image.differing(&moment.image).count());
+        Err(nearest.map_or_else(|| "there was no data".to_owned(), |moment| image.difference(&moment.image)))
+    }
+}

@@ -1,0 +1,183 @@
+//! The data of a host as one run of its node reaches it, and the freezes of its keepers.
+
+use std::{
+    future::ready,
+    io::{self, ErrorKind},
+    sync::Arc,
+    time::Duration,
+};
+
+use postroad_actors::ports::data::{DataHost, DataPurpose, OpenData, WantedData};
+use postroad_cluster::{id::Name, workload::data::DataRoot};
+use postroad_copier::{
+    Error,
+    files::{Files, Kind, Root},
+    ports::{Freezer, Pending, Threads},
+};
+use postroad_core::time::Clock as _;
+use rand::RngExt as _;
+use tokio::time::{Instant, sleep};
+
+use super::{
+    SimData,
+    disk::Disk,
+    files::SimFiles,
+    truth::{Freeze, stamp_time},
+};
+use crate::{clock::SimClock, network::Host};
+
+/// What the name of the copier's own directory begins with.
+const OWN: &str = "own ";
+
+/// How long a keeper takes to hear an order.
+const ORDER_TAKES: Duration = Duration::from_millis(2);
+
+/// Every call fails once the run of the node has ended.
+#[derive(Clone, Debug)]
+pub struct SimDataHost {
+    pub(super) data: SimData,
+    pub(super) host: Host,
+    pub(super) clock: SimClock,
+    pub(super) run: u64,
+}
+
+pub(super) fn root_name(root: &DataRoot) -> String {
+    match root {
+        DataRoot::Volume(name) => format!("volume {name}"),
+        DataRoot::Path(path) => path.clone(),
+    }
+}
+
+impl SimDataHost {
+    /// The files of the workload that the world follows.
+    #[must_use]
+    pub fn files(&self) -> Arc<dyn Files> {
+        let (workload, roots) = {
+            let truth = self.data.truth();
+            (truth.workload.clone().expect("the world has data"), truth.roots.clone())
+        };
+        self.files_of(&workload, roots)
+    }
+
+    fn files_of(&self, workload: &Name, roots: Vec<String>) -> Arc<dyn Files> {
+        let own = format!("{OWN}{workload}");
+        self.make_directory(&own);
+        Arc::new(SimFiles { host: self.clone(), roots, own })
+    }
+
+    fn make_directory(&self, root: &str) {
+        let mut truth = self.data.truth();
+        let machine = truth.machine(self.host);
+        if machine.run == self.run && machine.disk.create(root, b"", Kind::Directory, b"").is_ok() {
+            machine.disk.sync(root);
+        }
+    }
+
+    pub(super) fn stamp_time(&self) -> i64 {
+        stamp_time(&self.clock)
+    }
+
+    pub(super) fn call<T>(&self, call: impl FnOnce(&mut Disk) -> io::Result<T>) -> io::Result<T> {
+        let mut truth = self.data.truth();
+        if truth.machine(self.host).run == self.run {
+            truth.before_call(self.host);
+        }
+        let machine = truth.machine(self.host);
+        if machine.run == self.run { call(&mut machine.disk) } else { Err(io::Error::other("the process has ended")) }
+    }
+
+    pub(super) fn note_write(&self, root: Root, error: Option<ErrorKind>) {
+        let mut truth = self.data.truth();
+        let machine = truth.machine(self.host);
+        if machine.program.is_none() {
+            return;
+        }
+        if root != Root::Own && error.is_none() {
+            truth.find("data-kept", format!("the copier has written to the live data on {:?}", self.host));
+        } else if error.is_none() && machine.disk.free() == 0
+            || error == Some(ErrorKind::StorageFull) && !machine.was_full
+        {
+            truth.find("data-room", format!("the copier has filled the owner's disk on {:?}", self.host));
+        }
+    }
+}
+
+impl Threads for SimDataHost {
+    fn run(&self, work: Box<dyn FnOnce() + Send>) -> Pending<()> {
+        let takes = Duration::from_millis(self.data.truth().rng.random_range(0..4));
+        let begins = self.clock.sleep_until(self.clock.now().saturating_add(takes));
+        let task = tokio::spawn(async move {
+            begins.await;
+            work();
+        });
+        Box::pin(async move { task.await.expect("the copier's work does not panic") })
+    }
+}
+
+impl DataHost for SimDataHost {
+    fn threads(&self) -> Arc<dyn Threads> {
+        Arc::new(self.clone())
+    }
+
+    fn recorded(&self) -> Pending<Result<Vec<Name>, String>> {
+        let mut truth = self.data.truth();
+        let disk = &truth.machine(self.host).disk;
+        let used = disk.roots().into_iter().filter(|root| disk.walk(root).len() > 1);
+        Box::pin(ready(Ok(used.filter_map(|root| root.strip_prefix(OWN)?.parse().ok()).collect())))
+    }
+
+    fn open(&self, wanted: WantedData) -> Pending<Result<OpenData, Error>> {
+        let volumes = wanted.roots.iter().filter(|root| matches!(root, DataRoot::Volume(_)));
+        for volume in volumes.filter(|_| wanted.purpose == DataPurpose::Receive) {
+            self.make_directory(&root_name(volume));
+        }
+        let files = self.files_of(&wanted.workload, wanted.roots.iter().map(root_name).collect());
+        Box::pin(ready(Ok(OpenData { files, platform: "simulated".to_owned() })))
+    }
+}
+
+impl Freezer for SimDataHost {
+    fn freeze(&self, at_most: Duration) -> Pending<Result<(), String>> {
+        self.data.freeze(self.host, at_most)
+    }
+
+    fn thaw(&self) -> Pending<Result<Duration, String>> {
+        self.data.thaw(self.host)
+    }
+}
+
+impl SimData {
+    pub(crate) fn freeze(&self, host: Host, at_most: Duration) -> Pending<Result<(), String>> {
+        let data = self.clone();
+        Box::pin(async move {
+            sleep(ORDER_TAKES).await;
+            let mut truth = data.truth();
+            if truth.machine(host).is_stopping {
+                return Err("the replica is stopping".to_owned());
+            }
+            // A process freezes only when its system call has returned.
+            truth.land(host, |_, is_asynchronous| !is_asynchronous);
+            let thaws_early = truth.early_thaws;
+            let calls_left = truth.rng.random_bool(thaws_early).then(|| truth.rng.random_range(0..40));
+            truth.freezes.push(at_most);
+            let since = Instant::now();
+            truth.machine(host).freeze = Some(Freeze { since, until: since + at_most, calls_left });
+            Ok(())
+        })
+    }
+
+    pub(crate) fn thaw(&self, host: Host) -> Pending<Result<Duration, String>> {
+        let data = self.clone();
+        Box::pin(async move {
+            sleep(ORDER_TAKES).await;
+            let mut truth = data.truth();
+            truth.advance(host);
+            let freeze = truth.machine(host).freeze.take().ok_or("the replica has thawed early")?;
+            // What has waited goes on at once.
+            for _ in 0..4 {
+                truth.step(host);
+            }
+            Ok(freeze.since.elapsed())
+        })
+    }
+}

@@ -1,0 +1,193 @@
+//! The workload with data of a world, and what an operator does with it.
+#![doc(hidden)]
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use postroad_cluster::{
+    command::Action,
+    id::{Name, NodeId},
+    refusal::Refusal,
+    workload::{
+        WorkloadAction,
+        change::ReplicaOrder,
+        container::{
+            ContainerKind,
+            mount::{Mount, MountOrigin},
+        },
+        data::{DataOrder, DataReport, DataRoot, DataSpec, Ownership},
+        record::{FailoverSpeed, ProgramSpec, WorkloadRecord, WorkloadSpec},
+    },
+};
+use rand::{RngExt as _, rngs::StdRng};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    deploys::defining,
+    replicas::SimProgram,
+    world::{HOSTS, World, host},
+};
+
+/// So short that a minute has several copies.
+pub const COPY_EVERY_SECONDS: u32 = 10;
+
+const DIRECTORIES: [&str; 2] = ["/srv/shop/db", "/srv/shop/uploads"];
+const VOLUME: &str = "shop_db";
+
+/// What happens to the workload in a random world. Each counts among the three hosts that it names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub enum DataEvent {
+    /// A move to the host so many places after the owner, which may be cancelled or lose a host.
+    Move {
+        ahead: usize,
+        upset: Option<(u64, Upset)>,
+    },
+    /// The owner is gone for so long, and an operator tries to promote the standby all that time.
+    Loss {
+        how: Loss,
+        for_ms: u64,
+    },
+    Discard {
+        place: usize,
+    },
+    FullDisk {
+        place: usize,
+        for_ms: u64,
+    },
+}
+
+/// What happens some milliseconds after a move was ordered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Upset {
+    Cancel,
+    OwnerCrashes,
+    TargetCrashes,
+    LeaderCrashes,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Loss {
+    Crash,
+    Cut,
+    /// It crashes, and returns without its data.
+    EmptyDisk,
+}
+
+impl DataEvent {
+    #[must_use]
+    pub fn draw(rng: &mut StdRng) -> Self {
+        const UPSETS: [Upset; 4] = [Upset::Cancel, Upset::OwnerCrashes, Upset::TargetCrashes, Upset::LeaderCrashes];
+        let place = rng.random_range(0..3);
+        match rng.random_range(0..6) {
+            0 => Self::Discard { place },
+            1 => Self::FullDisk { place, for_ms: rng.random_range(2_000..20_000) },
+            _ => {
+                let upset = UPSETS.get(rng.random_range(0..7_usize)).map(|upset| (rng.random_range(0..4_000), *upset));
+                Self::Move { ahead: rng.random_range(1..=2), upset }
+            }
+        }
+    }
+
+    #[must_use]
+    pub fn draw_loss(rng: &mut StdRng) -> Self {
+        let how = [Loss::Crash, Loss::Cut, Loss::EmptyDisk][rng.random_range(0..3_usize)];
+        Self::Loss { how, for_ms: rng.random_range(15_000..45_000) }
+    }
+}
+
+/// The hosts that the workload of a random world names.
+#[must_use]
+pub fn hosts(seed: u64) -> [usize; 3] {
+    [0, 1, 3].map(|ahead| ((seed / 10) as usize + ahead) % HOSTS)
+}
+
+#[must_use]
+pub fn name() -> Name {
+    "shop".parse().expect("the name is valid")
+}
+
+/// A process with two directories, or a project with a volume and a bind mount.
+#[must_use]
+pub fn spec(world: &World, on: &[usize], has_containers: bool) -> WorkloadSpec {
+    let simulated = SimProgram::good("first", None);
+    let mut data = DataSpec { copy_every_seconds: Some(COPY_EVERY_SECONDS), ..DataSpec::default() };
+    let mut program = ProgramSpec { command: simulated.command(), ..ProgramSpec::default() };
+    if has_containers {
+        program = simulated.contained(ContainerKind::Compose);
+        let mount = |service: &str, origin, source: &str| Mount {
+            service: service.to_owned(),
+            target: "/data".to_owned(),
+            origin,
+            name: source.to_owned(),
+            source: source.to_owned(),
+            ..Mount::default()
+        };
+        let mounts = [mount("web", MountOrigin::Bind, DIRECTORIES[1]), mount("worker", MountOrigin::Volume, VOLUME)];
+        program.containers.as_mut().expect("it has containers").mounts = mounts.into();
+    } else {
+        data.directories = DIRECTORIES.map(str::to_owned).into();
+    }
+    let on = on.iter().filter_map(|index| world.hosts[*index].id).collect();
+    WorkloadSpec { program, on, data, failover: FailoverSpeed::Normal, ..WorkloadSpec::default() }
+}
+
+/// Puts the first files on the first host that it names, and adds it.
+///
+/// # Errors
+/// The cluster's refusal.
+pub async fn add(world: &World, spec: WorkloadSpec) -> Result<(), Refusal> {
+    let mut roots = DIRECTORIES.map(|path| DataRoot::Path(path.to_owned()));
+    if spec.program.containers.is_some() {
+        roots[0] = DataRoot::Volume(VOLUME.to_owned());
+    }
+    let first = world.index_of(spec.on[0]).expect("it names hosts of the world");
+    world.data.install(&name(), &roots, host(first));
+    let action = if spec.program.containers.is_some() {
+        defining(world, name(), spec, None).await?
+    } else {
+        Action::Capability(WorkloadAction::Put { name: name(), spec: Box::new(spec), changed: None }.into())
+    };
+    world.propose(action).await.map(drop)
+}
+
+#[must_use]
+pub fn moving(to: NodeId) -> Action {
+    Action::Capability(WorkloadAction::Order { name: name(), order: ReplicaOrder::MoveTo(to) }.into())
+}
+
+#[must_use]
+pub fn ordering(order: DataOrder) -> Action {
+    Action::Capability(WorkloadAction::Data { name: name(), order }.into())
+}
+
+/// Proposes at a control node, and does not wait: like an operator's command, it may be refused or lost.
+pub fn propose(world: &World, action: Action) {
+    if let Some(service) = world.hosts.iter().find_map(|host| host.node.as_ref()?.service().map(Arc::clone)) {
+        tokio::spawn(async move { _ = service.propose(action, None).await });
+    }
+}
+
+/// The workload as the most advanced control node that runs has it.
+#[must_use]
+pub fn record(world: &World) -> Option<WorkloadRecord> {
+    let members = world.hosts.iter().filter_map(|host| host.node.as_ref()?.control().consensus.as_ref());
+    let state = members.map(postroad_raft::Consensus::state).max_by_key(|state| state.version)?;
+    state.workloads.workloads.get(&name()).cloned()
+}
+
+#[must_use]
+pub fn ownership(world: &World) -> Option<Ownership> {
+    record(world)?.ownership.map(|ownership| *ownership)
+}
+
+/// What each host has last told the leader of its data.
+#[must_use]
+pub fn reports(world: &World) -> BTreeMap<usize, DataReport> {
+    let leader = world.leader().and_then(|leader| world.hosts[leader].node.as_ref());
+    let all = leader.and_then(|node| node.control().fleet_reports()).unwrap_or_default();
+    let own =
+        all.iter().filter_map(|(node, it)| Some((world.index_of(*node)?, it.workloads.data.get(&name())?.clone())));
+    own.collect()
+}

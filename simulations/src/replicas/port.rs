@@ -1,0 +1,51 @@
+//! The port at which a simulated process answers.
+
+use std::{convert::Infallible, future::pending, net::SocketAddr};
+
+use postroad_cluster::id::Name;
+use postroad_transport::network::Network as _;
+use tokio::task::JoinSet;
+
+use super::{SimProgram, SimReplica, SimReplicaRunner, lock, program, visit::Arrival};
+
+impl SimReplicaRunner {
+    /// The program's port, which closes with all its connections when this is dropped.
+    pub(super) async fn serve(self, workload: Name, replica: SimReplica, program: SimProgram) -> Infallible {
+        let Some(port) = program.port else { return pending().await };
+        let body = format!("{} {}", program.version, self.host.0);
+        // They outlast a reload of the node.
+        let mut connections = JoinSet::new();
+        loop {
+            let network = self.replicas.truth().networks[&self.host].clone();
+            // This fails while the host's node is dead.
+            let listener = network.tcp_listen(SocketAddr::new(self.host.ip(), port));
+            let accepting = async {
+                while let Ok(listener) = &listener
+                    && let Ok(tcp) = listener.accept().await
+                {
+                    while connections.try_join_next().is_some() {}
+                    let (this, workload, own, replica) =
+                        (self.clone(), workload.clone(), replica.clone(), replica.clone());
+                    let note = move |visit, admitted| {
+                        let (workload, lease_ends) = (workload.clone(), *lock(&own.0.lease_ends));
+                        this.replicas.truth().arrivals.push(Arrival {
+                            visit,
+                            workload,
+                            host: this.host,
+                            admitted,
+                            lease_ends,
+                        });
+                    };
+                    let defect = move || replica.defect();
+                    connections.spawn(program::answer(tcp, body.clone(), self.clock.clone(), defect, note));
+                }
+                pending::<()>().await;
+            };
+            tokio::select! {
+                biased;
+                () = replica.0.has_network.notified() => {}
+                () = accepting => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! The workload with data in a random world: its moves, its losses, and the operator who deals with them.
+
+use std::time::Duration;
+
+use postroad_cluster::workload::data::{DataOrder, TroubleKind};
+use tokio::time::Instant;
+
+use super::{Life, Step};
+use crate::{
+    checks::data::DataCheck,
+    data::Harm,
+    faults::Fault,
+    owners::{self, DataEvent, Loss, Upset},
+    world::{World, host},
+};
+
+/// The probability that a keeper thaws early.
+const EARLY_THAWS: f64 = 0.1;
+
+/// How long a host is down that crashes in a move.
+const DOWN_FOR: Duration = Duration::from_secs(4);
+
+#[derive(Debug)]
+pub(super) struct Owning {
+    check: DataCheck,
+    /// The owner that is gone, and until when the operator wants another.
+    lost: Option<(usize, Instant)>,
+    /// Whether all faults have ended, after which the operator tidies up.
+    is_quiet: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum DataStep {
+    Upset { upset: Upset, owner: usize, target: usize },
+    Room(usize),
+}
+
+impl Life {
+    pub(super) async fn add_data(&mut self) -> Result<(), String> {
+        let Some(has_containers) = self.scenario.data_in_containers() else { return Ok(()) };
+        let spec = owners::spec(&self.world, &owners::hosts(self.scenario.seed), has_containers);
+        owners::add(&self.world, spec).await.map_err(|refusal| refusal.to_string())?;
+        self.world.data.thaw_early(EARLY_THAWS);
+        let mut check = DataCheck::default();
+        check.has_wrong_clocks = self.scenario.faults.iter().any(|timed| matches!(timed.fault, Fault::ClockSet { .. }));
+        self.owning = Some(Owning { check, lost: None, is_quiet: false });
+        Ok(())
+    }
+
+    pub(super) fn begin_data_event(&mut self, number: usize, event: DataEvent) {
+        let (hosts, now) = (owners::hosts(self.scenario.seed), Instant::now());
+        let owner = owners::ownership(&self.world).and_then(|ownership| self.world.index_of(ownership.owner));
+        let (Some(owner), Some(owning)) = (owner, &mut self.owning) else { return };
+        match event {
+            DataEvent::Move { ahead, upset } => {
+                let target = hosts[(hosts.iter().position(|index| *index == owner).unwrap_or(0) + ahead % 3) % 3];
+                owners::propose(&self.world, owners::moving(self.world.hosts[target].id.expect("it has joined")));
+                if let Some((after_ms, upset)) = upset {
+                    self.plan(
+                        now + Duration::from_millis(after_ms),
+                        Step::Data(DataStep::Upset { upset, owner, target }),
+                    );
+                }
+            }
+            DataEvent::Discard { place } => {
+                let index = hosts[place % 3];
+                // The cluster must refuse the owner, so nothing is allowed there.
+                if index != owner {
+                    owning.check.allow_discard(&self.world, index);
+                }
+                let node = self.world.hosts[index].id.expect("it has joined");
+                owners::propose(&self.world, owners::ordering(DataOrder::Discard(node)));
+            }
+            DataEvent::FullDisk { place, for_ms } => {
+                self.world.data.leave_free(host(hosts[place % 3]), Some(20_000));
+                self.plan(now + Duration::from_millis(for_ms), Step::Data(DataStep::Room(hosts[place % 3])));
+            }
+            DataEvent::Loss { how, for_ms } => {
+                let lasts = Duration::from_millis(for_ms);
+                owning.lost = Some((owner, now + lasts));
+                self.faulty_until = self.faulty_until.max(now + lasts);
+                if how == Loss::Cut {
+                    self.faults.begin(number, Fault::Partition { hosts: vec![owner], for_ms }, &self.world);
+                    return self.plan(now + lasts, Step::End(number));
+                }
+                let is_emptied = how == Loss::EmptyDisk && self.world.hosts[owner].node.is_some();
+                if is_emptied {
+                    owning.check.excuse(owner);
+                }
+                self.down(owner, lasts, World::crash);
+                if is_emptied {
+                    self.world.data.harm(host(owner), Harm::DiskReplaced);
+                }
+            }
+        }
+    }
+
+    pub(super) fn continue_data_event(&mut self, step: DataStep) {
+        let crashed = match step {
+            DataStep::Room(index) => return self.world.data.leave_free(host(index), None),
+            DataStep::Upset { upset: Upset::Cancel, .. } => {
+                return owners::propose(&self.world, owners::ordering(DataOrder::Cancel));
+            }
+            DataStep::Upset { upset: Upset::OwnerCrashes, owner, .. } => Some(owner),
+            DataStep::Upset { upset: Upset::TargetCrashes, target, .. } => Some(target),
+            DataStep::Upset { upset: Upset::LeaderCrashes, .. } => self.world.leader(),
+        };
+        if let Some(index) = crashed {
+            self.faulty_until = self.faulty_until.max(Instant::now() + DOWN_FOR);
+            self.down(index, DOWN_FOR, World::crash);
+        }
+    }
+
+    pub(super) async fn look_at_data(&mut self) {
+        let (Some(owning), world) = (&mut self.owning, &self.world) else { return };
+        for (check, what) in owning.check.look(world).await {
+            self.findings.add(check, what);
+        }
+        let Some(ownership) = owners::ownership(world).filter(|ownership| ownership.change.is_none()) else { return };
+        let (Some(owner), reports) = (world.index_of(ownership.owner), owners::reports(world)) else { return };
+        let trouble = reports.get(&owner).and_then(|report| report.trouble.as_ref());
+        let has_no_data = trouble.is_some_and(|trouble| trouble.kind == TroubleKind::Lost);
+        let is_gone = owning.lost.is_some_and(|(lost, until)| lost == owner && Instant::now() < until);
+        // Any other owner that calls its data lost is wrong, and the world does not converge.
+        if is_gone || has_no_data && owning.check.is_excused(owner) {
+            let has_copy = |node: &_| world.index_of(*node).is_some_and(|index| owning.check.copy_of(index).is_some());
+            let accepted = Some(ownership.owner).filter(|_| has_no_data && owning.is_quiet);
+            if let Some(node) = ownership.standby.filter(has_copy).or(accepted) {
+                owners::propose(world, owners::ordering(DataOrder::Promote(node)));
+            }
+        } else if owning.is_quiet {
+            for node in ownership.replaced.keys().filter(|node| !ownership.discarding.contains(node)) {
+                owning.check.allow_discard(world, world.index_of(*node).expect("it is a host of the world"));
+                owners::propose(world, owners::ordering(DataOrder::Discard(*node)));
+            }
+        }
+    }
+
+    pub(super) fn end_data_faults(&mut self) {
+        let Some(owning) = &mut self.owning else { return };
+        (owning.lost, owning.is_quiet) = (None, true);
+        self.world.data.thaw_early(0.0);
+        for machine in &self.world.hosts {
+            self.world.data.leave_free(machine.host, None);
+        }
+    }
+
+    pub(super) fn data_has_settled(&self, since: Instant) -> Result<(), String> {
+        self.owning.as_ref().map_or(Ok(()), |owning| owning.check.has_settled(&self.world, since))
+    }
+}

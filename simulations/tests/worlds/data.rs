@@ -1,0 +1,257 @@
+//! A workload with data on whole nodes. Every wait here also checks all properties of `checks::data`.
+
+use std::time::Duration;
+
+use postroad_cluster::{
+    command::Action,
+    id::{NodeId, Role},
+    workload::{
+        WorkloadAction,
+        data::{ChangeStep, DataOrder, DataReport, DataRole, Ownership, TroubleKind},
+        record::WorkloadSpec,
+    },
+};
+use postroad_simulations::{
+    checks::data::DataCheck,
+    data::Harm,
+    network::PathCondition,
+    owners::{self, name},
+    world::{HostPlan, World, host},
+};
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    support::{ms, seconds},
+    workload::{AMS, FRA, PAR, change, cut},
+};
+
+mod copier;
+mod copies;
+mod moves;
+mod promotions;
+mod restores;
+
+/// The hosts that run workloads, after the three relays.
+const A: usize = 3;
+const B: usize = 4;
+const C: usize = 5;
+
+/// How often a wait checks the properties.
+const LOOK_EVERY: Duration = ms(500);
+
+struct Shop {
+    world: World,
+    check: DataCheck,
+    looked: Instant,
+}
+
+/// How a host goes away for a while.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Outage {
+    Crash,
+    Cut,
+}
+
+impl Shop {
+    /// A cluster without the workload. The first relay is a control node, and the other two have this role.
+    async fn empty(seed: u64, relays: Role) -> Self {
+        let mut world = World::new(seed, PathCondition::default(), None);
+        for (name, role) in [("ams", Role::Control), ("fra", relays), ("par", relays)] {
+            world.add(HostPlan { name, role });
+        }
+        for name in ["a", "b", "c"] {
+            let index = world.add(HostPlan { name, role: Role::Node });
+            world.run_containers(index);
+        }
+        world.init_cluster(AMS).await.unwrap();
+        for index in FRA..=C {
+            world.join(index).await.unwrap();
+            if index <= PAR && relays == Role::Control {
+                world.promote(index).await.unwrap();
+            }
+        }
+        Self { world, check: DataCheck::default(), looked: Instant::now() }
+    }
+
+    /// A process that runs on `a`, with a copy on `b`. It names `c` too.
+    async fn new(seed: u64) -> Self {
+        Self::with(seed, Role::Relay, |_| {}).await
+    }
+
+    async fn with(seed: u64, relays: Role, edit: impl FnOnce(&mut WorkloadSpec)) -> Self {
+        let mut shop = Self::empty(seed, relays).await;
+        let mut spec = owners::spec(&shop.world, &[A, B, C], false);
+        edit(&mut spec);
+        owners::add(&shop.world, spec).await.unwrap();
+        shop.settles(A, B).await;
+        shop
+    }
+
+    fn id(&self, index: usize) -> NodeId {
+        self.world.hosts[index].id.unwrap()
+    }
+
+    fn ownership(&self) -> Ownership {
+        owners::ownership(&self.world).expect("the data has an owner")
+    }
+
+    fn step(&self) -> Option<ChangeStep> {
+        self.ownership().change.map(|change| change.step)
+    }
+
+    fn report(&self, index: usize) -> DataReport {
+        owners::reports(&self.world).remove(&index).unwrap_or_default()
+    }
+
+    fn trouble(&self, index: usize) -> Option<TroubleKind> {
+        self.report(index).trouble.map(|trouble| trouble.kind)
+    }
+
+    fn runs_on(&self, index: usize) -> bool {
+        self.world.data.place() == Some(host(index))
+    }
+
+    fn starts(&self) -> usize {
+        self.world.data.starts(0).len()
+    }
+
+    /// How many starts have found other files than the last run had left.
+    fn losses(&self) -> usize {
+        self.world.data.starts(0).iter().filter(|start| start.loss.is_some()).count()
+    }
+
+    fn describe(&self) -> String {
+        let (place, record) = (self.world.data.place(), owners::record(&self.world));
+        let agreed = record.map(|record| (record.ownership, record.lease));
+        let age = self.world.age();
+        format!(
+            "seed {} at {age:?}: it runs on {place:?}\n{agreed:?}\n{:?}",
+            self.world.seed,
+            owners::reports(&self.world)
+        )
+    }
+
+    async fn look(&mut self) {
+        let findings = self.check.look(&self.world).await;
+        assert!(findings.is_empty(), "{findings:?}\n{}", self.describe());
+        self.looked = Instant::now();
+    }
+
+    async fn poll(&mut self, what: &str, limit: Duration, every: Duration, is: impl Fn(&Self) -> bool) -> Duration {
+        let began = Instant::now();
+        while !is(self) {
+            assert!(began.elapsed() < limit, "not within {limit:?}: {what}\n{}", self.describe());
+            sleep(every).await;
+            if self.looked.elapsed() >= LOOK_EVERY {
+                self.look().await;
+            }
+        }
+        self.look().await;
+        began.elapsed()
+    }
+
+    async fn until(&mut self, what: &str, limit: u64, is: impl Fn(&Self) -> bool) -> Duration {
+        self.poll(what, seconds(limit), ms(100), is).await
+    }
+
+    /// The same for a state that lasts only some messages.
+    async fn catch(&mut self, what: &str, limit: u64, is: impl Fn(&Self) -> bool) -> Duration {
+        self.poll(what, seconds(limit), ms(2), is).await
+    }
+
+    /// Lets so many seconds pass, in which something must stay true.
+    async fn stays(&mut self, what: &str, lasts: u64, is: impl Fn(&Self) -> bool) {
+        let end = Instant::now() + seconds(lasts);
+        self.until(what, lasts + 1, |shop| !is(shop) || Instant::now() >= end).await;
+        assert!(is(self), "it does not stay so: {what}\n{}", self.describe());
+    }
+
+    /// Waits until it runs on its owner, and the standby has reported a copy that is newer than this call.
+    async fn settles_anywhere(&mut self) {
+        let since = Instant::now();
+        self.until("it runs, with a fresh copy", 120, |shop| shop.check.has_settled(&shop.world, since).is_ok()).await;
+        let is_reported = |shop: &Self| {
+            let standby = shop.ownership().standby.and_then(|node| shop.world.index_of(node));
+            standby.is_some_and(|index| shop.report(index).copy.is_some())
+        };
+        self.until("the standby reports its copy", 20, is_reported).await;
+    }
+
+    async fn settles(&mut self, owner: usize, standby: usize) {
+        let wanted = (self.id(owner), Some(self.id(standby)));
+        let is_agreed = |shop: &Self| owners::ownership(&shop.world).is_some_and(|it| (it.owner, it.standby) == wanted);
+        self.until(&format!("host {owner} owns it, and host {standby} stands by"), 120, is_agreed).await;
+        self.settles_anywhere().await;
+        assert!(is_agreed(self), "{}", self.describe());
+    }
+
+    async fn set(&self, edit: impl FnOnce(&mut WorkloadSpec)) {
+        let mut known = owners::record(&self.world).unwrap();
+        edit(&mut known.spec);
+        let (spec, changed) = (Box::new(known.spec), Some(known.changed));
+        change(&self.world, WorkloadAction::Put { name: name(), spec, changed }).await;
+    }
+
+    async fn propose(&self, action: Action) {
+        self.world.propose(action).await.unwrap_or_else(|refusal| panic!("{refusal}\n{}", self.describe()));
+    }
+
+    async fn order(&self, order: DataOrder) {
+        self.propose(owners::ordering(order)).await;
+    }
+
+    async fn begin_move(&self, to: usize) {
+        self.propose(owners::moving(self.id(to))).await;
+    }
+
+    /// Waits until the owner has been silent for long enough, as the command does, and orders the promotion.
+    async fn begin_promotion(&mut self, to: usize) {
+        self.stays("the owner stays", 20, |shop| shop.step().is_none()).await;
+        self.order(DataOrder::Promote(self.id(to))).await;
+    }
+
+    async fn promote(&mut self, to: usize) {
+        self.begin_promotion(to).await;
+        self.until("it runs on the promoted host", 90, |shop| shop.runs_on(to)).await;
+    }
+
+    /// Waits for the end of the change that is under way, and returns why it was given up.
+    async fn failure(&mut self) -> Option<String> {
+        self.until("the change ends", 180, |shop| shop.step().is_none()).await;
+        self.ownership().outcome.expect("a change has ended").failure
+    }
+
+    async fn discard(&mut self, index: usize) {
+        self.check.allow_discard(&self.world, index);
+        self.order(DataOrder::Discard(self.id(index))).await;
+        self.until("the data is discarded", 30, |shop| shop.ownership().discarding.is_empty()).await;
+    }
+
+    async fn steps_down(&mut self, index: usize) {
+        self.until("the old owner steps down", 60, |shop| shop.report(index).role == Some(DataRole::Replaced)).await;
+    }
+
+    fn harm(&mut self, index: usize, harm: Harm) {
+        self.check.excuse(index);
+        self.world.data.harm(host(index), harm);
+    }
+
+    fn begin_outage(&mut self, index: usize, outage: Outage) {
+        match outage {
+            Outage::Crash => self.world.crash(index),
+            Outage::Cut => self.cut_off(index, true),
+        }
+    }
+
+    async fn end_outage(&mut self, index: usize, outage: Outage) {
+        match outage {
+            Outage::Crash => self.world.start(index).await.unwrap(),
+            Outage::Cut => self.cut_off(index, false),
+        }
+    }
+
+    fn cut_off(&self, index: usize, is_cut: bool) {
+        let others: Vec<usize> = (0..self.world.hosts.len()).filter(|other| *other != index).collect();
+        cut(&self.world, index, &others, is_cut);
+    }
+}

@@ -1,0 +1,374 @@
+//! Two hosts and the copier alone, on files that are written all the while.
+
+use std::{
+    future::pending,
+    sync::{Arc, mpsc},
+    time::Duration,
+};
+
+use postroad_cluster::workload::data::DataRoot;
+use postroad_copier::{Ending, Error, Generation, Record, Sending, Site};
+use postroad_simulations::{
+    clock::{SimClock, Skew},
+    data::{Harm, SimData, SimDataHost},
+    mutation::{self, Mutation},
+    owners::name,
+    world::host,
+};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+use tokio::{
+    io::duplex,
+    time::{Instant, sleep, timeout},
+};
+
+use crate::support::{cases, ms, run, seconds};
+
+const WORKLOAD: u64 = 7;
+const PLATFORM: &str = "simulated";
+const MAX_PAUSE: Duration = seconds(1);
+
+/// A property that is broken, and how.
+type Finding = (&'static str, String);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Side {
+    Owner,
+    Standby,
+}
+
+/// What happens to one copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mishap {
+    None,
+    /// The power fails before this call of the copier.
+    PowerCut(Side, u64),
+    /// The call is dropped after so long, while its work goes on.
+    Dropped(Side, Duration),
+    /// The standby reads and says nothing more after so long.
+    Silence(Duration),
+    /// The disk has so many bytes free.
+    FullDisk(Side, u64),
+    EarlyThaws,
+}
+
+struct Node {
+    index: usize,
+    port: SimDataHost,
+    site: Site,
+}
+
+struct Pair {
+    data: SimData,
+    clocks: [SimClock; 2],
+    owner: Node,
+    standby: Node,
+    term: u64,
+    /// The last copy that the standby has acknowledged.
+    acknowledged: Option<Generation>,
+    /// What its disk had at the last look.
+    seen: Option<Generation>,
+}
+
+fn must<T>(what: &str, result: Result<T, Error>) -> Result<T, Finding> {
+    result.map_err(|error| ("progress", format!("{what} fails: {error:?}")))
+}
+
+fn generation(record: &Record) -> Option<Generation> {
+    record.copy.map(|copy| copy.generation)
+}
+
+impl Node {
+    fn start(data: &SimData, clocks: &[SimClock], index: usize) -> Self {
+        let port = data.on(host(index));
+        Self { index, site: Site::new(Arc::new(port.clone()), Arc::new(clocks[index].clone())), port }
+    }
+}
+
+impl Pair {
+    async fn new(seed: u64) -> Result<Self, Finding> {
+        let data = SimData::new(seed);
+        let skew = |wall_offset_ms| Skew { boot_offset_ns: 1, wall_offset_ms, rate_ppm: 0 };
+        let clocks = [0, -90_000].map(|offset| SimClock::new(Instant::now(), skew(offset)));
+        for (index, clock) in clocks.iter().enumerate() {
+            data.add(host(index), clock.clone());
+        }
+        let roots = ["/srv/a", "/srv/b", "/srv/c.db"].map(|path| DataRoot::Path(path.to_owned()));
+        data.install(&name(), &roots[..2 + seed as usize % 2], host(0));
+        let [mut owner, mut standby] = [0, 1].map(|index| Node::start(&data, &clocks, index));
+        must("found", owner.site.found(&owner.port.files(), WORKLOAD, 1).await)?;
+        must("stand_by", standby.site.stand_by(&standby.port.files(), WORKLOAD, 1, None).await)?;
+        data.start(host(0), &name());
+        Ok(Self { data, clocks, owner, standby, term: 1, acknowledged: None, seen: None })
+    }
+
+    const fn index(&self, side: Side) -> usize {
+        match side {
+            Side::Owner => self.owner.index,
+            Side::Standby => self.standby.index,
+        }
+    }
+
+    /// Sends one copy. Returns what the sender has got, if it has lived to see it, and whether any power has failed.
+    async fn transfer(&mut self, ending: Ending, mishap: Mishap) -> (Option<Result<Record, Error>>, bool) {
+        let data = self.data.clone();
+        let cut = match mishap {
+            Mishap::PowerCut(side, call) => Some(data.cut_power_at(host(self.index(side)), call)),
+            _ => None,
+        };
+        let ends = async |own: Side| match (mishap, &cut) {
+            (Mishap::PowerCut(side, _), Some(cut)) if side == own => cut.notified().await,
+            (Mishap::Dropped(side, after), _) if side == own => sleep(after).await,
+            (Mishap::Silence(after), _) if own == Side::Standby => sleep(after).await,
+            // The caller bounds the wait for a standby.
+            (Mishap::Silence(_), _) => sleep(seconds(20)).await,
+            _ => pending().await,
+        };
+        let (Self { owner, standby, term, .. }, (mut near, mut far)) = (&mut *self, duplex(16 << 10));
+        let sending = Sending {
+            term: *term,
+            platform: PLATFORM.to_owned(),
+            freezer: Arc::new(owner.port.clone()),
+            max_pause: MAX_PAUSE,
+            is_thorough: false,
+            ending,
+            progress: Arc::default(),
+        };
+        let sends = async {
+            let files = owner.port.files();
+            let sent = tokio::select! {
+                biased;
+                () = ends(Side::Owner) => None,
+                sent = owner.site.send(&files, &mut near, sending) => Some(sent),
+            };
+            drop(near);
+            sent
+        };
+        let receives = async {
+            let files = standby.port.files();
+            let has_lived = tokio::select! {
+                biased;
+                () = ends(Side::Standby) => false,
+                _ = standby.site.receive(&files, &mut far, PLATFORM) => true,
+            };
+            (has_lived, matches!(mishap, Mishap::Silence(_)).then_some(far))
+        };
+        let both = timeout(seconds(600), async { tokio::join!(biased; sends, receives) });
+        let (sent, (has_lived, _)) = both.await.expect("a copy ends");
+        let Mishap::PowerCut(side, _) = mishap else { return (sent, false) };
+        let was_cut = sent.is_none() || !has_lived;
+        if !was_cut {
+            data.cut_power(host(self.index(side)));
+        }
+        let node = Node::start(&data, &self.clocks, self.index(side));
+        *(if side == Side::Owner { &mut self.owner } else { &mut self.standby }) = node;
+        (sent, was_cut)
+    }
+
+    /// One copy or move, the checks, and what the cluster would do next. Returns whether any power has failed in it.
+    async fn attempt(&mut self, is_move: bool, mishap: Mishap) -> Result<bool, Finding> {
+        let (data, from, began) = (self.data.clone(), host(self.owner.index), Instant::now());
+        let (expired, own) = (data.expired_freezes(), data.clone());
+        let stopped = Box::pin(async move {
+            sleep(ms(300)).await;
+            own.stop(from, &name());
+            Ok(())
+        });
+        data.thaw_early(if mishap == Mishap::EarlyThaws { 0.7 } else { 0.0 });
+        if let Mishap::FullDisk(side, bytes) = mishap {
+            data.leave_free(host(self.index(side)), Some(bytes));
+        }
+        let ending = if is_move { Ending::Move { id: self.term, stopped } } else { Ending::Freeze };
+        let (sent, was_cut) = self.transfer(ending, mishap).await;
+        (0..2).for_each(|index| data.leave_free(host(index), None));
+        if let (Mishap::None, Some(Err(error))) = (mishap, &sent) {
+            return Err(("progress", format!("a copy fails without a fault: {error:?}")));
+        }
+        let is_owner_gone = matches!(mishap, Mishap::PowerCut(Side::Owner, _) | Mishap::Dropped(Side::Owner, _));
+        if data.freezes().iter().any(|at_most| *at_most > MAX_PAUSE)
+            || !is_owner_gone && (data.is_frozen(from) || data.expired_freezes() > expired)
+        {
+            return Err(("data-pause", "a freeze was left to its deadline".to_owned()));
+        }
+        self.acknowledged = self.acknowledged.max(sent.and_then(Result::ok).as_ref().and_then(generation));
+        self.look(began).await?;
+        // The leader goes by what the standby reports.
+        let standby = &mut self.standby;
+        let record = must("stand_by", standby.site.stand_by(&standby.port.files(), WORKLOAD, self.term, None).await)?;
+        self.acknowledged = self.acknowledged.max(generation(&record));
+        self.look(began).await?;
+        self.seen = generation(&record);
+        match record.copy.filter(|copy| is_move && copy.ends_move == Some(self.term)) {
+            Some(copy) => self.change_owner(copy.generation).await?,
+            None => _ = must("confirm", self.owner.site.confirm(&self.owner.port.files(), self.term).await)?,
+        }
+        data.start(host(self.owner.index), &name());
+        if let Some(loss) = data.starts(0).into_iter().find_map(|start| start.loss) {
+            return Err(("data-start", loss));
+        }
+        data.take_findings().into_iter().next().map_or(Ok(was_cut), Err)
+    }
+
+    async fn change_owner(&mut self, moved: Generation) -> Result<(), Finding> {
+        self.term += 1;
+        std::mem::swap(&mut self.owner, &mut self.standby);
+        let Self { owner, standby, term, .. } = self;
+        must("take_over", owner.site.take_over(&owner.port.files(), moved, *term).await)?;
+        must("stepping back", standby.site.stand_by(&standby.port.files(), WORKLOAD, *term, Some(moved)).await)?;
+        self.look(Instant::now()).await
+    }
+
+    /// Checks what the standby would have after a power cut. A new copy must show a moment since `began`.
+    async fn look(&self, began: Instant) -> Result<(), Finding> {
+        let recovered = self.data.after_power_cut(host(self.standby.index)).await;
+        let recovered = recovered.map_err(|error| ("data-standby", format!("it would not take over: {error:?}")))?;
+        let (record, image) = recovered.ok_or_else(|| ("data-standby", "it would have no record".to_owned()))?;
+        if generation(&record) < self.acknowledged {
+            return Err(("data-standby", format!("it has acknowledged {:?}, and has {record:?}", self.acknowledged)));
+        }
+        let Some(image) = image else { return Ok(()) };
+        let moment = self.data.moment_of(&image).map_err(|difference| ("data-moment", difference))?;
+        if generation(&record) > self.seen && moment < began {
+            return Err(("data-moment", format!("it shows the files of {:?} before it began", began - moment)));
+        }
+        Ok(())
+    }
+
+    /// The standby is fenced, and the owner, which knows nothing of that, sends once more.
+    async fn send_in_old_term(&mut self) -> Result<(), Finding> {
+        let standby = &mut self.standby;
+        let fenced =
+            must("fencing", standby.site.stand_by(&standby.port.files(), WORKLOAD, self.term + 1, None).await)?;
+        self.data.cut_power(host(standby.index));
+        self.standby = Node::start(&self.data, &self.clocks, self.standby.index);
+        let (sent, _) = self.transfer(Ending::Freeze, Mishap::None).await;
+        let now = must("record", self.standby.site.record(&self.standby.port.files()).await)?;
+        if sent != Some(Err(Error::Superseded(self.term + 1))) || now.as_ref() != Some(&fenced) {
+            return Err(("data-term", format!("the sender gets {sent:?}, and the standby has {now:?}")));
+        }
+        Ok(())
+    }
+}
+
+fn draw_mishap(rng: &mut StdRng) -> Mishap {
+    let side = if rng.random_bool(0.5) { Side::Owner } else { Side::Standby };
+    match rng.random_range(0..12) {
+        0 | 1 => Mishap::PowerCut(side, rng.random_range(1..300)),
+        2 => Mishap::Dropped(side, ms(rng.random_range(0..120))),
+        3 => Mishap::Silence(ms(rng.random_range(0..120))),
+        4 => Mishap::FullDisk(side, rng.random_range(0..100_000)),
+        5 => Mishap::EarlyThaws,
+        _ => Mishap::None,
+    }
+}
+
+async fn random_world(seed: u64) -> Result<(), Finding> {
+    let (mut pair, mut rng) = (Pair::new(seed).await?, StdRng::seed_from_u64(seed));
+    for round in 0..10 {
+        sleep(ms(rng.random_range(0..6_000))).await;
+        let (is_move, mishap) = (rng.random_ratio(1, 6), draw_mishap(&mut rng));
+        let place = |(check, what): Finding| (check, format!("round {round}, {mishap:?}, move: {is_move}: {what}"));
+        pair.attempt(is_move, mishap).await.map_err(place)?;
+    }
+    pair.attempt(false, Mishap::None).await?;
+    pair.send_in_old_term().await
+}
+
+/// The first seed whose world has a finding.
+fn search(seeds: u64, mutation: Option<Mutation>) -> Option<(u64, Finding)> {
+    let (found, findings) = mpsc::channel();
+    run(move || async move {
+        mutation::apply(mutation);
+        for seed in 1..=seeds {
+            if let Err(finding) = random_world(seed).await {
+                return found.send((seed, finding)).unwrap();
+            }
+        }
+    });
+    findings.try_recv().ok()
+}
+
+#[test]
+fn random_copies_show_one_moment_and_survive() {
+    assert_eq!(search(cases(60, 3_000) as u64, None), None);
+}
+
+#[test]
+fn each_fault_of_the_copier_is_found() {
+    for (mutation, by) in [
+        (Mutation::NoFreeze, "data-moment"),
+        (Mutation::FreezePerRoot, "data-moment"),
+        (Mutation::NoDataSync, "data-moment"),
+        (Mutation::NoFirstFreeze, "data-moment"),
+        (Mutation::YoungStampTrusted, "data-moment"),
+        (Mutation::EarlyThawIgnored, "data-moment"),
+        (Mutation::UnsyncedJournal, "data-standby"),
+        (Mutation::OldTermAccepted, "data-term"),
+    ] {
+        let (seed, (check, what)) = search(200, Some(mutation)).unwrap_or_else(|| panic!("{mutation:?} is not found"));
+        assert_eq!(check, by, "{mutation:?}, seed {seed}: {what}");
+    }
+}
+
+/// Cuts the power before the first call, in another world before the second, and so on until the copy ends first.
+fn cut_at_each_call(side: Side, is_move: bool, earlier_copies: u64) {
+    run(move || async move {
+        for seed in 0..cases(1, 8) as u64 {
+            let mut call = 0;
+            loop {
+                call += 1;
+                let world = async {
+                    let mut pair = Pair::new(seed).await?;
+                    for _ in 0..earlier_copies {
+                        pair.attempt(false, Mishap::None).await?;
+                    }
+                    sleep(seconds(3)).await;
+                    let was_cut = pair.attempt(is_move, Mishap::PowerCut(side, call)).await?;
+                    pair.attempt(false, Mishap::None).await.map(|_| was_cut)
+                };
+                if !world.await.unwrap_or_else(|finding| panic!("seed {seed}, call {call}: {finding:?}")) {
+                    break;
+                }
+            }
+            assert!(call > 30, "it has ended after {call} calls");
+        }
+    });
+}
+
+#[test]
+fn the_standby_loses_power_at_each_call_of_a_first_copy() {
+    cut_at_each_call(Side::Standby, false, 0);
+}
+
+#[test]
+fn the_standby_loses_power_at_each_call_of_a_later_copy() {
+    cut_at_each_call(Side::Standby, false, 1);
+}
+
+#[test]
+fn the_standby_loses_power_at_each_call_of_a_move() {
+    cut_at_each_call(Side::Standby, true, 1);
+}
+
+#[test]
+fn the_owner_loses_power_at_each_call_of_a_copy() {
+    cut_at_each_call(Side::Owner, false, 1);
+}
+
+#[test]
+fn the_owner_loses_power_at_each_call_of_a_move() {
+    cut_at_each_call(Side::Owner, true, 1);
+}
+
+#[test]
+fn a_standby_whose_copy_was_touched_does_not_take_over() {
+    run(|| async {
+        for harm in [Harm::RootRemoved, Harm::RootReplaced, Harm::RootEmptied, Harm::FileEdited, Harm::DiskReplaced] {
+            let mut pair = Pair::new(2).await.unwrap();
+            pair.attempt(false, Mishap::None).await.unwrap();
+            sleep(seconds(1)).await;
+            pair.data.harm(host(1), harm);
+            let taken = pair.standby.site.take_over(&pair.standby.port.files(), pair.acknowledged.unwrap(), 2).await;
+            assert!(taken.is_err(), "{harm:?}: {taken:?}");
+        }
+    });
+}

@@ -1,0 +1,126 @@
+//! Copies to the standby, and what must not disturb the owner.
+
+use postroad_cluster::{
+    id::Role,
+    workload::{WorkloadAction, change::ReplicaOrder, data::TroubleKind},
+};
+use postroad_simulations::{
+    data::Harm,
+    mutation::Mutation,
+    owners::{self, COPY_EVERY_SECONDS, name},
+    run,
+    scenario::Scenario,
+    world::host,
+};
+
+use super::{A, B, C, Outage, Shop};
+use crate::{
+    support::{cases, run, seconds},
+    workload::change,
+};
+
+#[test]
+fn the_standby_gets_a_copy_in_each_interval_though_keepers_thaw_early() {
+    run(|| async {
+        let mut shop = Shop::new(5_001).await;
+        let is_fresh = |shop: &Shop| shop.check.copy_of(B).unwrap().elapsed() < seconds(COPY_EVERY_SECONDS as u64 + 5);
+        shop.stays("the copy is fresh", 40, is_fresh).await;
+        assert!(shop.world.data.image(host(C)).is_empty(), "only the standby gets copies");
+        shop.world.data.thaw_early(0.5);
+        shop.stays("it runs", 40, |shop| shop.runs_on(A)).await;
+        shop.world.data.thaw_early(0.0);
+        shop.settles(A, B).await;
+        assert_eq!((shop.starts(), shop.world.data.expired_freezes()), (1, 0));
+    });
+}
+
+#[test]
+fn a_second_node_is_named_for_a_running_workload() {
+    run(|| async {
+        let mut shop = Shop::empty(5_002, Role::Relay).await;
+        owners::add(&shop.world, owners::spec(&shop.world, &[A], false)).await.unwrap();
+        shop.until("it runs", 20, |shop| shop.runs_on(A)).await;
+        shop.stays("nothing is copied", 25, |shop| shop.world.data.calls(host(A)) == 0).await;
+        // The first of the list is not the one that has the data.
+        let on = vec![shop.id(B), shop.id(A)];
+        shop.set(|spec| spec.on = on).await;
+        shop.settles(A, B).await;
+        shop.begin_move(B).await;
+        shop.settles(B, A).await;
+        assert_eq!(shop.losses(), 0);
+    });
+}
+
+#[test]
+fn a_full_or_silent_standby_does_not_stop_the_owner() {
+    run(|| async {
+        let mut shop = Shop::new(5_003).await;
+        shop.world.data.leave_free(host(B), Some(0));
+        shop.until("the owner says why", 40, |shop| shop.trouble(A) == Some(TroubleKind::NoRoom)).await;
+        shop.world.data.leave_free(host(B), None);
+        shop.settles(A, B).await;
+        for outage in [Outage::Cut, Outage::Crash] {
+            shop.catch("a copy freezes it", 30, |shop| shop.world.data.is_frozen(host(A))).await;
+            shop.begin_outage(B, outage);
+            shop.stays("it runs", 40, |shop| shop.runs_on(A)).await;
+            shop.end_outage(B, outage).await;
+            shop.settles(A, B).await;
+        }
+        shop.world.data.leave_free(host(A), Some(5_000));
+        shop.stays("it runs with little room", 25, |shop| shop.runs_on(A)).await;
+        assert_eq!((shop.starts(), shop.world.data.expired_freezes()), (1, 0));
+    });
+}
+
+#[test]
+fn a_freeze_ends_though_the_node_dies_in_it() {
+    run(|| async {
+        let mut shop = Shop::new(5_004).await;
+        shop.catch("a copy freezes it", 30, |shop| shop.world.data.is_frozen(host(A))).await;
+        shop.world.kill(A);
+        shop.until("it thaws", 2, |shop| !shop.world.data.is_frozen(host(A))).await;
+        shop.world.start(A).await.unwrap();
+        shop.settles(A, B).await;
+        assert_eq!(shop.losses(), 0);
+    });
+}
+
+#[test]
+fn a_standby_whose_files_were_changed_gets_a_true_copy_again() {
+    run(|| async {
+        let mut shop = Shop::new(5_005).await;
+        for harm in [Harm::FileEdited, Harm::RootEmptied, Harm::RootReplaced, Harm::DiskReplaced] {
+            shop.world.stop(B).await;
+            shop.harm(B, harm);
+            shop.world.start(B).await.unwrap();
+            shop.settles(A, B).await;
+        }
+    });
+}
+
+#[test]
+fn a_removed_workload_leaves_its_data() {
+    run(|| async {
+        let mut shop = Shop::new(5_006).await;
+        change(&shop.world, WorkloadAction::Order { name: name(), order: ReplicaOrder::Stop }).await;
+        shop.until("the stop is proved", 40, |shop| owners::record(&shop.world).unwrap().stopped.is_some()).await;
+        change(&shop.world, WorkloadAction::Remove { name: name(), is_vouched: false }).await;
+        let left = shop.world.data.image(host(A));
+        shop.stays("the data is there", 30, |shop| shop.world.data.image(host(A)) == left).await;
+        assert!(!left.is_empty() && shop.check.copy_of(B).is_some());
+    });
+}
+
+/// Without the flows, which cost most of a world's time.
+fn random_worlds(mutation: Option<Mutation>) -> impl Iterator<Item = Scenario> {
+    let all = (1..).map(move |seed| Scenario { flows: 0, orders: None, ..Scenario::draw(seed, mutation) });
+    all.filter(|scenario| scenario.data_in_containers().is_some())
+}
+
+#[test]
+fn random_worlds_with_data_lose_nothing_unseen() {
+    let seeds = std::env::var("DATA_SEEDS").map_or_else(|_| cases(3, 60), |text| text.parse().unwrap());
+    let reports = random_worlds(None).take(seeds).map(|scenario| run::run(&scenario, false));
+    let failed: Vec<_> = reports.filter(|it| !it.is_good()).map(|it| (it.scenario.seed, it.findings)).collect();
+    assert!(failed.is_empty(), "{failed:#?}");
+}

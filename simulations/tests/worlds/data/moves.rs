@@ -1,0 +1,218 @@
+//! A move loses nothing, and one that fails leaves the workload where it was.
+
+use postroad_cluster::{
+    control::wire::control::{ControlRequest, ControlResponse},
+    id::Role,
+    limits::CALL_TIMEOUT,
+    workload::{
+        WorkloadAction,
+        change::ReplicaOrder,
+        data::{ChangeCause, ChangeStep, CopyReport, DataOrder, DataReport, DataRole, Generation},
+        record::FailoverSpeed,
+    },
+};
+use postroad_simulations::{
+    owners::{self, name},
+    world::host,
+};
+use tokio::time::sleep;
+
+use super::{A, B, C, Outage, Shop};
+use crate::{
+    support::{cases, ms, run, seconds},
+    workload::{AMS, change, drain},
+};
+
+/// The moments of a move at which something fails.
+#[derive(Clone, Copy, Debug)]
+enum Moment {
+    Ordered,
+    Sending,
+    Closed,
+    Stopped,
+    Committed,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Victim {
+    Owner,
+    Target,
+    Leader,
+}
+
+impl Shop {
+    /// Moves it, and checks how long no replica runs.
+    async fn moves_quickly(&mut self, from: usize, to: usize) {
+        self.begin_move(to).await;
+        self.until("it stops", 30, |shop| !shop.runs_on(from)).await;
+        let gap = self.until("it runs on the other host", 60, |shop| shop.runs_on(to)).await;
+        assert!(gap < seconds(10), "the gap was {gap:?}");
+        self.settles(to, from).await;
+        assert_eq!((self.failure().await, self.losses()), (None, 0));
+    }
+
+    async fn reach(&mut self, moment: Moment) {
+        let has_come = |shop: &Self| match moment {
+            Moment::Ordered => true,
+            Moment::Sending => shop.world.data.is_frozen(host(A)) || shop.step() != Some(ChangeStep::Copying),
+            Moment::Closed => shop.step() == Some(ChangeStep::Stopping),
+            Moment::Stopped => !shop.runs_on(A),
+            Moment::Committed => shop.ownership().owner == shop.id(B),
+        };
+        self.catch(&format!("the move is {moment:?}"), 30, has_come).await;
+    }
+}
+
+#[test]
+fn a_process_moves_to_its_standby_back_and_to_a_third_node() {
+    run(|| async {
+        let mut shop = Shop::with(5_101, Role::Relay, |spec| spec.failover = FailoverSpeed::Slow).await;
+        shop.moves_quickly(A, B).await;
+        shop.moves_quickly(B, A).await;
+        shop.moves_quickly(A, C).await;
+        shop.moves_quickly(C, B).await;
+        assert_eq!(shop.starts(), 5);
+    });
+}
+
+#[test]
+fn containers_move_with_their_volume_and_their_bind_mount() {
+    run(|| async {
+        let mut shop = Shop::empty(5_102, Role::Relay).await;
+        owners::add(&shop.world, owners::spec(&shop.world, &[A, B], true)).await.unwrap();
+        shop.settles(A, B).await;
+        shop.moves_quickly(A, B).await;
+        assert_eq!((shop.starts(), shop.world.engines.unprepared_starts()), (2, vec![]));
+    });
+}
+
+#[test]
+fn a_stopped_workload_moves_and_stays_stopped() {
+    run(|| async {
+        let mut shop = Shop::new(5_103).await;
+        change(&shop.world, WorkloadAction::Order { name: name(), order: ReplicaOrder::Stop }).await;
+        shop.until("it stops", 20, |shop| !shop.runs_on(A)).await;
+        shop.begin_move(B).await;
+        assert_eq!(shop.failure().await, None);
+        shop.stays("it is stopped", 15, |shop| shop.starts() == 1).await;
+        change(&shop.world, WorkloadAction::Order { name: name(), order: ReplicaOrder::Start }).await;
+        shop.settles(B, A).await;
+        assert_eq!(shop.losses(), 0);
+    });
+}
+
+#[test]
+fn a_cancelled_move_leaves_it_where_it_was() {
+    run(|| async {
+        let mut shop = Shop::new(5_104).await;
+        for moment in [Moment::Ordered, Moment::Sending, Moment::Closed] {
+            shop.begin_move(B).await;
+            shop.reach(moment).await;
+            shop.order(DataOrder::Cancel).await;
+            assert!(shop.failure().await.is_some(), "{moment:?}");
+            shop.settles(A, B).await;
+        }
+        shop.moves_quickly(A, B).await;
+    });
+}
+
+#[test]
+fn a_drain_moves_the_data_and_finds_another_standby() {
+    run(|| async {
+        let mut shop = Shop::new(5_105).await;
+        drain(&shop.world, A, true).await;
+        shop.settles(B, C).await;
+        assert_eq!((shop.ownership().outcome.unwrap().change.cause, shop.losses()), (ChangeCause::Drain, 0));
+    });
+}
+
+#[test]
+fn a_move_to_a_full_host_is_given_up() {
+    run(|| async {
+        let mut shop = Shop::new(5_106).await;
+        shop.world.data.leave_free(host(C), Some(1_000));
+        shop.begin_move(C).await;
+        assert!(shop.failure().await.is_some());
+        shop.settles(A, B).await;
+        assert_eq!(shop.starts(), 1);
+    });
+}
+
+fn survives(victim: Victim) {
+    let moments = [Moment::Ordered, Moment::Sending, Moment::Closed, Moment::Stopped, Moment::Committed];
+    for (number, moment) in moments.into_iter().enumerate() {
+        let mut outages = [Outage::Crash, Outage::Cut];
+        outages.rotate_left((number + victim as usize) % 2);
+        for outage in outages.into_iter().take(cases(1, 2)) {
+            run(move || async move {
+                println!("{victim:?}: {outage:?} when the move is {moment:?}");
+                let relays = if victim == Victim::Leader { Role::Control } else { Role::Relay };
+                let mut shop = Shop::with(5_110 + number as u64, relays, |_| {}).await;
+                shop.begin_move(B).await;
+                shop.reach(moment).await;
+                let index = [A, B, shop.world.leader().unwrap()][victim as usize];
+                shop.begin_outage(index, outage);
+                // Unless the host that owns the data is the one that is away, it runs again without that.
+                let is_over = |shop: &Shop| {
+                    shop.step().is_none()
+                        && (shop.world.data.place().is_some() || shop.ownership().owner == shop.id(index))
+                };
+                shop.until("the move ends without that host", 120, is_over).await;
+                shop.end_outage(index, outage).await;
+                shop.settles_anywhere().await;
+                assert_eq!(shop.losses(), 0);
+            });
+        }
+    }
+}
+
+#[test]
+fn the_owner_fails_at_each_step_of_a_move() {
+    survives(Victim::Owner);
+}
+
+#[test]
+fn the_target_fails_at_each_step_of_a_move() {
+    survives(Victim::Target);
+}
+
+#[test]
+fn the_leader_fails_at_each_step_of_a_move() {
+    survives(Victim::Leader);
+}
+
+/// The third node says that it has the last copy of a move to another node, and then that it owns the data.
+#[test]
+fn what_a_third_node_reports_changes_no_owner() {
+    run(|| async {
+        let mut shop = Shop::new(5_107).await;
+        // It has none of what it claims.
+        shop.check.excuse(C);
+        shop.begin_move(B).await;
+        shop.reach(Moment::Closed).await;
+        shop.cut_off(B, true);
+        let (ownership, added) = (shop.ownership(), shop.report(A).added);
+        let generation = Generation { term: ownership.term, counter: 1_000 };
+        let copy =
+            Some(CopyReport { generation, ends_move: ownership.change.map(|it| it.id), ..CopyReport::default() });
+        let later = ownership.term + 1_000;
+        for (term, role) in [(ownership.term, DataRole::Standby), (later, DataRole::Owner { since: later })] {
+            for _ in 0..20 {
+                let [leader, liar] = [AMS, C].map(|index| shop.world.hosts[index].node.as_ref().unwrap().control());
+                let mut report = leader.fleet_reports().unwrap().remove(&shop.id(C)).unwrap();
+                let lie = DataReport { added, term, role: Some(role), copy, ..DataReport::default() };
+                report.workloads.data.insert(name(), lie);
+                let request =
+                    ControlRequest::AnnouncedReport { release: leader.announced()[&shop.id(C)].clone(), report };
+                let connection = liar.connections().into_values().next().unwrap();
+                let answer = connection.call_at(liar.level(), &request, CALL_TIMEOUT).await.unwrap();
+                assert!(matches!(answer, ControlResponse::Done), "{answer:?}");
+                sleep(ms(250)).await;
+            }
+        }
+        assert!(shop.failure().await.is_some());
+        shop.cut_off(B, false);
+        shop.settles(A, B).await;
+        assert_eq!((shop.ownership().term, shop.losses()), (ownership.term, 0));
+    });
+}

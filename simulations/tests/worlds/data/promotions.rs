@@ -1,0 +1,213 @@
+//! Only a promotion loses writes, and the owner that it has replaced never runs again by itself.
+
+use postroad_cluster::{
+    id::Role,
+    workload::{
+        data::{ChangeCause, ChangeStep, DataOrder, TroubleKind},
+        record::WorkloadSpec,
+    },
+};
+use postroad_simulations::{
+    data::Harm,
+    mutation::{self, Mutation},
+    owners,
+    world::host,
+};
+use tokio::time::{Instant, sleep};
+
+use super::{A, B, C, Outage, Shop};
+use crate::{
+    support::{cases, run, seconds},
+    workload::{AMS, cut},
+};
+
+const PROMOTE_AFTER: u64 = 120;
+const MAX_LOSS: u64 = 30;
+
+const fn automatic(spec: &mut WorkloadSpec) {
+    spec.data.promote_after_seconds = Some(PROMOTE_AFTER as u32);
+    spec.data.max_loss_seconds = Some(MAX_LOSS as u32);
+}
+
+#[test]
+fn the_old_owner_returns_with_its_data_which_stays_until_it_is_discarded() {
+    for outage in [Outage::Crash, Outage::Cut] {
+        run(move || async move {
+            let mut shop = Shop::new(5_201).await;
+            shop.begin_outage(A, outage);
+            shop.promote(B).await;
+            shop.settles(B, C).await;
+            let (kept, starts) = (shop.world.data.image(host(A)), shop.starts());
+            shop.end_outage(A, outage).await;
+            shop.steps_down(A).await;
+            shop.stays("its data is untouched", 15, |shop| shop.world.data.image(host(A)) == kept).await;
+            assert_eq!((shop.starts(), shop.losses()), (starts, 1));
+            for refused in [owners::moving(shop.id(A)), owners::ordering(DataOrder::Discard(shop.id(B)))] {
+                assert_eq!(shop.world.propose(refused).await.unwrap_err().code.as_str(), "DATA_IN_THE_WAY");
+            }
+            shop.discard(A).await;
+            assert!(shop.ownership().replaced.is_empty() && shop.world.data.image(host(A)) != kept);
+            shop.begin_move(A).await;
+            shop.settles(A, B).await;
+            assert_eq!(shop.losses(), 1);
+        });
+    }
+}
+
+#[test]
+fn the_old_owner_returns_as_a_new_host_with_an_empty_disk() {
+    run(|| async {
+        let mut shop = Shop::new(5_202).await;
+        shop.world.crash(A);
+        shop.harm(A, Harm::DiskReplaced);
+        shop.world.hosts[A].disk.replace();
+        shop.promote(B).await;
+        let invitation = shop.world.reenrolment(shop.id(A), None).await.unwrap();
+        shop.world.reenrol(A, invitation).await.unwrap();
+        shop.world.start(A).await.unwrap();
+        shop.settles(B, C).await;
+        shop.discard(A).await;
+        shop.begin_move(A).await;
+        shop.settles(A, B).await;
+        assert_eq!((shop.starts(), shop.losses()), (3, 1));
+    });
+}
+
+/// It must not send what it has either, since that would empty the standby.
+#[test]
+fn an_owner_that_has_lost_its_data_does_not_start_and_the_standby_can_be_promoted() {
+    for harm in [Harm::DiskReplaced, Harm::RootRemoved, Harm::RootReplaced, Harm::RootEmptied] {
+        run(move || async move {
+            println!("{harm:?}");
+            let mut shop = Shop::new(5_203).await;
+            shop.world.crash(A);
+            shop.harm(A, harm);
+            shop.world.start(A).await.unwrap();
+            shop.until("it says so", 40, |shop| shop.trouble(A) == Some(TroubleKind::Lost)).await;
+            shop.promote(B).await;
+            assert_eq!(shop.starts(), 2);
+        });
+    }
+}
+
+#[test]
+fn an_owner_that_starts_on_an_empty_disk_is_found() {
+    run(|| async {
+        mutation::apply(Some(Mutation::LostDataForgotten));
+        let mut shop = Shop::new(5_203).await;
+        shop.world.crash(A);
+        shop.harm(A, Harm::DiskReplaced);
+        shop.world.start(A).await.unwrap();
+        sleep(seconds(40)).await;
+        let findings = shop.check.look(&shop.world).await;
+        assert!(findings.iter().any(|(check, _)| *check == "data-start"), "{findings:?}");
+    });
+}
+
+#[test]
+fn the_operator_accepts_the_files_that_the_owner_has() {
+    run(|| async {
+        let mut shop = Shop::new(5_204).await;
+        shop.world.crash(A);
+        shop.harm(A, Harm::RootReplaced);
+        shop.world.start(A).await.unwrap();
+        shop.until("it says so", 40, |shop| shop.trouble(A) == Some(TroubleKind::Lost)).await;
+        shop.order(DataOrder::Promote(shop.id(A))).await;
+        shop.settles(A, B).await;
+    });
+}
+
+#[test]
+fn a_reboot_costs_no_data_and_a_long_silence_promotes() {
+    run(|| async {
+        let mut shop = Shop::with(5_205, Role::Relay, automatic).await;
+        shop.world.crash(A);
+        shop.stays("nobody is promoted", PROMOTE_AFTER - 30, |shop| shop.step().is_none()).await;
+        shop.world.start(A).await.unwrap();
+        shop.settles(A, B).await;
+        assert_eq!((shop.losses(), shop.ownership().outcome), (0, None));
+
+        shop.world.crash(A);
+        let crashed = Instant::now();
+        // The leader counts from the last report, which came some seconds before.
+        shop.stays("nobody is promoted", PROMOTE_AFTER - 6, |shop| shop.step().is_none()).await;
+        let copied = shop.check.copy_of(B).unwrap();
+        shop.until("it runs on the standby", 60, |shop| shop.runs_on(B)).await;
+        assert!(crashed - copied <= seconds(MAX_LOSS));
+        assert_eq!(shop.ownership().outcome.unwrap().change.cause, ChangeCause::AutomaticPromotion);
+    });
+}
+
+/// The standby reboots meanwhile, and must not take its copy for newer then.
+#[test]
+fn a_copy_that_is_too_old_is_not_promoted_automatically() {
+    run(|| async {
+        let mut shop = Shop::with(5_206, Role::Relay, automatic).await;
+        shop.world.crash(B);
+        shop.until("the copy is too old", 60, |shop| shop.check.copy_of(B).unwrap().elapsed() > seconds(MAX_LOSS + 7))
+            .await;
+        shop.world.crash(A);
+        shop.world.start(B).await.unwrap();
+        shop.stays("nobody is promoted", PROMOTE_AFTER + 40, |shop| shop.step().is_none() && shop.starts() == 1).await;
+        shop.promote(B).await;
+    });
+}
+
+/// It keeps its lease through the other relays, and goes on writing and sending. So it is not silent.
+#[test]
+fn an_owner_that_is_cut_off_from_the_control_nodes_alone_runs_until_a_person_promotes() {
+    run(|| async {
+        let mut shop = Shop::with(5_207, Role::Relay, automatic).await;
+        cut(&shop.world, A, &[AMS], true);
+        shop.stays("it runs there", PROMOTE_AFTER + 40, |shop| shop.runs_on(A) && shop.step().is_none()).await;
+        shop.promote(B).await;
+        shop.stays("it runs on the new owner", 25, |shop| shop.runs_on(B)).await;
+        cut(&shop.world, A, &[AMS], false);
+        shop.steps_down(A).await;
+        shop.settles(B, C).await;
+    });
+}
+
+/// Whether the promotion ends or is given up, the workload runs again, and loses no more than the promotion says.
+fn survives(victim: Option<usize>) {
+    for (number, step) in [Some(ChangeStep::Closing), Some(ChangeStep::Fencing), None].into_iter().enumerate() {
+        let mut outages = [Outage::Crash, Outage::Cut];
+        outages.rotate_left(number % 2);
+        for outage in outages.into_iter().take(cases(1, 2)) {
+            run(move || async move {
+                println!("{outage:?} at {step:?}");
+                let relays = if victim.is_none() { Role::Control } else { Role::Relay };
+                let mut shop = Shop::with(5_210 + number as u64, relays, |_| {}).await;
+                shop.begin_outage(A, outage);
+                shop.begin_promotion(B).await;
+                shop.catch("the promotion begins", 5, |shop| shop.step().is_some()).await;
+                shop.catch("the step comes", 60, |shop| shop.step() == step).await;
+                let index = victim.or_else(|| shop.world.leader()).unwrap();
+                if index != A {
+                    shop.begin_outage(index, outage);
+                    shop.failure().await;
+                    shop.end_outage(index, outage).await;
+                }
+                shop.end_outage(A, outage).await;
+                shop.failure().await;
+                shop.settles_anywhere().await;
+                assert!(shop.losses() <= usize::from(shop.runs_on(B)));
+            });
+        }
+    }
+}
+
+#[test]
+fn the_owner_returns_at_each_step_of_a_promotion() {
+    survives(Some(A));
+}
+
+#[test]
+fn the_standby_fails_at_each_step_of_a_promotion() {
+    survives(Some(B));
+}
+
+#[test]
+fn the_leader_fails_at_each_step_of_a_promotion() {
+    survives(None);
+}
