@@ -125,6 +125,12 @@ pub trait ClusterInfo {
         false
     }
 
+    /// Whether the cluster has gone on from a backup since that version.
+    #[doc(hidden)]
+    fn is_restored_since(&self, _version: Version) -> bool {
+        false
+    }
+
     /// Every node with its failure domain, in the order of their numbers.
     fn domains(&self) -> Vec<(NodeId, &FailureDomain)>;
 

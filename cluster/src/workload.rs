@@ -12,6 +12,7 @@
 //! | what replicas have run, and how one revision replaces another | [`revision`], [`rollout`] |
 //! | the command that runs before a rollout | `before_rollout` |
 //! | what a node sees and reports | [`view`] |
+//! | which node owns the data, and which gets copies | `data`, `ownership` |
 //! | the memory and CPU of hosts and replicas | `capacity` |
 //! | at most one node runs the only replica, whatever fails | [`lease`] |
 //! | what nodes and relays tell each other about leases | [`wire`] |
@@ -57,6 +58,7 @@ pub mod data;
 mod health;
 pub mod lease;
 pub mod limits;
+mod ownership;
 pub mod placement;
 pub mod planner;
 pub mod preparer;
@@ -144,6 +146,9 @@ pub enum WorkloadAction {
     GiveBack { name: Name },
     /// Writes into the audit that a command is run inside a replica.
     Exec { name: Name, node: NodeId, command: String },
+    /// Changes who owns or keeps a workload's data.
+    #[doc(hidden)]
+    Data { name: Name, order: data::DataOrder },
 }
 
 impl Capability for Workload {
@@ -164,7 +169,7 @@ impl Capability for Workload {
             WorkloadAction::Put { name, spec, changed: Some(changed) } => {
                 rules::set(records, entry, &name, *spec, changed, cluster)
             }
-            WorkloadAction::Remove { name, is_vouched } => rules::remove(records, &name, is_vouched),
+            WorkloadAction::Remove { name, is_vouched } => rules::remove(records, &name, is_vouched, cluster),
             WorkloadAction::Order { name, order } => rules::order::apply(records, entry, &name, order, cluster),
             WorkloadAction::Plan { steps } => Ok(rules::plan::apply(records, entry, steps, cluster)),
             WorkloadAction::Rollback { name, revision } => {
@@ -179,7 +184,11 @@ impl Capability for Workload {
             WorkloadAction::Exec { name, node, command } => {
                 rules::container::note_exec(records, &name, node, &command, cluster)
             }
+            WorkloadAction::Data { name, order } => rules::data::order::apply(records, entry, &name, order, cluster),
         }?;
+        if applied != Applied::Unchanged {
+            rules::data::settle(records, entry);
+        }
         rules::secret::forget_unused(records);
         rules::drain::divert_starts(records, entry);
         Ok(applied)

@@ -153,6 +153,7 @@ fn of_workload(action: &WorkloadAction) -> Level {
         {
             Level(3)
         }
+        WorkloadAction::Data { .. } => Level(3),
         WorkloadAction::Put { spec, .. } => of_listeners(&spec.consumers),
         WorkloadAction::Rollback { .. }
         | WorkloadAction::Secret(_)
@@ -192,6 +193,7 @@ const fn of_change(change: &Change) -> Level {
             RolloutStep::Restart(_) | RolloutStep::CommandBegun { .. } | RolloutStep::CommandEnded { .. },
         )
         | Change::Spares(_)
+        | Change::Data { .. }
         | Change::LeasedInPlace
         | Change::LeaseConfirmed => Level(3),
         Change::VotersReplaced(_)

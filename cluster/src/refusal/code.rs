@@ -199,7 +199,7 @@ codes! {
     AVAILABILITY_FEW_RELAYS: Refused,
     /// The workload is not stopped, or one of its replicas may still be running.
     AVAILABILITY_NOT_STOPPED: Refused,
-    /// The workload has data in a volume or a bind mount, so it is one replica on one node; or a source is missing.
+    /// The workload has data, so it is one replica on the node that owns the data; or a source is missing.
     AVAILABILITY_HAS_MOUNTS: Refused,
     /// The workload uses a device of its node, so it is one replica on that node.
     AVAILABILITY_HAS_DEVICES: Refused,
@@ -217,6 +217,16 @@ codes! {
     AVAILABILITY_DISABLE_IN_PROGRESS: Refused,
     /// The workload has not taken over the container or project that it adopts yet.
     AVAILABILITY_ADOPTION_IN_PROGRESS: Refused,
+    /// The workload's data is being moved or promoted, and the command has to wait for that.
+    DATA_CHANGE_IN_PROGRESS: Refused,
+    /// A promotion would lose writes, and the owner of the data answers, so a move can keep them.
+    DATA_OWNER_ANSWERS: Refused,
+    /// The node has no whole copy of the workload's data, or does not answer.
+    DATA_NO_COPY: Refused,
+    /// The owner of the workload's data is lost, is in doubt after a restore, or has not confirmed its lease yet.
+    DATA_OWNER_UNCERTAIN: Refused,
+    /// The command would leave data behind, delete or overwrite data that is needed, or share it with another workload.
+    DATA_IN_THE_WAY: Refused,
     /// A relay has not answered a request about a workload's lease.
     LEASE_NOT_ANSWERED: NotHere,
     /// The node cannot be removed while a workload lists it.

@@ -4,7 +4,11 @@ use postroad_core::time::WallTime;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    before_rollout::CommandOutcome, health::report::ReplicaFailure, lease::VoterId, rollout::RestartState,
+    before_rollout::CommandOutcome,
+    data::{ChangeCause, Origin},
+    health::report::ReplicaFailure,
+    lease::VoterId,
+    rollout::RestartState,
     spare::SpareStep,
 };
 pub use crate::deprecated::in_workload_change::*;
@@ -83,6 +87,33 @@ pub enum Change {
     /// That replica has ended, or can no longer outlast its lease.
     #[doc(hidden)]
     LeaseConfirmed,
+    /// A step for the ownership of this revision.
+    #[doc(hidden)]
+    Data { revision: u64, step: DataStep },
+}
+
+/// What the leader has found out about a workload's data.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DataStep {
+    /// The owner has recorded that it is.
+    Recorded,
+    /// These nodes get copies.
+    Receivers { standby: Option<NodeId>, next: Option<NodeId> },
+    /// A node has deleted its data.
+    Discarded(NodeId),
+    /// A drain's move or an automatic promotion begins.
+    Begun { to: NodeId, cause: ChangeCause },
+    /// Little is left to send of a move, and its node could start the replica.
+    Stopping,
+    /// No replica runs, and a promotion raises the term.
+    Fencing,
+    /// The owner changes. The copy that it begins with is so old.
+    Committed { origin: Origin, age_seconds: u64 },
+    /// The change ends. The reason continues a sentence that begins with the node's name.
+    GivenUp { node: NodeId, reason: String },
+    /// The hosts have said after a restore who owns the data, and which of them have owned it before.
+    Resolved { owner: NodeId, since: u64, is_recorded: bool, replaced: Vec<NodeId> },
 }
 
 /// What the leader has found out about an original.

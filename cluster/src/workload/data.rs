@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use postroad_core::time::WallTime;
 use serde::{Deserialize, Serialize};
 
-use super::record::ProgramSpec;
+use super::spec::ProgramSpec;
 use crate::id::{NodeId, Version};
 
 /// What an operator specifies of a workload's data. A change restarts no replica.
@@ -54,8 +54,11 @@ pub struct Generation {
 /// What the cluster has agreed on. It begins when a workload with data first names two nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ownership {
+    /// The entry that last changed this.
+    pub revision: u64,
     pub owner: NodeId,
-    /// It grows with each change of owner, and with each promotion that has come as far as the standby.
+    /// It grows with each change of owner, and with each promotion that has come as far as the standby. It is the
+    /// number of that entry, so that not even a restored cluster uses one twice.
     pub term: u64,
     /// The term in which this node has become the owner.
     pub since: u64,
@@ -65,6 +68,8 @@ pub struct Ownership {
     pub is_recorded: bool,
     /// The node that would be promoted. It may have no copy yet.
     pub standby: Option<NodeId>,
+    /// Since when that node is the standby.
+    pub standby_since: WallTime,
     /// A node that gets copies too, and replaces the standby once it has one.
     pub next_standby: Option<NodeId>,
     /// Former owners whose data stays until it is discarded, each with the time of the promotion.
@@ -76,6 +81,8 @@ pub struct Ownership {
     pub outcome: Option<ChangeOutcome>,
     /// Set by a restore: the hosts may know a later owner than the backup does.
     pub is_doubted: bool,
+    /// The revisions with data that was no longer in use, and so stayed behind, when the owner changed.
+    pub stale_revisions: BTreeSet<u32>,
 }
 
 /// Which files an owner begins with.
@@ -166,6 +173,8 @@ pub struct DataReport {
     /// The copy that an owner is sending.
     pub sending: Option<SendingReport>,
     pub trouble: Option<DataTrouble>,
+    /// Whether the host is to discard its data, and has done so.
+    pub is_discarded: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

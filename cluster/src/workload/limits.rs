@@ -301,3 +301,45 @@ pub const COPY_EVERY_SECONDS: u32 = 300;
 /// How long a copy may pause a replica by default. Requests wait that out, and no health check fails.
 #[doc(hidden)]
 pub const MAX_PAUSE_MS: u32 = 1_000;
+
+/// The shortest time between two copies. Each pauses the replica, and reads the stamps of all files.
+#[doc(hidden)]
+pub const COPY_EVERY_SECONDS_MIN: u32 = 1;
+
+/// The longest time between two copies. An older copy is no standby's job, but a backup's.
+#[doc(hidden)]
+pub const COPY_EVERY_SECONDS_MAX: u32 = 86_400;
+
+/// The shortest pause that can be allowed for a copy. Freezing and thawing alone take about that long.
+#[doc(hidden)]
+pub const MAX_PAUSE_MS_MIN: u32 = 10;
+
+/// The longest pause that can be allowed for a copy. Clients and health checks give up by then.
+#[doc(hidden)]
+pub const MAX_PAUSE_MS_MAX: u32 = 30_000;
+
+/// The shortest silence of an owner before an automatic promotion. A reboot takes less, and must not cost data.
+#[doc(hidden)]
+pub const PROMOTE_AFTER_SECONDS_MIN: u32 = 120;
+
+/// The most directories in which a process keeps data. Each is in the view of every listed node.
+#[doc(hidden)]
+pub const DIRECTORIES_MAX: usize = 16;
+
+/// A move is given up when its copy has come no further for this long. Images may take as long to arrive.
+#[doc(hidden)]
+pub const MOVE_STALLS_AFTER: Duration = Duration::from_mins(10);
+
+/// The same for a move or promotion while no replica may run, beyond the time that the replica has to stop. A large
+/// journal is applied in less.
+#[doc(hidden)]
+pub const CLOSED_STALLS_AFTER: Duration = Duration::from_mins(2);
+
+/// The wait before the leader tries a failed drain or automatic promotion again. It doubles with each failure, since
+/// each try may stop the replica.
+#[doc(hidden)]
+pub const DATA_RETRY_AFTER: Duration = Duration::from_mins(1);
+
+/// The longest such wait, so that a drain goes on within the hour after a repair.
+#[doc(hidden)]
+pub const DATA_RETRY_AFTER_MAX: Duration = Duration::from_hours(1);

@@ -2,7 +2,7 @@
 //! votes on that. It never decides where a replica with a lease runs; that works without it. Where there are several
 //! replicas, it chooses their nodes (`placements`), and a workload on one node needs no lease (`only_node`). It also
 //! carries each update and restart through (`rollout_steps`, `restart_steps`, `trials`), has images fetched beforehand
-//! (`preparation`), follows originals (`adoption`), names `spares`, and ranks hosts by free capacity (`room`).
+//! (`preparation`), follows originals (`adoption`), names `spares`, changes the owners of `data`, and ranks hosts by free capacity (`room`).
 //!
 //! A holder that hears no control node cannot learn of a change. If other relays vote then, its replica stops. So
 //! nothing changes by itself while a holder is unreachable.
@@ -41,6 +41,7 @@ pub use crate::deprecated::in_workload_planner::*;
 mod adoption;
 mod candidates;
 mod command_steps;
+mod data;
 mod lost_voters;
 mod only_node;
 mod placements;
@@ -82,6 +83,10 @@ pub struct Planner {
     /// The trials whose replica is healthy, each with its log entry, and since when this leader knows that.
     #[serde(default, with = "Since::<3>")]
     pub trials: BTreeMap<Name, (Version, MonotonicTime)>,
+    /// What this leader has seen of each workload whose data has an owner.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<3>")]
+    pub data: BTreeMap<Name, data::SeenData>,
     /// What is taken of each host. It follows from the rest, and lasts for one round of planning.
     #[doc(hidden)]
     #[serde(skip)]
@@ -245,13 +250,14 @@ impl Planner {
         self.follow_runners(now);
         self.follow_rollouts(now);
         self.follow_trials(now, None);
+        self.follow_data(now);
         if self.is_proposing {
             return;
         }
         self.ledger = self.new_ledger(now);
         let (mut steps, voters) = (BTreeMap::new(), self.spare_voters(now));
         for (name, record) in &self.agreed.workloads {
-            let Some(change) = self.next_with_spares(now, name, record, &voters) else { continue };
+            let Some(change) = self.next_with_data(now, name, record, &voters) else { continue };
             // Workloads that are planned together would all count on the same room.
             self.ledger.book(name, self.booking(now, name, record, Some(&change)));
             steps.insert(name.clone(), Step { revision: record.lease.revision, change });

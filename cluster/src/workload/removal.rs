@@ -3,6 +3,7 @@
 use super::{
     lease::{LeasePolicy, VoterId, Wanted},
     record::{WorkloadRecord, WorkloadRecords},
+    rules::data,
 };
 use crate::{
     capability::Entry,
@@ -24,6 +25,7 @@ pub(crate) fn take_off(records: &mut WorkloadRecords, entry: Entry, node: NodeId
         if record.spec.on.contains(&node) {
             changes.push(format!("workload {name} {}", disallow(record, node)));
         }
+        changes.extend(data::take_off(record, entry, name, node));
         record.standbys.retain(|standby| *standby != node);
         record.moves_to.take_if(|to| *to == node);
         record.lease.candidates.retain(|candidate| *candidate != node);
@@ -41,6 +43,7 @@ pub(crate) fn take_off(records: &mut WorkloadRecords, entry: Entry, node: NodeId
             record.lease.revision = entry.version.0;
         }
     }
+    data::settle(records, entry);
     changes
 }
 
@@ -79,7 +82,9 @@ pub(crate) fn forget_link(records: &mut WorkloadRecords, entry: Entry, link: &Na
 pub(crate) fn replace_node(records: &mut WorkloadRecords, old: NodeId, new: NodeId) -> bool {
     let mut is_named = false;
     records.drained.remove(&old);
-    for spec in records.workloads.values_mut().map(|record| &mut record.spec) {
+    for record in records.workloads.values_mut() {
+        is_named |= data::replace_node(record, old, new);
+        let spec = &mut record.spec;
         for listed in spec.on.iter_mut().filter(|listed| **listed == old) {
             (*listed, is_named) = (new, true);
         }
@@ -96,6 +101,11 @@ pub(crate) fn raise_placement_epochs(records: &mut WorkloadRecords, entry: Entry
     for record in records.workloads.values_mut().filter(|record| !record.has_lease()) {
         record.lease.revision = entry.version.0;
     }
+}
+
+/// Has the data of every workload wait until its hosts have shown who owns it.
+pub(crate) fn doubt_owners(records: &mut WorkloadRecords, entry: Entry) {
+    data::doubt(records, entry);
 }
 
 /// Makes new epochs exceed those that a node may have forgotten with its disk.

@@ -6,6 +6,7 @@ use postroad_core::{collect::Collect, level::Level};
 
 use self::refusals::{check_at_rest, name_of, unknown};
 use super::{
+    data::Ownership,
     lease::{LeasePolicy, VoterId, Wanted},
     limits::{CANDIDATES_MAX, VOTERS_MAX, VOTERS_MIN, WORKLOADS_MAX},
     record::{WorkloadRecord, WorkloadRecords, WorkloadSpec},
@@ -24,6 +25,7 @@ use crate::{
 
 pub(super) mod adoption;
 pub(super) mod container;
+pub(super) mod data;
 pub(super) mod definition;
 pub(super) mod deploy;
 pub(super) mod drain;
@@ -63,7 +65,7 @@ pub(super) fn add(
     }
     spec::check_with_others(records, &name, &spec, cluster)?;
     let audit = format!("workload {name} added: {}", describe(&spec, cluster));
-    let lease = first_lease(entry, &spec, cluster)?;
+    let (lease, owner) = (first_lease(entry, &spec, None, cluster)?, data::first_owner(None, &spec));
     let mut record = WorkloadRecord {
         spec,
         made: entry.at,
@@ -89,6 +91,9 @@ pub(super) fn add(
         let first = Template::of(&record.spec);
         deploy::begin(&mut record, entry, first, None, cluster);
         record.choose_check_origin();
+    }
+    if let Some(owner) = owner {
+        data::begin(&mut record, entry, owner, cluster);
     }
     records.workloads.insert(name, record);
     history::prune(records);
@@ -118,8 +123,11 @@ fn only_node(spec: &WorkloadSpec, cluster: &dyn ClusterInfo) -> Option<NodeId> {
 }
 
 /// The scheduling that a specification asks for.
-fn scheduling(spec: &WorkloadSpec, cluster: &dyn ClusterInfo) -> Scheduling {
-    let is_unleased = only_node(spec, cluster).is_some() || awaits_relays(spec, cluster);
+fn scheduling(spec: &WorkloadSpec, ownership: Option<&Ownership>, cluster: &dyn ClusterInfo) -> Scheduling {
+    let is_unleased = match ownership {
+        Some(ownership) => only_node(spec, cluster).is_some_and(|only| ownership.rests_on(only)),
+        None => only_node(spec, cluster).is_some() || awaits_relays(spec, cluster),
+    };
     if is_unleased { Scheduling::Placements } else { spec.policy.mode().scheduling() }
 }
 
@@ -138,8 +146,13 @@ fn forget_other_nodes(known: &mut WorkloadRecord, cluster: &dyn ClusterInfo) {
 }
 
 /// The lease of a workload of which nothing has run yet. Where it has several replicas, nobody votes on them.
-fn first_lease(entry: Entry, spec: &WorkloadSpec, cluster: &dyn ClusterInfo) -> Result<LeasePolicy, Refusal> {
-    let (voters, candidates) = match scheduling(spec, cluster) {
+fn first_lease(
+    entry: Entry,
+    spec: &WorkloadSpec,
+    ownership: Option<&Ownership>,
+    cluster: &dyn ClusterInfo,
+) -> Result<LeasePolicy, Refusal> {
+    let (voters, candidates) = match scheduling(spec, ownership, cluster) {
         Scheduling::Lease => (first_voters(cluster)?, spec.order().to_vec()),
         Scheduling::Placements => (BTreeSet::new(), Vec::new()),
     };
@@ -236,7 +249,8 @@ fn revise(
     }
     let fallback = deploy::fallback(records, known, cluster);
     let known = records.workloads.get_mut(name).ok_or_else(|| unknown(name))?;
-    if known.scheduling() != scheduling(&spec, cluster) {
+    let owner = data::first_owner(Some(known), &spec);
+    if known.scheduling() != scheduling(&spec, known.ownership.as_deref(), cluster) {
         switch_scheduling(entry, known, &spec, cluster)?;
     }
     deploy::set_command(known, entry, &spec.before_rollout, is_rollout);
@@ -269,6 +283,9 @@ fn revise(
     known.lease.terms = spec.failover.terms();
     known.lease.revision = entry.version.0;
     (known.spec, known.changed) = (spec, entry.version);
+    if let Some(owner) = owner {
+        data::begin(known, entry, owner, cluster);
+    }
     forget_other_nodes(known, cluster);
     known.choose_check_origin();
     history::prune(records);
@@ -283,7 +300,7 @@ fn switch_scheduling(
     spec: &WorkloadSpec,
     cluster: &dyn ClusterInfo,
 ) -> Result<(), Refusal> {
-    match (scheduling(spec, cluster), known.stopped) {
+    match (scheduling(spec, known.ownership.as_deref(), cluster), known.stopped) {
         (Scheduling::Lease, Some(_)) => begin_lease(entry, known, spec, None, cluster),
         // If there are too few relays, the command is refused now and does not stall later.
         (Scheduling::Lease, None) => first_voters(cluster).map(|_| ()),
@@ -304,7 +321,7 @@ fn begin_lease(
     cluster: &dyn ClusterInfo,
 ) -> Result<(), Refusal> {
     first_voters(cluster)?;
-    let mut lease = first_lease(entry, spec, cluster)?;
+    let mut lease = first_lease(entry, spec, known.ownership.as_deref(), cluster)?;
     if let Some(last) = last.filter(|last| spec.on.is_empty() || spec.on.contains(last)) {
         lease.wanted = Wanted::OnlyOn(last);
         if lease.candidates.is_empty() {
@@ -335,7 +352,12 @@ fn end_lease(known: &mut WorkloadRecord) {
     }
 }
 
-pub(super) fn remove(records: &mut WorkloadRecords, name: &Name, is_vouched: bool) -> Result<Applied, Refusal> {
+pub(super) fn remove(
+    records: &mut WorkloadRecords,
+    name: &Name,
+    is_vouched: bool,
+    cluster: &dyn ClusterInfo,
+) -> Result<Applied, Refusal> {
     let known = records.workloads.get(name).ok_or_else(|| unknown(name))?;
     links::rules::check_unused(records, name, "cannot be removed")?;
     if known.stopped.is_none() && !is_vouched {
@@ -350,8 +372,9 @@ pub(super) fn remove(records: &mut WorkloadRecords, name: &Name, is_vouched: boo
         return Err(Refusal::new(code::AVAILABILITY_NOT_STOPPED, found, hint));
     }
     let vouched = if known.stopped.is_none() { ", by the word of who did it that nothing of it runs" } else { "" };
+    let kept = known.ownership.as_ref().map(|it| format!("; its data stays on {}", name_of(it.owner, cluster)));
     records.workloads.remove(name);
-    Ok(Applied::audited(format!("workload {name} removed{vouched}")))
+    Ok(Applied::audited(format!("workload {name} removed{vouched}{}", kept.unwrap_or_default())))
 }
 
 fn describe(spec: &WorkloadSpec, cluster: &dyn ClusterInfo) -> String {
@@ -387,6 +410,7 @@ pub(super) fn check(records: &WorkloadRecords, cluster: &dyn ClusterInfo) -> Res
         let is_apart = record.spares.nodes.iter().all(|it| voters == 0 && !record.placements.contains_key(&it.node));
         holds(is_apart, || format!("{name} has a spare beside a lease or a placement"))?;
         history::check(name, record)?;
+        data::check(name, record, cluster)?;
     }
     secret::check(records)
 }

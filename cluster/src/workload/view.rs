@@ -253,7 +253,7 @@ pub(super) fn view(records: &WorkloadRecords, node: NodeId, level: Level) -> Wor
         trials,
         commands,
         spares: spares.collect_map(),
-        data: BTreeMap::new(),
+        data: all().filter_map(|(name, record)| Some((name.clone(), record.data_view(node)?))).collect_map(),
         originals: all().filter_map(|(name, record)| Some((name.clone(), original(record, node)?))).collect_map(),
     }
 }
@@ -288,7 +288,7 @@ fn item(record: &WorkloadRecord, node: NodeId, connects: bool, level: Level) -> 
     let votes = record.lease.voters.contains(&VoterId::of(node));
     let replica = runs.then(|| replica(record, node, level));
     let wanted = match record.unconfirmed() {
-        _ if record.starts_after_command() => Wanted::Stopped,
+        _ if record.starts_after_command() || record.is_closed() => Wanted::Stopped,
         Some(only) if record.lease.admits(only) => Wanted::OnlyOn(only),
         Some(_) => Wanted::Stopped,
         None => record.lease.wanted,
@@ -303,7 +303,7 @@ fn placed(record: &WorkloadRecord, node: NodeId, level: Level) -> Option<Placeme
         revision: record.lease.revision,
         replica: replica(record, node, level),
         oldest: placement.replica_version,
-        is_wanted: record.is_wanted() && !placement.is_leaving && !record.starts_after_command(),
+        is_wanted: record.is_wanted() && !placement.is_leaving && !record.starts_after_command() && !record.is_closed(),
         port: record.template_on(node).port,
         drain_seconds: record.spec.policy.drain_seconds,
         has_two_slots: record.spec.has_two_slots(),

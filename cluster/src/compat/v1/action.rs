@@ -12,6 +12,7 @@ use crate::{
         WorkloadAction,
         change::{ReplicaOrder, Step},
         container::original::Original,
+        data::DataOrder,
         policy::Policy,
         record::WorkloadSpec,
         secret::{Sealed, SecretAction},
@@ -84,6 +85,11 @@ pub(crate) enum Action {
         node: NodeId,
         command: String,
     },
+    /// Never written, likewise.
+    Data {
+        name: Name,
+        order: DataOrder,
+    },
 }
 
 impl From<WorkloadAction> for Action {
@@ -108,6 +114,7 @@ impl From<WorkloadAction> for Action {
             WorkloadAction::Define { name, spec, changed, definition, original } => {
                 Self::Define { name, spec, changed, definition, original }
             }
+            WorkloadAction::Data { name, order } => Self::Data { name, order },
             WorkloadAction::GiveBack { name } => Self::GiveBack { name },
             WorkloadAction::Exec { name, node, command } => Self::Exec { name, node, command },
         }
@@ -137,6 +144,7 @@ impl From<Action> for WorkloadAction {
             Action::Define { name, spec, changed, definition, original } => {
                 Self::Define { name, spec, changed, definition, original }
             }
+            Action::Data { name, order } => Self::Data { name, order },
             Action::GiveBack { name } => Self::GiveBack { name },
             Action::Exec { name, node, command } => Self::Exec { name, node, command },
         }

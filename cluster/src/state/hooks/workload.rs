@@ -58,6 +58,7 @@ impl Hooks for Workload {
 
     fn resume_from_backup(&self, state: &mut ClusterState, entry: Entry) {
         removal::raise_placement_epochs(&mut state.workloads, entry);
+        removal::doubt_owners(&mut state.workloads, entry);
     }
 
     fn compare(&self, comparison: &mut Comparison<'_>) {

@@ -158,7 +158,7 @@ impl Mount {
     }
 }
 
-/// Why a workload stays on one node.
+/// Why a workload cannot run on just any node.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Anchor {
@@ -170,7 +170,7 @@ pub struct Anchor {
 }
 
 impl ContainerSpec {
-    /// What keeps these containers on one node, if anything does.
+    /// What ties these containers to a node, if anything does.
     #[doc(hidden)]
     #[must_use]
     pub fn anchor(&self) -> Option<Anchor> {
@@ -191,14 +191,22 @@ impl ContainerSpec {
 }
 
 impl Anchor {
-    /// Refuses a workload that would not be one replica on one node.
+    /// Whether it is data, which can be copied to other listed nodes. Any other anchor allows one node only.
+    #[must_use]
+    pub fn is_data(&self) -> bool {
+        self.code == code::AVAILABILITY_HAS_MOUNTS
+    }
+
+    /// Refuses a workload that would not be one replica on a named node.
     ///
     /// # Errors
     /// The anchor's code.
     pub fn check(&self, name: &Name, nodes: usize, replicas: u32, has_two_slots: bool) -> Result<(), Refusal> {
         let (limit, step) = if replicas > 1 {
             ("cannot have several replicas", "Run one replica on one node: --replicas 1 --on NODE")
-        } else if nodes != 1 {
+        } else if nodes == 0 && self.is_data() {
+            ("cannot run on any node", "Name the node that has the data: --on NODE")
+        } else if nodes != 1 && !self.is_data() {
             ("needs exactly one node", "Name that node alone: --on NODE")
         } else if has_two_slots {
             ("cannot run twice during an update", "Run it as a plain container: --kind container")
@@ -213,8 +221,13 @@ impl Anchor {
     #[must_use]
     pub fn holds(&self, name: &Name) -> Refusal {
         let message = format!("{name} {}, so it stays there as one replica", self.reason);
+        let step = if self.is_data() {
+            format!("To take the data along, list both nodes, and then move it: postroad workload move {name} NODE")
+        } else {
+            "Leave it there".to_owned()
+        };
         let hint = format!(
-            "Leave it there. To set it free, first {}; repeat this when that change is proven: postroad workload wait \
+            "{step}. To set it free, first {}; repeat this when that change is proven: postroad workload wait \
              {name}",
             self.remedy
         );

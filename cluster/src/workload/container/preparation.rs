@@ -60,7 +60,8 @@ impl Prepared {
 impl WorkloadRecord {
     /// The nodes that run a replica, may run one, or are prepared for one. A node may come more than once.
     pub fn hosts(&self) -> impl Iterator<Item = NodeId> {
-        self.targets().chain(self.standbys.iter().copied())
+        let receivers = self.ownership.iter().flat_map(|ownership| ownership.receivers());
+        self.targets().chain(self.standbys.iter().copied()).chain(receivers)
     }
 
     /// The nodes on which its images were pinned, that of the newest revision first. A node may come more than once.

@@ -361,7 +361,7 @@ impl Claimant {
         }
         // Another node takes over: the named one, or any node if the replica keeps failing here.
         let gives_way = next.is_some() || was_wanted && cause == Cause::Exited;
-        let after = if gives_way { self.terms.duration * 2 } else { Duration::ZERO };
+        let after = if gives_way { self.turn_of_others() } else { Duration::ZERO };
         self.leave(turn.now, epoch, after, effects);
     }
 
@@ -371,12 +371,12 @@ impl Claimant {
         if !is_wanted || wait.is_zero() && !moves {
             return self.gone(turn, epoch, Cause::Exited, effects);
         }
-        if moves {
+        if moves && !self.is_alone() {
             self.gave_way.push_front(turn.now);
             self.gave_way.truncate(GAVE_WAY_MAX);
         }
         if moves || self.fails_often(turn.now) {
-            return self.leave(turn.now, epoch, wait.max(self.terms.duration * 2), effects);
+            return self.leave(turn.now, epoch, wait.max(self.turn_of_others()), effects);
         }
         if wait >= self.terms.duration {
             return self.leave(turn.now, epoch, wait, effects);
@@ -385,6 +385,16 @@ impl Claimant {
         (self.phase, self.waits_until) = (Phase::Looking, turn.now.saturating_add(wait));
         self.forget_answers();
         self.wake_after(Duration::ZERO, effects);
+    }
+
+    fn is_alone(&self) -> bool {
+        self.policy.candidates == [self.me]
+    }
+
+    /// How long a node that gives way leaves the lease to others. The only candidate, such as the owner of a workload's
+    /// data, would wait for nobody.
+    fn turn_of_others(&self) -> Duration {
+        if self.is_alone() { LOOK_INTERVAL } else { self.terms.duration * 2 }
     }
 
     fn fails_often(&mut self, now: MonotonicTime) -> bool {

@@ -21,8 +21,11 @@ impl Planner {
     }
 
     /// Changes are rate-limited, so that a node that keeps turning workloads on and off does not change every policy
-    /// each time.
+    /// each time. The only candidate of a workload with data is the owner.
     pub(super) fn may_change_candidates(&self, now: MonotonicTime, name: &Name, record: &WorkloadRecord) -> bool {
+        if record.ownership.is_some() {
+            return false;
+        }
         let present = &record.lease.candidates;
         let is_asked_for = !record.spec.on.is_empty()
             || record.moves_to.is_some()

@@ -28,6 +28,7 @@ impl Planner {
             .only_node()
             .filter(|_| self.agreed.allows_strict_placement)
             .or_else(|| record.unleased.filter(stays))
+            .filter(|only| record.ownership.as_ref().is_none_or(|ownership| ownership.rests_on(*only)))
     }
 
     fn stays_on(&self, record: &WorkloadRecord, node: NodeId) -> bool {
@@ -36,7 +37,7 @@ impl Planner {
 
     fn awaits_relays(&self, record: &WorkloadRecord) -> bool {
         let is_allowed = self.agreed.allows_strict_placement && record.spec.is_strict_anywhere();
-        is_allowed && !record.has_lease() && !self.has_voters()
+        is_allowed && record.ownership.is_none() && !record.has_lease() && !self.has_voters()
     }
 
     /// The node for a workload that awaits its relays and has none yet. One that has a replica comes first.

@@ -278,6 +278,7 @@ impl Planner {
     /// Whether the agreed state and earlier failures allow a new replica on a node.
     pub(super) fn may_get_replica(&self, name: &Name, record: &WorkloadRecord, node: NodeId) -> bool {
         (record.spec.on.is_empty() || record.spec.on.contains(&node))
+            && record.may_use_data_on(node)
             && !record.placements.contains_key(&node)
             && self.agreed.nodes.get(&node).is_some_and(|facts| facts.may_run)
             && self.replicas.get(name).is_none_or(|seen| !seen.failed.contains_key(&node))
@@ -432,5 +433,7 @@ impl Replicas {
 }
 
 pub(super) fn may_stay(planner: &Planner, record: &WorkloadRecord, node: NodeId) -> bool {
-    (record.spec.on.is_empty() || record.spec.on.contains(&node)) && !planner.is_drained(node)
+    // A drained owner keeps its replica until the data has moved.
+    let is_leaving = planner.is_drained(node) && record.ownership.is_none();
+    (record.spec.on.is_empty() || record.spec.on.contains(&node)) && record.may_use_data_on(node) && !is_leaving
 }

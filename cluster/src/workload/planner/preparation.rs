@@ -60,12 +60,12 @@ impl<'a> Images<'a> {
     }
 
     /// Why a node has been refused them.
-    fn failure(self, node: NodeId) -> Option<&'a str> {
+    pub(super) fn failure(self, node: NodeId) -> Option<&'a str> {
         if let Prepared::Failed { reason } = self.state(node)? { Some(reason) } else { None }
     }
 
     /// What is in a node's way, whether or not it will pass.
-    fn trouble(self, node: NodeId) -> Option<&'a str> {
+    pub(super) fn trouble(self, node: NodeId) -> Option<&'a str> {
         self.report(node)?.engine_problem().or_else(|| self.state(node)?.reason())
     }
 }
@@ -123,8 +123,10 @@ impl Planner {
             |node: &NodeId| self.silence(now, *node) < REPORT_LASTS && self.is_host_for(record, *node) != Some(false);
         let hosts: BTreeSet<NodeId> = record.hosts().filter(is_there).collect_set();
         let refusal = |node: &NodeId| Some((*node, images.failure(*node)?));
+        // A node that only has a copy of the data cannot stand in.
+        let able = || hosts.iter().filter(|node| record.may_use_data_on(**node));
         let refused = if updated.is_empty() {
-            hosts.iter().find_map(refusal).filter(|_| hosts.iter().all(|node| refusal(node).is_some()))
+            able().find_map(refusal).filter(|_| able().all(|node| refusal(node).is_some()))
         } else {
             updated.iter().find_map(refusal).filter(|_| is_held)
         };
@@ -135,7 +137,7 @@ impl Planner {
             // A new leader may not have heard of the replica that runs.
             now.duration_since(self.since) >= REPORT_LASTS
                 && !self.is_holder_silent(now, name, record)
-                && hosts.iter().any(|node| images.are_on(*node))
+                && able().any(|node| images.are_on(*node))
         } else {
             updated.iter().all(|node| images.are_on(*node))
         };
@@ -152,8 +154,9 @@ impl Planner {
     ) -> Option<(NodeId, String)> {
         let images = self.images(now, name, record, record.history.current);
         let mut nodes = self.updated_nodes(now, name, record);
-        if nodes.is_empty() && !record.hosts().any(|node| images.are_on(node)) {
-            nodes = record.hosts().collect();
+        let able = || record.hosts().filter(|node| record.may_use_data_on(*node));
+        if nodes.is_empty() && !able().any(|node| images.are_on(node)) {
+            nodes = able().collect();
         }
         let node = nodes.into_iter().find(|node| self.is_heard(now, *node) && !images.are_on(*node))?;
         let why = images.trouble(node).unwrap_or("its images are still on their way; look at that node's network");

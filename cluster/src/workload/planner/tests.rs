@@ -52,6 +52,7 @@ fn workload(voters: impl IntoIterator<Item = u64>) -> WorkloadRecord {
         standbys: Vec::new(),
         spares: crate::workload::spare::Spares::default(),
         unleased: None,
+        ownership: None,
         moves_to: None,
         adoption: None,
         reloaded: Version(0),

@@ -3,9 +3,9 @@
 use postroad_core::level::Level;
 
 use super::{
-    add, deploy, drain,
+    add, data, deploy,
     order::stop,
-    refusals::{name_of, unknown},
+    refusals::{drained, name_of, unknown},
 };
 use crate::{
     capability::{Applied, ClusterInfo, Entry},
@@ -35,6 +35,9 @@ pub(super) fn adopt(
     add(records, entry, name.clone(), spec, cluster)?;
     let known = records.workloads.get_mut(name).ok_or_else(|| unknown(name))?;
     let audit = format!("workload {name} adopts {} on {}", original.name, name_of(original.node, cluster));
+    if let Some(ownership) = &mut known.ownership {
+        ownership.owner = original.node;
+    }
     match known.scheduling() {
         Scheduling::Lease => keep_to(known, original.node),
         Scheduling::Placements => deploy::place(known, entry, original.node),
@@ -67,7 +70,7 @@ fn check(
         ));
     }
     if records.drained.contains(&original.node) {
-        return Err(drain::refusal(original.node, cluster));
+        return Err(drained(original.node, cluster));
     }
     let adopted = || records.workloads.iter().filter_map(|(name, it)| Some((name, &it.adoption.as_ref()?.original)));
     // Two workloads would each start a clone of a stranger that took the name, or stop each other's.
@@ -107,6 +110,7 @@ pub(crate) fn give_back(
 ) -> Result<Applied, Refusal> {
     links::rules::check_unused(records, name, "cannot be given back")?;
     let known = records.workloads.get_mut(name).ok_or_else(|| unknown(name))?;
+    data::order::check_give_back(name, known, cluster)?;
     let (has_lease, is_wanted) = (known.has_lease(), known.is_wanted());
     let Some(adoption) = &mut known.adoption else {
         return Err(Refusal::new(

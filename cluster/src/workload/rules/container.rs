@@ -9,7 +9,10 @@ use crate::{
     printable::{cleaned, printable},
     refusal::{Refusal, code},
     workload::{
-        container::{ContainerSpec, ONLY_SERVICE, is_engine_name, mount::Mount},
+        container::{
+            ContainerSpec, ONLY_SERVICE, is_engine_name,
+            mount::{Anchor, Mount},
+        },
         limits::{EXEC_NOTE_BYTES_MAX, SERVICE_BYTES_MAX, SERVICES_MAX},
         record::{ProgramSpec, WorkloadRecords, WorkloadSpec},
         spec::{kind::WorkloadKind, settings::HOME},
@@ -28,26 +31,30 @@ pub(super) fn check_definition(records: &WorkloadRecords, name: &Name, program: 
     ))
 }
 
-/// Keeps a workload with its data. While a revision with data runs, or a rollback may return to one, the workload may
-/// neither go to another node nor run twice. A workload whose node was removed by force may be given another.
+/// Keeps a workload with what it has on its node, while a revision with that runs or a rollback may return to one. Data
+/// allows further nodes, and its ownership has rules of its own. A workload whose node was removed by force may be
+/// given another.
 pub(super) fn check_anchor(records: &WorkloadRecords, name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
-    let anchor = |program: &ProgramSpec| program.containers.as_ref()?.anchor();
     if let Some(known) = records.workloads.get(name) {
-        let is_moved = !known.spec.on.is_empty() && known.spec.on != spec.on;
-        let is_doubled = spec.policy.replicas > 1 || spec.has_two_slots();
-        let numbers = known.revisions_in_use().chain(known.history.last_proven());
-        let mut revisions = numbers.filter_map(|number| known.history.revision(number));
-        if let Some(anchor) = revisions.find_map(|it| anchor(&it.template.program)).filter(|_| is_moved || is_doubled) {
+        let (before, is_doubled) = (&known.spec.on, spec.policy.replicas > 1 || spec.has_two_slots());
+        let holds = |anchor: &Anchor| {
+            if anchor.is_data() {
+                known.ownership.is_none() && (is_doubled || !before.iter().all(|node| spec.on.contains(node)))
+            } else {
+                is_doubled || !before.is_empty() && *before != spec.on
+            }
+        };
+        let anchors = known.programs_in_use().filter_map(|program| program.containers.as_ref()?.anchor());
+        if let Some(anchor) = anchors.chain(known.spec.anchor()).find(holds) {
             return Err(anchor.holds(name));
         }
     }
-    anchor(&spec.program).map_or(Ok(()), |it| it.check(name, spec.on.len(), spec.policy.replicas, spec.has_two_slots()))
+    spec.anchor().map_or(Ok(()), |it| it.check(name, spec.on.len(), spec.policy.replicas, spec.has_two_slots()))
 }
 
 /// Refuses to move a workload away from its data.
 pub(super) fn check_move(name: &Name, spec: &WorkloadSpec, node: NodeId) -> Result<(), Refusal> {
-    let anchor = spec.program.containers.as_ref().and_then(ContainerSpec::anchor);
-    anchor.filter(|_| !spec.on.contains(&node)).map_or(Ok(()), |anchor| Err(anchor.holds(name)))
+    spec.anchor().filter(|_| !spec.on.contains(&node)).map_or(Ok(()), |anchor| Err(anchor.holds(name)))
 }
 
 /// Refuses containers that no engine could run.

@@ -3,7 +3,7 @@
 use postroad_core::{level::Level, time::WallTime};
 
 use super::{
-    container, history,
+    container, data, history,
     refusals::{check_at_rest, name_of, unknown},
     spec,
 };
@@ -39,6 +39,7 @@ pub(super) fn fallback(records: &WorkloadRecords, known: &WorkloadRecord, cluste
     let can_run = |number: &u32| {
         history.revision(*number).is_some_and(|Revision { template: Template { program, .. }, proven, .. }| {
             proven.is_some()
+                && data::spec::has_data_of(known, *number)
                 && failed().all(|rollout| rollout.fallback != Some(*number))
                 && program.secrets.iter().all(|used| records.secrets.of(used).is_some())
                 && program.definition().is_none_or(|at| records.definitions.contains_key(&at))
@@ -148,6 +149,7 @@ pub(crate) fn roll_back_to(
     if number != current {
         records.secrets.pin(&mut restored.program.secrets)?;
         container::check_definition(records, name, &restored.program)?;
+        data::spec::check_rollback(name, known, number)?;
         spec::check_with_others(records, name, &restored, cluster).map_err(|mut refusal| {
             refusal.message = format!("revision {number} does not fit the present settings: {}", refusal.message);
             refusal.hint =
@@ -368,7 +370,7 @@ fn begin_command(
     started: WallTime,
     cluster: &dyn ClusterInfo,
 ) -> Option<String> {
-    if !known.may_run_command() || known.history.command.run.is_some() {
+    if !known.may_run_command() || known.history.command.run.is_some() || !known.may_use_data_on(node) {
         return None;
     }
     known.history.command.run = Some(CommandRun { id: entry.version, node, started, is_cancelled: false });

@@ -1,6 +1,6 @@
 //! Nodes that are taken out of service: drained of their replicas, or removed.
 
-use super::refusals::name_of;
+use super::{data, refusals::name_of};
 use crate::{
     capability::{Applied, ClusterInfo, Entry},
     id::{Name, NodeId, Role},
@@ -42,16 +42,6 @@ pub(crate) fn divert_starts(records: &mut WorkloadRecords, entry: Entry) {
     }
 }
 
-/// Why no replica moves to a drained node.
-pub(super) fn refusal(node: NodeId, cluster: &dyn ClusterInfo) -> Refusal {
-    let node = name_of(node, cluster);
-    Refusal::new(
-        code::AVAILABILITY_NODE_DRAINED,
-        format!("{node} is drained"),
-        format!("Let it run workloads again: postroad node resume {node}"),
-    )
-}
-
 /// Refuses to remove a node that a workload needs.
 pub(crate) fn check_removal(records: &WorkloadRecords, node: NodeId, name: &Name) -> Result<(), Refusal> {
     for (workload, record) in &records.workloads {
@@ -69,6 +59,7 @@ pub(crate) fn check_removal(records: &WorkloadRecords, node: NodeId, name: &Name
                 take_off(workload, record, name),
             ));
         }
+        data::check_removal(workload, record, node, name)?;
         if record.spec.consumers.contains_key(&node) {
             return Err(Refusal::new(
                 code::NODE_HAS_WORKLOADS,
@@ -94,6 +85,12 @@ pub(crate) fn check_removal(records: &WorkloadRecords, node: NodeId, name: &Name
 /// How a workload no longer needs a node.
 fn take_off(workload: &Name, record: &WorkloadRecord, name: &Name) -> String {
     let others = record.spec.on.len() - 1;
+    if others == 0 && (record.has_data() || record.ownership.is_some()) {
+        return format!(
+            "Name another node, and then move its data there: postroad workload set {workload} --on NODE, postroad \
+             workload move {workload} NODE"
+        );
+    }
     if others == 0 {
         return format!("Allow other nodes to run it first: postroad workload set {workload} --on any");
     }

@@ -1,8 +1,8 @@
 //! What operators order of a workload's replicas: to start, stop, move, restart or reload.
 
 use super::{
-    adoption, container, deploy, drain, only_node,
-    refusals::{check_at_rest, name_of, unknown},
+    adoption, container, data, deploy, only_node,
+    refusals::{check_at_rest, drained, name_of, not_listed, unknown},
     voters_version,
 };
 use crate::{
@@ -49,6 +49,9 @@ pub(crate) fn apply(
             stop(known);
             format!("workload {name} is to stop")
         }
+        ReplicaOrder::MoveTo(node) if known.ownership.is_some() => {
+            return data::order::begin_move(known, &records.drained, entry, name, node, cluster);
+        }
         ReplicaOrder::MoveTo(_) | ReplicaOrder::Restart | ReplicaOrder::Retry | ReplicaOrder::Reload
             if !known.is_wanted() =>
         {
@@ -76,7 +79,7 @@ pub(crate) fn apply(
                 format!("Say which nodes run them, the preferred one first: postroad workload set {name} --on NODE"),
             ));
         }
-        ReplicaOrder::MoveTo(node) if records.drained.contains(&node) => return Err(drain::refusal(node, cluster)),
+        ReplicaOrder::MoveTo(node) if records.drained.contains(&node) => return Err(drained(node, cluster)),
         ReplicaOrder::MoveTo(node) => {
             container::check_move(name, &known.spec, node)?;
             admit(name, known, node, cluster)?;
@@ -142,12 +145,7 @@ fn admit(name: &Name, known: &mut WorkloadRecord, node: NodeId, cluster: &dyn Cl
         return Ok(());
     }
     if !known.spec.on.is_empty() && !known.spec.on.contains(&node) {
-        let node = name_of(node, cluster);
-        return Err(Refusal::new(
-            code::AVAILABILITY_NODE_NOT_LISTED,
-            format!("the workload {name} may not run on {node}"),
-            format!("Allow that node: postroad workload set {name} --on {node}"),
-        ));
+        return Err(not_listed(name, node, cluster));
     }
     // For containers the leader makes room, since it knows which candidate must stay until the move.
     if known.has_lease() && !known.needs_preparation() {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use postroad_core::{collect::Collect, level::Level};
 
 use super::{
-    adoption, begin_lease, deploy, end_lease, forget_other_nodes, order, refusals::name_of, scheduling, spares,
+    adoption, begin_lease, data, deploy, end_lease, forget_other_nodes, order, refusals::name_of, scheduling, spares,
     voters_version,
 };
 use crate::{
@@ -29,7 +29,7 @@ pub(crate) fn apply(
     let (mut has_changed, mut news) = (false, Vec::new());
     for (name, step) in steps {
         let known = records.workloads.get_mut(&name).filter(|known| known.lease.revision == step.revision);
-        let Some(known) = known else { continue };
+        let Some(known) = known.filter(|known| !leaves_data(known, &step.change)) else { continue };
         has_changed = true;
         match step.change {
             Change::Candidates(candidates) => set_candidates(&mut known.lease, candidates, cluster),
@@ -115,7 +115,7 @@ pub(crate) fn apply(
                 news.push(format!("workload {name} can fail over from now on"));
             }
             Change::StopProved { last } => {
-                if scheduling(&known.spec, cluster) == Scheduling::Placements {
+                if scheduling(&known.spec, known.ownership.as_deref(), cluster) == Scheduling::Placements {
                     end_lease(known);
                 }
                 known.stopped = Some(Stopped { at: entry.at, last });
@@ -125,6 +125,11 @@ pub(crate) fn apply(
             }
             Change::Spares(step) => {
                 news.extend(spares::advance(known, entry, step, cluster).map(|what| format!("workload {name} {what}")));
+                continue;
+            }
+            Change::Data { revision, step } => {
+                let what = data::steps::advance(known, entry, revision, step, cluster);
+                news.extend(what.map(|what| format!("workload {name} {what}")));
                 continue;
             }
             // The lease's revision stays unless the replicas change, so that a proof delays no election.
@@ -140,6 +145,12 @@ pub(crate) fn apply(
         (true, true) => Applied::Changed { audit: None },
         (true, false) => Applied::Found { audit: news.join(". ") },
     }
+}
+
+/// Whether a step would place a replica where the data is not, or end a lease that a change of the owner needs.
+fn leaves_data(known: &WorkloadRecord, change: &Change) -> bool {
+    let Some(ownership) = &known.ownership else { return false };
+    matches!(change, Change::Placed(nodes) if !nodes.iter().all(|node| ownership.rests_on(*node)))
 }
 
 /// Gives a lease to a strict replica that goes on running, and returns its node.

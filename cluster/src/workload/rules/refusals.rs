@@ -34,3 +34,22 @@ pub(super) fn check_at_rest(name: &Name, known: &WorkloadRecord) -> Result<(), R
     let hint = format!("See what it waits for: postroad workload show {name}");
     Err(Refusal::new(code, format!("the workload {name} {what}"), hint))
 }
+
+/// Why no replica moves to a drained node.
+pub(super) fn drained(node: NodeId, cluster: &dyn ClusterInfo) -> Refusal {
+    let node = name_of(node, cluster);
+    Refusal::new(
+        code::AVAILABILITY_NODE_DRAINED,
+        format!("{node} is drained"),
+        format!("Let it run workloads again: postroad node resume {node}"),
+    )
+}
+
+pub(super) fn not_listed(name: &Name, node: NodeId, cluster: &dyn ClusterInfo) -> Refusal {
+    let node = name_of(node, cluster);
+    Refusal::new(
+        code::AVAILABILITY_NODE_NOT_LISTED,
+        format!("the workload {name} may not run on {node}"),
+        format!("Allow that node: postroad workload set {name} --on {node}"),
+    )
+}

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use postroad_core::{collect::Collect, level::Level};
 
-use super::{container, refusals::name_of};
+use super::{container, data, refusals::name_of};
 use crate::{
     address::listener_free,
     capability::ClusterInfo,
@@ -37,8 +37,11 @@ pub(super) fn check_with_others(
     spec: &WorkloadSpec,
     cluster: &dyn ClusterInfo,
 ) -> Result<(), Refusal> {
+    // A refusal may quote a directory, so those are checked first.
+    data::spec::check(name, spec)?;
     container::check_anchor(records, name, spec)?;
     let ingresses = check(name, spec, cluster)?;
+    data::spec::check_with_others(records, name, spec, cluster)?;
     check_conflicts(records, name, spec, &ingresses, cluster)
 }
 
@@ -229,7 +232,7 @@ fn check_conflicts(
     for (found, limit, what) in [
         (sum(placed), REPLICAS_OF_ALL_MAX as usize, "replicas without a lease"),
         (sum(reached), REPLICAS_REACHED_MAX as usize, "replicas without a lease that other nodes reach by --from"),
-        (sum(|spec| spec.program.bytes()), SPEC_BYTES_OF_ALL_MAX, "bytes of commands and variables"),
+        (sum(written), SPEC_BYTES_OF_ALL_MAX, "bytes of commands and variables"),
         (
             sum(|spec| spec.policy.mode().needs_lease().into()),
             LEASED_MAX,
@@ -321,4 +324,9 @@ fn check_program(name: &Name, program: &ProgramSpec) -> Result<(), Refusal> {
 fn named(spec: &WorkloadSpec) -> usize {
     let nodes = spec.on.len() + spec.consumers.len();
     nodes * size_of::<u32>() + spec.consumers.values().map(String::len).sum::<usize>()
+}
+
+/// The bytes of a workload's program and directories.
+fn written(spec: &WorkloadSpec) -> usize {
+    spec.program.bytes() + spec.data.directories.iter().map(String::len).sum::<usize>()
 }

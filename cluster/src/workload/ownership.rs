@@ -1,0 +1,208 @@
+//! What counts as a workload's data, and what follows from its ownership for the nodes.
+
+use core::fmt;
+use std::collections::{BTreeMap, BTreeSet};
+
+use postroad_core::{collect::Collect, time::WallTime};
+
+use super::{
+    container::{
+        ContainerSpec,
+        mount::{Anchor, MountKind, MountOrigin},
+    },
+    data::{ChangeStep, DataRoot, DataView, Origin, Ownership},
+    record::{ProgramSpec, WorkloadRecord, WorkloadSpec},
+};
+use crate::{
+    id::{NodeId, Version},
+    refusal::code,
+};
+
+impl DataRoot {
+    /// A path with single slashes, and none at its end, so that equal places have equal texts.
+    #[must_use]
+    pub fn of_path(path: &str) -> Self {
+        let parts: Vec<&str> = path.split('/').filter(|part| !["", "."].contains(part)).collect();
+        Self::Path(format!("/{}", parts.join("/")))
+    }
+
+    /// Whether the other root is this one, or lies inside it.
+    #[must_use]
+    pub fn contains(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Path(outer), Self::Path(inner)) => {
+                inner.strip_prefix(outer.trim_end_matches('/')).is_some_and(|it| it.is_empty() || it.starts_with('/'))
+            }
+            _ => self == other,
+        }
+    }
+}
+
+impl fmt::Display for DataRoot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Volume(name) => write!(f, "the volume {name}"),
+            Self::Path(path) => f.write_str(path),
+        }
+    }
+}
+
+/// Sorted, and without those that lie inside another.
+fn folded(roots: impl Iterator<Item = DataRoot>) -> Vec<DataRoot> {
+    let mut outer: Vec<DataRoot> = Vec::new();
+    let sorted: BTreeSet<DataRoot> = roots.collect_set();
+    for root in sorted {
+        if !outer.iter().any(|known| known.contains(&root)) {
+            outer.push(root);
+        }
+    }
+    outer
+}
+
+impl ProgramSpec {
+    /// The sources of its `data` mounts.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn data_roots(&self) -> Vec<DataRoot> {
+        let mounts = self.containers.iter().flat_map(|containers| &containers.mounts);
+        folded(mounts.filter(|mount| mount.kind == MountKind::Data).map(|mount| match mount.origin {
+            MountOrigin::Bind => DataRoot::of_path(&mount.source),
+            MountOrigin::Volume | MountOrigin::Anonymous => DataRoot::Volume(mount.source.clone()),
+        }))
+    }
+}
+
+impl WorkloadSpec {
+    /// Where it keeps data: in its `data` mounts, or in its directories.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn data_roots(&self) -> Vec<DataRoot> {
+        folded(self.data.directories.iter().map(|path| DataRoot::of_path(path)).chain(self.program.data_roots()))
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_data(&self) -> bool {
+        !self.data_roots().is_empty()
+    }
+
+    /// What keeps it from running on any node, if anything does.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn anchor(&self) -> Option<Anchor> {
+        self.program.containers.as_ref().and_then(ContainerSpec::anchor).or_else(|| {
+            Some(Anchor {
+                code: code::AVAILABILITY_HAS_MOUNTS,
+                reason: format!("keeps data in {} on its node", self.data.directories.first()?),
+                remedy: "say that it has no data, with --no-data-in".to_owned(),
+            })
+        })
+    }
+}
+
+impl WorkloadRecord {
+    /// What runs, and what a failed update may return to.
+    pub(super) fn programs_in_use(&self) -> impl Iterator<Item = &ProgramSpec> {
+        let numbers = self.revisions_in_use().chain(self.history.last_proven());
+        numbers.filter_map(|number| Some(&self.history.revision(number)?.template.program))
+    }
+
+    /// Where it keeps data, with any revision in use.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn data_roots(&self) -> Vec<DataRoot> {
+        folded(self.programs_in_use().flat_map(ProgramSpec::data_roots).chain(self.spec.data_roots()))
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_data(&self) -> bool {
+        !self.data_roots().is_empty()
+    }
+
+    /// Whether no other node has the workload's data.
+    pub(super) fn may_use_data_on(&self, node: NodeId) -> bool {
+        self.ownership.as_ref().is_none_or(|ownership| ownership.owner == node)
+    }
+
+    /// Whether no replica may run, because the data is changing its owner.
+    pub(super) fn is_closed(&self) -> bool {
+        self.ownership.as_ref().is_some_and(|ownership| ownership.is_closed())
+    }
+
+    /// Whether the list and the log allow a node to get copies.
+    pub(super) fn may_get_copies(&self, node: NodeId) -> bool {
+        let is_free = |it: &Ownership| !it.replaced.contains_key(&node) && !it.discarding.contains(&node);
+        self.spec.on.contains(&node) && self.ownership.as_deref().is_some_and(|it| it.owner != node && is_free(it))
+    }
+
+    /// The nodes that have its data or may get it. After a restore, the lease may name an owner that the backup lacks.
+    pub(super) fn data_nodes(&self) -> BTreeSet<NodeId> {
+        let Some(ownership) = &self.ownership else { return BTreeSet::new() };
+        ownership.nodes().chain(self.spec.on.iter().chain(&self.lease.candidates).copied()).collect_set()
+    }
+
+    pub(super) fn data_view(&self, node: NodeId) -> Option<DataView> {
+        let ownership = self.ownership.as_deref().filter(|_| self.data_nodes().contains(&node))?;
+        Some(DataView {
+            added: self.added,
+            revision: ownership.revision.max(self.lease.revision).max(self.changed.0),
+            ownership: ownership.clone(),
+            roots: self.data_roots(),
+            program: self.template_on(ownership.owner).program.clone(),
+            copy_every: self.spec.data.copy_every(),
+            max_pause: self.spec.data.max_pause(),
+        })
+    }
+}
+
+impl Ownership {
+    /// A node owns the files that it has, from this entry on.
+    #[must_use]
+    pub const fn new(owner: NodeId, entry: Version) -> Self {
+        Self {
+            revision: entry.0,
+            owner,
+            term: entry.0,
+            since: entry.0,
+            origin: Origin::Own,
+            is_recorded: false,
+            standby: None,
+            standby_since: WallTime(0),
+            next_standby: None,
+            replaced: BTreeMap::new(),
+            discarding: BTreeSet::new(),
+            change: None,
+            outcome: None,
+            is_doubted: false,
+            stale_revisions: BTreeSet::new(),
+        }
+    }
+
+    /// Whether a change has come so far that no replica may run.
+    #[must_use]
+    pub fn is_closed(&self) -> bool {
+        self.change.is_some_and(|change| change.step != ChangeStep::Copying)
+    }
+
+    /// Whether this node is the owner, and nothing is under way that needs a lease.
+    pub(super) fn rests_on(&self, node: NodeId) -> bool {
+        self.owner == node && self.change.is_none() && !self.is_doubted
+    }
+
+    /// The nodes that get copies.
+    pub fn receivers(&self) -> impl Iterator<Item = NodeId> + use<> {
+        self.standby.into_iter().chain(self.next_standby)
+    }
+
+    /// Every node that it names. One may come more than once.
+    pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.receivers().chain([self.owner]).chain(self.replaced.keys().chain(&self.discarding).copied())
+    }
+
+    /// Whether a promotion of this node takes its files as they are, and not a copy.
+    #[must_use]
+    pub fn accepts_files_of(&self, node: NodeId) -> bool {
+        self.is_doubted || node == self.owner || self.replaced.contains_key(&node)
+    }
+}

@@ -1,0 +1,256 @@
+//! Who owns a workload's data: how that begins, and what it means for the lease and the placements. What a workload
+//! with data may be is in `spec`, what operators order in `order`, and what the leader finds out in `steps`.
+
+use std::collections::BTreeSet;
+
+use super::refusals::name_of;
+use crate::{
+    capability::{ClusterInfo, Entry, holds},
+    id::{Name, NodeId, Version},
+    refusal::{Refusal, code},
+    workload::{
+        data::{ChangeCause, ChangeOutcome, ChangeStep, OwnerChange, Ownership},
+        lease::Wanted,
+        record::{WorkloadRecord, WorkloadRecords, WorkloadSpec},
+    },
+};
+
+pub(crate) mod order;
+pub(super) mod spec;
+pub(super) mod steps;
+
+/// The owner that a workload gets with this specification, if that is its first with data on several nodes.
+pub(super) fn first_owner(known: Option<&WorkloadRecord>, spec: &WorkloadSpec) -> Option<NodeId> {
+    let has_data = spec.has_data() || known.is_some_and(WorkloadRecord::has_data);
+    if spec.on.len() < 2 || !has_data || known.is_some_and(|known| known.ownership.is_some()) {
+        return None;
+    }
+    let before = known.into_iter().flat_map(|known| &known.spec.on);
+    before.chain(&spec.on).copied().find(|node| spec.on.contains(node))
+}
+
+pub(super) fn begin(known: &mut WorkloadRecord, entry: Entry, owner: NodeId, cluster: &dyn ClusterInfo) {
+    let mut ownership = Ownership::new(owner, entry.version);
+    if cluster.is_restored_since(known.added) {
+        // The data may have had owners after the backup, and each of their terms is at least this one.
+        (ownership.term, ownership.since, ownership.is_doubted) = (known.added.0, known.added.0, true);
+    }
+    known.ownership = Some(Box::new(ownership));
+    if known.has_lease() {
+        keep_to_owner(known, entry);
+    } else if known.placements.len() == 1 && known.placements.get(&owner).is_some_and(|it| !it.is_leaving) {
+        // So an original, or a replica in available mode, also gets its lease without a restart.
+        known.unleased = Some(owner);
+    }
+}
+
+/// Restores what every ownership demands, whichever rule has just changed a list, a lease or a drain.
+pub(crate) fn settle(records: &mut WorkloadRecords, entry: Entry) {
+    let WorkloadRecords { workloads, drained, .. } = records;
+    for known in workloads.values_mut() {
+        let Some(ownership) = known.ownership.as_deref() else { continue };
+        let (is_doubted, obstacle) = (ownership.is_doubted, obstacle(known, ownership, drained));
+        if let Some(reason) = obstacle {
+            end_change(known, entry, Some(reason.to_owned()));
+        }
+        // After a restore, the lease that the nodes have shown may name the true owner, whose replica runs on.
+        if !is_doubted || known.lease.candidates.len() > 1 {
+            keep_to_owner(known, entry);
+        }
+        settle_receivers(known, entry, drained);
+    }
+}
+
+/// Why the change that is under way must end.
+fn obstacle(known: &WorkloadRecord, ownership: &Ownership, drained: &BTreeSet<NodeId>) -> Option<&'static str> {
+    let OwnerChange { to, cause, step, .. } = ownership.change?;
+    if !known.spec.on.contains(&to) {
+        Some("its node is no longer listed")
+    } else if is_move(cause) && !known.spec.on.contains(&ownership.owner) {
+        Some("the owner was removed from the cluster")
+    } else if to != ownership.owner && drained.contains(&to) {
+        Some("its node was drained")
+    } else if (cause, step) == (ChangeCause::Drain, ChangeStep::Copying) && !drained.contains(&ownership.owner) {
+        Some("the owner is no longer drained")
+    } else {
+        None
+    }
+}
+
+const fn is_move(cause: ChangeCause) -> bool {
+    matches!(cause, ChangeCause::Move | ChangeCause::Drain)
+}
+
+/// Lets no node but the owner run a replica. An owner that is not listed was removed from the cluster.
+fn keep_to_owner(known: &mut WorkloadRecord, entry: Entry) {
+    let Some(owner) = known.ownership.as_ref().map(|ownership| ownership.owner) else { return };
+    let is_candidate = known.has_lease() && known.spec.on.contains(&owner);
+    let candidates = if is_candidate { vec![owner] } else { Vec::new() };
+    let mut has_changed = known.lease.candidates != candidates;
+    known.lease.candidates = candidates;
+    if matches!(known.lease.wanted, Wanted::OnlyOn(only) if only != owner) {
+        (known.lease.wanted, has_changed) = (Wanted::Running, true);
+    }
+    for (_, placement) in known.placements.iter_mut().filter(|(node, it)| **node != owner && !it.is_leaving) {
+        (placement.is_leaving, has_changed) = (true, true);
+    }
+    if has_changed {
+        known.lease.revision = entry.version.0;
+    }
+}
+
+/// Names a standby where there is none. One that is no longer listed stays for as long as another could replace it.
+fn settle_receivers(known: &mut WorkloadRecord, entry: Entry, drained: &BTreeSet<NodeId>) {
+    let Some(ownership) = known.ownership.as_deref().filter(|it| !it.is_doubted) else { return };
+    let mut possible = known.spec.on.iter().copied().filter(|node| known.may_get_copies(*node));
+    let next = ownership.next_standby.filter(|node| known.may_get_copies(*node));
+    // Without an owner it may have the only copy.
+    let is_needed = possible.clone().next().is_some() || !known.spec.on.contains(&ownership.owner);
+    let standby = ownership.standby.filter(|_| is_needed).or(next);
+    let standby = standby.or_else(|| possible.find(|node| !drained.contains(node)));
+    if let Some(ownership) = &mut known.ownership {
+        set_receivers(ownership, entry, standby, next);
+    }
+}
+
+fn set_receivers(ownership: &mut Ownership, entry: Entry, standby: Option<NodeId>, next: Option<NodeId>) {
+    let next = next.filter(|next| Some(*next) != standby);
+    if ownership.standby != standby {
+        (ownership.standby, ownership.standby_since, ownership.revision) = (standby, entry.at, entry.version.0);
+    }
+    if ownership.next_standby != next {
+        (ownership.next_standby, ownership.revision) = (next, entry.version.0);
+    }
+}
+
+fn begin_change(known: &mut WorkloadRecord, entry: Entry, to: NodeId, cause: ChangeCause) {
+    let Some(ownership) = &mut known.ownership else { return };
+    let step = if is_move(cause) { ChangeStep::Copying } else { ChangeStep::Closing };
+    if !is_move(cause) {
+        known.lease.revision = entry.version.0;
+    } else if ownership.standby != Some(to) {
+        let standby = ownership.standby.or(Some(to));
+        set_receivers(ownership, entry, standby, Some(to));
+    }
+    ownership.change = Some(OwnerChange { id: entry.version, began: entry.at, to, cause, step });
+    ownership.revision = entry.version.0;
+}
+
+/// Ends the change that is under way, which opens a lease that it has closed.
+fn end_change(known: &mut WorkloadRecord, entry: Entry, failure: Option<String>) {
+    if known.is_closed() {
+        known.lease.revision = entry.version.0;
+    }
+    if let Some(ownership) = &mut known.ownership
+        && let Some(change) = ownership.change.take()
+    {
+        ownership.outcome = Some(ChangeOutcome { change, ended: entry.at, failure });
+        ownership.revision = entry.version.0;
+    }
+}
+
+/// Such as `move to par-1`.
+fn describe(change: &OwnerChange, cluster: &dyn ClusterInfo) -> String {
+    let to = name_of(change.to, cluster);
+    if is_move(change.cause) { format!("move to {to}") } else { format!("promotion of {to}") }
+}
+
+fn in_progress(name: &Name, change: &OwnerChange, cluster: &dyn ClusterInfo) -> Refusal {
+    Refusal::new(
+        code::DATA_CHANGE_IN_PROGRESS,
+        format!("the workload {name} is waiting for the {}", describe(change, cluster)),
+        format!(
+            "See how far that is: postroad workload data {name}; or give it up: postroad workload move {name} --cancel"
+        ),
+    )
+}
+
+/// Takes a node that is lost for good out of an ownership, and says what is left to do if it was the owner.
+pub(crate) fn take_off(known: &mut WorkloadRecord, entry: Entry, name: &Name, node: NodeId) -> Option<String> {
+    let ownership = known.ownership.as_deref_mut().filter(|it| it.nodes().any(|named| named == node))?;
+    let [standby, next] = [ownership.standby, ownership.next_standby].map(|it| it.filter(|other| *other != node));
+    set_receivers(ownership, entry, standby.or(next), next);
+    ownership.replaced.remove(&node);
+    ownership.discarding.remove(&node);
+    ownership.revision = entry.version.0;
+    if ownership.owner != node {
+        return None;
+    }
+    // What was to be discarded may be all that is left.
+    ownership.discarding.clear();
+    Some(format!("workload {name} loses its data, and waits for a promotion: postroad workload promote {name}"))
+}
+
+/// Puts a node in the place of another, and returns whether the ownership named it.
+pub(crate) fn replace_node(known: &mut WorkloadRecord, old: NodeId, new: NodeId) -> bool {
+    let Some(ownership) = known.ownership.as_deref_mut() else { return false };
+    let is_named = ownership.nodes().any(|node| node == old);
+    let changes = ownership.change.iter_mut().chain(ownership.outcome.iter_mut().map(|outcome| &mut outcome.change));
+    let nodes = ownership.standby.iter_mut().chain(&mut ownership.next_standby).chain([&mut ownership.owner]);
+    let nodes = nodes.chain(changes.map(|change| &mut change.to)).chain(&mut known.lease.candidates);
+    nodes.filter(|node| **node == old).for_each(|node| *node = new);
+    if known.lease.wanted == Wanted::OnlyOn(old) {
+        known.lease.wanted = Wanted::OnlyOn(new);
+    }
+    if let Some(at) = ownership.replaced.remove(&old) {
+        ownership.replaced.insert(new, at);
+    }
+    if ownership.discarding.remove(&old) {
+        ownership.discarding.insert(new);
+    }
+    is_named
+}
+
+/// Makes the ownerships of a backup wait for what the hosts know. Their leases keep their revisions, so that newer ones
+/// replace them.
+pub(crate) fn doubt(records: &mut WorkloadRecords, entry: Entry) {
+    for ownership in records.workloads.values_mut().filter_map(|known| known.ownership.as_deref_mut()) {
+        if let Some(change) = ownership.change.take() {
+            let failure = Some("the cluster was restored from a backup".to_owned());
+            ownership.outcome = Some(ChangeOutcome { change, ended: entry.at, failure });
+        }
+        // Such a node may have got a copy since, or may have become the owner.
+        ownership.discarding.clear();
+        (ownership.is_doubted, ownership.revision) = (true, entry.version.0);
+    }
+}
+
+/// Refuses to remove a node that has data, although the workload no longer lists it.
+pub(super) fn check_removal(workload: &Name, known: &WorkloadRecord, node: NodeId, name: &Name) -> Result<(), Refusal> {
+    if known.ownership.as_ref().is_none_or(|ownership| ownership.nodes().all(|named| named != node)) {
+        return Ok(());
+    }
+    Err(Refusal::new(
+        code::NODE_HAS_WORKLOADS,
+        format!("{name} still keeps data of the workload {workload}"),
+        format!(
+            "Delete it there: postroad workload data {workload} --discard {name}. If that host is gone for good: \
+             postroad node remove {name} --force"
+        ),
+    ))
+}
+
+/// Whether an ownership fits its record.
+pub(super) fn check(name: &Name, known: &WorkloadRecord, cluster: &dyn ClusterInfo) -> Result<(), String> {
+    let Some(ownership) = known.ownership.as_deref() else {
+        return holds(known.spec.on.len() < 2 || !known.has_data(), || format!("the data of {name} has no owner"));
+    };
+    let Ownership { owner, since, term, revision, .. } = *ownership;
+    let is_ordered = since <= term && term <= revision && Version(revision) <= cluster.version();
+    holds(is_ordered, || format!("the terms of {name} are out of order"))?;
+    let is_listed = known.spec.on.contains(&owner) || cluster.node_name(owner).is_none();
+    holds(is_listed, || format!("{name} does not list the owner of its data"))?;
+    let is_apart = |node: NodeId| !ownership.replaced.contains_key(&node) && !ownership.discarding.contains(&node);
+    let has_one_role = is_apart(owner)
+        && ownership.receivers().all(|node| node != owner && is_apart(node))
+        && ownership.next_standby.is_none_or(|next| ownership.standby.is_some_and(|standby| standby != next));
+    holds(has_one_role, || format!("a node has two roles for the data of {name}"))?;
+    let may_get = |to: NodeId| ownership.accepts_files_of(to) || ownership.receivers().any(|node| node == to);
+    let is_possible = ownership.change.is_none_or(|it| may_get(it.to) && !ownership.discarding.contains(&it.to));
+    holds(is_possible, || format!("the data of {name} goes to a node that cannot have it"))?;
+    let placed = known.placements.iter().filter(|(_, it)| !it.is_leaving).map(|(node, _)| node);
+    // The placement of a node that was succeeded ends by itself.
+    let mut runners = known.lease.candidates.iter().chain(placed).filter(|node| cluster.node_name(**node).is_some());
+    let stays = ownership.is_doubted || runners.all(|node| *node == owner);
+    holds(stays, || format!("{name} may run where its data is not"))
+}

@@ -1,0 +1,198 @@
+//! What operators order of a workload's data: a move, a promotion, the end of either, and that a node discards its own.
+
+use std::collections::BTreeSet;
+
+use super::{
+    super::refusals::{check_at_rest, drained as drained_refusal, name_of, not_listed, unknown},
+    begin_change, describe, end_change, in_progress, is_move, set_receivers,
+};
+use crate::{
+    capability::{Applied, ClusterInfo, Entry},
+    id::{Name, NodeId, Role},
+    refusal::{Refusal, code},
+    workload::{
+        data::{ChangeCause, DataOrder, Ownership},
+        record::{WorkloadRecord, WorkloadRecords},
+    },
+};
+
+pub(crate) fn apply(
+    records: &mut WorkloadRecords,
+    entry: Entry,
+    name: &Name,
+    order: DataOrder,
+    cluster: &dyn ClusterInfo,
+) -> Result<Applied, Refusal> {
+    let known = records.workloads.get_mut(name).ok_or_else(|| unknown(name))?;
+    let Some(ownership) = known.ownership.as_deref() else {
+        let (found, hint) = if known.has_data() {
+            ("has no standby", format!("Name a second node: postroad workload set {name} --on NODE"))
+        } else {
+            ("has no data that is copied", format!("See what it has: postroad workload show {name}"))
+        };
+        return Err(Refusal::new(code::DATA_NO_COPY, format!("the workload {name} {found}"), hint));
+    };
+    let what = match (order, ownership.change) {
+        (DataOrder::Cancel, None) => return Ok(Applied::Unchanged),
+        (DataOrder::Cancel, Some(change)) => {
+            end_change(known, entry, Some("it was cancelled".to_owned()));
+            format!("the {} is cancelled for workload {name}", describe(&change, cluster))
+        }
+        (DataOrder::Promote(node), Some(it)) if it.to == node && !is_move(it.cause) => return Ok(Applied::Unchanged),
+        (DataOrder::Discard(node), _) if ownership.discarding.contains(&node) => return Ok(Applied::Unchanged),
+        (DataOrder::Promote(_) | DataOrder::Discard(_), Some(change)) => {
+            return Err(in_progress(name, &change, cluster));
+        }
+        (DataOrder::Promote(node), None) => {
+            check_at_rest(name, known)?;
+            check_promotion(name, known, ownership, node, cluster)?;
+            if node != ownership.owner && records.drained.contains(&node) {
+                return Err(drained_refusal(node, cluster));
+            }
+            begin_change(known, entry, node, ChangeCause::Promotion);
+            format!("{} is to be promoted for workload {name}", name_of(node, cluster))
+        }
+        (DataOrder::Discard(node), None) => {
+            check_discard(name, known, ownership, node, cluster)?;
+            discard(known, entry, node);
+            format!("{} is to discard its data of workload {name}", name_of(node, cluster))
+        }
+    };
+    Ok(Applied::audited(what))
+}
+
+fn check_promotion(
+    name: &Name,
+    known: &WorkloadRecord,
+    ownership: &Ownership,
+    node: NodeId,
+    cluster: &dyn ClusterInfo,
+) -> Result<(), Refusal> {
+    cluster.check_role(node, Role::Node)?;
+    let (to, owner) = (name_of(node, cluster), name_of(ownership.owner, cluster));
+    let has_data = ownership.accepts_files_of(node) || ownership.receivers().any(|receiver| receiver == node);
+    if !has_data || ownership.discarding.contains(&node) {
+        let hint = format!("See which node has one: postroad workload data {name}");
+        return Err(Refusal::new(code::DATA_NO_COPY, format!("{to} has no copy of the data of {name}"), hint));
+    }
+    if !known.spec.on.contains(&node) {
+        return Err(not_listed(name, node, cluster));
+    }
+    let may_outlast = known.stopped.is_none() && (!known.has_lease() || known.unconfirmed().is_some());
+    if may_outlast && node != ownership.owner && !ownership.is_doubted && known.spec.on.contains(&ownership.owner) {
+        return Err(Refusal::new(
+            code::DATA_OWNER_UNCERTAIN,
+            format!("{owner} has not confirmed the lease of {name} yet, so its replica could go on beside another"),
+            format!(
+                "If {owner} answers, move the data: postroad workload move {name} {to}. If it is gone for good: \
+                 postroad node remove {owner} --force"
+            ),
+        ));
+    }
+    Ok(())
+}
+
+/// Refuses what needs an owner that certainly has the data.
+fn check_certain(name: &Name, known: &WorkloadRecord, ownership: &Ownership) -> Result<(), Refusal> {
+    let (found, hint) = if ownership.is_doubted {
+        let found = format!("the cluster was restored, and the hosts have not shown yet who owns the data of {name}");
+        (found, format!("See which of them is missing: postroad workload data {name}"))
+    } else if !known.spec.on.contains(&ownership.owner) {
+        let found = format!("the owner of the data of {name} was removed from the cluster");
+        (found, format!("Go on from a copy: postroad workload promote {name}"))
+    } else {
+        return Ok(());
+    };
+    Err(Refusal::new(code::DATA_OWNER_UNCERTAIN, found, hint))
+}
+
+fn check_discard(
+    name: &Name,
+    known: &WorkloadRecord,
+    ownership: &Ownership,
+    node: NodeId,
+    cluster: &dyn ClusterInfo,
+) -> Result<(), Refusal> {
+    cluster.check_role(node, Role::Node)?;
+    check_certain(name, known, ownership)?;
+    let owner = name_of(ownership.owner, cluster);
+    if node == ownership.owner {
+        return Err(Refusal::new(
+            code::DATA_IN_THE_WAY,
+            format!("{owner} owns the data of {name}, and an owner's data is never discarded"),
+            format!("Move the data first: postroad workload move {name} NODE"),
+        ));
+    }
+    if !ownership.is_recorded {
+        return Err(Refusal::new(
+            code::DATA_OWNER_UNCERTAIN,
+            format!("{owner} has not taken the data of {name} over yet"),
+            format!("See what it waits for: postroad workload data {name}"),
+        ));
+    }
+    Ok(())
+}
+
+/// The node gets no copy until it has reported the end, so an order that it hears late finds no newer one.
+fn discard(known: &mut WorkloadRecord, entry: Entry, node: NodeId) {
+    let Some(ownership) = &mut known.ownership else { return };
+    let [standby, next] = [ownership.standby, ownership.next_standby].map(|it| it.filter(|other| *other != node));
+    set_receivers(ownership, entry, standby.or(next), next);
+    ownership.discarding.insert(node);
+    ownership.revision = entry.version.0;
+}
+
+/// Begins to move a workload with its data, whether it runs or not.
+pub(crate) fn begin_move(
+    known: &mut WorkloadRecord,
+    drained: &BTreeSet<NodeId>,
+    entry: Entry,
+    name: &Name,
+    node: NodeId,
+    cluster: &dyn ClusterInfo,
+) -> Result<Applied, Refusal> {
+    let Some(ownership) = known.ownership.as_deref() else { return Ok(Applied::Unchanged) };
+    cluster.check_role(node, Role::Node)?;
+    match ownership.change {
+        Some(change) if change.to == node && is_move(change.cause) => return Ok(Applied::Unchanged),
+        Some(change) => return Err(in_progress(name, &change, cluster)),
+        None => check_certain(name, known, ownership)?,
+    }
+    let to = name_of(node, cluster);
+    if node == ownership.owner {
+        return Ok(Applied::Unchanged);
+    } else if !known.spec.on.contains(&node) {
+        return Err(not_listed(name, node, cluster));
+    } else if drained.contains(&node) {
+        return Err(drained_refusal(node, cluster));
+    } else if !known.may_get_copies(node) {
+        return Err(Refusal::new(
+            code::DATA_IN_THE_WAY,
+            format!("{to} still has earlier data of {name}, which a move would overwrite"),
+            format!("Save what you need of it, and then delete it: postroad workload data {name} --discard {to}"),
+        ));
+    }
+    begin_change(known, entry, node, ChangeCause::Move);
+    Ok(Applied::audited(format!("workload {name} is to move to {to} with its data")))
+}
+
+/// Refuses to give an original back whose host does not have the latest data.
+pub(crate) fn check_give_back(name: &Name, known: &WorkloadRecord, cluster: &dyn ClusterInfo) -> Result<(), Refusal> {
+    let (Some(ownership), Some(adoption)) = (known.ownership.as_deref(), &known.adoption) else { return Ok(()) };
+    if adoption.state.is_ending() {
+        return Ok(());
+    }
+    if let Some(change) = &ownership.change {
+        return Err(in_progress(name, change, cluster));
+    }
+    check_certain(name, known, ownership)?;
+    let [owner, home] = [ownership.owner, adoption.original.node].map(|node| name_of(node, cluster));
+    if ownership.owner != adoption.original.node {
+        return Err(Refusal::new(
+            code::DATA_IN_THE_WAY,
+            format!("the data of {name} is on {owner}, and the original on {home} would start without it"),
+            format!("Bring the data back first: postroad workload move {name} {home}"),
+        ));
+    }
+    Ok(())
+}

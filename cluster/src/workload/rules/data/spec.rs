@@ -1,0 +1,218 @@
+//! What a workload with data may be, and which changes would part it from that data.
+
+use super::{
+    super::refusals::{invalid, name_of},
+    first_owner, in_progress,
+};
+use crate::{
+    capability::ClusterInfo,
+    id::Name,
+    printable::{cleaned, printable},
+    refusal::{Refusal, code},
+    workload::{
+        data::{DataRoot, DataSpec, Ownership},
+        limits::{
+            COPY_EVERY_SECONDS_MAX, COPY_EVERY_SECONDS_MIN, DIRECTORIES_MAX, MAX_PAUSE_MS_MAX, MAX_PAUSE_MS_MIN,
+            PROMOTE_AFTER_SECONDS_MIN, SETTING_PATH_BYTES_MAX,
+        },
+        record::{WorkloadRecord, WorkloadRecords, WorkloadSpec},
+        revision::Template,
+    },
+};
+
+/// No root may contain one of these. A copy would replace another host's own files.
+const SYSTEM: &str = "/bin /etc /home /lib /lib64 /opt /root /sbin /srv /tmp /usr/bin /usr/lib /usr/local /usr/sbin \
+                      /usr/share /var/cache /var/lib/docker/volumes /var/lib/postroad /var/log /var/tmp";
+
+/// Nor may a root lie inside one of these.
+const SYSTEM_TREES: &str = "/boot /dev /proc /run /sys /var/run";
+
+/// Refuses settings of data that cannot be met, whatever else there is.
+pub(crate) fn check(name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
+    let DataSpec { directories, copy_every_seconds, max_pause_ms, promote_after_seconds, max_loss_seconds } =
+        &spec.data;
+    if !directories.is_empty() && spec.program.containers.is_some() {
+        let found = format!("{name} consists of containers, which keep their data in mounts");
+        return invalid(found, "Leave --data-in out, and mount a volume or a directory");
+    }
+    if directories.len() > DIRECTORIES_MAX {
+        let found =
+            format!("{name} has {} directories with data, and the limit is {DIRECTORIES_MAX}", directories.len());
+        return invalid(found, "Name a directory that holds several of them");
+    }
+    let is_path = |text: &str| {
+        text.starts_with('/')
+            && text.len() <= SETTING_PATH_BYTES_MAX
+            && printable(text) == text
+            && text.split('/').all(|part| part != "..")
+    };
+    if let Some(path) = directories.iter().find(|path| !is_path(path)) {
+        let found = format!("{:?} is not a directory in which {name} can keep data", cleaned(path, 100));
+        return invalid(found, "Give an absolute path without `..`: --data-in /srv/shop");
+    }
+    if let Some(seconds) =
+        copy_every_seconds.filter(|it| !(COPY_EVERY_SECONDS_MIN..=COPY_EVERY_SECONDS_MAX).contains(it))
+    {
+        let hint =
+            format!("Choose from {COPY_EVERY_SECONDS_MIN} to {COPY_EVERY_SECONDS_MAX} seconds: --copy-every 300");
+        return invalid(format!("the data of {name} cannot be copied every {seconds} s"), hint);
+    }
+    if let Some(ms) = max_pause_ms.filter(|it| !(MAX_PAUSE_MS_MIN..=MAX_PAUSE_MS_MAX).contains(it)) {
+        let hint = format!("Choose from {MAX_PAUSE_MS_MIN} ms to {} s: --max-pause 1", MAX_PAUSE_MS_MAX / 1_000);
+        return invalid(format!("a copy cannot be allowed to pause {name} for {ms} ms"), hint);
+    }
+    let every = spec.data.copy_every().as_secs();
+    match (*promote_after_seconds, *max_loss_seconds) {
+        (Some(_), None) | (None, Some(_)) => invalid(
+            format!("an automatic promotion of {name} needs two limits: the owner's silence, and the loss"),
+            "Give both: --promote-after 600 --max-loss 900",
+        ),
+        (Some(after), _) if after < PROMOTE_AFTER_SECONDS_MIN => invalid(
+            format!("a promotion after {after} s would let a reboot cost {name} its latest data"),
+            format!("Choose at least {PROMOTE_AFTER_SECONDS_MIN} seconds: --promote-after 600"),
+        ),
+        (_, Some(loss)) if u64::from(loss) < every => invalid(
+            format!("{name} is copied every {every} s, so a promotion could rarely keep to a loss of {loss} s"),
+            format!("Allow more, or copy more often: --max-loss {}", every * 3),
+        ),
+        _ => Ok(()),
+    }
+}
+
+/// Refuses what would let a workload run without its data, or let a copy harm other files.
+pub(crate) fn check_with_others(
+    records: &WorkloadRecords,
+    name: &Name,
+    spec: &WorkloadSpec,
+    cluster: &dyn ClusterInfo,
+) -> Result<(), Refusal> {
+    let known = records.workloads.get(name);
+    if let Some(known) = known {
+        match &known.ownership {
+            Some(ownership) => check_owned(name, known, ownership, spec, cluster)?,
+            None if spec.on.len() > 1 && spec.has_data() && !known.has_data() && known.spec.on.len() != 1 => {
+                return Err(Refusal::new(
+                    code::AVAILABILITY_HAS_MOUNTS,
+                    format!("{name} has had no data and may run on several nodes, so it is open which of them has it"),
+                    format!(
+                        "First take the others off, so that only that node is listed: postroad workload set {name} \
+                         --off NODE. Then repeat this"
+                    ),
+                ));
+            }
+            None => {}
+        }
+    }
+    if known.is_some_and(|known| known.ownership.is_some()) || first_owner(known, spec).is_some() {
+        check_policy(name, spec)?;
+    }
+    let mut roots = spec.data_roots();
+    roots.extend(known.into_iter().flat_map(WorkloadRecord::data_roots));
+    check_roots(records, name, spec, &roots)
+}
+
+fn check_owned(
+    name: &Name,
+    known: &WorkloadRecord,
+    ownership: &Ownership,
+    spec: &WorkloadSpec,
+    cluster: &dyn ClusterInfo,
+) -> Result<(), Refusal> {
+    if spec.on.is_empty() && !known.spec.on.is_empty() {
+        let found = format!("{name} stays with the owner of its data, so it cannot run on any node");
+        return Err(Refusal::new(code::AVAILABILITY_HAS_MOUNTS, found, "Name its nodes: --on NODE --on NODE"));
+    }
+    if known.spec.on.contains(&ownership.owner) && !spec.on.contains(&ownership.owner) {
+        let owner = name_of(ownership.owner, cluster);
+        return Err(Refusal::new(
+            code::DATA_IN_THE_WAY,
+            format!("{owner} has the data of {name}, so it has to stay listed"),
+            format!(
+                "Move the data first: postroad workload move {name} NODE; or, if {owner} is lost: postroad workload \
+                 promote {name}"
+            ),
+        ));
+    }
+    let Some(change) = &ownership.change else { return Ok(()) };
+    let roots = known.data_roots();
+    // The copy that is under way would lack a new root.
+    let has_more = spec.data_roots().iter().any(|new| !roots.iter().any(|root| root.contains(new)));
+    let is_other = Template::of(spec) != Template::of(&known.spec) || spec.data_roots() != known.spec.data_roots();
+    if has_more || is_other && ownership.is_closed() { Err(in_progress(name, change, cluster)) } else { Ok(()) }
+}
+
+fn check_policy(name: &Name, spec: &WorkloadSpec) -> Result<(), Refusal> {
+    let (limit, hint) = if spec.policy.replicas > 1 {
+        ("cannot have several replicas", "Run one replica: --replicas 1")
+    } else if !spec.policy.mode().needs_lease() {
+        ("cannot run in available mode", "Let only one replica run at a time: --mode strict")
+    } else if spec.program.workload_kind().updates_in_second_slot() {
+        ("cannot be a deployment", "Run it as a plain container: --kind container")
+    } else if spec.policy.failback_delay_seconds.is_some() {
+        ("does not fail back by itself", "Leave that out, and move it when it suits you: --failback=")
+    } else {
+        return Ok(());
+    };
+    Err(Refusal::new(code::AVAILABILITY_HAS_MOUNTS, format!("{name} has one owner of its data, so it {limit}"), hint))
+}
+
+/// A workload on one node may mount anything, unless another one's copies go there.
+fn check_roots(records: &WorkloadRecords, name: &Name, spec: &WorkloadSpec, roots: &[DataRoot]) -> Result<(), Refusal> {
+    let is_copied = spec.on.len() > 1;
+    let is_system = |root: &&DataRoot| {
+        SYSTEM.split(' ').any(|path| root.contains(&DataRoot::of_path(path)))
+            || SYSTEM_TREES.split(' ').any(|path| overlap(root, &DataRoot::of_path(path)))
+    };
+    if let Some(root) = roots.iter().find(is_system).filter(|_| is_copied) {
+        return Err(Refusal::new(
+            code::AVAILABILITY_HAS_MOUNTS,
+            format!("{root} belongs to each host's own system, so it cannot be copied as data of {name}"),
+            format!(
+                "Keep the data in a directory of its own; or, for a mount that every host has: --mount {root}=host"
+            ),
+        ));
+    }
+    let meets = |other: &WorkloadRecord| {
+        let is_there = |node| other.spec.on.contains(node) || other.data_nodes().contains(node);
+        (is_copied || other.spec.on.len() > 1) && spec.on.iter().any(is_there)
+    };
+    for (other, known) in
+        records.workloads.iter().filter(|(other, it)| !roots.is_empty() && *other != name && meets(it))
+    {
+        if let Some(shared) = known.data_roots().iter().find(|it| roots.iter().any(|root| overlap(root, it))) {
+            return Err(Refusal::new(
+                code::DATA_IN_THE_WAY,
+                format!("the workload {other} keeps data in {shared} on the same node, and {name} would share it"),
+                "Give each its own place, or nodes that the other one does not list",
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn overlap(one: &DataRoot, other: &DataRoot) -> bool {
+    one.contains(other) || other.contains(one)
+}
+
+/// Whether a revision would find all its data where the workload runs now.
+pub(crate) fn has_data_of(known: &WorkloadRecord, number: u32) -> bool {
+    match &known.ownership {
+        Some(ownership) => !ownership.stale_revisions.contains(&number),
+        None => {
+            known.spec.on.len() == 1
+                || known.history.revision(number).is_none_or(|it| it.template.program.data_roots().is_empty())
+        }
+    }
+}
+
+/// Refuses a rollback to a revision whose data has not come along.
+pub(crate) fn check_rollback(name: &Name, known: &WorkloadRecord, number: u32) -> Result<(), Refusal> {
+    if known.ownership.is_none() || has_data_of(known, number) {
+        return Ok(());
+    }
+    Err(Refusal::new(
+        code::DATA_IN_THE_WAY,
+        format!("revision {number} of {name} has data that was no longer in use, and stayed on a former owner"),
+        format!("Choose a later revision, or go forward with a new one: postroad workload history {name}"),
+    ))
+}

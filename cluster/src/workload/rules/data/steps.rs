@@ -1,0 +1,158 @@
+//! Applies the leader's steps for a workload's data.
+
+use postroad_core::collect::Collect;
+
+use super::{
+    super::{deploy, refusals::name_of},
+    begin_change, describe, end_change, is_move, keep_to_owner, set_receivers,
+};
+use crate::{
+    capability::{ClusterInfo, Entry},
+    id::{NodeId, Role},
+    workload::{
+        change::DataStep,
+        data::{ChangeCause, ChangeStep, DataRoot, Origin},
+        limits::CANDIDATES_MAX,
+        record::WorkloadRecord,
+        revision::Revision,
+    },
+};
+
+/// Takes a step that was planned for the present ownership, and returns what the audit says of the workload. The
+/// lease's revision stays unless the lease changes, so that no step delays the start of a new owner.
+pub(crate) fn advance(
+    known: &mut WorkloadRecord,
+    entry: Entry,
+    revision: u64,
+    step: DataStep,
+    cluster: &dyn ClusterInfo,
+) -> Option<String> {
+    let (has_command, is_at_rest) = (known.history.command.run.is_some(), known.adoption_under_way().is_none());
+    let may_get_copies = match &step {
+        DataStep::Begun { to, .. } | DataStep::Receivers { next: Some(to), .. } => known.may_get_copies(*to),
+        _ => true,
+    };
+    let ownership = known.ownership.as_deref_mut().filter(|it| it.revision == revision && may_get_copies)?;
+    let (owner, change) = (name_of(ownership.owner, cluster), ownership.change);
+    ownership.revision = entry.version.0;
+    match (step, change.map(|change| change.step)) {
+        (DataStep::Recorded, _) => ownership.is_recorded = true,
+        (DataStep::Receivers { standby, next }, None) => {
+            let new = standby.filter(|_| standby != ownership.standby);
+            set_receivers(ownership, entry, standby, next);
+            return Some(format!("has {} as its standby", name_of(new?, cluster)));
+        }
+        (DataStep::Discarded(node), _) => {
+            ownership.discarding.take(&node)?;
+            ownership.replaced.remove(&node);
+            return Some(format!("has no data left on {}", name_of(node, cluster)));
+        }
+        (DataStep::Begun { to, cause }, None) if is_at_rest => {
+            begin_change(known, entry, to, cause);
+            let to = name_of(to, cluster);
+            return Some(if is_move(cause) {
+                format!("is to move to {to} with its data, since {owner} is drained")
+            } else {
+                format!("is to have {to} promoted, since {owner} has been silent for too long")
+            });
+        }
+        (DataStep::Stopping, Some(ChangeStep::Copying)) if !has_command => {
+            ownership.change.as_mut()?.step = ChangeStep::Stopping;
+            known.lease.revision = entry.version.0;
+        }
+        (DataStep::Fencing, Some(ChangeStep::Closing)) => {
+            ownership.change.as_mut()?.step = ChangeStep::Fencing;
+            ownership.term = entry.version.0;
+        }
+        (DataStep::Committed { origin: origin @ Origin::Moved(_), .. }, Some(ChangeStep::Stopping)) => {
+            commit(known, entry, origin);
+            return Some(format!("has moved from {owner} to {} with all its data", name_of(change?.to, cluster)));
+        }
+        (DataStep::Committed { origin: origin @ Origin::Promoted(_), age_seconds }, Some(ChangeStep::Fencing)) => {
+            commit(known, entry, origin);
+            let how = if change?.cause == ChangeCause::AutomaticPromotion { " automatically" } else { "" };
+            return Some(format!(
+                "has {} promoted{how}, with a copy that is {age_seconds} s old; it loses what {owner} has written since",
+                name_of(change?.to, cluster)
+            ));
+        }
+        (DataStep::Committed { origin: Origin::Own, .. }, Some(ChangeStep::Closing)) => {
+            let (to, is_other) = (change?.to, change?.to != ownership.owner);
+            commit(known, entry, Origin::Own);
+            let loss = if is_other { format!("; it loses what only {owner} has") } else { String::new() };
+            return Some(format!("goes on with the files that {} has now{loss}", name_of(to, cluster)));
+        }
+        (DataStep::GivenUp { node, reason }, Some(_)) => {
+            let reason = format!("{} {reason}", name_of(node, cluster));
+            let news = format!("gives up the {}: {reason}", describe(&change?, cluster));
+            end_change(known, entry, Some(reason));
+            return Some(news);
+        }
+        (DataStep::Resolved { owner, since, is_recorded, replaced }, None) if ownership.is_doubted => {
+            let is_known = (owner, since) == (ownership.owner, ownership.since);
+            if !is_known && (since >= entry.version.0 || cluster.check_role(owner, Role::Node).is_err()) {
+                return None;
+            }
+            ownership.is_recorded = is_recorded;
+            resolve(known, entry, owner, since, &replaced);
+            return Some(format!("has its data on {}, as the hosts have shown", name_of(owner, cluster)));
+        }
+        _ => {}
+    }
+    None
+}
+
+/// Makes the node of the change the owner. No replica runs, and none can start under an earlier revision.
+fn commit(known: &mut WorkloadRecord, entry: Entry, origin: Origin) -> Option<()> {
+    let roots = known.data_roots();
+    let has_come = |root: &DataRoot| roots.iter().any(|outer| outer.contains(root));
+    let is_stale = |revision: &&Revision| !revision.template.program.data_roots().iter().all(has_come);
+    let stale = known.history.revisions.iter().filter(is_stale).map(|revision| revision.number).collect_set();
+    let ownership = known.ownership.as_deref_mut()?;
+    let (old, new) = (ownership.owner, ownership.change?.to);
+    let standby = if matches!(origin, Origin::Moved(_)) {
+        Some(old)
+    } else {
+        // An owner that is not listed was removed from the cluster.
+        ownership.replaced.extend(known.spec.on.contains(&old).then_some((old, entry.at)));
+        ownership.receivers().find(|node| *node != new)
+    };
+    set_receivers(ownership, entry, standby, None);
+    ownership.replaced.remove(&new);
+    if old != new {
+        ownership.stale_revisions = stale;
+    }
+    (ownership.owner, ownership.term, ownership.since) = (new, entry.version.0, entry.version.0);
+    (ownership.origin, ownership.is_recorded, ownership.is_doubted) = (origin, false, false);
+    end_change(known, entry, None);
+    known.unleased = None;
+    if !known.has_lease() {
+        known.placements.clear();
+        deploy::place(known, entry, new);
+        known.unleased = Some(new);
+    }
+    keep_to_owner(known, entry);
+    Some(())
+}
+
+/// Ends the doubt after a restore, in a term that no host knows yet.
+fn resolve(known: &mut WorkloadRecord, entry: Entry, owner: NodeId, since: u64, replaced: &[NodeId]) {
+    let Some(ownership) = known.ownership.as_deref_mut() else { return };
+    let old = ownership.owner;
+    if (owner, since) != (old, ownership.since) {
+        (ownership.owner, ownership.since, ownership.origin) = (owner, since, Origin::Own);
+    }
+    let at = |node: &NodeId| (*node, ownership.replaced.get(node).copied().unwrap_or(entry.at));
+    ownership.replaced = replaced.iter().map(at).collect_map();
+    let mut kept = ownership.receivers().chain(known.spec.on.contains(&old).then_some(old));
+    let standby = kept.find(|node| *node != owner && !replaced.contains(node));
+    set_receivers(ownership, entry, standby, None);
+    (ownership.term, ownership.is_doubted) = (entry.version.0, false);
+    if owner != old && !known.spec.on.contains(&owner) {
+        known.spec.on.truncate(CANDIDATES_MAX - 1);
+        known.spec.on.push(owner);
+        known.changed = entry.version;
+    }
+    known.lease.revision = entry.version.0;
+    keep_to_owner(known, entry);
+}
