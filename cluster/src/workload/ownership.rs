@@ -91,10 +91,11 @@ impl WorkloadSpec {
     #[must_use]
     pub fn anchor(&self) -> Option<Anchor> {
         self.program.containers.as_ref().and_then(ContainerSpec::anchor).or_else(|| {
+            let directory = self.data.directories.first()?;
             Some(Anchor {
                 code: code::AVAILABILITY_HAS_MOUNTS,
-                reason: format!("keeps data in {} on its node", self.data.directories.first()?),
-                remedy: "say that it has no data, with --no-data-in".to_owned(),
+                reason: format!("keeps data in {directory} on its node"),
+                remedy: format!("say that it needs no data there, with --no-data-in {directory}"),
             })
         })
     }

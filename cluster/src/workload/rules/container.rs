@@ -38,11 +38,9 @@ pub(super) fn check_anchor(records: &WorkloadRecords, name: &Name, spec: &Worklo
     if let Some(known) = records.workloads.get(name) {
         let (before, is_doubled) = (&known.spec.on, spec.policy.replicas > 1 || spec.has_two_slots());
         let holds = |anchor: &Anchor| {
-            if anchor.is_data() {
-                known.ownership.is_none() && (is_doubled || !before.iter().all(|node| spec.on.contains(node)))
-            } else {
-                is_doubled || !before.is_empty() && *before != spec.on
-            }
+            let is_widened = spec.has_data() && before.iter().all(|node| spec.on.contains(node));
+            let is_moved = !before.is_empty() && *before != spec.on && !(anchor.is_data() && is_widened);
+            (is_moved || is_doubled) && (!anchor.is_data() || known.ownership.is_none())
         };
         let anchors = known.programs_in_use().filter_map(|program| program.containers.as_ref()?.anchor());
         if let Some(anchor) = anchors.chain(known.spec.anchor()).find(holds) {

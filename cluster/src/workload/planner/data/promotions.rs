@@ -88,7 +88,9 @@ impl Owned<'_> {
         let ownership = self.ownership;
         // Only the operator can know whether a former owner has the better data.
         let was_owner = ownership.replaced.contains_key(&node);
-        if !ownership.is_doubted && !was_owner && self.is_owner_sound() {
+        // Files that were restored by hand need not look lost for as long as their acceptance takes.
+        let is_accepted = was_owner || node == ownership.owner && ownership.change.is_some();
+        if !ownership.is_doubted && !is_accepted && self.is_owner_sound() {
             return Some(Objection::OwnerAnswers);
         }
         let Some(report) = self.report(node) else { return Some(Objection::Silent) };

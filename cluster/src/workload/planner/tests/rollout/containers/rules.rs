@@ -132,7 +132,7 @@ fn mounting(kind: MountKind, policy: Policy, on: &[u64]) -> WorkloadSpec {
 }
 
 #[test]
-fn only_one_replica_on_one_node_may_have_data_devices_or_shared_pids() {
+fn only_one_replica_on_named_nodes_may_have_data_devices_or_shared_pids() {
     let data = |policy, on: &[u64]| mounting(MountKind::Data, policy, on);
     let with = |change: fn(&mut ContainerSpec), mut spec: WorkloadSpec| {
         change(containers(&mut spec));
@@ -143,7 +143,8 @@ fn only_one_replica_on_one_node_may_have_data_devices_or_shared_pids() {
         (data(Policy::STRICT, &[1]), None),
         (data(Policy::AVAILABLE, &[1]), None),
         (data(Policy::STRICT, &[]), Some(code::AVAILABILITY_HAS_MOUNTS)),
-        (data(Policy::STRICT, &[1, 2]), Some(code::AVAILABILITY_HAS_MOUNTS)),
+        (data(Policy::STRICT, &[1, 2]), None),
+        (data(Policy::AVAILABLE, &[1, 2]), Some(code::AVAILABILITY_HAS_MOUNTS)),
         (data(THREE, &[1, 2, 3]), Some(code::AVAILABILITY_HAS_MOUNTS)),
         (
             with(|it| it.kind = ContainerKind::Deployment, data(Policy::AVAILABLE, &[1])),
