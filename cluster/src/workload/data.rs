@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use postroad_core::time::WallTime;
 use serde::{Deserialize, Serialize};
 
-use super::spec::ProgramSpec;
+use super::{container::original::Original, spec::ProgramSpec};
 use crate::id::{NodeId, Version};
 
 /// What an operator specifies of a workload's data. A change restarts no replica.
@@ -157,6 +157,8 @@ pub struct DataView {
     pub roots: Vec<DataRoot>,
     /// What runs on the data, which says whose it is.
     pub program: ProgramSpec,
+    /// What the workload has adopted. Its clones have the original's host name on every owner.
+    pub original: Option<Original>,
     pub copy_every: Duration,
     pub max_pause: Duration,
 }

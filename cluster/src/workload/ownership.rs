@@ -151,6 +151,7 @@ impl WorkloadRecord {
             ownership: ownership.clone(),
             roots: self.data_roots(),
             program: self.template_on(ownership.owner).program.clone(),
+            original: self.adoption.as_ref().map(|adoption| adoption.original.clone()),
             copy_every: self.spec.data.copy_every(),
             max_pause: self.spec.data.max_pause(),
         })
