@@ -1,0 +1,8 @@
+//! Who owns a workload's data: the real rules, views and planner, with hosts that follow the protocol.
+
+mod bench;
+mod moves;
+mod promotions;
+mod property;
+mod restore;
+mod rules;

@@ -1,0 +1,81 @@
+//! A backup of the control plane that is older than what the hosts know.
+
+use postroad_cluster::{
+    refusal::code,
+    workload::{
+        change::ReplicaOrder::MoveTo,
+        data::DataOrder::{Discard, Promote},
+    },
+};
+
+use super::bench::{A, B, Bench, C, Reach, process};
+
+#[test]
+fn the_hosts_say_who_owns_the_data() {
+    for (is_moved, is_promoted) in [(false, false), (true, false), (false, true)] {
+        let mut bench = Bench::running(process(&[A, B, C]));
+        let backup = bench.state.clone();
+        if is_moved {
+            bench.order(MoveTo(B)).unwrap();
+        } else if is_promoted {
+            bench.host(A).reach = Reach::Down;
+            bench.data(Promote(B)).unwrap();
+        }
+        bench.run(60);
+        let (owner, term) = (bench.ownership().owner, bench.ownership().term);
+        assert_eq!(owner == B, is_moved || is_promoted);
+        bench.restore(backup);
+        (bench.host(A).reach, bench.host(C).reach) = (Reach::Up, Reach::Down);
+        bench.run(60);
+        assert!(bench.ownership().is_doubted && bench.host(A).starts == 1);
+        assert_eq!(bench.order(MoveTo(C)), Err(code::DATA_OWNER_UNCERTAIN));
+        bench.host(C).reach = Reach::Up;
+        bench.run(20);
+        assert_eq!((bench.runner(), bench.ownership().replaced.contains_key(&A)), (Some(owner), is_promoted));
+        assert!(bench.ownership().term > term && bench.host(A).starts == 1);
+    }
+}
+
+#[test]
+fn a_doubt_that_a_lost_node_cannot_end_is_ended_by_a_promotion() {
+    let mut bench = Bench::running(process(&[A, B, C]));
+    let backup = bench.state.clone();
+    bench.order(MoveTo(B)).unwrap();
+    bench.run(20);
+    bench.restore(backup);
+    bench.host(C).reach = Reach::Down;
+    bench.run(20);
+    assert_eq!(bench.data(Promote(A)), Err(code::DATA_OWNER_ANSWERS));
+    let writes = bench.host(B).writes;
+    bench.data(Promote(B)).unwrap();
+    bench.until(60, |it| it.runner() == Some(B));
+    assert_eq!((bench.ownership().is_doubted, bench.host(B).writes), (false, writes + 1));
+}
+
+#[test]
+fn an_order_to_discard_in_the_backup_deletes_nothing() {
+    let mut bench = Bench::running(process(&[A, B]));
+    bench.data(Discard(B)).unwrap();
+    let backup = bench.state.clone();
+    bench.run(20);
+    bench.order(MoveTo(B)).unwrap();
+    bench.run(20);
+    let writes = bench.host(B).writes;
+    bench.restore(backup);
+    bench.run(20);
+    assert!(bench.runner() == Some(B) && bench.host(B).writes > writes);
+}
+
+#[test]
+fn a_backup_from_before_the_second_node_does_not_revive_the_first() {
+    let mut bench = Bench::running(process(&[A]));
+    let backup = bench.state.clone();
+    bench.list(&[A, B]).unwrap();
+    bench.order(MoveTo(B)).unwrap();
+    bench.run(30);
+    bench.restore(backup);
+    bench.run(30);
+    bench.list(&[A, B]).unwrap();
+    bench.until(60, |it| it.runner().is_some());
+    assert_eq!((bench.runner(), bench.host(A).starts), (Some(B), 1));
+}
