@@ -34,8 +34,8 @@ use crate::{
         RebalanceResult, RelayDetails, RelayDrainResult, RelayRenewed, ReloadRequest, RoleChange, RouteList,
         SecretChange, SecretList, SecretSet, ServedRoute, Server, ServerAdd, ServerList, ServerSet, Setting,
         SettingChange, SettingList, SettingSet, SteppedDown, TimeReset, Token, TokenCreate, TokenList, UpdateConfirmed,
-        UpdateRetry, UpdateStart, UploadPart, Workload, WorkloadAdd, WorkloadDefinition, WorkloadHistory,
-        WorkloadOrder, WorkloadOutput, WorkloadPage, WorkloadRollback, WorkloadSet,
+        UpdateRetry, UpdateStart, UploadPart, Workload, WorkloadAdd, WorkloadDataOrder, WorkloadDefinition,
+        WorkloadHistory, WorkloadOrder, WorkloadOutput, WorkloadPage, WorkloadRollback, WorkloadSet,
         deploy_key::DeployKey,
         hosts::{HostPage, ImagePush, IngressSetup},
         recovery::{BackupDocument, ConnectControl, ReEnroll, ReEnrollToken, RestoreReport},
@@ -240,6 +240,7 @@ endpoints! {
     WORKLOAD_SET: Named, POST "workloads/{name}", WorkloadSet => Workload;
     WORKLOAD_REMOVE: Named, DELETE "workloads/{name}", () => Workload;
     WORKLOAD_ORDER: Named, POST "workloads/{name}/order", WorkloadOrder => Workload;
+    WORKLOAD_DATA_ORDER: Named, POST "workloads/{name}/data", WorkloadDataOrder => Workload;
     WORKLOAD_GIVE_BACK: Named, POST "workloads/{name}/give-back", () => Workload;
     WORKLOAD_COMPARE: Named, POST "workloads/{name}/compare", WorkloadDefinition => Value;
     WORKLOAD_PUSH: Named, POST "workloads/{name}/images", ImagePush => Value;

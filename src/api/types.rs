@@ -21,8 +21,8 @@ pub use self::{
     token::{Token, TokenCreate, TokenList, TokenRow},
     update::{UpdateConfirmed, UpdateRetry, UpdateStart},
     workload::{
-        Program, RolloutRecord, Workload, WorkloadAdd, WorkloadDefinition, WorkloadHistory, WorkloadOrder,
-        WorkloadOutput, WorkloadPage, WorkloadRevision, WorkloadRollback, WorkloadSet, WorkloadSpec,
+        Program, RolloutRecord, Workload, WorkloadAdd, WorkloadDataOrder, WorkloadDefinition, WorkloadHistory,
+        WorkloadOrder, WorkloadOutput, WorkloadPage, WorkloadRevision, WorkloadRollback, WorkloadSet, WorkloadSpec,
     },
 };
 

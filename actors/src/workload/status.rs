@@ -95,6 +95,7 @@ impl View<'_> {
             unlinked: self.unlinked(name, record),
             original: self.original(name, record),
             addresses: self.addresses(record),
+            data: None,
             has_data: record
                 .spec
                 .program

@@ -354,6 +354,7 @@ pub(super) fn described(state: &ClusterState, spec: &WorkloadSpec) -> types::Wor
         protocol: spec.protocol,
         request_buffer_bytes: spec.request_buffer_bytes,
         reserved: spec.is_reserved,
+        data: spec.data.clone(),
         ..types::WorkloadSpec::default()
     };
     placement.with(Template::of(spec))
@@ -378,6 +379,7 @@ fn stored(state: &ClusterState, spec: types::WorkloadSpec) -> Result<WorkloadSpe
         protocol,
         request_buffer_bytes,
         is_reserved: reserved,
+        data: spec.data,
         ..WorkloadSpec::default()
     }))
 }

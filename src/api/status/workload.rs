@@ -17,10 +17,15 @@ use postroad_core::time::WallTime;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
+    data::{
+        ChangeStatus, CopyStatus, DataCause, DataFault, DataStatus, DataStep, OutcomeStatus, ReplacedStatus,
+        SendingStatus, TroubleStatus,
+    },
     replica::{ABOUT_TO_STOP, ReplicaStatus, StopKill},
     rollout::{RolloutError, RolloutStatus},
 };
 
+mod data;
 mod reason;
 mod replica;
 mod rollout;
@@ -123,9 +128,12 @@ pub struct WorkloadStatus {
     /// Where clients reach it, apart from redirects: a URL or a listening address, each with the nodes that have it.
     #[serde(default)]
     pub addresses: Vec<(String, Vec<String>)>,
-    /// Whether it has a volume or a directory with data, which keeps it on its node.
+    /// Whether it has a volume or a directory with data, so that it runs only where that is.
     #[serde(default)]
     pub has_data: bool,
+    /// Who has that data and its copy, once the workload has named a second node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data: Option<Box<DataStatus>>,
 }
 
 impl WorkloadStatus {

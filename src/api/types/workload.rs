@@ -10,6 +10,7 @@ use postroad_cluster::{
     workload::{
         check::CheckSpec,
         container::{ContainerKind, ContainerSpec, original::Original},
+        data::DataSpec,
         limits::{PROVE_AFTER_SECONDS, STOP_TIMEOUT_SECONDS},
         policy::Policy,
         record::{FailoverSpeed, Limits, ProgramSpec},
@@ -89,6 +90,9 @@ pub struct WorkloadSpec {
     /// Whether an overloaded relay refuses the connections to its replicas last.
     #[serde(skip_serializing_if = "is_default")]
     pub reserved: bool,
+    /// The directories in which a process keeps data, and how data is copied to a standby.
+    #[serde(skip_serializing_if = "is_default")]
+    pub data: DataSpec,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -316,6 +320,25 @@ pub enum WorkloadOrder {
     },
     /// Its replicas get the reload signal.
     Reload,
+}
+
+/// What `workload promote`, `workload move --cancel` and `workload data --discard` ask for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub enum WorkloadDataOrder {
+    /// The move or promotion that is under way is given up.
+    Cancel,
+    /// The standby becomes the owner. The owner itself, or a replaced one, goes on with the files that it has now.
+    Promote {
+        /// The node's name; by default, the standby's.
+        #[serde(default)]
+        node: Option<String>,
+    },
+    /// A node that is not the owner deletes its data.
+    Discard {
+        /// The node's name.
+        node: String,
+    },
 }
 
 #[cfg(test)]
