@@ -1,5 +1,6 @@
 //! Problems of workloads.
 
+use postroad_api::format;
 use postroad_cluster::{printable::some, workload::rollout::RolloutState};
 use postroad_core::time::WallTime;
 
@@ -16,6 +17,10 @@ pub(super) fn find(workloads: &[WorkloadStatus], now: WallTime, collector: &mut 
             engine(workload),
             unprepared(workload),
             unfenced(workload),
+            lost_data(workload),
+            stale_copy(workload),
+            differing_copy(workload),
+            no_standby(workload),
         ];
         for (kind, message, hint) in found.into_iter().flatten() {
             collector.add(kind, format!("workload {}", workload.name), message, hint);
@@ -116,13 +121,45 @@ fn unfenced(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
     })
 }
 
+fn lost_data(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
+    let (message, hint) = workload.lost_data()?;
+    Some((lasting(Severity::Failing, "WORKLOAD_DATA_LOST"), format!("workload {}: {message}", workload.name), hint))
+}
+
+fn stale_copy(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
+    let (message, hint) = workload.stale_copy()?;
+    Some((lasting(Severity::AtRisk, "WORKLOAD_COPY_STALE"), format!("workload {}: {message}", workload.name), hint))
+}
+
+/// Files that have changed without a new stamp were missing from the copies until the daily comparison.
+fn differing_copy(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
+    let (name, data) = (&workload.name, workload.data.as_ref()?);
+    let (copy, standby) = (data.copy.filter(|copy| copy.differences > 0)?, data.standby.as_ref()?);
+    let (files, owner) = (format::plural(copy.differences, "file"), &data.owner);
+    let message = format!(
+        "workload {name}: the daily comparison found {files} on {standby} that differed from {owner} without a known \
+         write, so earlier copies may have been unsound"
+    );
+    let hint = format!(
+        "Check the disks of both hosts, and that only the workload writes there. This ends with the next comparison \
+         that finds nothing; see its copies: postroad workload data {name}"
+    );
+    Some((at_once(Severity::AtRisk, "WORKLOAD_COPY_DIFFERS"), message, hint))
+}
+
+fn no_standby(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
+    let hint = workload.way_to_standby().filter(|_| workload.state == WorkloadState::Running)?;
+    let message = format!("workload {} has no standby, so its data is not copied", workload.name);
+    Some((lasting(Severity::AtRisk, "WORKLOAD_NO_SPARE"), message, hint))
+}
+
 /// The worst other problem of a workload, with what was found and what to do.
 fn problem(workload: &WorkloadStatus, now: WallTime) -> Option<(Kind, String, String)> {
     let (name, reason) = (&workload.name, workload.reason.clone().unwrap_or_default());
     let look = format!("See its nodes, and why each does not run it: postroad workload show {name}");
     let (has_lease, voting, all) = (workload.needs_lease(), workload.voting(), workload.voters.len());
     // One that its operator has left on a single node is to stop with it.
-    let moves = has_lease || workload.wanted == 1 && workload.candidates.len() > 1;
+    let moves = workload.data.is_none() && (has_lease || workload.wanted == 1 && workload.candidates.len() > 1);
     Some(match workload.state {
         WorkloadState::Down => {
             (lasting(Severity::Failing, "WORKLOAD_DOWN"), format!("workload {name} does not run: {reason}"), look)

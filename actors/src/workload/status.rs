@@ -25,6 +25,7 @@ use crate::component::StatusInput;
 pub use crate::deprecated::in_workload_status::*;
 
 mod containers;
+mod data;
 mod loss;
 mod replica;
 mod room;
@@ -102,10 +103,48 @@ impl View<'_> {
                 .containers
                 .iter()
                 .flat_map(|it| &it.mounts)
-                .any(|it| it.kind == MountKind::Data),
+                .any(|it| it.kind == MountKind::Data)
+                || !record.spec.data.directories.is_empty(),
         };
         if status.replicas.is_empty() {
             status.ran_last = self.ran_last(name, record);
+        }
+        status.data = self.data(name, record, &status);
+        self.find_spares(record, &mut status);
+        let serving = status.serving().count() as u32;
+        status.state = match record.lease.wanted {
+            _ if self.input.present.is_none() => WorkloadState::Unknown,
+            Wanted::Stopped if record.stopped.is_some() => WorkloadState::Stopped,
+            Wanted::Stopped => WorkloadState::Stopping,
+            _ if serving >= status.wanted => WorkloadState::Running,
+            _ if serving > 0 || status.is_paused_by_move(self.input.now) => WorkloadState::Degraded,
+            _ => WorkloadState::Down,
+        };
+        status.reason = status.why(self.input.now);
+        if let Some(node) = record.unconfirmed().filter(|_| status.reason.is_none() && record.is_wanted()) {
+            let (node, minutes) = (self.input.name(node), OUTLIVES_NODE.as_secs() / 60);
+            let what = if status.data.is_some() { "a standby can be promoted" } else { "it can fail over" };
+            status.reason = Some(format!(
+                "it has got its lease without a restart, so {what} only once {node} has held that for \
+                 {minutes} min; to have that now: postroad workload restart {name}"
+            ));
+        }
+        if let Some(silent) = self.silent_host(record).filter(|_| status.state == WorkloadState::Down) {
+            status.state = WorkloadState::Unknown;
+            status.reason = Some(format!("{silent} is unreachable; any replica there keeps running"));
+        }
+        status
+    }
+
+    /// Says which nodes could not take over yet, and which one would.
+    fn find_spares(&self, record: &WorkloadRecord, status: &mut WorkloadStatus) {
+        if let Some(data) = &status.data {
+            // Commands of earlier releases take any other free node for a spare.
+            for candidate in &mut status.candidates {
+                candidate.is_pending = candidate.obstacle.is_none() && candidate.node != data.owner;
+            }
+            status.next = status.automatic_successor().map(str::to_owned);
+            return;
         }
         // While nothing runs, there is nothing to take over.
         if !status.replicas.is_empty() || record.adoption_under_way().is_some() {
@@ -120,28 +159,6 @@ impl View<'_> {
             let next = status.spares().next().map(str::to_owned);
             status.next = next;
         }
-        let serving = status.serving().count() as u32;
-        status.state = match record.lease.wanted {
-            _ if self.input.present.is_none() => WorkloadState::Unknown,
-            Wanted::Stopped if record.stopped.is_some() => WorkloadState::Stopped,
-            Wanted::Stopped => WorkloadState::Stopping,
-            _ if serving >= status.wanted => WorkloadState::Running,
-            _ if serving > 0 => WorkloadState::Degraded,
-            _ => WorkloadState::Down,
-        };
-        status.reason = status.why(self.input.now);
-        if let Some(node) = record.unconfirmed().filter(|_| status.reason.is_none() && record.is_wanted()) {
-            let (node, minutes) = (self.input.name(node), OUTLIVES_NODE.as_secs() / 60);
-            status.reason = Some(format!(
-                "it has got its lease without a restart, so it can fail over only once {node} has held that for \
-                 {minutes} min; to have that now: postroad workload restart {name}"
-            ));
-        }
-        if let Some(silent) = self.silent_host(record).filter(|_| status.state == WorkloadState::Down) {
-            status.state = WorkloadState::Unknown;
-            status.reason = Some(format!("{silent} is unreachable; any replica there keeps running"));
-        }
-        status
     }
 
     /// The only node that may run it, if that is unreachable: nothing stops its replica, and nothing takes its place.
@@ -170,6 +187,10 @@ impl View<'_> {
 
     /// The nodes that may run it.
     fn candidates(&self, record: &WorkloadRecord) -> Vec<NodeId> {
+        if let Some(ownership) = &record.ownership {
+            let others = record.spec.on.iter().filter(|node| **node != ownership.owner);
+            return [&ownership.owner].into_iter().chain(others).copied().collect();
+        }
         if record.has_lease() {
             // Drained ones are shown too, so that nobody forgets them.
             let (present, on) = (&record.lease.candidates, &record.spec.on);

@@ -10,6 +10,8 @@ pub mod actors;
 pub mod audit;
 mod cell;
 pub mod control;
+#[doc(hidden)]
+pub mod data;
 pub mod diagnosis;
 pub mod explain;
 pub mod health;

@@ -23,7 +23,7 @@ pub fn weakness(workload: &WorkloadStatus) -> Option<String> {
     };
     if let Some(node) = only {
         return Some(if workload.has_data {
-            format!("its data ties it to {node}")
+            format!("its data ties it to {node}; for a standby, add --on NODE")
         } else {
             format!("runs only on {node}")
         });
@@ -33,12 +33,17 @@ pub fn weakness(workload: &WorkloadStatus) -> Option<String> {
     }
     // The other replicas go on, whatever becomes of a lost one.
     if workload.serving().count() == 1 {
-        if workload.spares().next().is_none() {
-            return Some("no other node can take over".to_owned());
+        match &workload.data {
+            Some(data) if data.promotable().is_none() => return Some(data.copy_summary()),
+            None if workload.spares().next().is_none() => return Some("no other node can take over".to_owned()),
+            _ => {}
         }
         let lacks_votes = !workload.voters.is_empty() && workload.voting() <= workload.majority();
         if lacks_votes || workload.lacks_majority_for_takeover() {
             return Some("no spare vote for a takeover".to_owned());
+        }
+        if workload.data.is_some() && workload.automatic_successor().is_none() {
+            return Some("a takeover needs your promotion".to_owned());
         }
         if workload.serving().any(|replica| workload.no_room_without.contains(&replica.node)) {
             return Some("no other node has room".to_owned());
@@ -94,7 +99,10 @@ mod tests {
             |obstacle: Value| json!([{ "relay": "a" }, { "relay": "b" }, { "relay": "c", "obstacle": obstacle }]);
         for (change, expected) in [
             (json!({}), None),
-            (json!({ "candidates": [node("a")], "has_data": true }), Some("its data ties it to a")),
+            (
+                json!({ "candidates": [node("a")], "has_data": true }),
+                Some("its data ties it to a; for a standby, add --on NODE"),
+            ),
             (json!({ "candidates": [node("a")], "state": "unknown" }), Some("runs only on a")),
             (json!({ "candidates": [node("a")], "state": "stopped" }), None),
             (

@@ -26,6 +26,7 @@ pub use self::{
 };
 
 mod data;
+mod data_reason;
 mod reason;
 mod replica;
 mod rollout;
@@ -156,14 +157,16 @@ impl WorkloadStatus {
 
     /// The nodes that could take over the only replica; of several replicas, the node that gets the next one.
     pub fn spares(&self) -> impl Iterator<Item = &str> {
-        self.free().filter(|candidate| !candidate.is_pending).map(|candidate| candidate.node.as_str())
+        self.free()
+            .filter(|candidate| !candidate.is_pending && self.data.is_none())
+            .map(|candidate| candidate.node.as_str())
     }
 
     /// Whether a node is about to become a spare.
     #[doc(hidden)]
     #[must_use]
     pub fn awaits_spare(&self) -> bool {
-        self.free().any(|candidate| candidate.is_pending)
+        self.data.is_none() && self.free().any(|candidate| candidate.is_pending)
     }
 
     /// Whether the loss of any host with a replica would take along the majority that a takeover needs.
@@ -225,6 +228,7 @@ impl WorkloadStatus {
     #[must_use]
     pub fn has_no_node_left(&self) -> bool {
         self.state == WorkloadState::Degraded
+            && self.data.is_none()
             && self.voters.is_empty()
             && self.next.is_none()
             && self.starting.is_empty()
@@ -239,13 +243,14 @@ impl WorkloadStatus {
         self.candidates.iter().filter_map(|candidate| Some(candidate.failure.as_ref()?.0)).max()
     }
 
-    /// Whether a replica is missing only because all are being replaced, one after the other.
+    /// Whether a replica is missing only because all are being replaced, one after the other, or because it moves.
     #[doc(hidden)]
     pub fn is_changing(&self, now: WallTime) -> bool {
         let hangs = |replica: &ReplicaStatus| replica.obstacle.is_some() && now.since(replica.since) > REPLACED_WITHIN;
-        self.replicas.iter().any(|replica| replica.is_old)
+        let is_replaced = self.replicas.iter().any(|replica| replica.is_old)
             && !self.replicas.iter().any(hangs)
-            && self.last_failure().is_none_or(|at| now.since(at) > REPLACED_WITHIN)
+            && self.last_failure().is_none_or(|at| now.since(at) > REPLACED_WITHIN);
+        is_replaced || self.is_paused_by_move(now)
     }
 }
 
@@ -264,7 +269,7 @@ pub struct KilledReplica {
 pub enum WorkloadState {
     /// As many replicas run as are to.
     Running,
-    /// Some run, and fewer than are to.
+    /// Some run, and fewer than are to; or a move with data has stopped the only one for a moment.
     Degraded,
     /// None runs, and some are to.
     Down,
@@ -320,7 +325,7 @@ pub struct CandidateStatus {
     #[serde(default)]
     pub engine_problem: Option<String>,
     /// Whether it could run the workload, but could not take it over yet: an adoption, a start or a move keeps the
-    /// workload to one node, or the news of its end has not arrived.
+    /// workload to one node, or the news of its end has not arrived. Or it does not own the data.
     #[serde(default)]
     pub is_pending: bool,
     /// What its host has, and what is taken of that apart from this workload.

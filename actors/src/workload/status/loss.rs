@@ -59,13 +59,13 @@ impl View<'_> {
         if is_unmoved || self.planner.only_node(record).is_some() || !self.input.knows_fleet() {
             return Vec::new();
         }
-        let (voters, what): (BTreeSet<NodeId>, _) = if record.has_lease() {
-            (record.lease.voters.iter().map(|voter| voter.relay()).collect_set(), "relays that vote on it")
-        } else {
-            (self.input.control_voters.clone(), "control nodes")
-        };
+        let relays: BTreeSet<NodeId> = record.lease.voters.iter().map(|voter| voter.relay()).collect_set();
+        let of_relays = record.has_lease().then_some((&relays, "relays that vote on it"));
+        // A promotion needs both.
+        let needs_controls = !record.has_lease() || record.ownership.is_some();
+        let of_controls = needs_controls.then_some((&self.input.control_voters, "control nodes"));
         let host = |node: NodeId| self.planner.agreed.nodes.get(&node).and_then(|facts| facts.domain.host.as_ref());
-        let lost = |node: NodeId| {
+        let lost = |node: NodeId, (voters, what): (&BTreeSet<NodeId>, &str)| {
             let is_elsewhere = |voter: &NodeId| *voter != node && (host(node).is_none() || host(*voter) != host(node));
             let left = voters.iter().filter(|voter| is_elsewhere(voter) && !self.input.is_silent(**voter)).count();
             let (all, needed) = (voters.len(), voters.len() / 2 + 1);
@@ -79,6 +79,9 @@ impl View<'_> {
             (left < needed && !voters.iter().all(is_elsewhere) && !has_spare()).then(|| (self.input.name(node), why))
         };
         let present = self.candidates(record).into_iter().filter(|node| !self.input.is_silent(*node));
-        present.filter_map(lost).collect()
+        let running = present.filter(|node| record.ownership.as_ref().is_none_or(|it| it.owner == *node));
+        running
+            .filter_map(|node| of_relays.into_iter().chain(of_controls).find_map(|group| lost(node, group)))
+            .collect()
     }
 }

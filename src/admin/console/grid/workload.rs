@@ -1,11 +1,12 @@
 //! The grid of the workloads: where each replica runs, who could take it over, and which relays vote on that.
 
 use postroad_actors::workload::status::{ReplicaStatus, WorkloadState, WorkloadStatus};
+use postroad_api::status::workload::DataStatus;
 use postroad_cluster::{printable::some, workload::container::ContainerKind};
 use postroad_core::{collect::StableSort, time::WallTime};
 use postroad_host::output::format::relative_time;
 
-use super::{Cell, CellStyle, Form, Grid, Layout, State, Target, cell, rollout};
+use super::{Cell, CellStyle, Form, Grid, Layout, State, Target, cell, data, rollout};
 use crate::{
     api::types::WorkloadPage,
     model::{query::Query, survival},
@@ -61,6 +62,9 @@ pub fn workloads(page: &WorkloadPage) -> Grid {
         })
         .column("could take over", |workload| {
             let spares: Vec<&str> = workload.spares().collect();
+            if let Some(standby) = workload.data.as_ref().and_then(|data| data.promotable()) {
+                return cell(format!("{standby}, if promoted"));
+            }
             match spares[..] {
                 _ if workload.only_node.is_some() => cell("no other node"),
                 [] if workload.awaits_spare() => cell("no other node yet").style(CellStyle::Warn),
@@ -130,7 +134,22 @@ fn remark(workload: &WorkloadStatus) -> Option<Cell> {
         };
         cell(text).style(rollout::state(open).style())
     });
-    rollout.or_else(|| Some(cell(survival::weakness(workload)?).dim()))
+    let weakness = survival::weakness(workload);
+    let notes = workload.data.as_deref().map(|data| data_notes(data, weakness.as_deref()));
+    rollout.or_else(|| Some(cell(notes.or(weakness)?).dim()))
+}
+
+/// The state of a workload's copy, with its weakness unless that says the same.
+fn data_notes(data: &DataStatus, weakness: Option<&str>) -> String {
+    if let Some(change) = &data.change {
+        return format!("{} is becoming the owner", change.to);
+    }
+    let pause = data::pause(data).map(|pause| format!(", pause {pause}")).unwrap_or_default();
+    let copy = data.promotable().map(|_| data.copy_summary() + &pause);
+    let weakness = weakness.map(str::to_owned).or_else(|| copy.is_none().then(|| data.copy_summary()));
+    let kept = some(data.replaced.iter().map(|replaced| &replaced.node));
+    let kept = (!kept.is_empty()).then(|| format!("old data is kept on {kept}"));
+    [copy, weakness, kept].into_iter().flatten().collect::<Vec<_>>().join("; ")
 }
 
 /// A URL with a host name says where it leads by itself. Any other address needs its nodes.

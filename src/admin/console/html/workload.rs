@@ -4,9 +4,9 @@ use maud::{Markup, html};
 
 use super::table::section;
 use crate::{
-    api::types::WorkloadHistory,
+    api::types::{WorkloadHistory, WorkloadPage},
     console::{
-        grid::{rollout, workload::workloads},
+        grid::{Grid, data::data, rollout, workload::workloads},
         page::{Page, read},
     },
     model::query::Query,
@@ -17,8 +17,11 @@ pub const PAGE: Page = Page {
     name: "Workloads",
     key: Some('l'),
     terminal_key: Some('8'),
-    html: Some(|output, query| Ok(("Workloads".to_owned(), section(&workloads(&read(output)?), query)))),
-    grids: Some(|output| Ok(vec![workloads(&read(output)?)])),
+    html: Some(|output, query| {
+        let grids = grids(&read(output)?);
+        Ok(("Workloads".to_owned(), html! { @for grid in &grids { (section(grid, query)) } }))
+    }),
+    grids: Some(|output| Ok(grids(&read(output)?))),
     ..Page::EMPTY
 };
 
@@ -31,6 +34,10 @@ pub const ROLLOUTS: Page = Page {
     }),
     ..Page::EMPTY
 };
+
+fn grids(page: &WorkloadPage) -> Vec<Grid> {
+    [workloads(page)].into_iter().chain(data(page)).collect()
+}
 
 fn rollouts(history: &WorkloadHistory, query: &Query) -> Markup {
     let revisions = rollout::revisions(history, "runs", |revision| revision.spec.summary());

@@ -7,6 +7,7 @@ use postroad_actors::{
     status::{CanLose, Status},
     workload::status::{WorkloadState, WorkloadStatus},
 };
+use postroad_api::status::workload::CopyStatus;
 use postroad_cluster::{
     id::{Name, NodeId},
     workload::rollout::RolloutState,
@@ -27,6 +28,8 @@ pub struct Summary {
     pub replicas: BTreeMap<Name, ReplicaCounts>,
     /// The current revision of each workload, and the state of its latest rollout. Known on control nodes.
     pub revisions: BTreeMap<Name, (u32, Option<RolloutState>)>,
+    /// The copy that each workload's standby has. Known on control nodes that reach the leader.
+    pub copies: BTreeMap<Name, CopyStatus>,
 }
 
 /// A control node's place in the present Raft term.
@@ -68,6 +71,7 @@ impl From<&Status> for Summary {
             relay_names: status.relays.list.iter().map(|relay| (relay.id, relay.name.clone())).collect(),
             link_flows: status.links.iter().map(|link| (link.name.clone(), link.flows)).collect(),
             leadership,
+            copies: status.workloads.iter().filter_map(|it| Some((it.name.clone(), it.data.as_ref()?.copy?))).collect(),
             replicas: status
                 .workloads
                 .iter()
@@ -107,6 +111,7 @@ impl Summary {
         }
         self.write_replicas(&mut text);
         self.write_revisions(&mut text);
+        self.write_copies(&mut text);
         text.0
     }
 
@@ -137,6 +142,19 @@ impl Summary {
         let mut family = text.family("postroad_workload_replicas_wanted", "gauge", help);
         for (workload, counts) in &self.replicas {
             family.value(&[("workload", workload.as_str())], counts.wanted);
+        }
+    }
+
+    fn write_copies(&self, text: &mut Text) {
+        let help = "The age of the copy that a workload's standby has. No series without a copy; on control nodes.";
+        let mut family = text.family("postroad_workload_copy_age_seconds", "gauge", help);
+        for (workload, copy) in &self.copies {
+            family.value(&[("workload", workload.as_str())], copy.age_seconds);
+        }
+        let help = "For how long that copy has paused the workload's replica; on control nodes.";
+        let mut family = text.family("postroad_workload_copy_pause_seconds", "gauge", help);
+        for (workload, copy) in &self.copies {
+            family.value(&[("workload", workload.as_str())], f64::from(copy.pause_ms) / 1_000.0);
         }
     }
 

@@ -9,6 +9,9 @@ impl WorkloadStatus {
     /// What would become of the replica on a node that died now, together with its relay.
     #[must_use]
     pub fn without(&self, node: &str) -> String {
+        if let Some(data) = &self.data {
+            return self.without_owner(data);
+        }
         let others = self.voters.iter().filter(|voter| voter.obstacle.is_none() && voter.relay != node);
         let mut promises: Vec<u64> = others.map(|voter| voter.left_ms).collect();
         promises.stable_sort();
@@ -30,6 +33,9 @@ impl WorkloadStatus {
     /// again.
     #[must_use]
     pub fn why_immovable(&self, now: WallTime) -> Option<String> {
+        if let Some(data) = &self.data {
+            return self.why_data_stays(data);
+        }
         let has_failed = |candidate: &CandidateStatus| {
             candidate.failure.as_ref().is_some_and(|(at, _)| now.since(*at) <= REPLACED_WITHIN)
         };
@@ -60,6 +66,10 @@ impl WorkloadStatus {
     pub fn why(&self, now: WallTime) -> Option<String> {
         if let Some(adoption) = self.why_adopting().filter(|_| self.state != WorkloadState::Unknown) {
             return Some(adoption);
+        }
+        let data = self.data.as_ref().filter(|_| self.state != WorkloadState::Unknown);
+        if let Some(reason) = data.and_then(|data| self.why_data(data)) {
+            return Some(reason);
         }
         if let Some(command) = self.why_command().filter(|_| self.state != WorkloadState::Unknown) {
             return Some(command);
@@ -106,7 +116,8 @@ impl WorkloadStatus {
             return Some(format!("it starts once no other replica can still be running{doubts}"));
         }
         let halted = halted.map_or("", |_| "; its restart has halted");
-        let cause = self.why_missing(now) + halted;
+        let resuming = data.and_then(|data| self.why_resuming(data, now));
+        let cause = resuming.unwrap_or_else(|| self.why_missing(now)) + halted;
         Some(if self.wanted > 1 {
             format!("{} of {} replicas serve; {cause}", self.serving().count(), self.wanted)
         } else {
@@ -180,7 +191,9 @@ impl WorkloadStatus {
 
     /// Where a replica has stopped by itself last, and why, unless one serves there again.
     fn newest_failure(&self, now: WallTime) -> Option<String> {
-        let failures = self.others().filter_map(|candidate| Some((candidate, candidate.failure.as_ref()?)));
+        let may_run = |candidate: &&CandidateStatus| self.data.as_ref().is_none_or(|data| data.owner == candidate.node);
+        let failures =
+            self.others().filter(may_run).filter_map(|candidate| Some((candidate, candidate.failure.as_ref()?)));
         let (candidate, (at, failure)) = failures.max_by_key(|(_, (at, _))| *at)?;
         Some(format!("on {} it stopped {} s ago: {failure}", candidate.node, now.since(*at).as_secs()))
     }
@@ -209,6 +222,9 @@ impl WorkloadStatus {
         }
         if !self.starting.is_empty() {
             return format!("about to start it: {}", some(&self.starting));
+        }
+        if let Some(data) = &self.data {
+            return format!("{}, which has its data, is about to start it", data.owner);
         }
         if self.candidates.is_empty() {
             return "no node runs workloads: set run = \"on\" in [workload] of a node's postroad.toml".to_owned();

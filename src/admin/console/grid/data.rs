@@ -1,0 +1,67 @@
+//! The grid of the workloads with a standby: who has their data, how old the copy is, and what is under way.
+
+use std::time::Duration;
+
+use postroad_api::status::workload::{DataStatus, WorkloadStatus};
+use postroad_core::time::WallTime;
+use postroad_host::output::format::{bytes, duration, relative_time};
+
+use super::{Cell, CellStyle, Grid, cell};
+use crate::api::types::WorkloadPage;
+
+/// Nothing if no workload's data has an owner.
+pub fn data(page: &WorkloadPage) -> Option<Grid> {
+    let all = || page.workloads.iter().filter_map(|workload| Some((workload, workload.data.as_deref()?)));
+    all().next()?;
+    let grid = Grid::new("Data")
+        .about("an owner runs the replica, and sends copies to a standby")
+        .lines(all().flat_map(|(workload, data)| remarks(workload, data, page.now)))
+        .of(all())
+        .column("workload", |(workload, _)| workload.name.as_str())
+        .column("owner", |(_, data)| host(data, &data.owner))
+        .column("standby", |(_, data)| match &data.standby {
+            Some(standby) => host(data, standby),
+            None => cell("none").style(CellStyle::Warn),
+        })
+        .column("age of the copy", |(_, data)| age(data))
+        .column("size", |(_, data)| data.copy.map(|copy| bytes(copy.bytes)))
+        .column("last pause", |(_, data)| pause(data))
+        .column("sending", |(_, data)| data.sending.as_ref().map(|it| format!("to {}: {}", it.to, it.progress())))
+        .rows(|(workload, _), row| row.key = Some(format!("data {}", workload.name)))
+        .done();
+    Some(grid)
+}
+
+/// For how long the last copy has paused the replica.
+pub(super) fn pause(data: &DataStatus) -> Option<String> {
+    let ms = data.copy?.pause_ms;
+    Some(if ms < 10_000 { format!("{ms} ms") } else { duration(Duration::from_millis(ms.into())) })
+}
+
+fn host(data: &DataStatus, node: &str) -> Cell {
+    if data.is_unreachable(node) { cell(format!("{node}, unreachable")).style(CellStyle::Warn) } else { cell(node) }
+}
+
+fn age(data: &DataStatus) -> Cell {
+    match (data.copy, &data.standby) {
+        (Some(copy), _) => cell(copy.age()).style_if(data.is_stale, CellStyle::Warn),
+        (None, Some(standby)) if data.is_unreachable(standby) => cell("unknown").style(CellStyle::Warn),
+        (None, _) => cell("no copy").style(CellStyle::Warn),
+    }
+}
+
+fn remarks(workload: &WorkloadStatus, data: &DataStatus, now: WallTime) -> Vec<Cell> {
+    let name = &workload.name;
+    let change = data.change.iter().map(|change| cell(format!("{name}: {}", change.summary())));
+    let failed = data.outcome.iter().filter(|outcome| outcome.failure.is_some() && data.change.is_none());
+    let failed = failed.map(|it| cell(format!("{name}, {}: {}", relative_time(it.ended, now), it.summary())));
+    let troubles = data.troubles.iter().map(|it| cell(format!("{name} on {}: {}", it.node, it.reason)));
+    let kept = data.replaced.iter().filter(|it| !data.discarding.contains(&it.node)).map(|it| {
+        let (node, since) = (&it.node, relative_time(it.since, now));
+        cell(format!(
+            "{name}: {node} was replaced {since}, and keeps its old data until: postroad workload data {name} \
+             --discard {node}"
+        ))
+    });
+    change.chain(failed.chain(troubles).map(|line| line.style(CellStyle::Warn))).chain(kept).collect()
+}

@@ -1,0 +1,194 @@
+//! Sentences that say why a workload waits for its data, what is wrong with its copy, and what to do next.
+
+use std::time::Duration;
+
+use postroad_cluster::printable::some;
+use postroad_core::time::WallTime;
+
+use super::{DataCause, DataFault, DataStatus, DataStep, REPLACED_WITHIN, WorkloadState, WorkloadStatus};
+use crate::format;
+
+impl WorkloadStatus {
+    /// Whether its replica is missing only because a move has stopped it. That is no outage, unless the start fails.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_paused_by_move(&self, now: WallTime) -> bool {
+        let Some(data) = &self.data else { return false };
+        if data.is_doubted || data.loss().is_some() || data.is_unreachable(&data.owner) {
+            return false;
+        }
+        if let Some(change) = &data.change {
+            return change.step == DataStep::Stopping;
+        }
+        data.outcome.as_ref().is_some_and(|outcome| {
+            outcome.step == DataStep::Stopping
+                && now.since(outcome.ended) <= REPLACED_WITHIN
+                && self.last_failure().is_none_or(|at| at < outcome.ended)
+        })
+    }
+
+    /// The standby, if it would be promoted without an operator.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn automatic_successor(&self) -> Option<&str> {
+        let data = self.data.as_ref()?;
+        let (after, loss) = (u64::from(data.promote_after_seconds?), u64::from(data.max_loss_seconds?));
+        // The limit counts up to the owner's silence, and the promotion comes later.
+        let silence = if data.is_unreachable(&data.owner) { after } else { 0 };
+        let is_fresh = data.copy?.age_seconds <= loss + silence;
+        data.promotable().filter(|_| is_fresh && !data.is_doubted)
+    }
+
+    /// Why its data keeps it from its desired state, if it does.
+    pub(super) fn why_data(&self, data: &DataStatus) -> Option<String> {
+        let (name, owner) = (&self.name, &data.owner);
+        if let Some(change) = &data.change {
+            // A lease ends only by its voters, so the reason that names them says more.
+            let lacks_votes = !self.voters.is_empty() && self.voting() < self.majority();
+            let votes = format!("; {} of the {} relays that are needed vote on it", self.voting(), self.majority());
+            return Some(change.summary() + if lacks_votes { &votes } else { "" });
+        }
+        if !self.is_wanted() {
+            return None;
+        }
+        if data.is_doubted {
+            let doubt = "the control plane was restored, so nothing starts until its hosts have said who owns its data";
+            return Some(match &data.unreachable[..] {
+                [] => doubt.to_owned(),
+                silent => format!(
+                    "{doubt}; unreachable: {}; if those are lost, accept the files of a node: postroad workload \
+                     promote {name} NODE",
+                    some(silent)
+                ),
+            });
+        }
+        if let Some((message, hint)) = self.lost_data() {
+            return Some(format!("{message}; {}{}", hint[..1].to_lowercase(), &hint[1..]));
+        }
+        if self.state == WorkloadState::Running {
+            return None;
+        }
+        if data.is_unreachable(owner) {
+            let waits = format!("it waits for {owner}, which has its data and is unreachable; {}", data.copy_summary());
+            return Some(match (data.promotable(), self.automatic_successor().and(data.promote_after_seconds)) {
+                (None, _) => format!("{waits}, so bring {owner} back"),
+                (Some(_), Some(seconds)) => format!(
+                    "{waits}, and is promoted after {} of silence; to have that now: postroad workload promote {name}",
+                    format::duration(Duration::from_secs(seconds.into()))
+                ),
+                (Some(_), None) => {
+                    format!(
+                        "{waits}; to run it there and lose what was written since: postroad workload promote {name}"
+                    )
+                }
+            });
+        }
+        let host = self.candidates.iter().find(|candidate| candidate.node == *owner);
+        let obstacle = host.filter(|host| !host.is_drained && self.replicas.is_empty())?.obstacle.as_ref()?;
+        Some(format!("it can run only on {owner}, which has its data; {owner}: {obstacle}"))
+    }
+
+    /// What would become of it if its owner died now.
+    pub(super) fn without_owner(&self, data: &DataStatus) -> String {
+        let owner = &data.owner;
+        let Some((standby, copy)) = data.promotable().zip(data.copy) else {
+            return format!("it would wait for {owner}, since {}", data.copy_summary());
+        };
+        if self.is_single_point(owner) {
+            return format!("it would wait for {owner}, since no majority would be left to promote {standby}");
+        }
+        match self.automatic_successor().and(data.promote_after_seconds) {
+            Some(seconds) => {
+                format!("{standby} would be promoted after {seconds} s, and the last {} be lost", copy.age())
+            }
+            None => format!("it would wait until you promote {standby}, which loses the last {}", copy.age()),
+        }
+    }
+
+    /// Why its data could not leave its owner now, if so.
+    pub(super) fn why_data_stays(&self, data: &DataStatus) -> Option<String> {
+        let Some(standby) = &data.standby else { return Some("its data has no standby to move to".to_owned()) };
+        let host = self.candidates.iter().find(|candidate| candidate.node == *standby && !candidate.is_preparing);
+        let obstacle = host.and_then(|host| Some(format!("{standby}: {}", host.obstacle.as_ref()?)));
+        // A move needs no pause, so one that is too short does not matter.
+        let stays = |kind| !matches!(kind, DataFault::PauseTooShort | DataFault::Failed | DataFault::Unknown);
+        let troubles = [&data.owner, standby].into_iter().filter_map(|node| data.trouble_of(node));
+        obstacle.or_else(|| troubles.filter(|it| stays(it.kind)).map(|it| format!("{}: {}", it.node, it.reason)).next())
+    }
+
+    /// What its owner has found instead of its data, and what to do.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lost_data(&self) -> Option<(String, String)> {
+        let data = self.data.as_ref()?;
+        let (name, owner, trouble) = (&self.name, &data.owner, data.loss()?);
+        let what = if trouble.kind == DataFault::Lost { "is missing or was replaced" } else { "is not the newest" };
+        let message = format!("its data on {owner} {what}: {}; {}", trouble.reason, data.copy_summary());
+        let accept =
+            format!("put the right files on {owner}, and accept them: postroad workload promote {name} {owner}");
+        let hint = match data.promotable() {
+            Some(_) => format!("Go on from that copy: postroad workload promote {name}; or {accept}"),
+            None => format!("Mount its disk again; or {accept}"),
+        };
+        Some((message, hint))
+    }
+
+    /// Why its copy is stale, and what to do.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stale_copy(&self) -> Option<(String, String)> {
+        let data = self.data.as_ref().filter(|data| data.is_stale)?;
+        let (name, owner, standby) = (&self.name, &data.owner, data.standby.as_ref()?);
+        let look = format!("See its copies: postroad workload data {name}");
+        let silent = [owner, standby].into_iter().find(|node| data.is_unreachable(node));
+        let trouble = data.trouble_of(owner).or_else(|| data.trouble_of(standby));
+        let (cause, hint) = match (silent, trouble, &data.sending) {
+            (Some(node), ..) if node == owner => (format!("; its owner {owner} is unreachable"), look),
+            (Some(_), ..) => (
+                String::new(),
+                format!("Bring {standby} back, or replace it: postroad workload set {name} --off {standby} --on NODE"),
+            ),
+            _ if data.is_doubted => ("; nothing is sent while its owner is in doubt after a restore".to_owned(), look),
+            (_, Some(trouble), _) => {
+                let hint = if trouble.kind == DataFault::PauseTooShort {
+                    format!("Allow a longer pause: postroad workload set {name} --max-pause SECONDS")
+                } else {
+                    format!("Mend that, and the next copy follows by itself; see them: postroad workload data {name}")
+                };
+                (format!("; {} says: {}", trouble.node, trouble.reason), hint)
+            }
+            (_, _, Some(sending)) => (format!("; a copy is under way, {}", sending.progress()), look),
+            _ => (String::new(), look),
+        };
+        let interval = format::duration(Duration::from_secs(data.copy_every_seconds));
+        Some((format!("it should get a copy every {interval}, but {}{cause}", data.copy_summary()), hint))
+    }
+
+    /// How it gets a standby, if it names other nodes and none of them is one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn way_to_standby(&self) -> Option<String> {
+        let data = self.data.as_ref().filter(|data| data.standby.is_none() && data.next_standby.is_none())?;
+        let (name, others) = (&self.name, || self.candidates.iter().filter(|it| it.node != data.owner));
+        let another = format!("name another node: postroad workload set {name} --on NODE");
+        let replaced = others().find(|it| data.replaced.iter().any(|replaced| replaced.node == it.node));
+        Some(match (replaced, others().find(|it| it.is_drained)) {
+            (Some(replaced), _) => format!(
+                "Once you need nothing of the old data on {0}, let it get copies: postroad workload data {name} \
+                 --discard {0}; or {another}",
+                replaced.node
+            ),
+            (None, Some(drained)) => {
+                format!("Resume a drained node: postroad node resume {}; or {another}", drained.node)
+            }
+            (None, None) => others().next().map(|_| format!("Bring its other nodes back, or {another}"))?,
+        })
+    }
+
+    /// The reason for the time between a move's end and the first healthy replica.
+    pub(super) fn why_resuming(&self, data: &DataStatus, now: WallTime) -> Option<String> {
+        let outcome = data.outcome.as_ref().filter(|_| self.is_paused_by_move(now))?;
+        let is_move = matches!(outcome.cause, DataCause::Move | DataCause::Drain);
+        is_move.then(|| format!("it is starting on {}; {}", data.owner, outcome.summary()))
+    }
+}
