@@ -14,6 +14,7 @@ mod support {
     pub(crate) mod codes;
     #[allow(dead_code, reason = "the release tests and the benchmark need the rest")]
     pub(crate) mod containers;
+    pub(crate) mod data_hosts;
     #[allow(dead_code, reason = "the release tests and the benchmark need the rest")]
     pub(crate) mod deploys;
     pub(crate) mod echo;
@@ -63,6 +64,7 @@ mod console_acting;
 mod containers;
 mod contract;
 mod control_names;
+mod data;
 mod demo;
 mod demo_media;
 mod deploy_key;

@@ -1,0 +1,7 @@
+//! Workloads with data, on real nodes and real files.
+
+mod commands;
+mod copier;
+mod freeze;
+mod moves;
+mod status;
