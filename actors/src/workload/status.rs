@@ -10,7 +10,6 @@ use postroad_cluster::{
     id::{Name, NodeId},
     printable::cleaned,
     workload::{
-        container::mount::MountKind,
         ingress::{HttpAddress, HttpAddresses},
         lease::{VoterId, Wanted},
         limits::{END_BYTES_MAX, OUTLIVES_NODE},
@@ -97,14 +96,7 @@ impl View<'_> {
             original: self.original(name, record),
             addresses: self.addresses(record),
             data: None,
-            has_data: record
-                .spec
-                .program
-                .containers
-                .iter()
-                .flat_map(|it| &it.mounts)
-                .any(|it| it.kind == MountKind::Data)
-                || !record.spec.data.directories.is_empty(),
+            has_data: record.has_data(),
         };
         if status.replicas.is_empty() {
             status.ran_last = self.ran_last(name, record);

@@ -33,6 +33,7 @@ use super::{
 };
 
 mod comparison;
+mod data;
 
 pub(super) const ROUTES: &[Route] = &[
     serve(endpoint::WORKLOAD_PAGE.pattern, &ApiState::workload_page),
@@ -45,6 +46,7 @@ pub(super) const ROUTES: &[Route] = &[
     serve(endpoint::WORKLOAD_SET.pattern, &ApiState::workload_set),
     serve(endpoint::WORKLOAD_REMOVE.pattern, &ApiState::workload_remove),
     serve(endpoint::WORKLOAD_ORDER.pattern, &ApiState::workload_order),
+    serve(endpoint::WORKLOAD_DATA_ORDER.pattern, &ApiState::workload_data_order),
     serve(endpoint::WORKLOAD_GIVE_BACK.pattern, &ApiState::workload_give_back),
     serve(endpoint::WORKLOAD_COMPARE.pattern, &ApiState::workload_compare).open_to(OpenTo::ThisHost),
     serve(endpoint::NODE_DRAIN.pattern, &ApiState::node_drain),
