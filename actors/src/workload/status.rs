@@ -112,7 +112,10 @@ impl View<'_> {
             _ if serving > 0 || status.is_paused_by_move(self.input.now) => WorkloadState::Degraded,
             _ => WorkloadState::Down,
         };
-        status.reason = status.why(self.input.now);
+        status.reason = status.why(self.input.now).or_else(|| {
+            let obstacle = self.planner.drain_obstacle(name, &|node| self.input.name(node))?;
+            Some(format!("its data has not left its drained node: {obstacle}"))
+        });
         if let Some(node) = record.unconfirmed().filter(|_| status.reason.is_none() && record.is_wanted()) {
             let (node, minutes) = (self.input.name(node), OUTLIVES_NODE.as_secs() / 60);
             let what = if status.data.is_some() { "a standby can be promoted" } else { "it can fail over" };

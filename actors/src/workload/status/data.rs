@@ -11,7 +11,10 @@ use postroad_cluster::{
     limits::REASON_BYTES_MAX,
     printable::shortened,
     workload::{
-        data::{ChangeCause, ChangeOutcome, ChangeStep, DataReport, OwnerChange, Ownership, TroubleKind},
+        data::{
+            ChangeCause, ChangeOutcome, ChangeStep, DataReport, DataRole, DataTrouble, OwnerChange, Ownership,
+            TroubleKind,
+        },
         record::WorkloadRecord,
     },
 };
@@ -93,7 +96,9 @@ impl Data<'_> {
         let (input, standby) = (self.view.input, self.ownership.standby?);
         let sent = self.report(self.ownership.owner).and_then(|report| report.copy);
         let (witness, copy) = if input.reports.contains_key(&standby) {
-            (standby, self.report(standby)?.copy?)
+            let is_spoiled = |it: &DataTrouble| matches!(it.kind, TroubleKind::Lost | TroubleKind::Occupied);
+            let report = self.report(standby).filter(|it| !it.trouble.as_ref().is_some_and(is_spoiled))?;
+            (standby, report.copy.filter(|_| report.role == Some(DataRole::Standby))?)
         } else {
             (self.ownership.owner, sent?)
         };

@@ -57,6 +57,7 @@ fn agreed(wanted: Wanted) -> ClusterState {
         standbys: Vec::new(),
         spares: postroad_cluster::workload::spare::Spares::default(),
         unleased: None,
+        ownership: None,
         moves_to: None,
         adoption: None,
         reloaded: Version(0),

@@ -5,7 +5,10 @@ use std::time::Duration;
 use postroad_cluster::printable::some;
 use postroad_core::time::WallTime;
 
-use super::{DataCause, DataFault, DataStatus, DataStep, REPLACED_WITHIN, WorkloadState, WorkloadStatus};
+use super::{
+    CandidateStatus, DataCause, DataFault, DataStatus, DataStep, REPLACED_WITHIN, TroubleStatus, WorkloadState,
+    WorkloadStatus,
+};
 use crate::format;
 
 impl WorkloadStatus {
@@ -73,7 +76,8 @@ impl WorkloadStatus {
             return Some(match (data.promotable(), self.automatic_successor().and(data.promote_after_seconds)) {
                 (None, _) => format!("{waits}, so bring {owner} back"),
                 (Some(_), Some(seconds)) => format!(
-                    "{waits}, and is promoted after {} of silence; to have that now: postroad workload promote {name}",
+                    "{waits}, and is promoted after {} of silence if that is within --max-loss; to have that now: \
+                     postroad workload promote {name}",
                     format::duration(Duration::from_secs(seconds.into()))
                 ),
                 (Some(_), None) => {
@@ -107,13 +111,20 @@ impl WorkloadStatus {
 
     /// Why its data could not leave its owner now, if so.
     pub(super) fn why_data_stays(&self, data: &DataStatus) -> Option<String> {
-        let Some(standby) = &data.standby else { return Some("its data has no standby to move to".to_owned()) };
-        let host = self.candidates.iter().find(|candidate| candidate.node == *standby && !candidate.is_preparing);
-        let obstacle = host.and_then(|host| Some(format!("{standby}: {}", host.obstacle.as_ref()?)));
         // A move needs no pause, so one that is too short does not matter.
-        let stays = |kind| !matches!(kind, DataFault::PauseTooShort | DataFault::Failed | DataFault::Unknown);
-        let troubles = [&data.owner, standby].into_iter().filter_map(|node| data.trouble_of(node));
-        obstacle.or_else(|| troubles.filter(|it| stays(it.kind)).map(|it| format!("{}: {}", it.node, it.reason)).next())
+        let lasts = |it: &&TroubleStatus| !matches!(it.kind, DataFault::PauseTooShort | DataFault::Failed);
+        let trouble = |node: &str| data.trouble_of(node).filter(lasts).map(|it| format!("{node}: {}", it.reason));
+        let obstacle = |host: &CandidateStatus| {
+            let is_replaced = data.replaced.iter().any(|replaced| replaced.node == host.node);
+            let own = host.obstacle.as_deref().filter(|_| !host.is_preparing);
+            let own = own.or_else(|| is_replaced.then_some("it keeps old data"));
+            own.map(|why| format!("{}: {why}", host.node)).or_else(|| trouble(&host.node))
+        };
+        let others = self.candidates.iter().filter(|host| host.node != data.owner);
+        let Some(obstacles) = others.map(obstacle).collect::<Option<Vec<String>>>() else {
+            return trouble(&data.owner);
+        };
+        Some(if obstacles.is_empty() { "it may run on no other node".to_owned() } else { some(obstacles) })
     }
 
     /// What its owner has found instead of its data, and what to do.
