@@ -7,12 +7,20 @@
 //! `-- containers` has only containers, needs Docker, and takes some ten minutes, or half with `quick`. Goals: 10 s
 //! plus the container's start, and 2 s; no lost request in a switch; about the size of the new layers; and 5 MB a
 //! container.
+//!
+//! `-- data` has only copies and moves of data, beside rsync over ssh, and takes some six minutes. Its steps `first`,
+//! `later`, `pause`, `gap` and `files` can be named after it, and `quick` tries them with a twentieth of the data.
 
 #[path = "workload/containers.rs"]
 mod container_figures;
 #[allow(dead_code, reason = "the tests need the rest")]
 #[path = "../support/containers.rs"]
 mod containers;
+#[path = "workload/data.rs"]
+mod data_figures;
+#[allow(dead_code, reason = "the tests need the rest")]
+#[path = "../support/data_hosts.rs"]
+mod data_hosts;
 #[allow(dead_code, reason = "the tests need the rest")]
 #[path = "../support/deploys.rs"]
 mod deploys;
@@ -34,6 +42,8 @@ mod programs;
 #[allow(dead_code, reason = "the tests need the rest")]
 #[path = "../support/skip.rs"]
 mod skip;
+#[allow(dead_code, reason = "the other benchmarks need the rest")]
+mod support;
 #[path = "../support/workloads.rs"]
 mod workloads;
 
@@ -130,6 +140,9 @@ fn updates() {
 
 fn main() {
     let is_named = |name: &str| std::env::args().any(|word| word == name);
+    if is_named("data") {
+        return data_figures::run(is_named);
+    }
     if is_named("containers") {
         return container_figures::run(if is_named("quick") { CONTAINER_ROUNDS_QUICK } else { CONTAINER_ROUNDS });
     }

@@ -43,6 +43,7 @@ mod clients;
 mod commands;
 mod container_network;
 mod containers;
+mod data;
 mod deploys;
 mod engine;
 mod exec;

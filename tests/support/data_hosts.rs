@@ -26,15 +26,11 @@ pub(crate) struct DataHosts {
 impl DataHosts {
     /// Nothing where this machine does not allow it. No host has [`DATA`] yet.
     pub(crate) fn start() -> Option<Self> {
-        let setup = Setup { product: Product::None, ..Setup::default() };
+        let at_boot = Some("mkdir -p srv; mount --bind srv /srv");
+        let setup = Setup { product: Product::None, at_boot, ..Setup::default() };
         let mut this = Self { bed: Bed::with(&vec![setup; NAMES.len()])? };
-        (0..NAMES.len()).for_each(|host| this.mount(host));
         this.bed.start_fleet();
         Some(this)
-    }
-
-    fn mount(&self, host: usize) {
-        self.bed.engine(host).run("mkdir -p srv; mount --bind srv /srv");
     }
 
     pub(crate) fn hosts(&self) -> &Hosts {
@@ -72,7 +68,6 @@ impl DataHosts {
     /// Boots a host that was killed, and starts its node.
     pub(crate) fn revive(&mut self, host: usize) {
         self.bed.power_on(host);
-        self.mount(host);
         self.bed.hosts.start(host);
     }
 

@@ -53,6 +53,8 @@ pub(crate) struct Setup {
     pub(crate) arguments: Vec<String>,
     /// A directory whose programs replace this machine's, such as those of a newer engine.
     pub(crate) programs: Option<PathBuf>,
+    /// Lines of a shell that run at each boot before the engine starts, such as those that mount disks.
+    pub(crate) at_boot: Option<&'static str>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -334,7 +336,7 @@ impl Engine {
         }
     }
 
-    pub(super) fn boot(&self) {
+    pub(crate) fn boot(&self) {
         assert!(self.processes().host.is_none(), "the host has power already");
         let mut command = Command::new("bash");
         command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/support/engines/host.sh")).arg(&self.directory);
@@ -348,6 +350,9 @@ impl Engine {
         BufReader::new(script.stdout.take().unwrap()).read_line(&mut pid).unwrap();
         self.processes().host = Some((script, pid.trim().to_owned()));
         assert!(!pid.is_empty(), "host.sh could not make host {}", self.host);
+        if let Some(script) = self.setup.at_boot {
+            self.run(script);
+        }
         if self.setup.product == Product::Docker {
             let mut command = self.command("containerd");
             command.arg("--config").arg(self.path("containerd.toml")).arg("--root").arg(self.path("containerd"));

@@ -1,0 +1,153 @@
+//! Copies and a move of PostgreSQL under `pgbench`, whose clients come through the workload's port on a third host.
+
+use std::{
+    fs,
+    process::{Child, Stdio},
+    thread::sleep,
+    time::Duration,
+};
+
+use serde_json::json;
+
+use super::{MB, OFTEN, OWNER, Pair, SETTINGS, number_after};
+use crate::{
+    data_hosts::DATA,
+    support::{
+        figures::{median, quantile},
+        report::{Report, Table},
+    },
+};
+
+const PROGRAMS: &str = "/usr/lib/postgresql/15/bin";
+const AS_USER: &str = "setpriv --reuid 65534 --regid 65534 --clear-groups";
+const CLIENT: &str = "-h 127.0.0.1 -p 5433 -U postgres";
+
+/// The scale of `pgbench` at which the tables have 1 GB. The write-ahead log comes on top.
+const SCALE: usize = 67;
+const CLIENTS: usize = 4;
+const LOAD_SECONDS: usize = 80;
+
+/// Prints the time of each acknowledged write, and connects again after a failure.
+const PROBE: &str = "import psycopg2, time
+while True:
+    try:
+        connection = psycopg2.connect(host='127.0.0.1', port=5433, user='postgres')
+        connection.autocommit = True
+        while True:
+            connection.cursor().execute('insert into probes default values')
+            print(time.time(), flush=True)
+            time.sleep(0.02)
+    except psycopg2.Error:
+        time.sleep(0.02)";
+
+pub(super) fn run(report: &mut Report, divisor: usize, has_pause: bool, has_gap: bool) {
+    let pair = Pair::start();
+    let log = pair.fleet.hosts().path("postgres.log");
+    let server = format!("{PROGRAMS}/postgres -D {DATA} -k '' --log_line_prefix='%n ' 2>>{}", log.display());
+    let program = pair.fleet.program("app", &format!("#!/bin/sh\nexec {AS_USER} {server}\n"));
+    pair.shell(OWNER, &format!("chown 65534:65534 {DATA}; cd /; {AS_USER} {PROGRAMS}/initdb -U postgres -D {DATA}"));
+    let port = "--port 5432 --from ams-1=127.0.0.1:5433 --stop-signal INT";
+    pair.say(&format!("add app --run {program} --data-in {DATA} --on fra-1 {port} {SETTINGS}"));
+    let create = format!("{PROGRAMS}/psql {CLIENT} -c 'create table probes ()'");
+    pair.fleet.bed.eventually("PostgreSQL answers", || pair.fleet.bed.engine(0).try_run(&create).is_ok());
+    pair.shell(0, &format!("{PROGRAMS}/pgbench {CLIENT} --initialize --init-steps dtGvp --scale {}", SCALE / divisor));
+    pair.shell(0, &format!("{PROGRAMS}/psql {CLIENT} -c checkpoint"));
+    let size = pair.copy_after(|| pair.say("set app --on par-1 --detach"))["bytes"].as_f64().unwrap() / MB;
+    println!("\nPostgreSQL has {size:.0} MB with its write-ahead log.");
+    if has_pause {
+        pauses(report, &pair, if divisor == 1 { LOAD_SECONDS } else { LOAD_SECONDS / 2 });
+    }
+    if has_gap {
+        gap(report, &pair);
+    }
+}
+
+/// Starts `pgbench` at full speed. It writes the latency of each transaction to a file whose name begins with `log`.
+fn load(pair: &Pair, seconds: usize, log: &str) -> Child {
+    let flags = format!("{CLIENT} --no-vacuum --client {CLIENTS} --time {seconds} --log --log-prefix {log}");
+    let mut command = pair.fleet.bed.engine(0).command(format!("{PROGRAMS}/pgbench"));
+    command.args(flags.split(' ')).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+}
+
+fn pauses(report: &mut Report, pair: &Pair, seconds: usize) {
+    let mut clients = load(pair, seconds, "latencies");
+    sleep(Duration::from_secs(3));
+    pair.say(&format!("set app --copy-every {OFTEN} --detach"));
+    let mut pauses = Vec::new();
+    // The copy that ends after the load may have paused an idle database, so it does not count.
+    loop {
+        let pause = pair.copy_after(|| ())["pause_ms"].as_f64().unwrap() / 1e3;
+        if clients.try_wait().unwrap().is_some() {
+            assert!(!pauses.is_empty(), "no copy has ended under the load; the next one paused for {pause} s");
+            break;
+        }
+        pauses.push(pause);
+    }
+    pair.say("set app --copy-every 3600 --detach");
+    let output = clients.wait_with_output().unwrap();
+    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    let failed = number_after(&said, "number of failed transactions:") + said.matches("error: client").count() as f64;
+    assert!(output.status.success() || failed > 0.0, "{said}");
+    let lines = pair.shell(0, "cat latencies.*");
+    let latencies = lines.lines().filter_map(|line| line.split(' ').nth(2)?.parse::<f64>().ok());
+    let slowest = latencies.fold(0.0, f64::max) / 1e6;
+    let (rate, longest) = (number_after(&said, "tps ="), quantile(&pauses, 1.0));
+    let mut table =
+        Table::new(["copies", "median pause", "longest pause", "transactions a second", "slowest", "failed"]);
+    let [median, most, latency] = [median(&pauses), longest, slowest].map(|it| format!("{it:.2} s"));
+    table.row([pauses.len().to_string(), median, most, format!("{rate:.0}"), latency, failed.to_string()]);
+    let json = json!({ "pause_seconds": pauses, "tps": rate, "slowest_seconds": slowest, "failed": failed });
+    report.part("pause", &format!("\nCopies under {CLIENTS} clients of pgbench"), &table, json);
+    report.goal("the longest pause", longest, 1.0, " s");
+    report.goal("failed requests", failed, 0.0, "");
+}
+
+/// The seconds between the last lines of PostgreSQL's log that have these words.
+fn between(pair: &Pair, first: &str, second: &str) -> f64 {
+    let log = fs::read_to_string(pair.fleet.hosts().path("postgres.log")).unwrap();
+    let time = |words: &str| number_after(log.lines().rfind(|line| line.contains(words)).expect("it is logged"), "");
+    time(second) - time(first)
+}
+
+fn gap(report: &mut Report, pair: &Pair) {
+    // As an operator would with rsync: once while the database runs, and again after its stop.
+    let mut clients = load(pair, 3600, "unread");
+    pair.rsync();
+    pair.rsync();
+    pair.say("stop app");
+    let rest = pair.rsync().synced;
+    clients.wait().unwrap();
+    pair.say("start app");
+
+    let (engine, times) = (pair.fleet.bed.engine(0), pair.fleet.hosts().path("probes"));
+    let mut command = engine.command("/usr/bin/python3");
+    let mut probe = command.args(["-c", PROBE]).stdout(fs::File::create(&times).unwrap()).spawn().unwrap();
+    let written = || -> Vec<f64> { fs::read_to_string(&times).unwrap().lines().flat_map(str::parse).collect() };
+    let goes_on = || {
+        let before = written().len();
+        pair.fleet.bed.eventually("writes succeed", || written().len() > before + 10);
+    };
+    goes_on();
+    let mut clients = load(pair, 3600, "unread");
+    sleep(Duration::from_secs(5));
+    pair.say("move app par-1");
+    goes_on();
+    for child in [&mut probe, &mut clients] {
+        child.kill().unwrap();
+        child.wait().unwrap();
+    }
+    let written = written();
+    let kept =
+        number_after(&pair.shell(0, &format!("{PROGRAMS}/psql {CLIENT} -Atc 'select count(*) from probes'")), "");
+    assert!(kept >= written.len() as f64, "{} writes were acknowledged, and {kept} are there", written.len());
+
+    let gap = written.windows(2).map(|pair| pair[1] - pair[0]).fold(0.0, f64::max);
+    let stop = between(pair, "received fast shutdown request", "database system is shut down");
+    let start = between(pair, "starting PostgreSQL", "ready to accept connections");
+    let added = gap - stop - start;
+    let mut table = Table::new(["gap", "its own stop", "its own start", "Postroad's part", "rsync after the stop"]);
+    table.row([gap, stop, start, added, rest].map(|it| format!("{it:.2} s")));
+    let json = json!({ "gap_seconds": gap, "stop_seconds": stop, "start_seconds": start, "rsync_seconds": rest });
+    report.part("gap", "\nA move under pgbench: the longest time without an acknowledged write", &table, json);
+    report.goal("the gap without the database's own stop and start", added, 10.0, " s");
+}

@@ -1,0 +1,9 @@
+//! Copies, moves and promotions of real databases under writes, on real engines and on disks that lose power.
+//!
+//! `POSTROAD_DATA_ROUNDS=3` checks fewer copies than the usual 20.
+
+mod bank;
+mod copies;
+mod disk;
+mod power;
+mod promotions;

@@ -1,0 +1,119 @@
+//! Copies and moves without an accident, and the same copier without a freeze.
+
+use std::{collections::BTreeSet, env, fs, path::PathBuf, sync::Arc, time::Duration};
+
+use postroad::system::{
+    clock::BootClock,
+    files::{SystemFiles, SystemThreads},
+};
+use postroad_copier::{
+    Ending, Sending, Site,
+    files::Files,
+    ports::{Freezer, Pending},
+};
+
+use super::bank::{Bank, FIRST, Found, SECOND, STORES};
+use crate::support::{engines::node_name, turn};
+
+/// A busy machine needs the long pause.
+const FLAGS: &str = "--copy-every 1 --max-pause 10";
+
+fn rounds() -> usize {
+    env::var("POSTROAD_DATA_ROUNDS").map_or(20, |rounds| rounds.parse().expect("POSTROAD_DATA_ROUNDS is a number"))
+}
+
+#[test]
+fn each_copy_of_five_stores_is_intact_and_shows_one_moment() {
+    let _turn = turn::shared();
+    let Some(bank) = Bank::adopt(FLAGS) else { return };
+    let (mut last, mut checked) = (0, 0);
+    while checked < rounds() {
+        let copy = bank.next_copy()["copy"].take();
+        let round = bank.check_standby(SECOND).whole();
+        println!("round {round}: {copy}");
+        assert!(round >= last, "round {round} follows {last}");
+        // The files may have been those of a copy that the status did not show yet.
+        checked += usize::from(round > last);
+        last = round;
+    }
+    assert_eq!(bank.starts().len(), 1, "a copy has restarted the writer");
+}
+
+#[test]
+fn a_move_there_and_back_keeps_every_acknowledged_write() {
+    let _turn = turn::shared();
+    let Some(bank) = Bank::adopt("--max-pause 10") else { return };
+    for (from, to) in [(FIRST, SECOND), (SECOND, FIRST)] {
+        let starts = bank.starts().len();
+        bank.say(&format!("move bank {}", node_name(to))).done();
+        bank.goes_on();
+        assert_eq!((bank.hosts(), bank.bed.engine(from).running().len()), ((to, from), 0));
+        let [start] = &bank.starts()[starts..] else { panic!("it has not started once: {:#?}", bank.starts()) };
+        assert!(start.found.whole() >= start.acknowledged && start.acknowledged > 0, "{start:#?}");
+        assert_eq!(bank.check_standby(from).whole(), start.found.whole(), "the old owner is the standby");
+    }
+}
+
+struct NoFreeze;
+
+impl Freezer for NoFreeze {
+    fn freeze(&self, _: Duration) -> Pending<Result<(), String>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn thaw(&self) -> Pending<Result<Duration, String>> {
+        Box::pin(async { Ok(Duration::ZERO) })
+    }
+}
+
+/// Has the real copier copy the live data while the programs run on, and checks the result.
+async fn copy_without_freeze(bank: &Bank) -> Result<Found, postroad_copier::Error> {
+    let place = tempfile::tempdir().unwrap();
+    let directory = |name: &str| {
+        fs::create_dir(place.path().join(name)).unwrap();
+        place.path().join(name)
+    };
+    let (live, copy) = (bank.directories(FIRST), directory("copy"));
+    let site = |own: PathBuf, roots: Vec<(String, PathBuf)>| {
+        let files: Arc<dyn Files> = Arc::new(SystemFiles::new(own, roots));
+        (Site::new(Arc::new(SystemThreads), Arc::new(BootClock::start().unwrap())), files)
+    };
+    let targets = live.keys().map(|store| (store.clone(), copy.join(store))).collect();
+    let (mut standby, copied) = site(directory("standby"), targets);
+    let (mut owner, own) = site(directory("owner"), live.into_iter().collect());
+    owner.found(&own, 1, 1).await.unwrap();
+    standby.stand_by(&copied, 1, 1, None).await.unwrap();
+    let sending = Sending {
+        term: 1,
+        platform: String::new(),
+        freezer: Arc::new(NoFreeze),
+        max_pause: Duration::from_secs(10),
+        is_thorough: false,
+        ending: Ending::Freeze,
+        progress: Arc::default(),
+    };
+    let (mut near, mut far) = tokio::io::duplex(1 << 20);
+    let (sent, received) = tokio::join!(async move { owner.send(&own, &mut near, sending).await }, async move {
+        standby.receive(&copied, &mut far, "").await
+    });
+    sent.and(received).map(|_| bank.check(&copy))
+}
+
+#[tokio::test]
+async fn copies_without_a_freeze_fail_the_same_checks() {
+    let _turn = turn::shared();
+    let Some(bank) = Bank::adopt("--copy-every 3600 --max-pause 10") else { return };
+    let (mut damaged, mut torn) = (BTreeSet::new(), 0);
+    for _ in 0..rounds() {
+        match copy_without_freeze(&bank).await {
+            Ok(found) => {
+                println!("{}", found.0);
+                damaged.extend(STORES.into_iter().filter(|store| found.0[store].is_string()));
+                torn += usize::from(found.moment().is_none());
+            }
+            Err(error) => println!("the copier has given up: {error}"),
+        }
+    }
+    println!("{torn} of {} copies have failed; these stores were damaged: {damaged:?}", rounds());
+    assert!(torn > 0 && !damaged.is_empty());
+}

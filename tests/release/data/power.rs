@@ -1,0 +1,193 @@
+//! Power cuts on either host, at each step of a copy and of a move.
+
+use std::{
+    fs,
+    path::Path,
+    thread::sleep,
+    time::{Duration, Instant},
+};
+
+use super::{
+    bank::{Bank, COMPLETE, FIRST, JOURNAL, SECOND, SPOOL, STORES, generation},
+    disk,
+};
+use crate::support::{engines::node_name, hosts::PATIENCE, turn};
+
+/// A busy machine needs the long pause. The shorter lease saves 25 s after each cut of the owner.
+const FLAGS: &str = "--copy-every 3 --max-pause 10 --failover normal";
+
+/// How often a move is begun to catch a step that lasts for milliseconds.
+const TRIES: usize = 6;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    /// The standby receives blocks while the replica runs.
+    Receiving,
+    Frozen,
+    /// The owner has blocks in its spool, and the replica runs again.
+    Spooled,
+    /// The standby has marked its journal as complete.
+    Applying,
+    /// The status shows the new generation.
+    Acknowledged,
+    /// The writer has ended, and the databases shut down.
+    Stopping,
+    /// The status shows the new owner.
+    Committed,
+    /// The writer has started on the new owner.
+    Started,
+}
+
+fn is_frozen(group: &Path) -> bool {
+    let inner = fs::read_dir(group).into_iter().flatten().flatten();
+    let mut groups = inner.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+    fs::read_to_string(group.join("cgroup.freeze")).is_ok_and(|value| value.trim() == "1")
+        || groups.any(|entry| is_frozen(&entry.path()))
+}
+
+/// Waits until these steps have come one after another. False if the owner has changed before.
+fn await_steps(bank: &Bank, (owner, standby): (usize, usize), steps: &[Step], begin: impl FnOnce()) -> bool {
+    let (before, starts) = (generation(&bank.status()["data"]), bank.starts().len());
+    let groups = bank.bed.engine(owner).inside("/sys/fs/cgroup");
+    let (spool, journal) = (bank.copier(owner).join(SPOOL), bank.copier(standby).join(JOURNAL));
+    let (complete, log) = (bank.copier(standby).join(COMPLETE), bank.bed.hosts.path("bank/writes"));
+    let has_bytes = |path: &Path| fs::metadata(path).is_ok_and(|file| file.len() > 0);
+    let holds = |step: Step| match step {
+        Step::Receiving => has_bytes(&journal),
+        // The first freeze of a copy is over at once, and fills no spool.
+        Step::Frozen => has_bytes(&spool) && is_frozen(&groups),
+        Step::Spooled => has_bytes(&spool) && !is_frozen(&groups),
+        Step::Applying => complete.exists(),
+        Step::Acknowledged => generation(&bank.status()["data"]) > before,
+        Step::Stopping => fs::read_to_string(&log).unwrap().ends_with("\"stopped\"\n"),
+        Step::Committed => bank.status()["data"]["owner"] == node_name(standby),
+        Step::Started => bank.starts().len() > starts,
+    };
+    begin();
+    let (began, mut looked) = (Instant::now(), Instant::now());
+    for step in steps {
+        while !holds(*step) {
+            assert!(began.elapsed() < 4 * PATIENCE, "{step:?} does not come: {:#}\n{}", bank.status(), bank.bed.logs());
+            if looked.elapsed() > Duration::from_secs(5) {
+                if *step != Step::Started && holds(Step::Started) && holds(Step::Committed) {
+                    return false;
+                }
+                looked = Instant::now();
+            }
+            sleep(Duration::from_millis(1));
+        }
+    }
+    true
+}
+
+/// Each start has found every write that was acknowledged and synced.
+#[track_caller]
+fn assert_nothing_is_lost(bank: &Bank) {
+    for start in bank.starts() {
+        let mut synced = STORES.iter().filter(|store| **store != "unsynced");
+        assert!(synced.all(|store| start.found.0[store].as_u64() >= Some(start.acknowledged)), "{start:#?}");
+    }
+}
+
+fn cut_copies(victim: usize) {
+    let Some(mut bank) = Bank::adopt(FLAGS) else { return };
+    let mut has_lost_writes = false;
+    bank.next_copy();
+    for step in [Step::Receiving, Step::Frozen, Step::Spooled, Step::Applying, Step::Acknowledged] {
+        let mut round = bank.check_standby(SECOND).whole();
+        let mut known = generation(&bank.status()["data"]);
+        if step == Step::Acknowledged {
+            round += 1;
+        }
+        assert!(await_steps(&bank, (FIRST, SECOND), &[step], || ()));
+        disk::cut_power(&mut bank.bed, victim);
+        known = known.max(generation(&bank.status()["data"]));
+        if victim == SECOND {
+            bank.goes_on();
+            // Without a cable, no later copy can hide what the cut has done.
+            bank.bed.engine(SECOND).boot();
+            bank.bed.hosts.start(SECOND);
+        }
+        let found = bank.check_standby(SECOND).whole();
+        println!("{step:?}: the standby had round {round}, and has {found} of {}", bank.acknowledged());
+        assert!(found >= round, "{step:?}: the copy has fallen from round {round} to {found}");
+        if victim == SECOND {
+            bank.bed.plug(SECOND, true);
+        } else {
+            bank.bed.power_on(FIRST);
+            bank.bed.hosts.start(FIRST);
+        }
+        has_lost_writes |= disk::has_lost_writes(&bank.bed, victim);
+        bank.goes_on();
+        bank.until("copies go on", |data| generation(data) > known);
+        assert_nothing_is_lost(&bank);
+    }
+    bank.check_standby(SECOND).whole();
+    assert!(has_lost_writes, "no cut has lost an unsynced write");
+}
+
+fn cut_moves(is_owner_cut: bool) {
+    let Some(mut bank) = Bank::adopt(FLAGS) else { return };
+    bank.next_copy();
+    // From now on only moves send anything.
+    bank.say("set bank --copy-every 3600").done();
+    let cases: [&[Step]; 6] = [
+        &[Step::Receiving],
+        &[Step::Stopping],
+        &[Step::Stopping, Step::Spooled],
+        &[Step::Stopping, Step::Applying],
+        &[Step::Committed],
+        &[Step::Started],
+    ];
+    for steps in cases {
+        let is_ready = |data: &serde_json::Value| data["sending"].is_null() && data["unreachable"][0].is_null();
+        let caught = (0..TRIES).find_map(|_| {
+            bank.goes_on();
+            bank.until("both hosts are idle", is_ready);
+            let (owner, standby) = bank.hosts();
+            let line = format!("move bank {} --detach", node_name(standby));
+            let begin = || {
+                bank.bed.eventually("the move begins", || bank.bed.hosts.say(0, &format!("workload {line}")).exit == 0)
+            };
+            await_steps(&bank, (owner, standby), steps, begin).then_some((owner, standby))
+        });
+        let (owner, standby) = caught.unwrap_or_else(|| panic!("no move was seen at {steps:?}"));
+        let victim = if is_owner_cut { owner } else { standby };
+        disk::cut_power(&mut bank.bed, victim);
+        let (now, other) = bank.hosts();
+        println!("{steps:?}: {}", bank.status()["data"]["outcome"]);
+        if now != victim {
+            bank.goes_on();
+        }
+        bank.bed.engine(victim).boot();
+        bank.bed.hosts.start(victim);
+        bank.check_standby(other).whole();
+        bank.bed.plug(victim, true);
+        bank.goes_on();
+        assert_nothing_is_lost(&bank);
+    }
+}
+
+#[test]
+fn a_copy_stays_whole_when_the_owner_loses_power() {
+    let _turn = turn::shared();
+    cut_copies(FIRST);
+}
+
+#[test]
+fn a_copy_stays_whole_when_the_standby_loses_power() {
+    let _turn = turn::shared();
+    cut_copies(SECOND);
+}
+
+#[test]
+fn a_move_loses_no_write_when_the_old_owner_loses_power() {
+    let _turn = turn::shared();
+    cut_moves(true);
+}
+
+#[test]
+fn a_move_loses_no_write_when_the_new_owner_loses_power() {
+    let _turn = turn::shared();
+    cut_moves(false);
+}

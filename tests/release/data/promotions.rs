@@ -1,0 +1,120 @@
+//! Owners that return after a promotion or with an empty disk.
+
+use std::{fs, thread::sleep, time::Duration};
+
+use serde_json::Value;
+
+use super::{
+    bank::{Bank, FIRST, SECOND, generation},
+    disk,
+};
+use crate::support::{engines::node_name, turn};
+
+const FLAGS: &str = "--copy-every 3 --max-pause 10 --failover normal";
+
+/// Longer than an interval between copies, and than an engine needs to restart its containers.
+const WATCHED: Duration = Duration::from_secs(8);
+
+fn names(list: &Value, host: usize) -> bool {
+    list.as_array().unwrap().iter().any(|it| it["node"] == node_name(host) || *it == node_name(host))
+}
+
+/// Promotes the standby of an owner that is off or lost. The writer must start on exactly the standby's copy.
+fn promote(bank: &Bank, standby: usize) {
+    let (copied, starts) = (bank.check_standby(standby).whole(), bank.starts().len());
+    bank.say("promote bank").failed(3, "NOT_CONFIRMED");
+    bank.say("promote bank --yes").done();
+    bank.goes_on();
+    assert_eq!((bank.hosts().0, bank.starts()[starts].found.whole()), (standby, copied));
+}
+
+fn cut(bank: &mut Bank, owner: usize) {
+    disk::cut_power(&mut bank.bed, owner);
+    bank.until("the owner is missed", |data| names(&data["unreachable"], owner));
+}
+
+fn bring_back(bank: &mut Bank, host: usize) {
+    bank.bed.power_on(host);
+    bank.bed.hosts.start(host);
+    bank.until("it is back", |data| !names(&data["unreachable"], host));
+}
+
+#[track_caller]
+fn stays_stopped(bank: &Bank, host: usize) {
+    for _ in 0..WATCHED.as_secs() * 4 {
+        assert_eq!(bank.bed.engine(host).running(), [""; 0]);
+        sleep(Duration::from_millis(250));
+    }
+}
+
+/// After a discard the host is the standby, and gets a whole copy.
+fn discard(bank: &Bank, host: usize) {
+    let round = bank.acknowledged();
+    bank.say(&format!("data bank --discard {} --yes", node_name(host))).done();
+    bank.until("it has a copy", |data| data["standby"] == node_name(host) && generation(data).is_some());
+    assert!(bank.check_standby(host).whole() >= round);
+}
+
+#[test]
+fn a_replaced_owner_never_starts_again_with_its_data_or_without() {
+    let _turn = turn::shared();
+    let Some(mut bank) = Bank::adopt(FLAGS) else { return };
+    // Until a restart, an owner that has had no lease is promoted only after ten minutes.
+    bank.say("restart bank").done();
+    bank.next_copy();
+    bank.goes_on();
+    cut(&mut bank, FIRST);
+    promote(&bank, SECOND);
+
+    // At first it cannot hear that it was replaced.
+    bank.bed.engine(FIRST).boot();
+    let stamps = bank.stamps(FIRST);
+    bank.bed.hosts.start(FIRST);
+    stays_stopped(&bank, FIRST);
+    bank.bed.plug(FIRST, true);
+    bank.until("it is back", |data| !names(&data["unreachable"], FIRST));
+    stays_stopped(&bank, FIRST);
+    assert!(stamps.contains("PG_VERSION") && bank.stamps(FIRST) == stamps, "its data was touched");
+    assert!(names(&bank.status()["data"]["replaced"], FIRST));
+    assert_eq!(bank.say("move bank fra-1").exit, 3);
+    discard(&bank, FIRST);
+
+    cut(&mut bank, SECOND);
+    promote(&bank, FIRST);
+    disk::replace(&bank.bed, SECOND);
+    bring_back(&mut bank, SECOND);
+    stays_stopped(&bank, SECOND);
+    bank.goes_on();
+    discard(&bank, SECOND);
+}
+
+#[test]
+fn an_owner_that_returns_empty_neither_starts_nor_overwrites_the_standby() {
+    let _turn = turn::shared();
+    let Some(mut bank) = Bank::adopt(FLAGS) else { return };
+    bank.say("restart bank").done();
+    bank.next_copy();
+    cut(&mut bank, FIRST);
+    let copied = bank.check_standby(SECOND).whole();
+    let (stamps, starts) = (bank.stamps(SECOND), bank.starts().len());
+    disk::replace(&bank.bed, FIRST);
+    bring_back(&mut bank, FIRST);
+    let is_lost = |data: &Value| data["troubles"].as_array().unwrap().iter().any(|it| it["kind"] == "lost");
+    bank.until("the data is known to be lost", is_lost);
+    stays_stopped(&bank, FIRST);
+
+    // Somebody makes the directories anew, and the node has lost its record of the data too.
+    bank.bed.hosts.signal(FIRST, rustix::process::Signal::TERM);
+    fs::remove_dir_all(bank.copier(FIRST)).unwrap();
+    for directory in bank.directories(FIRST).values() {
+        fs::create_dir_all(directory).unwrap();
+    }
+    bank.bed.engine(FIRST).restart();
+    bank.bed.hosts.start(FIRST);
+    stays_stopped(&bank, FIRST);
+    bank.until("the data is known to be lost", is_lost);
+    assert_eq!((bank.stamps(SECOND), bank.starts().len()), (stamps, starts));
+
+    promote(&bank, SECOND);
+    assert_eq!(bank.starts()[starts].found.whole(), copied);
+}
