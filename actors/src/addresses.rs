@@ -11,6 +11,7 @@ use postroad_cluster::{
     update::installer::Installer,
     workload::{
         checker::Checker,
+        data::custodian::Custodian,
         lease::{claimant::Claimant, voter::Voter},
         placement::Placement,
         planner::Planner,
@@ -42,6 +43,9 @@ pub(crate) const SPARE_VOTERS: &str = "node/spare-voters";
 
 /// The supervisor of the health checks of this node's replicas.
 pub(crate) const CHECKERS: &str = "node/checkers";
+
+/// The supervisor of the data that workloads keep on this host.
+pub(crate) const CUSTODIANS: &str = "node/custodians";
 
 /// The supervisor of the workloads that this node may run.
 pub(crate) const CLAIMANTS: &str = "node/claimants";
@@ -137,6 +141,11 @@ pub(crate) fn spare_voter(registry: &ActorRegistry, workload: &Name) -> Option<H
 /// The health checks of this node's replica of a workload.
 pub(crate) fn checker(registry: &ActorRegistry, workload: &Name) -> Option<Handle<Checker>> {
     registry.find(&format!("{CHECKERS}/{workload}"))
+}
+
+/// The actor that looks after a workload's data on this host.
+pub(crate) fn custodian(registry: &ActorRegistry, workload: &Name) -> Option<Handle<Custodian>> {
+    registry.find(&format!("{CUSTODIANS}/{workload}"))
 }
 
 /// This node's part in running a workload.

@@ -58,6 +58,8 @@ pub(crate) struct Opened {
     pub(crate) replica_runner: Option<Arc<dyn ReplicaRunner>>,
     /// The replicas that an earlier run of the node has left.
     pub(crate) replicas: Vec<FoundReplica>,
+    /// The workloads of whose data this host has a record.
+    pub(crate) recorded_data: Vec<postroad_cluster::id::Name>,
     pub(crate) releases: Option<Arc<dyn ReleaseStore>>,
     pub(crate) acme: Option<Arc<dyn AcmeClient>>,
     /// This host's configuration of database balancers.
@@ -181,6 +183,7 @@ components! { |node, opened|
         Arc::clone(&relays),
         opened.replica_runner,
         opened.replicas,
+        opened.recorded_data,
         Arc::clone(&opened.report_soon),
     ),
     // The certificates of the names that the ingress serves with TLS.

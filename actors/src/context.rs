@@ -92,6 +92,7 @@ pub(crate) struct CurrentSnapshot {
     changed: Notify,
     /// The version of the newest one on disk.
     pub(crate) stored: Arc<AtomicU64>,
+    pub(crate) was_stored: Arc<Notify>,
     /// Why a later one was refused.
     refused: Mutex<Option<RefusedSnapshot>>,
     /// The nodes that the revocations name.
@@ -150,6 +151,11 @@ impl NodeContext {
     /// The version of the snapshot with which this node would start after a crash, at least.
     pub(crate) fn stored_version(&self) -> Version {
         Version(self.snapshot.stored.load(Ordering::Relaxed))
+    }
+
+    /// Waits for the first snapshot that reaches the disk after this call.
+    pub(crate) fn next_stored_snapshot(&self) -> Notified<'_> {
+        self.snapshot.was_stored.notified()
     }
 
     /// The current snapshot with its signed bytes.

@@ -85,7 +85,7 @@ pub(crate) trait LinkCarrier: Send + Sync {
     /// The links over which this node may ask for the images of a workload, by the node at their end.
     fn image_links(&self, name: &Name) -> BTreeMap<NodeId, LinkId>;
 
-    /// Opens a stream to the node at the end of such a link. The caller bounds the wait.
+    /// Opens a stream to the node at the end of such a link, or of one for data. The caller bounds the wait.
     fn open_images(self: Arc<Self>, link: LinkId) -> BoxFuture<'static, Option<Box<dyn PeerStream>>>;
 
     /// Ends the flows that were accepted on `own` and lead to a node that is `meant`.
@@ -149,8 +149,15 @@ pub(crate) trait LinkRouter: Send + Sync {
     /// The same for several HTTP requests. A write fails before the first byte of one that the target may not get.
     fn connect_for_requests_here(self: Arc<Self>, name: &Name, address: &str) -> Option<Pending<TcpStream>>;
 
-    /// Answers a host that asks for the images of a workload. The link has proved that the peer is one of its hosts.
-    fn serve_images<'a>(&'a self, name: &'a Name, peer: NodeId, stream: Box<dyn PeerStream>) -> BoxFuture<'a, ()>;
+    /// Answers a host that asks for the images of a workload, or sends its data. The link has proved that the peer is
+    /// one of its hosts.
+    fn serve_transfer<'a>(
+        &'a self,
+        link: LinkId,
+        name: &'a Name,
+        peer: NodeId,
+        stream: Box<dyn PeerStream>,
+    ) -> BoxFuture<'a, ()>;
 
     /// Carries an accepted connection to a target. The error says why none was reached.
     fn carry<'a>(

@@ -92,11 +92,13 @@ pub(crate) fn store_then(node: &NodeContext, then: impl FnOnce() + Send + 'stati
         return then();
     };
     let (level, version, on_disk) = (active.content.level, active.header.version, Arc::clone(&node.snapshot.stored));
+    let was_stored = Arc::clone(&node.snapshot.was_stored);
     let done = move |result: Result<(), StoreError>| {
         match result {
             Ok(()) => on_disk.store(version.0, Ordering::Relaxed),
             Err(error) => tracing::error!(%error, "cannot store the snapshot"),
         }
+        was_stored.notify_waiters();
         then();
     };
     if let Err(error) = node.store.raise_level(level) {

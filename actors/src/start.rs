@@ -216,6 +216,10 @@ pub async fn start(
     let alert_sender = ports.alert_sender;
     let (replica_runner, replicas) =
         (ports.replica_runner.clone(), find_replicas(ports.replica_runner.as_deref()).await?);
+    let recorded_data = match replica_runner.as_ref().and_then(|runner| runner.data()) {
+        Some(host) => host.recorded().await.map_err(StartError::Replicas)?,
+        None => Vec::new(),
+    };
     let opened = Opened {
         boots,
         socket,
@@ -227,6 +231,7 @@ pub async fn start(
         alert_sender,
         replica_runner,
         replicas,
+        recorded_data,
         releases: ports.releases,
         acme: ports.acme,
         balancers,

@@ -7,6 +7,7 @@
 //! - `checker`: the actor that checks the health of either kind of replica; `readiness`: how it asks a port;
 //!   `verdict`: how it reads an engine's answer
 //! - `preparer`: the actor that keeps the host ready to start containers
+//! - `data`: the actor that owns a workload's data on this host, or keeps a copy of it
 //! - `voter`: the actor of a relay that votes on one workload; `spares`: the same for the spares of one without a lease
 //! - `planner`: the actor that has the cluster agree on who may run what, and who votes
 //! - `replicas`: the replicas of this node; `failures`: how they have failed; `secrets`: the values that they get
@@ -20,6 +21,7 @@ mod before_rollout;
 mod checker;
 mod claimant;
 pub mod containers;
+mod data;
 mod failures;
 mod handover;
 pub mod kinds;
@@ -66,7 +68,7 @@ use postroad_cluster::{
 use postroad_core::{codec, collect::Collect, supervision::Restart};
 use postroad_raft::Consensus;
 use postroad_runtime::supervisor::ChildSpec;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 
 use self::{
     before_rollout::Commands,
@@ -114,6 +116,10 @@ pub struct Workloads {
     round: Mutex<u64>,
     /// Whether an actor could not be started since `round` was locked.
     has_skipped: AtomicBool,
+    /// Each copy of data that this host sends holds a permit: an ordinary one of the first, a move of the second.
+    copy_turns: [Semaphore; 2],
+    /// Whether the node is about to replace its worker.
+    is_reloading: AtomicBool,
 }
 
 impl fmt::Debug for Workloads {
@@ -123,18 +129,20 @@ impl fmt::Debug for Workloads {
 }
 
 impl Workloads {
-    /// `runner` is there if this host runs workloads; `found` are the replicas that it runs already.
+    /// `runner` is there if this host runs workloads; `found` are the replicas that it runs already, and
+    /// `recorded` the workloads of whose data it has a record.
     pub(crate) fn new(
         node: Arc<NodeContext>,
         consensus: Option<Consensus>,
         relays: Arc<impl RelayCaller + LinkCarrier + 'static>,
         runner: Option<Arc<dyn ReplicaRunner>>,
         found: Vec<FoundReplica>,
+        recorded: Vec<Name>,
         report_soon: Arc<Notify>,
     ) -> Arc<Self> {
         let carrier: Arc<dyn LinkCarrier> = relays.clone();
         let peers = Peers::new(&node, &carrier);
-        let replicas = Arc::new(Replicas::new(runner, found, &node, peers.clone()));
+        let replicas = Arc::new(Replicas::new(runner, found, recorded, &node, peers.clone()));
         let routing = Routing::new(
             Arc::clone(&node),
             relays.clone(),
@@ -155,6 +163,8 @@ impl Workloads {
             report_soon,
             round: Mutex::default(),
             has_skipped: AtomicBool::default(),
+            copy_turns: [data::COPIES_AT_ONCE; 2].map(Semaphore::new),
+            is_reloading: AtomicBool::default(),
         };
         workloads.take_notes();
         Arc::new(workloads)
@@ -305,7 +315,7 @@ impl Component for Workloads {
             }));
         }
         children.extend(
-            ["voters", "spare-voters", "checkers", "claimants", "placements"]
+            ["voters", "spare-voters", "custodians", "checkers", "claimants", "placements"]
                 .map(|id| ChildSpec::supervisor(id, Restart::Permanent, |_| Vec::new())),
         );
         if let Some(driver) = self.replicas.driver() {
@@ -326,7 +336,12 @@ impl Component for Workloads {
         let revision =
             |snapshot: &ActiveSnapshot, name| Some(snapshot.content.workloads.workloads.get(name)?.lease.revision);
         let mut leases = after.content.workloads.workloads.keys();
-        if before.is_some_and(|before| leases.any(|name| revision(before, name) != revision(after, name))) {
+        // A restored leader waits for what each host has recorded of its data.
+        let has_changed = |before: &ActiveSnapshot| {
+            before.content.workloads.data != after.content.workloads.data
+                || leases.any(|name| revision(before, name) != revision(after, name))
+        };
+        if before.is_some_and(has_changed) {
             self.report_soon.notify_waiters();
         }
     }
@@ -350,6 +365,7 @@ impl Component for Workloads {
         });
         report.workloads.spare_votes = votes.collect_map();
         report.workloads.confirmed = self.confirmed_leases();
+        report.workloads.data = self.data_reports();
         report.workloads.closed = self.closed();
         report.workloads.commands = self.command_reports();
         if self.replicas.is_host() {

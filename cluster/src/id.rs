@@ -105,7 +105,20 @@ impl LinkId {
         Self(Self::to_replica(added, node).0 | 1 << 30)
     }
 
-    /// Whether it is such a link.
+    /// The link from the owner of a workload's data to a node that gets copies. It is a link for images with one more bit.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn to_data(added: Version, node: NodeId) -> Self {
+        Self(Self::to_images(added, node).0 | 1 << 29)
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn carries_data(self) -> bool {
+        self.carries_images() && self.0 & 1 << 29 != 0
+    }
+
+    /// Whether it is a link for images or for data, whose ends are the nodes themselves.
     #[must_use]
     pub const fn carries_images(self) -> bool {
         self.leads_to_replica() && self.0 & 1 << 30 != 0

@@ -6,6 +6,7 @@ use std::cell::Cell;
 thread_local! {
     static CAPACITY_IGNORED: Cell<bool> = const { Cell::new(false) };
     static GOODBYES_UNGUARDED: Cell<bool> = const { Cell::new(false) };
+    static LOST_DATA_FORGOTTEN: Cell<bool> = const { Cell::new(false) };
     static ORDER_FAULT: Cell<Option<OrderFault>> = const { Cell::new(None) };
     static POSITIONS_IGNORED: Cell<bool> = const { Cell::new(false) };
     static RELAYS_DEAF: Cell<bool> = const { Cell::new(false) };
@@ -80,6 +81,16 @@ pub fn ignore_stand_ins(on: bool) {
 
 pub(crate) fn ignores_stand_ins() -> bool {
     STAND_INS_IGNORED.get()
+}
+
+/// Makes an owner that has lost its record or its files start and send anyway.
+#[doc(hidden)]
+pub fn forget_lost_data(on: bool) {
+    LOST_DATA_FORGOTTEN.set(on);
+}
+
+pub(crate) fn forgets_lost_data() -> bool {
+    LOST_DATA_FORGOTTEN.get()
 }
 
 /// A defect in how a leader treats the order of a certificate that another node has begun.

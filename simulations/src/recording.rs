@@ -16,6 +16,7 @@ use postroad_cluster::{
     update::{coordinator::Coordinator, installer::Installer},
     workload::{
         checker::Checker,
+        data::custodian::Custodian,
         lease::{claimant::Claimant, voter::Voter},
         listeners::Listeners,
         placement::Placement,
@@ -72,6 +73,7 @@ pub fn play(file: &RecordingFile) -> Result<ReplayReport, String> {
         (Checker::NAME, _) => turns::<Checker>(codec::decode(bytes)),
         (Claimant::NAME, _) => turns::<Claimant>(codec::decode(bytes)),
         (ControlConnections::NAME, _) => turns::<ControlConnections>(codec::decode(bytes)),
+        (Custodian::NAME, _) => turns::<Custodian>(codec::decode(bytes)),
         (DatabaseBalancer::NAME, _) => turns::<DatabaseBalancer>(codec::decode(bytes)),
         (Judge::NAME, _) => turns::<Judge>(codec::decode(bytes)),
         (Leader::NAME, _) => turns::<Leader>(codec::decode(bytes)),

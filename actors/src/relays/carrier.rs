@@ -63,7 +63,11 @@ impl LinkCarrier for RelaysContext {
 
     fn image_links(&self, name: &Name) -> BTreeMap<NodeId, LinkId> {
         let Some(accepted) = self.node.snapshot() else { return BTreeMap::new() };
-        let links = accepted.content.links.iter().filter(|(link, view)| link.carries_images() && view.name == *name);
+        let links = accepted
+            .content
+            .links
+            .iter()
+            .filter(|(link, view)| link.carries_images() && !link.carries_data() && view.name == *name);
         links.filter(|(_, view)| view.target != self.node.me).map(|(link, view)| (view.target, *link)).collect_map()
     }
 

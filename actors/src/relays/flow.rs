@@ -3,7 +3,7 @@
 //! - [`consumer`]: from an application's connection into a circuit
 //! - [`target`]: from a circuit to the target
 //! - `routed`: streams for another capability, which chooses the target of each connection
-//! - `images`: streams on which two nodes themselves exchange images
+//! - `images`: streams on which two nodes themselves exchange images and copies of data
 //! - `admission`: tunnels that relays admit ahead of need
 //! - `opening`: which circuit takes a flow, and how it is connected at most once
 //! - `closing`: how both ends of a circuit agree that it is empty

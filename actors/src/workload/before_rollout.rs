@@ -232,7 +232,7 @@ impl Workloads {
         CommandOutcome::with_output(self.node.wall(), &what, output)
     }
 
-    /// Waits until no earlier run is left, and until the replica that the command needs has started.
+    /// Waits until no earlier run is left, until the data may be used, and until the replica that the command needs has started.
     async fn await_turn(
         &self,
         workload: &Name,
@@ -241,6 +241,10 @@ impl Workloads {
     ) -> Result<Wanted, String> {
         for keeper in self.replicas.one_offs(workload, &RIVALS) {
             keeper.ended().await;
+        }
+        // The revision is not to blame for the host's data.
+        while self.replicas.check_and_pass(workload).await.is_err() {
+            sleep(&*self.node.clock, LOOK_INTERVAL).await;
         }
         let follows_lease = order.needs_replica && self.placement(workload).is_none();
         let mut beside = None;

@@ -97,16 +97,27 @@ impl CheckerHandler {
         self.workloads.replicas.get(&self.workload).filter(|replica| replica.epoch == epoch && !replica.is_ending)
     }
 
-    fn check(&self, epoch: Epoch, probe: Probe, timeout: Duration, me: &Me) {
+    /// A check that fails across the pause of a copy is repeated after it. The repetition counts, so that frequent
+    /// copies cannot hide a replica that hangs.
+    fn check(&self, epoch: Epoch, probe: Probe, timeout: Duration, is_repeated: bool, me: &Me) {
         let Some(replica) = self.replica(epoch) else { return };
-        let (Self { workloads, workload, .. }, back) = (self.clone(), me.clone());
+        let (handler, back, same) = (self.clone(), me.clone(), probe.clone());
         me.spawn(async move {
+            let Self { workloads, workload, .. } = handler.clone();
             let node = Arc::clone(&workloads.node);
+            if is_repeated {
+                workloads.replicas.thawed(&workload).await;
+            }
+            let began = node.now();
             let tell = |result: Result<(), Miss>| {
                 // What was found before an update or a restart of the main service says nothing of what follows.
-                if workloads.replicas.get(&workload).is_none_or(|now| now.epoch != epoch || now.run == replica.run) {
-                    let _ = back.send(ended(&replica, result));
+                if workloads.replicas.get(&workload).is_some_and(|now| now.epoch == epoch && now.run != replica.run) {
+                    return;
                 }
+                if result.is_err() && !is_repeated && workloads.replicas.was_paused(&workload, began) {
+                    return handler.check(epoch, same.clone(), timeout, true, &back);
+                }
+                let _ = back.send(ended(&replica, result));
             };
             match replica.project().and_then(|project| project.standing().holdup) {
                 Some(Holdup::Waiting(why)) => return tell(Err(Miss::Waiting(why))),
@@ -185,7 +196,7 @@ impl EffectHandler<Checker> for CheckerHandler {
 
     fn handle_effect(&mut self, effect: Effect, me: &Me) {
         match effect {
-            Effect::Check { epoch, probe, timeout } => self.check(epoch, probe, timeout, me),
+            Effect::Check { epoch, probe, timeout } => self.check(epoch, probe, timeout, false, me),
             Effect::Tell { epoch, serves } => self.tell(epoch, serves),
             Effect::Fail { epoch, reason, remedy } => self.fail(epoch, reason, remedy, me),
             Effect::Stop { epoch } => {

@@ -44,11 +44,12 @@ impl ClaimantHandler {
     ) -> Result<(Claimant, Self), String> {
         let node = &workloads.node;
         let item = workloads.item(workload);
-        // Containers wait for the preparer's word.
-        let is_unprepared = item
-            .as_ref()
-            .and_then(|it| it.replica.as_ref())
-            .is_some_and(|it| it.program.workload_kind().needs_preparation());
+        // Containers wait for the preparer's word, and data for the custodian's.
+        let is_unprepared = workloads.replicas.is_barred(workload)
+            || item
+                .as_ref()
+                .and_then(|it| it.replica.as_ref())
+                .is_some_and(|it| it.program.workload_kind().needs_preparation());
         let policy = item.map_or_else(|| first.clone(), |item| item.lease);
         let asked = Asked::load(&node.store, workload)?.epoch;
         let claimant = Claimant { is_unprepared, ..Claimant::new(node.me, policy, asked, node.entropy.next_u64()) };
@@ -87,13 +88,12 @@ impl ClaimantHandler {
 
     fn start(&self, epoch: Epoch, deadline: Deadline, me: &Me) {
         let item = self.workloads.item(&self.workload);
-        match item.and_then(|item| item.replica) {
-            Some(replica) => {
-                self.workloads.replicas.start(&self.workload, epoch, replica, deadline);
-                self.watch(me);
-            }
-            // The node may not run it any more.
-            None => _ = me.send(Event::Gone { epoch, cause: Cause::Kept }),
+        let replica = item.and_then(|item| item.replica);
+        if replica.is_some_and(|replica| self.workloads.replicas.start(&self.workload, epoch, replica, deadline)) {
+            self.watch(me);
+        } else {
+            // The node may not run it any more, or not on this data.
+            let _ = me.send(Event::Gone { epoch, cause: Cause::Kept });
         }
     }
 

@@ -1,7 +1,11 @@
 //! Replicas while their node replaces its worker, or stops. They run on under their keepers, so the node only has to
 //! give their leases enough time, let changes end that no other worker could finish, and pass on what it knows.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{
+    io,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use postroad_cluster::{
     id::Name,
@@ -66,6 +70,9 @@ impl Workloads {
         if let Some(workload) = self.commands.under_way() {
             return Some(format!("the command of --before-rollout of {workload} runs"));
         }
+        if let Some(workload) = self.stopped_for_move() {
+            return Some(format!("the last copy of a move of {workload} is under way"));
+        }
         let of_workload = |workload: Name| {
             let replica = self.replicas.get(&workload)?;
             if replica.handle.containers().is_some_and(ContainerHandle::is_launching) {
@@ -81,6 +88,7 @@ impl Workloads {
     }
 
     pub(super) fn set_reloading(&self, is_reloading: bool) {
+        self.is_reloading.store(is_reloading, Ordering::SeqCst);
         for workload in addresses::workloads(&self.node.registry, CLAIMANTS) {
             if let Some(claimant) = addresses::claimant(&self.node.registry, &workload) {
                 let _ = claimant.send(Event::Reloading { is_reloading });
@@ -115,6 +123,8 @@ impl Workloads {
             sleep(&*self.node.clock, RESULT_WAIT).await;
         }
         self.set_reloading(true);
+        // The next worker would not know that a replica is frozen, and would count its failed checks.
+        self.outwait(RELOAD_WAIT, || self.paused()).await;
         if let Some(workload) = self.outwait(PROMISES_WAIT, || self.short_lease()).await {
             tracing::warn!(%workload, "no majority of the relays has extended the lease, so the replica may stop");
         }

@@ -6,6 +6,7 @@ use postroad_cluster::id::Name;
 
 use crate::ports::{
     command::CommandFuture,
+    data::DataHost,
     driver::ContainerDriver,
     engine::WakeFuture,
     one_off::{OneOff, OneOffStart},
@@ -66,6 +67,10 @@ impl ReplicaRunner for KindRunner {
 
     fn timed_output(&self, workload: &Name, place: OutputPlace) -> TimedOutputFuture {
         self.processes.timed_output(workload, place)
+    }
+
+    fn data(&self) -> Option<Arc<dyn DataHost>> {
+        self.containers.data().or_else(|| self.processes.data())
     }
 
     fn containers(&self) -> Option<Arc<dyn ContainerDriver>> {

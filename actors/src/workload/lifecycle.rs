@@ -50,6 +50,7 @@ impl Workloads {
         me.spawn_in_trace(async move {
             // First, because the replica starts as soon as the epoch is written.
             workloads.failures.mark_output(&workloads.replicas, &workload).await;
+            workloads.replicas.check_roots(&workload).await;
             workloads.replicas.write(&workload, epoch, version, Box::new(done));
         });
     }

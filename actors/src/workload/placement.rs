@@ -45,7 +45,7 @@ impl PlacementHandler {
         let former = workloads.replicas.former(workload);
         let former = former.map(|it| Former { epoch: it.epoch, version: it.version, stands_by: !it.is_ending });
         Ok((
-            Placement { former, ..Placement::new(view, last) },
+            Placement { former, is_barred: workloads.replicas.is_barred(workload), ..Placement::new(view, last) },
             Self { workloads: Arc::clone(workloads), workload: workload.clone() },
         ))
     }
@@ -72,8 +72,11 @@ impl EffectHandler<Placement> for PlacementHandler {
                 workloads.write_epoch(workload, epoch, version, me, Event::Written { epoch });
             }
             Effect::Start { epoch, replica } => {
-                workloads.replicas.start(workload, epoch, *replica, deadline(workloads.node.now()));
-                workloads.watch(workload, me, |epoch, _| Event::Gone { epoch });
+                if workloads.replicas.start(workload, epoch, *replica, deadline(workloads.node.now())) {
+                    workloads.watch(workload, me, |epoch, _| Event::Gone { epoch });
+                } else {
+                    let _ = me.send(Event::Gone { epoch });
+                }
             }
             Effect::Check { .. } => {}
             Effect::Stop => workloads.replicas.order(workload, Order::Stop),

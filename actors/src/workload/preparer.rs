@@ -50,6 +50,16 @@ impl PreparerHandler {
     async fn run(&self, job: &Job, may_pull: bool) -> Result<Outcome, EngineError> {
         let accepted = self.workloads.node.snapshot().ok_or_else(outdated)?;
         let view = &accepted.content.workloads;
+        // An original that is given back starts, or may with its engine.
+        let is_given_back = |workload| {
+            view.originals.get(workload).is_some_and(|it| matches!(it.order, OriginalOrder::GiveBack { .. }))
+        };
+        let _pass = match job {
+            Job::Original { workload, .. } if is_given_back(workload) => {
+                Some(self.workloads.replicas.check_and_pass(workload).await.map_err(EngineError::unavailable)?)
+            }
+            _ => None,
+        };
         // A pull may take minutes, and must not keep a whole snapshot alive.
         let work: Pin<Box<dyn Future<Output = _> + Send + '_>> = match job {
             Job::Engine => Box::pin(self.ask_engine()),

@@ -26,12 +26,13 @@ use super::{
     Workloads,
     checker::CheckerHandler,
     claimant::ClaimantHandler,
+    data::CustodianHandler,
     placement::{self, PlacementHandler},
     spares::{self, SpareVoterHandler},
     voter::{self, VoterHandler},
 };
 use crate::{
-    addresses::{self, CHECKERS, CLAIMANTS, PLACEMENTS, SPARE_VOTERS, VOTERS},
+    addresses::{self, CHECKERS, CLAIMANTS, CUSTODIANS, PLACEMENTS, SPARE_VOTERS, VOTERS},
     identity::are_leases_paused,
     ports::sleep,
 };
@@ -53,6 +54,7 @@ impl Workloads {
             let duties = Box::new(Duties::of(view, self.replicas.is_host()));
             let _ = preparer.send(PreparerEvent::Changed { duties });
         }
+        self.follow_data(view);
         self.follow_commands(view);
         self.replicas.stop_unplaced_one_offs(view);
         self.reconcile_checkers(view);
@@ -118,6 +120,7 @@ impl Workloads {
         if self.node.store.failure().is_some() {
             return false;
         }
+        self.follow_data(view);
         self.reconcile_checkers(view);
         self.follow_leases(view);
         self.follow_spare_votes(view);
@@ -179,6 +182,23 @@ impl Workloads {
                 self.remove(SPARE_VOTERS, &workload);
                 spares::forget(&self.node, &workload);
             }
+        }
+    }
+
+    /// Gives the data that needs one a custodian, which follows the snapshots by itself.
+    fn follow_data(self: &Arc<Self>, view: &WorkloadView) {
+        let (Some(host), registry) = (self.replicas.data(), &self.node.registry) else { return };
+        let kept = self.kept_data(view);
+        for (workload, custody) in kept.iter().filter(|(name, _)| addresses::custodian(registry, name).is_none()) {
+            let (workloads, name) = (Arc::clone(self), workload.clone());
+            let (host, custody) = (Arc::clone(&host), Arc::clone(custody));
+            self.add(CUSTODIANS, workload, |supervisor, id| {
+                let begin = move |_: &_| Ok(CustodianHandler::begin(&workloads, &name, &host, &custody));
+                supervisor.add_actor(id, Restart::Permanent, begin).map(|_| ())
+            });
+        }
+        for workload in addresses::workloads(registry, CUSTODIANS).iter().filter(|name| !kept.contains_key(*name)) {
+            self.remove(CUSTODIANS, workload);
         }
     }
 

@@ -36,6 +36,7 @@ use postroad_store::Done;
 
 pub(super) use self::{
     asked::Asked,
+    gate::{Arrival, Custody, added, trouble, wanted_data},
     notes::Notes,
     one_offs::{Purpose, Wanted},
     running::RunningReplica,
@@ -52,10 +53,12 @@ use crate::{
     },
 };
 
+mod arrivals;
 mod asked;
 mod commands;
 mod containers;
 mod drain;
+mod gate;
 mod notes;
 mod one_offs;
 mod open;
@@ -69,7 +72,9 @@ pub(super) struct Replicas {
     node: Arc<NodeContext>,
     /// Nothing if this host has never run workloads.
     runner: Option<Arc<dyn ReplicaRunner>>,
-    peers: Peers,
+    pub(super) peers: Peers,
+    /// The data of workloads on this host.
+    custodies: Mutex<BTreeMap<Name, Arc<Custody>>>,
     /// What the preparer has found.
     findings: Mutex<Arc<Findings>>,
     running: Mutex<Slots>,
@@ -119,6 +124,7 @@ impl Replicas {
     pub(super) fn new(
         runner: Option<Arc<dyn ReplicaRunner>>,
         found: Vec<FoundReplica>,
+        recorded: Vec<Name>,
         node: &Arc<NodeContext>,
         peers: Peers,
     ) -> Self {
@@ -142,6 +148,7 @@ impl Replicas {
             node: Arc::clone(node),
             runner,
             peers,
+            custodies: gate::custodies(recorded),
             findings: Mutex::default(),
             running: Mutex::new(slots),
             one_offs: Mutex::new(OneOffs::new(one_offs, node.wall())),
@@ -186,8 +193,12 @@ impl Replicas {
         let _ = self.node.store.write_when_possible(writes, done);
     }
 
-    pub(super) fn start(&self, workload: &Name, epoch: Epoch, replica: ReplicaView, deadline: Deadline) {
-        let Some(runner) = self.runner.as_ref().filter(|_| !self.is_stopping.load(Ordering::Relaxed)) else { return };
+    /// Starts a replica. Returns false if its data forbids that, which is no failure of its program.
+    #[must_use]
+    pub(super) fn start(&self, workload: &Name, epoch: Epoch, replica: ReplicaView, deadline: Deadline) -> bool {
+        let runner = self.runner.as_ref().filter(|_| !self.is_stopping.load(Ordering::Relaxed));
+        let Some(runner) = runner else { return true };
+        let Ok(_pass) = self.pass(workload) else { return false };
         let (stop_timeout, timing) = (replica.stop_timeout(), project::timing(&replica));
         tracing::info!(%workload, epoch = epoch.0, "starting a replica of the workload");
         let handle = match (secrets::open(&self.node, &replica.program), self.start_setup(workload, &replica)) {
@@ -210,6 +221,7 @@ impl Replicas {
         if let Some(wanted) = self.node.snapshot().as_ref().and_then(|it| wanted(&it.content.workloads, workload)) {
             self.set_links(workload, wanted);
         }
+        true
     }
 
     /// Tells the keeper ahead of a stop: by then the node may not see the workload any more.
@@ -312,9 +324,10 @@ impl Replicas {
     /// The present replica as its checker sees it, unless it is ending.
     pub(super) fn watched(&self, workload: &Name) -> Option<Box<Watched>> {
         let (accepted, findings) = (self.node.snapshot()?, self.findings());
+        let findings = (!self.is_barred(workload)).then_some(&*findings);
         let mut running = lock(&self.running);
         let replica = running.present.get_mut(workload).filter(|replica| !replica.is_ending)?;
-        Some(Box::new(replica.follow(self.node.me, workload, &accepted.content.workloads, &findings)))
+        Some(Box::new(replica.follow(self.node.me, workload, &accepted.content.workloads, findings)))
     }
 
     /// Takes all work from a replica that is ending, and ends its checks. Returns the replica as it was before.

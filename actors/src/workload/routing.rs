@@ -202,9 +202,18 @@ impl LinkRouter for Routing {
         Some(Box::pin(async move { Ok(guard::guard(routing, name, epoch, connecting.await?)) }))
     }
 
-    fn serve_images<'a>(&'a self, name: &'a Name, peer: NodeId, stream: Box<dyn PeerStream>) -> BoxFuture<'a, ()> {
+    fn serve_transfer<'a>(
+        &'a self,
+        link: LinkId,
+        name: &'a Name,
+        peer: NodeId,
+        stream: Box<dyn PeerStream>,
+    ) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            if let Some(_admitted) = self.image_streams.admit(peer) {
+            let Some(_admitted) = self.image_streams.admit(peer) else { return };
+            if link.carries_data() {
+                self.local.take_copy(link, name, peer, stream).await;
+            } else {
                 self.local.serve_images(name, peer, stream).await;
             }
         })

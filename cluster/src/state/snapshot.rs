@@ -168,6 +168,7 @@ impl ClusterState {
         let linked = workload::links::linked_hosts(&self.workloads);
         let mut derived = workload::links::to_replicas(&self.workloads, &linked);
         derived.append(&mut workload::links::to_images(&self.workloads));
+        derived.append(&mut workload::links::to_data(&self.workloads));
         let derived = derived.into_iter().filter(move |link| exists(&link.target)).map(move |mut link| {
             link.consumers.retain(exists);
             (link.link, Cow::Owned(link.into()))

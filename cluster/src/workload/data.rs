@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 use super::record::ProgramSpec;
 use crate::id::{NodeId, Version};
 
+pub mod custodian;
+
 /// What an operator specifies of a workload's data. A change restarts no replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

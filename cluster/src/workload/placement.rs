@@ -46,6 +46,10 @@ pub struct Placement {
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub watch: Watch,
+    /// Whether nothing may start on the workload's data.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<3>")]
+    pub is_barred: bool,
 }
 
 /// What a node does for a workload.
@@ -128,6 +132,8 @@ pub enum Event {
     RoundDue,
     #[doc(hidden)]
     VotersAnswered { answers: Vec<SpareAnswer> },
+    #[doc(hidden)]
+    Barred { is_barred: bool },
 }
 
 /// What the actor is to do.
@@ -187,6 +193,7 @@ impl postroad_core::behavior::Event for Event {
             Self::Renewed { .. } => "renewed",
             Self::RoundDue => "round-due",
             Self::VotersAnswered { .. } => "voters-answered",
+            Self::Barred { .. } => "barred",
         }
     }
 
@@ -194,6 +201,7 @@ impl postroad_core::behavior::Event for Event {
         match self {
             Self::Changed { .. } => DeliveryClass::Latest { key: 0 },
             Self::Prepared { .. } => DeliveryClass::Latest { key: 1 },
+            Self::Barred { .. } => DeliveryClass::Latest { key: 2 },
             _ => DeliveryClass::Internal,
         }
     }
@@ -203,7 +211,17 @@ impl Placement {
     /// A node on which nothing runs yet. `last` is the epoch on its disk.
     #[must_use]
     pub const fn new(view: PlacementView, last: Epoch) -> Self {
-        Self { view, phase: Phase::Idle, last, failures: 0, timer: 0, prepared: None, former: None, watch: Watch::NEW }
+        Self {
+            view,
+            phase: Phase::Idle,
+            last,
+            failures: 0,
+            timer: 0,
+            prepared: None,
+            former: None,
+            watch: Watch::NEW,
+            is_barred: false,
+        }
     }
 
     /// Whether one of its replicas gets connections.
@@ -233,9 +251,10 @@ impl Placement {
         }
     }
 
-    /// Whether a replica of the view could start now. A process always can.
+    /// Whether a replica of the view could start now. A process needs no preparation.
     fn is_prepared(&self) -> bool {
-        self.view.replica.program.containers.is_none() || self.prepared == Some(self.view.replica.version)
+        !self.is_barred
+            && (self.view.replica.program.containers.is_none() || self.prepared == Some(self.view.replica.version))
     }
 
     fn wake_after(&mut self, after: Duration, effects: &mut Vec<Effect>) {
@@ -384,6 +403,11 @@ impl Behavior for Placement {
             Event::Gone { epoch } => self.gone(turn.now, epoch, effects),
             Event::Prepared { version } => {
                 if core::mem::replace(&mut self.prepared, version) != version {
+                    self.follow(effects);
+                }
+            }
+            Event::Barred { is_barred } => {
+                if core::mem::replace(&mut self.is_barred, is_barred) != is_barred {
                     self.follow(effects);
                 }
             }

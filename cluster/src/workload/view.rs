@@ -187,6 +187,10 @@ pub struct ReplicaView {
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub awaits_command: bool,
+    /// The entry that added the workload. A host may have recorded the data of an earlier one with the same name.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<3>")]
+    pub added: Version,
 }
 
 impl ReplicaView {
@@ -339,6 +343,7 @@ fn replica(record: &WorkloadRecord, node: NodeId, level: Level) -> ReplicaView {
             .then(|| record.restarted().max(record.added)),
         aliases: record.spec.aliases.clone(),
         awaits_command: record.serves_after_command() && record.has_current(node),
+        added: if level >= Level(3) { record.added } else { Version(0) },
     }
 }
 

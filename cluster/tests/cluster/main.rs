@@ -1,5 +1,6 @@
 //! The behaviors and their encodings, from outside the crate.
 
+mod custodian;
 mod golden;
 mod health;
 mod shapes;

@@ -1,1 +1,119 @@
+//! The data of a process is copied, moved and promoted between real nodes.
 
+use std::fs;
+
+use serde_json::Value;
+
+use crate::support::{
+    data_hosts::{DATA, DataHosts},
+    turn,
+};
+
+const FRA: usize = 1;
+const PAR: usize = 2;
+
+/// Counts in its data, and notes each number beside it, where no copy reaches. It stops only while /srv/hold is missing.
+const COUNTER: &str = "#!/bin/sh
+trap 'while [ -e /srv/hold ]; do sleep 0.1; done; exit 0' TERM
+count=$(cat /srv/data/log 2>/dev/null | wc -l)
+while :; do
+    count=$((count + 1))
+    echo $count >>/srv/data/log
+    echo $count >>/srv/written/log
+    sleep 0.05
+done
+";
+
+fn numbers(fleet: &DataHosts, host: usize, directory: &str) -> Vec<usize> {
+    let text = fs::read_to_string(fleet.data(host).with_file_name(directory).join("log")).unwrap_or_default();
+    text.lines().filter_map(|line| line.parse().ok()).collect()
+}
+
+fn await_writes(fleet: &DataHosts, host: usize) {
+    let before = numbers(fleet, host, "written").len();
+    fleet.bed.eventually("the replica writes", || numbers(fleet, host, "written").len() > before + 2);
+}
+
+fn data(fleet: &DataHosts, wanted: impl Fn(&Value) -> bool) -> Value {
+    fleet.hosts().until(0, "workload data app", wanted)
+}
+
+/// The counter runs on fra-1, and par-1 has a copy with some of its writes.
+fn counting() -> Option<DataHosts> {
+    let fleet = DataHosts::start()?;
+    let run = fleet.program("app", COUNTER);
+    for host in [FRA, PAR] {
+        fleet.bed.engine(host).run("mkdir -m 777 /srv/written");
+    }
+    fleet.create_data(FRA);
+    let options = "--on fra-1 --on par-1 --failover fast --copy-every 2 --max-pause 10 --stop-timeout 120";
+    fleet.hosts().say(0, &format!("workload add app --run {run} --data-in {DATA} {options}")).done();
+    fleet.bed.eventually("the standby has a copy", || !numbers(&fleet, PAR, "data").is_empty());
+    data(&fleet, |data| data["standby"] == "par-1" && data["copy"].is_object());
+    Some(fleet)
+}
+
+#[test]
+fn a_move_keeps_every_write_and_a_cancelled_one_leaves_the_workload_where_it_was() {
+    let _turn = turn::shared();
+    let Some(fleet) = counting() else { return };
+
+    let hold = fleet.data(FRA).with_file_name("hold");
+    fs::write(&hold, "").unwrap();
+    fleet.hosts().say(0, "workload move app par-1 --detach").done();
+    data(&fleet, |data| data["change"]["step"] == "stopping");
+    fleet.hosts().say(0, "workload move app --cancel").done();
+    fs::remove_file(hold).unwrap();
+    await_writes(&fleet, FRA);
+    assert_eq!(data(&fleet, |data| data["change"].is_null())["owner"], "fra-1");
+    assert!(numbers(&fleet, PAR, "written").is_empty());
+
+    for (name, host) in [("par-1", PAR), ("fra-1", FRA)] {
+        fleet.hosts().say(0, &format!("workload move app {name}")).done();
+        await_writes(&fleet, host);
+    }
+    // A write that was lost, or two replicas at once, would have used a number twice.
+    let mut written = [numbers(&fleet, FRA, "written"), numbers(&fleet, PAR, "written")].concat();
+    let (count, kept) = (written.len(), numbers(&fleet, FRA, "data"));
+    written.sort_unstable();
+    written.dedup();
+    assert_eq!(written.len(), count);
+    assert!(kept.len() >= count && kept.iter().copied().eq(1..=kept.len()), "{kept:?}");
+
+    // A directory that is replaced while the node runs gets no replica, and is never copied.
+    fleet.hosts().say(0, "workload stop app").done();
+    let (live, aside) = (fleet.data(FRA), fleet.data(FRA).with_file_name("aside"));
+    fs::rename(&live, &aside).unwrap();
+    fleet.create_data(FRA);
+    let starting = fleet.hosts().begin(0, "workload start app");
+    data(&fleet, |data| data["troubles"][0]["kind"] == "lost");
+    assert!(numbers(&fleet, FRA, "data").is_empty() && !numbers(&fleet, PAR, "data").is_empty());
+    fs::rename(aside, live).unwrap();
+    await_writes(&fleet, FRA);
+    starting.end();
+}
+
+#[test]
+fn a_promoted_standby_goes_on_from_its_copy_and_the_old_owner_keeps_its_data_until_it_is_discarded() {
+    let _turn = turn::shared();
+    let Some(mut fleet) = counting() else { return };
+
+    fleet.kill(FRA);
+    let left = (numbers(&fleet, FRA, "data"), numbers(&fleet, FRA, "written"));
+    data(&fleet, |data| data["unreachable"][0] == "fra-1");
+    let copied = numbers(&fleet, PAR, "data").len();
+    fleet.hosts().say(0, "workload promote app --yes").done();
+    await_writes(&fleet, PAR);
+    assert_eq!(numbers(&fleet, PAR, "written")[0], copied + 1);
+
+    fleet.revive(FRA);
+    fleet.bed.eventually("the old owner steps down", || fleet.hosts().log(FRA).contains("StepDown"));
+    let status = data(&fleet, |data| data["unreachable"][0].is_null());
+    assert!(status["owner"] == "par-1" && status["replaced"][0]["node"] == "fra-1", "{status}");
+    assert_eq!((numbers(&fleet, FRA, "data"), numbers(&fleet, FRA, "written")), left);
+
+    fleet.hosts().say(0, "workload data app --discard fra-1 --yes").done();
+    data(&fleet, |data| data["standby"] == "fra-1" && data["copy"].is_object());
+    fleet.bed.eventually("it gets the new owner's data", || numbers(&fleet, FRA, "data").len() > left.0.len());
+    assert_eq!(numbers(&fleet, FRA, "written"), left.1);
+}

@@ -1,4 +1,4 @@
-//! Flows on the links that carry images. The nodes themselves are their ends, so no target is connected.
+//! Flows on the links that carry images or copies of data. The nodes themselves are their ends, so no target is connected.
 
 use std::{
     io,
@@ -30,11 +30,23 @@ pub(in crate::relays) async fn open(context: Arc<RelaysContext>, link: LinkId) -
     let counters = Arc::new(FlowCounters::new(context.node.clock.clone()));
     let listed = Flows::list_own(&context, link, &counters)?;
     let stream = listed.open(link, false).await?;
-    Some(Box::new(ImageStream { stream, counters, _listed: Some(listed) }))
+    Some(wrap(link, stream, counters, Some(listed)))
 }
 
-pub(super) fn accepted(stream: Box<dyn LinkStream>, counters: Arc<FlowCounters>) -> Box<dyn PeerStream> {
-    Box::new(ImageStream { stream, counters, _listed: None })
+pub(super) fn accepted(link: LinkId, stream: Box<dyn LinkStream>, counters: Arc<FlowCounters>) -> Box<dyn PeerStream> {
+    wrap(link, stream, counters, None)
+}
+
+fn wrap(
+    link: LinkId,
+    mut stream: Box<dyn LinkStream>,
+    counters: Arc<FlowCounters>,
+    listed: Option<FlowGuard>,
+) -> Box<dyn PeerStream> {
+    if link.carries_data() {
+        stream.allow_lanes();
+    }
+    Box::new(ImageStream { stream, counters, _listed: listed })
 }
 
 impl AsyncRead for ImageStream {

@@ -58,6 +58,10 @@ impl RoutedFlow for FlowGuard {
             let OpenTunnel { mut stream, tunnel, guard, why } = opened;
             let mut answer = [0];
             stream.halves()?.1.read_exact(&mut answer).await.ok()?;
+            if link.carries_data() {
+                // A copy can wait for the applications' flows on the same circuit.
+                stream.halves()?.0.set_priority(-1).ok()?;
+            }
             (answer == [ACCEPTED]).then(|| {
                 self.served(tunnel, guard.circuit().key, why);
                 confirmed(self, stream, guard, purpose)

@@ -227,7 +227,7 @@ async fn run(
         return tokio::select! {
             biased;
             () = flow_guard.revoked() => {}
-            () = Box::pin(serve_images(&flow_guard, tunnel.link, stream_guard, stream, counters)) => {}
+            () = Box::pin(serve_transfer(&flow_guard, tunnel.link, stream_guard, stream, counters)) => {}
         };
     }
     let work = async {
@@ -287,8 +287,8 @@ async fn connect_replica(context: &RelaysContext, tunnel: &Tunnel) -> Option<Tcp
     }
 }
 
-/// Hands a stream to the router, which answers it with images.
-async fn serve_images(
+/// Hands a stream to the router, which answers it with images or takes a copy of data.
+async fn serve_transfer(
     flow: &FlowGuard,
     link: LinkId,
     guard: StreamGuard,
@@ -298,13 +298,8 @@ async fn serve_images(
     let (Some(router), Some(view)) = (flow.context.flows.router(), flow.context.link(link)) else { return };
     if routed::confirm(&mut stream).await {
         let peer = guard.circuit().key.peer;
-        router
-            .serve_images(
-                &view.name,
-                peer,
-                images::accepted(routed::confirmed(flow, stream, guard, Purpose::Connection), counters),
-            )
-            .await;
+        let stream = images::accepted(link, routed::confirmed(flow, stream, guard, Purpose::Connection), counters);
+        router.serve_transfer(link, &view.name, peer, stream).await;
     }
 }
 

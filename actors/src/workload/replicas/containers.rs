@@ -51,20 +51,24 @@ impl Replicas {
         }
     }
 
-    /// Tells the claimant or the placement of a workload of containers whether it may start a replica.
+    /// Tells the claimant or the placement of a workload with containers or data whether it may start a replica.
     pub(in crate::workload) fn inform_starter(&self, workload: &Name) {
         let in_order = lock(&self.informing);
         let Some(accepted) = self.node.snapshot() else { return };
         let view = &accepted.content.workloads;
-        let Some(replica) = wanted(view, workload).filter(|it| it.program.workload_kind().needs_preparation()) else {
-            return;
-        };
-        let is_prepared = self.findings().may_start(view, workload, replica);
+        let has_data = self.custody(workload).is_some();
+        let replica = wanted(view, workload).filter(|it| has_data || it.program.workload_kind().needs_preparation());
+        let Some(replica) = replica else { return };
+        let is_barred = self.is_barred(workload);
+        let is_prepared = !is_barred && self.findings().may_start(view, workload, replica);
         let renewed = self.renew(view, workload, replica, is_prepared);
         if let Some(claimant) = addresses::claimant(&self.node.registry, workload) {
             let _ = claimant.send(claimant::Event::Prepared { is_prepared });
         }
         if let Some(placed) = addresses::placement(&self.node.registry, workload) {
+            if has_data {
+                let _ = placed.send(placement::Event::Barred { is_barred });
+            }
             // Unlike `Prepared`, this overtakes no earlier event, so the placement never replaces what has been renewed.
             let current = self.get(workload).filter(|it| is_prepared && it.run > 0 && it.version == replica.version);
             let _ = placed.send(match current {

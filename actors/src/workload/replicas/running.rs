@@ -150,8 +150,15 @@ impl RunningReplica {
         }
     }
 
-    /// Takes over what has changed for its own version, and returns what its checker needs to know.
-    pub(super) fn follow(&mut self, me: NodeId, workload: &Name, view: &WorkloadView, findings: &Findings) -> Watched {
+    /// Takes over what has changed for its own version, and returns what its checker needs to know. Without
+    /// `findings`, no successor could start.
+    pub(super) fn follow(
+        &mut self,
+        me: NodeId,
+        workload: &Name,
+        view: &WorkloadView,
+        findings: Option<&Findings>,
+    ) -> Watched {
         let wanted = wanted(view, workload);
         self.drain = wanted.map_or(self.drain, ReplicaView::drain_time);
         let own = wanted.filter(|wanted| wanted.version == self.version);
@@ -171,7 +178,9 @@ impl RunningReplica {
             has_lease: lease.is_some(),
             may_move: lease.is_some_and(|lease| lease.candidates.iter().any(|node| *node != me && lease.admits(*node))),
             is_outdated: lease.is_some()
-                && newer.is_some_and(|newer| findings.may_start(view, workload, newer) && !self.takes(newer)),
+                && newer
+                    .zip(findings)
+                    .is_some_and(|(newer, findings)| findings.may_start(view, workload, newer) && !self.takes(newer)),
             run: self.run,
             is_adopted: self.run == 0 && self.handle.containers().is_some_and(ContainerHandle::is_original),
             reload: wanted.map(|wanted| wanted.reloaded).unwrap_or_default(),

@@ -1,4 +1,4 @@
-//! The streams on which this node gives images to other hosts.
+//! The streams on which this node gives images to other hosts, or takes copies of data from them.
 
 use std::{collections::BTreeMap, sync::Mutex};
 

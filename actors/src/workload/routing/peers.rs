@@ -1,4 +1,4 @@
-//! What the drivers of containers get from this node: the way into links, and streams to the hosts that have images.
+//! What this node offers to replicas: the way into links, and streams to the hosts that have images or get copies.
 
 use std::{
     collections::BTreeMap,
@@ -10,7 +10,7 @@ use std::{
 };
 
 use postroad_cluster::{
-    id::{Name, NodeId},
+    id::{LinkId, Name, NodeId, Version},
     limits::REASON_BYTES_MAX,
     printable::shortened,
     workload::view::ReplicaView,
@@ -31,6 +31,9 @@ use crate::{
 
 /// How long a host may take to accept a stream. Another may have the images too, and a preparation is repeated anyway.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The pause between two tries to open a stream for a copy. The relays may learn of a new link a moment after its ends.
+const OPEN_AGAIN: Duration = Duration::from_millis(250);
 
 /// What it hands out holds the node only weakly, because a replica outlives its node.
 #[derive(Clone)]
@@ -70,6 +73,26 @@ impl Peers {
 
     pub(crate) fn images(&self, workload: &Name) -> Arc<dyn ImagePeers> {
         self.gateway(workload)
+    }
+
+    /// Opens a stream to a node that gets copies of the data of the workload that was `added`.
+    pub(crate) async fn open_copy(&self, added: Version, to: NodeId) -> Result<Box<dyn PeerStream>, String> {
+        let (Some(node), Some(carrier)) = (self.node.upgrade(), self.carrier.upgrade()) else {
+            return Err("this node is stopping".to_owned());
+        };
+        let opening = async {
+            loop {
+                if let Some(stream) = Arc::clone(&carrier).open_images(LinkId::to_data(added, to)).await {
+                    return stream;
+                }
+                sleep(&*node.clock, OPEN_AGAIN).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            stream = opening => Ok(stream),
+            () = sleep(&*node.clock, OPEN_TIMEOUT) => Err("the node that gets the copy is unreachable".to_owned()),
+        }
     }
 
     fn gateway(&self, workload: &Name) -> Arc<Gateway> {

@@ -23,7 +23,7 @@ pub(crate) mod rules;
 /// The nodes whose containers reach each name.
 pub(crate) type LinkedHosts<'a> = BTreeMap<&'a Name, BTreeSet<NodeId>>;
 
-/// The link to one node that may run a replica, or may give its images.
+/// The link to one node that may run a replica, may give its images, or gets copies of its data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ReplicaLink<'a> {
     pub(crate) link: LinkId,
@@ -32,7 +32,7 @@ pub(crate) struct ReplicaLink<'a> {
     /// The nodes that connect over it.
     pub(crate) consumers: BTreeSet<NodeId>,
     pub(crate) target: NodeId,
-    /// Where the replica accepts connections on its own host. It is empty for images, which the node serves itself.
+    /// Where the replica accepts connections on its own host. It is empty where the node itself answers.
     pub(crate) address: String,
     pub(crate) made: WallTime,
     pub(crate) is_reserved: bool,
@@ -102,20 +102,37 @@ pub(crate) fn to_images(records: &WorkloadRecords) -> Vec<ReplicaLink<'_>> {
         let hosts: BTreeSet<NodeId> = record.hosts().collect_set();
         let mut sources = first_sources(record.image_sources());
         sources.append(&mut first_sources(record.hosts()));
-        let to = |target| ReplicaLink {
-            link: LinkId::to_images(record.added, target),
-            workload,
-            generation: Generation(record.added.0),
-            consumers: BTreeSet::new(),
-            target,
-            address: String::new(),
-            made: record.made,
-            // A transfer is large and can wait, so it must not use up the share of databases.
-            is_reserved: false,
-        };
+        let to = |target| for_transfers(LinkId::to_images(record.added, target), workload, record, target);
         links.extend(sources.into_iter().filter_map(|target| to(target).used_by(&hosts)));
     }
     links
+}
+
+/// The links over which the owner of a workload's data sends copies.
+pub(crate) fn to_data(records: &WorkloadRecords) -> Vec<ReplicaLink<'_>> {
+    let mut links = Vec::new();
+    for (workload, record) in &records.workloads {
+        let Some(ownership) = &record.ownership else { continue };
+        let to = |target| for_transfers(LinkId::to_data(record.added, target), workload, record, target);
+        let receivers = ownership.standby.into_iter().chain(ownership.next_standby);
+        links.extend(receivers.filter_map(|target| to(target).used_by(&BTreeSet::from([ownership.owner]))));
+    }
+    links
+}
+
+/// A link whose ends are the nodes themselves, without consumers yet.
+fn for_transfers<'a>(link: LinkId, workload: &'a Name, record: &WorkloadRecord, target: NodeId) -> ReplicaLink<'a> {
+    ReplicaLink {
+        link,
+        workload,
+        generation: Generation(record.added.0),
+        consumers: BTreeSet::new(),
+        target,
+        address: String::new(),
+        made: record.made,
+        // A transfer is large and can wait, so it must not use up the share of databases.
+        is_reserved: false,
+    }
 }
 
 fn first_sources(nodes: impl Iterator<Item = NodeId>) -> BTreeSet<NodeId> {

@@ -1,0 +1,76 @@
+//! The streams on which the owner of a workload's data offers this host a copy.
+
+use std::time::Duration;
+
+use postroad_cluster::{
+    id::{LinkId, Name, NodeId},
+    workload::data::custodian::Event,
+};
+use postroad_copier::Error;
+use tokio::{io::AsyncWriteExt as _, sync::oneshot};
+
+use super::{Replicas, gate::Arrival};
+use crate::{
+    addresses,
+    ports::{links::PeerStream, sleep},
+};
+
+/// How long a stream waits for the custodian, which may have to store the view, apply a journal and check its copy.
+const TAKEN_WITHIN: Duration = Duration::from_secs(30);
+
+/// How long the owner has to read the last answer. A stream that is dropped earlier may lose it.
+const CLOSED_WITHIN: Duration = Duration::from_secs(5);
+
+impl Replicas {
+    /// Leaves a stream to the custodian, and closes it afterwards. At most one waits, and a newer one replaces it.
+    pub(in crate::workload) async fn take_copy(
+        &self,
+        link: LinkId,
+        workload: &Name,
+        from: NodeId,
+        stream: Box<dyn PeerStream>,
+    ) {
+        let is_owner = self.node.snapshot().is_some_and(|accepted| {
+            let view = accepted.content.workloads.data.get(workload);
+            view.is_some_and(|it| it.ownership.owner == from && link == LinkId::to_data(it.added, self.node.me))
+        });
+        let custodian = addresses::custodian(&self.node.registry, workload).filter(|_| is_owner);
+        let (Some(custodian), Some(custody)) = (custodian, self.custody(workload)) else {
+            return self.close(stream, Some(Error::Failed("the other host expects no copy yet".to_owned()))).await;
+        };
+        let (back, mut returned) = oneshot::channel();
+        custody.state().arrival = Some(Arrival { stream, back });
+        let _ = custodian.send(Event::Offered { from });
+        let returned = tokio::select! {
+            biased;
+            returned = &mut returned => returned,
+            () = sleep(&*self.node.clock, TAKEN_WITHIN) => {
+                // Had a newer stream replaced this one, the wait would have ended.
+                let waiting = custody.state().arrival.take();
+                if let Some(Arrival { stream, back }) = waiting {
+                    let why = Error::Failed("the other host is not ready to take a copy".to_owned());
+                    let _ = back.send((stream, Some(why)));
+                }
+                returned.await
+            }
+        };
+        if let Ok((stream, refusal)) = returned {
+            self.close(stream, refusal).await;
+        }
+    }
+
+    async fn close(&self, mut stream: Box<dyn PeerStream>, refusal: Option<Error>) {
+        let closing = async {
+            if let Some(why) = &refusal {
+                postroad_copier::refuse(&mut stream, why).await;
+            }
+            stream.shutdown().await?;
+            tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+        };
+        tokio::select! {
+            biased;
+            () = sleep(&*self.node.clock, CLOSED_WITHIN) => {}
+            _ = closing => {}
+        }
+    }
+}

@@ -1,0 +1,388 @@
+//! What a host does with its view of a workload's data.
+
+use std::time::Duration;
+
+use postroad_cluster::{
+    id::{NodeId, Version},
+    workload::{
+        data::{
+            ChangeCause, ChangeOutcome, ChangeStep, CopyReport, DataReport, DataRole, DataRoot, DataView, Generation,
+            Origin, OwnerChange, Ownership, TroubleKind,
+            custodian::{Custodian, Effect, Event, Job, KnownCopy, Outcome, Recorded, Transfer},
+        },
+        record::ProgramSpec,
+    },
+};
+use postroad_core::{
+    behavior::{Behavior as _, Turn},
+    time::{MonotonicTime, WallTime},
+};
+
+const ADDED: Version = Version(3);
+const MOVE: Version = Version(40);
+const A: NodeId = NodeId(1);
+const B: NodeId = NodeId(2);
+const C: NodeId = NodeId(3);
+const LAST: Generation = Generation { term: 10, counter: 7 };
+const START: WallTime = WallTime(1_800_000_000_000);
+const EVERY: Duration = Duration::from_mins(5);
+
+/// A owns the data since term 10, and B stands by.
+fn view(change: impl FnOnce(&mut Ownership)) -> DataView {
+    let mut ownership = Ownership { is_recorded: true, standby: Some(B), ..Ownership::new(A, Version(10)) };
+    change(&mut ownership);
+    DataView {
+        added: ADDED,
+        revision: 1,
+        ownership,
+        roots: vec![DataRoot::Path("/srv/data".to_owned())],
+        program: ProgramSpec::default(),
+        copy_every: EVERY,
+        max_pause: Duration::from_secs(1),
+    }
+}
+
+const fn change(step: ChangeStep) -> OwnerChange {
+    let is_move = matches!(step, ChangeStep::Copying | ChangeStep::Stopping);
+    let cause = if is_move { ChangeCause::Move } else { ChangeCause::Promotion };
+    OwnerChange { id: MOVE, began: START, to: B, cause, step }
+}
+
+fn at_step(step: ChangeStep) -> DataView {
+    view(|it| {
+        it.change = Some(change(step));
+        it.term = if step == ChangeStep::Fencing { 20 } else { 10 };
+    })
+}
+
+/// B has become the owner in term 20.
+fn passed(origin: Origin, more: impl FnOnce(&mut Ownership)) -> DataView {
+    view(|it| {
+        (it.owner, it.standby, it.term, it.since, it.origin, it.is_recorded) = (B, Some(A), 20, 20, origin, false);
+        it.outcome = Some(ChangeOutcome { change: change(ChangeStep::Closing), ended: START, failure: None });
+        more(it);
+    })
+}
+
+const fn record(term: u64, role: DataRole) -> Recorded {
+    Recorded { added: ADDED, term, role, copy: None }
+}
+
+const OWNER: Recorded = record(10, DataRole::Owner { since: 10 });
+const STANDBY: Recorded = record(10, DataRole::Standby);
+
+fn with_copy(record: Recorded, taken: WallTime, ends_move: Option<Version>) -> Recorded {
+    let report = CopyReport { generation: LAST, ends_move, ..CopyReport::default() };
+    Recorded { copy: Some(KnownCopy { report, taken, ..KnownCopy::default() }), ..record }
+}
+
+const fn send(to: NodeId, for_move: Option<Version>) -> Job {
+    Job::Send(Transfer { to, term: 10, for_move, is_thorough: false })
+}
+
+struct Host {
+    custodian: Custodian,
+    turn: Turn,
+    record: Option<Recorded>,
+    job: Option<Job>,
+    timer: Option<MonotonicTime>,
+}
+
+impl Host {
+    /// A host that has just read its record.
+    fn new(me: NodeId, view: Option<DataView>, record: Option<Recorded>) -> Self {
+        let turn = Turn { wall: START, ..Turn::default() };
+        let mut host = Self { custodian: Custodian::new(me), turn, record, job: None, timer: None };
+        host.on(Event::Changed { view: view.map(Box::new) });
+        assert!(host.job == Some(Job::Read) && !host.may_start() && host.report().is_none());
+        host.done(record);
+        host
+    }
+
+    /// A, at rest after a copy.
+    fn owner() -> Self {
+        let mut host = Self::new(A, Some(view(|_| {})), Some(with_copy(OWNER, START, None)));
+        host.done(host.record);
+        host
+    }
+
+    fn on(&mut self, event: Event) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        self.custodian.on(self.turn, event, &mut effects);
+        for effect in &effects {
+            match effect {
+                Effect::Begin { job, .. } => assert_eq!(self.job.replace(*job), None, "jobs overlap"),
+                Effect::WakeAt { at } => self.timer = *at,
+                _ => {}
+            }
+        }
+        effects
+    }
+
+    fn see(&mut self, view: DataView) -> Vec<Effect> {
+        self.on(Event::Changed { view: Some(Box::new(view)) })
+    }
+
+    fn end(&mut self, outcome: Outcome) -> Vec<Effect> {
+        self.job.take().expect("a job runs");
+        let is_done = matches!(outcome, Outcome::Done { .. });
+        let mut effects = self.on(Event::Ended { outcome });
+        if !is_done {
+            assert_eq!(self.job, Some(Job::Read));
+            effects.extend(self.done(self.record));
+        }
+        effects
+    }
+
+    fn done(&mut self, record: Option<Recorded>) -> Vec<Effect> {
+        self.record = record;
+        self.end(Outcome::Done { record })
+    }
+
+    fn fail(&mut self, kind: TroubleKind) -> Vec<Effect> {
+        self.end(Outcome::Failed { kind, reason: "why".to_owned() })
+    }
+
+    /// Lets the timer run out, and says how long that took.
+    fn wait(&mut self) -> Duration {
+        let at = self.timer.take().expect("a timer is set");
+        let waited = at.duration_since(self.turn.now);
+        (self.turn.now, self.turn.wall) = (at, self.turn.wall.after(waited));
+        self.on(Event::Timer);
+        waited
+    }
+
+    fn may_start(&self) -> bool {
+        let Custodian { me, view, standing, .. } = &self.custodian;
+        standing.obstacle(*me, ADDED, view.as_deref(), true).is_none()
+    }
+
+    fn report(&self) -> Option<DataReport> {
+        let Custodian { me, view, standing, .. } = &self.custodian;
+        standing.report((*me, ADDED, view.as_deref()), self.turn.now, self.turn.wall)
+    }
+
+    fn trouble(&self) -> Option<(TroubleKind, Option<Version>)> {
+        self.report()?.trouble.map(|trouble| (trouble.kind, trouble.of_move))
+    }
+}
+
+#[test]
+fn a_host_makes_its_record_fit_the_view_or_says_why_it_cannot() {
+    use TroubleKind::{Lost, Occupied, Superseded};
+    let (moved, promoted) = (Origin::Moved(LAST), Origin::Promoted(LAST));
+    let (plain, first) = (view(|_| {}), view(|it| it.is_recorded = false));
+    let replaced = passed(promoted, |it| (it.standby, it.replaced) = (None, [(A, START)].into()));
+    let discarding = passed(promoted, |it| it.discarding = [A].into());
+    let (former, later) = (record(10, DataRole::Replaced), record(20, DataRole::Owner { since: 20 }));
+    let earlier = Recorded { added: Version(1), ..OWNER };
+    let stand_by = |term, moved| Ok(Some(Job::StandBy { term, moved }));
+    let take_over = Ok(Some(Job::TakeOver { of: LAST, since: 20 }));
+    let cases = [
+        ("a first owner", A, first.clone(), None, Ok(Some(Job::Found { since: 10 }))),
+        ("an owner after a restart", A, plain.clone(), Some(OWNER), Ok(Some(Job::Confirm { term: 10 }))),
+        ("a promotion was given up", A, view(|it| it.term = 20), Some(OWNER), Ok(Some(Job::Confirm { term: 20 }))),
+        ("an owner that is fenced", A, at_step(ChangeStep::Fencing), Some(OWNER), Ok(Some(Job::Confirm { term: 10 }))),
+        ("an empty disk", A, plain.clone(), None, Err(Lost)),
+        ("an earlier workload's record", A, plain.clone(), Some(earlier), Err(Lost)),
+        ("a disk from before the move", B, passed(moved, |it| it.is_recorded = true), Some(STANDBY), Err(Lost)),
+        ("an outdated view", B, plain.clone(), Some(later), Err(Superseded)),
+        ("a former owner that is named anew", A, first, Some(former), Err(Superseded)),
+        ("a doubt", A, passed(moved, |it| it.is_doubted = true), Some(OWNER), Ok(None)),
+        ("a move's target", B, passed(moved, |_| {}), Some(STANDBY), take_over),
+        ("a promoted standby", B, passed(promoted, |_| {}), Some(STANDBY), take_over),
+        ("accepted files", B, passed(Origin::Own, |_| {}), Some(former), Ok(Some(Job::Found { since: 20 }))),
+        ("a new standby", B, plain.clone(), None, stand_by(10, None)),
+        ("a standby that fences", B, at_step(ChangeStep::Fencing), Some(STANDBY), stand_by(20, None)),
+        ("a move's source", A, passed(moved, |_| {}), Some(OWNER), stand_by(20, Some(LAST))),
+        ("a replaced owner", A, replaced.clone(), Some(OWNER), Ok(Some(Job::StepDown { term: 20 }))),
+        ("one that has stepped down", A, replaced, Some(former), Ok(None)),
+        ("one that is to stand by", A, passed(promoted, |_| {}), Some(former), Err(Occupied)),
+        ("an owner that is to discard", A, discarding.clone(), Some(OWNER), Ok(Some(Job::StepDown { term: 20 }))),
+        ("a discard", A, discarding, Some(former), Ok(Some(Job::Discard))),
+        ("a node that is only listed", C, plain, None, Ok(None)),
+    ];
+    for (case, me, view, record, expected) in cases {
+        let host = Host::new(me, Some(view), record);
+        assert_eq!(host.trouble().map_or(Ok(host.job), |(kind, _)| Err(kind)), expected, "{case}");
+        assert!(!host.may_start() && host.timer.is_none(), "{case}");
+    }
+}
+
+#[test]
+fn only_an_undoubted_owner_with_its_own_roots_starts() {
+    let mut more_roots = view(|_| {});
+    more_roots.roots.push(DataRoot::Volume("uploads".to_owned()));
+    let cases = [
+        (view(|_| {}), true),
+        (view(|it| it.term = 20), true),
+        (at_step(ChangeStep::Copying), true),
+        (at_step(ChangeStep::Stopping), false),
+        (at_step(ChangeStep::Closing), false),
+        (at_step(ChangeStep::Fencing), false),
+        (view(|it| it.is_doubted = true), false),
+        (view(|it| it.owner = B), false),
+        (view(|it| (it.term, it.since) = (20, 20)), false),
+        (more_roots, false),
+    ];
+    let standing = Host::owner().custodian.standing;
+    for (view, expected) in cases {
+        assert_eq!(standing.obstacle(A, ADDED, Some(&view), true).is_none(), expected, "{view:?}");
+        assert!(standing.obstacle(A, ADDED, Some(&view), false).is_some());
+    }
+}
+
+#[test]
+fn without_a_view_only_this_workloads_record_of_another_owner_forbids_a_start() {
+    let earlier = Recorded { added: Version(1), ..STANDBY };
+    let former = record(10, DataRole::Replaced);
+    for (record, expected) in
+        [(None, true), (Some(OWNER), true), (Some(earlier), true), (Some(STANDBY), false), (Some(former), false)]
+    {
+        let host = Host::new(A, None, record);
+        assert_eq!((host.may_start(), host.report().is_none(), host.job), (expected, expected, None), "{record:?}");
+    }
+}
+
+#[test]
+fn roots_that_were_replaced_bar_starts_and_copies_until_they_are_back() {
+    let mut host = Host::owner();
+    host.on(Event::CheckFailed { kind: TroubleKind::Lost, reason: "why".to_owned() });
+    for _ in 0..12 {
+        assert_eq!((host.may_start(), host.trouble(), host.job), (false, Some((TroubleKind::Lost, None)), None));
+        assert!(host.wait() <= Duration::from_secs(15));
+        assert_eq!(host.job, Some(Job::Confirm { term: 10 }));
+        host.fail(TroubleKind::Lost);
+    }
+    host.wait();
+    host.done(host.record);
+    assert_eq!((host.may_start(), host.trouble()), (true, None));
+}
+
+#[test]
+fn copies_keep_their_interval_across_a_restart_and_a_new_receiver_gets_one_at_once() {
+    let two_minutes_ago = START.before(Duration::from_mins(2));
+    let mut host = Host::new(A, Some(view(|_| {})), Some(with_copy(OWNER, two_minutes_ago, None)));
+    host.done(host.record);
+    assert_eq!(host.report().unwrap().copy.unwrap().age_seconds, 120);
+    host.see(view(|it| it.next_standby = Some(C)));
+    assert_eq!(host.job, Some(send(C, None)));
+    host.done(Some(with_copy(OWNER, START, None)));
+    for (to, minutes) in [(B, 3), (C, 2), (B, 3)] {
+        assert_eq!((host.wait(), host.job), (Duration::from_mins(minutes), Some(send(to, None))));
+        host.done(Some(with_copy(OWNER, host.turn.wall, None)));
+    }
+    host.see(view(|it| it.standby = None));
+    assert_eq!((host.job, host.timer), (None, None));
+}
+
+#[test]
+fn one_copy_a_day_is_thorough() {
+    let (mut host, mut thorough) = (Host::owner(), 0);
+    for _ in 0..3 * 288 {
+        host.wait();
+        thorough += usize::from(matches!(host.job, Some(Job::Send(transfer)) if transfer.is_thorough));
+        host.done(Some(with_copy(OWNER, host.turn.wall, None)));
+    }
+    assert_eq!(thorough, 3);
+}
+
+#[test]
+fn failed_copies_wait_longer_each_time_and_never_stop_the_owner() {
+    let mut host = Host::owner();
+    host.wait();
+    let waits = [0; 12].map(|_| {
+        host.fail(TroubleKind::NoRoom);
+        assert_eq!((host.may_start(), host.trouble()), (true, Some((TroubleKind::NoRoom, None))));
+        host.wait()
+    });
+    assert!(waits.is_sorted() && waits[0] >= Duration::from_secs(15) && waits[11] <= EVERY, "{waits:?}");
+    host.done(Some(with_copy(OWNER, host.turn.wall, None)));
+    assert_eq!(host.trouble(), None);
+}
+
+#[test]
+fn a_move_replaces_a_copy_and_sends_its_rest_only_during_the_stop() {
+    let mut host = Host::owner();
+    host.wait();
+    assert!(host.see(at_step(ChangeStep::Copying)).contains(&Effect::Cancel));
+    host.end(Outcome::Cancelled);
+    assert_eq!(host.job, Some(send(B, Some(MOVE))));
+    assert!(matches!(host.on(Event::AwaitsStop)[..], [Effect::Publish { is_news: true, .. }]));
+    assert!(host.report().unwrap().sending.unwrap().awaits_stop);
+    assert_eq!(host.see(at_step(ChangeStep::Stopping)), [Effect::Finish]);
+    host.done(Some(with_copy(OWNER, host.turn.wall, Some(MOVE))));
+    assert_eq!((host.job, host.trouble(), host.may_start()), (None, None, false));
+
+    // Its files are not those that it has sent, so it keeps them.
+    host.see(passed(Origin::Moved(LAST), |_| {}));
+    host.fail(TroubleKind::Occupied);
+    assert_eq!(host.job, Some(Job::StepDown { term: 20 }));
+}
+
+#[test]
+fn a_move_that_has_lost_its_session_fails_and_one_that_is_cancelled_drops_it() {
+    let failed = Some((TroubleKind::Failed, Some(MOVE)));
+    let mut restarted = Host::new(A, Some(at_step(ChangeStep::Stopping)), Some(OWNER));
+    restarted.done(Some(OWNER));
+    assert_eq!((restarted.job, restarted.trouble()), (None, failed));
+
+    let mut begun_anew = Host::owner();
+    begun_anew.see(at_step(ChangeStep::Copying));
+    assert!(begun_anew.see(at_step(ChangeStep::Stopping)).contains(&Effect::Cancel));
+    begun_anew.end(Outcome::Cancelled);
+    assert_eq!((begun_anew.job, begun_anew.trouble()), (None, failed));
+
+    let mut cut_off = Host::owner();
+    cut_off.see(at_step(ChangeStep::Copying));
+    for _ in 0..2 {
+        cut_off.fail(TroubleKind::Failed);
+        assert_eq!(cut_off.trouble(), None);
+        cut_off.wait();
+    }
+    cut_off.fail(TroubleKind::Failed);
+    assert_eq!((cut_off.job, cut_off.timer, cut_off.trouble()), (None, None, failed));
+
+    let mut cancelled = Host::owner();
+    cancelled.see(at_step(ChangeStep::Copying));
+    cancelled.on(Event::AwaitsStop);
+    assert!(cancelled.see(view(|_| {})).contains(&Effect::Cancel));
+    cancelled.end(Outcome::Cancelled);
+    assert_eq!((cancelled.job, cancelled.trouble(), cancelled.may_start()), (None, None, true));
+}
+
+#[test]
+fn a_standby_takes_copies_only_from_the_owner_and_fencing_cuts_one() {
+    let mut host = Host::new(B, Some(view(|_| {})), Some(STANDBY));
+    host.on(Event::Offered { from: A });
+    assert!(host.fail(TroubleKind::Occupied).iter().any(|effect| matches!(effect, Effect::Refuse { .. })));
+    host.on(Event::Offered { from: C });
+    host.done(Some(STANDBY));
+    assert_eq!((host.job, host.timer), (None, None));
+    host.on(Event::Offered { from: A });
+    assert_eq!(host.job, Some(Job::Receive { from: A }));
+
+    assert!(host.see(at_step(ChangeStep::Fencing)).contains(&Effect::Cancel));
+    // The term is on the disk, as after a restart, but the copy has not been checked.
+    host.record = Some(with_copy(record(20, DataRole::Standby), START, None));
+    host.end(Outcome::Cancelled);
+    assert_eq!(host.job, Some(Job::StandBy { term: 20, moved: None }));
+    assert!(host.report().unwrap().term < 20);
+    host.done(host.record);
+    assert_eq!(host.report().unwrap().term, 20);
+    host.on(Event::Offered { from: A });
+    assert_eq!(host.job, None);
+}
+
+#[test]
+fn a_discard_is_done_once_and_reported_while_it_is_ordered() {
+    let discarding = view(|it| (it.standby, it.discarding) = (None, [B].into()));
+    let mut host = Host::new(B, Some(discarding.clone()), Some(STANDBY));
+    for _ in 0..2 {
+        assert_eq!((host.job, host.report().unwrap().is_discarded), (Some(Job::Discard), false));
+        host.done(Some(STANDBY));
+        assert_eq!((host.job, host.report().unwrap().is_discarded), (None, true));
+        host.see(view(|it| it.standby = None));
+        host.see(discarding.clone());
+    }
+}
