@@ -4,7 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_cluster::{
     id::Name,
-    workload::container::{ContainerSpec, PinnedImage, mount::Mount},
+    workload::{
+        container::{ContainerSpec, PinnedImage, mount::Mount},
+        data::DataRoot,
+    },
 };
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Value, json};
@@ -71,6 +74,41 @@ pub enum StorageTask {
     Read { path: String },
     /// The result lists a [`Writer`] for each container that has a writable mount at this path inside it.
     Writers { target: String },
+    /// The result is a [`Measured`]. It takes some seconds, and only volumes need an engine.
+    Measure(Measure),
+}
+
+/// The data of a workload, or of containers that are to become one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Measure {
+    pub workload: Name,
+    pub roots: Vec<DataRoot>,
+    /// The full ids of the containers that are not adopted yet, and so are no strangers to the data.
+    pub original: Vec<String>,
+}
+
+/// What a copy would take. The figures leave out what is missing or refused.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Measured {
+    /// In the order of the question.
+    pub roots: Vec<MeasuredRoot>,
+    /// The size of the files that are being written.
+    pub busy_bytes: u64,
+    pub pause_ms: u64,
+    /// Why no copy could be made although each root was accepted, such as a device in one. There are no figures then.
+    pub refusal: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MeasuredRoot {
+    pub is_there: bool,
+    pub files: u64,
+    pub bytes: u64,
+    /// Why it cannot be copied, and what to do.
+    pub refusal: Option<String>,
 }
 
 /// A container that may write to a volume or a path.
