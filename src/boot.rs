@@ -167,9 +167,10 @@ fn replica_runner(config: &Config, clock: Arc<dyn Clock>) -> Result<Option<Arc<d
     if !is_host && !replicas::directory(data).exists() {
         return Ok(None);
     }
-    let processes = Arc::new(SystemReplicaRunner::open(data, is_host)?.allowing(config.workload.users.clone()));
-    let Some(socket) = config.workload.engine.clone().filter(|_| is_host) else { return Ok(Some(processes)) };
+    let processes = SystemReplicaRunner::open(data, is_host)?.allowing(config.workload.users.clone());
+    let Some(socket) = config.workload.engine.clone().filter(|_| is_host) else { return Ok(Some(Arc::new(processes))) };
     let (engine, fence) = (SystemEngine::open(data, socket, &config.workload)?, SystemFence::open(data)?);
+    let processes = Arc::new(processes.with_volumes_of(engine.clone()));
     let containers = Arc::new(ContainerRunner::new(Arc::new(engine), Arc::new(fence), clock));
     Ok(Some(Arc::new(KindRunner { processes, containers })))
 }

@@ -215,6 +215,12 @@ impl Workloads {
         self.replicas.driver().map(|driver| driver.engine())
     }
 
+    /// The data of workloads on this host.
+    #[doc(hidden)]
+    pub fn data_host(&self) -> Option<Arc<dyn crate::ports::data::DataHost>> {
+        self.replicas.data_host()
+    }
+
     /// Runs a command in this node's replica: by default in the container that has the workload's port.
     pub fn exec(
         &self,

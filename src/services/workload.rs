@@ -14,6 +14,8 @@
 //! - `command`: how an operator's command runs there; `command_streams`: the node's side of it
 //! - `listeners`: whether a replica's port is its own
 //! - `kill_timer`: how the kernel stops the replica of a keeper that stands still
+//! - `freezer`: how a keeper pauses its replica for a copy; `thawer`: who ends that pause if the keeper cannot
+//! - `data`: where the data of workloads is, and whether it can be copied
 //! - `script`: why the system did not execute a script
 //! - [`docker`]: replicas that consist of containers
 //! - `connection`, `cgroup`, `descriptors`, `process`, `signals`, `output_log`, `output_times`: parts of these
@@ -27,11 +29,13 @@ mod command_streams;
 mod connection;
 mod containment;
 mod countdown;
+mod data;
 mod descriptors;
 pub mod docker;
 mod enclosure;
 mod environment_file;
 mod first_process;
+mod freezer;
 mod init;
 mod keeper;
 mod kill_timer;
@@ -46,6 +50,7 @@ pub mod runner;
 mod script;
 pub mod secret_files;
 mod signals;
+mod thawer;
 
 use std::{ffi::OsString, process::ExitCode};
 

@@ -114,6 +114,7 @@ fn launch(engine: &Engine, found: &Description, image: &str, epoch: u64) -> Resu
         neighbors: Vec::new(),
         has_original: false,
         original: None,
+        data: postroad_actors::ports::engine::DataSetup::default(),
     };
     let directory = engine.path(&format!("gate-{}", epoch.0));
     fs::create_dir_all(&directory).unwrap();

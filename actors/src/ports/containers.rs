@@ -9,7 +9,7 @@ use postroad_cluster::{
 use postroad_transport::network::{Pending, TcpStream};
 
 use super::{
-    engine::{Container, EngineFuture, ExecOutput},
+    engine::{Container, DataSetup, EngineFuture, ExecOutput},
     links::{ImagePeers, ReplicaLinks},
     original::Definition,
     services::{NewsFuture, ProjectHandle, Timing},
@@ -37,6 +37,8 @@ pub struct ContainerSetup {
     /// The decrypted definitions of everything that this host prepares, whose fixed subnets must stay free.
     #[doc(hidden)]
     pub neighbors: Vec<Definition>,
+    #[doc(hidden)]
+    pub data: DataSetup,
 }
 
 /// The containers of one replica.

@@ -9,6 +9,8 @@ use postroad_cluster::{
 pub use postroad_copier::ports::Pending;
 use postroad_copier::{Error, files::Files, ports::Threads};
 
+use super::original::{Measure, Measured};
+
 pub trait DataHost: Send + Sync + fmt::Debug + 'static {
     fn threads(&self) -> Arc<dyn Threads>;
 
@@ -18,6 +20,11 @@ pub trait DataHost: Send + Sync + fmt::Debug + 'static {
     /// Finds the data, within a bounded time. A root may be missing, which its `about` then says. Without roots this
     /// needs no engine.
     fn open(&self, wanted: WantedData) -> Pending<Result<OpenData, Error>>;
+
+    /// Says what a copy would take, and what would be refused. It changes nothing.
+    fn measure(&self, _wanted: Measure) -> Pending<Result<Measured, String>> {
+        Box::pin(std::future::ready(Err("this host measures no data".to_owned())))
+    }
 }
 
 #[derive(Clone, Debug)]

@@ -250,6 +250,18 @@ pub struct ContainerPlan {
     /// The workload's original, if that is on this host. The clones of a project join its networks.
     #[doc(hidden)]
     pub original: Option<Original>,
+    #[doc(hidden)]
+    pub data: DataSetup,
+}
+
+/// What changes for containers whose data may move.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default)]
+pub struct DataSetup {
+    /// Whether another host owns the data, so that this one has a copy at most.
+    pub is_standby: bool,
+    /// The workload's original, on whichever host.
+    pub original: Option<Original>,
 }
 
 /// Where the fence wants the containers of a replica. They cannot start once it has closed the gate.

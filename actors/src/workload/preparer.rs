@@ -74,7 +74,9 @@ impl PreparerHandler {
                 let revisions = view.preparations.iter().flat_map(|(workload, known)| {
                     known.revisions.values().map(move |program| (workload.clone(), program.clone()))
                 });
-                let releasing = self.driver.engine().keep_volumes(revisions.collect());
+                // A replaced owner may prepare nothing, and keeps its data until that is discarded.
+                let copies = view.data.iter().map(|(workload, data)| (workload.clone(), data.program.clone()));
+                let releasing = self.driver.engine().keep_volumes(revisions.chain(copies).collect());
                 Box::pin(async move { releasing.await.and(cleaning.await).map(|()| Outcome::Done) })
             }
         };

@@ -151,6 +151,15 @@ impl ApiState {
                     })
                 })
             }
+            Task::Storage(StorageTask::Measure(wanted)) => {
+                let no_host = || {
+                    Failure::refused("STORAGE_FAILED", "it runs no workloads")
+                        .hint("Set run under [workload] in its postroad.toml, and restart the node")
+                };
+                let measuring = workloads.data_host().ok_or_else(no_host)?.measure(wanted);
+                let failed = |why| storage_failed(EngineError::refused(why));
+                Box::pin(async move { measuring.await.map(|measured| json!(measured)).map_err(failed) })
+            }
             Task::Storage(task) => {
                 let failed = if matches!(task, StorageTask::Pull { .. }) { not_pinned } else { storage_failed };
                 let working = engine?.storage(task);

@@ -10,7 +10,7 @@ use postroad_actors::ports::replica::HostUsage;
 use postroad_cluster::workload::record::Limits;
 use rustix::process::{Pid, getpid};
 
-use super::activation;
+use super::{activation, process::is_busy};
 
 /// The group of keepers, since a group with limits below it may hold no process itself. It stays when it is empty: no
 /// process can remove the group that it is in.
@@ -170,6 +170,29 @@ impl Cgroup {
 
     pub(super) fn is_frozen(&self) -> bool {
         fs::read_to_string(self.path.join("cgroup.freeze")).is_ok_and(|value| value.trim() == "1")
+    }
+
+    /// Whether no thread in it or below it can run. The kernel calls a group frozen when either its own threads or the
+    /// groups below it are, so each group is asked.
+    pub(super) fn stands_still(&self) -> bool {
+        let read = |file: &str| fs::read_to_string(self.path.join(file));
+        let (Ok(threads), Ok(entries)) = (read("cgroup.threads"), fs::read_dir(&self.path)) else {
+            return self.is_empty();
+        };
+        let directories = entries.flatten().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+        let inner: Vec<Self> = directories.map(|entry| Self::at(entry.path())).collect();
+        let is_frozen = || {
+            read("cgroup.events").is_ok_and(|events| events.lines().any(|line| line == "frozen 1"))
+                && (inner.is_empty() || !threads.lines().filter_map(|id| id.parse().ok()).any(is_busy))
+        };
+        (threads.is_empty() || is_frozen() || self.is_paused_in_version_1()) && inner.iter().all(Self::stands_still)
+    }
+
+    /// Where both versions are mounted, `docker pause` uses the first. Its threads then never reach the second's freezer.
+    fn is_paused_in_version_1(&self) -> bool {
+        let Ok(name) = self.path.strip_prefix("/sys/fs/cgroup/unified") else { return false };
+        let state = fs::read_to_string(Path::new("/sys/fs/cgroup/freezer").join(name).join("freezer.state"));
+        state.is_ok_and(|state| state.trim() == "FROZEN")
     }
 
     /// The memory and the CPU time that all in it use together.

@@ -126,7 +126,7 @@ pub(super) fn run(parent: &UnixStream) -> io::Result<u8> {
         signal_descendants(Signal::KILL);
         sleep(KILL_AGAIN);
     }
-    say(io::stdout(), &FirstReport::Answer(Answer { request: check.request, outcome }))?;
+    say(io::stdout(), &FirstReport::Answer(Answer::new(check.request, outcome)))?;
     Ok(0)
 }
 

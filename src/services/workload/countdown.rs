@@ -5,6 +5,7 @@ use std::{
     fs::{self, Permissions},
     io,
     os::unix::fs::PermissionsExt,
+    path::PathBuf,
 };
 
 use postroad_actors::ports::replica::StopKill;
@@ -18,9 +19,12 @@ use tokio::net::{UnixListener, UnixStream};
 
 use super::{
     connection::{Incoming, Outgoing, split},
+    freezer::Freezer,
     kill_timer::KillTimer,
-    message::{KeeperRecord, ReplicaEnd, ReplicaLabel, Report, StartError, line},
+    message::{KeeperRecord, Pause, ReplicaEnd, ReplicaLabel, Report, Request, StartError, line},
 };
+
+const STOPPING: &str = "the replica is stopping";
 
 /// The connection to the newest node that has connected.
 pub(crate) struct Node {
@@ -86,6 +90,7 @@ pub(super) struct Countdown<'a> {
     kill_timer: &'a mut KillTimer,
     /// When it completes, [`Event::Timer`] is due.
     pub(super) timer: Timer,
+    pub(super) freezer: Freezer,
     /// Why the replica stops, once that is so.
     pub(super) end: Option<ReplicaEnd>,
 }
@@ -102,7 +107,7 @@ impl<'a> Countdown<'a> {
         let keeper = Keeper::new(clock.now(), deadline).ok_or(StartError::TooLate)?;
         kill_timer.set(keeper.killed_at(clock.now()))?;
         let timer = clock.sleep_until(deadline.ends_from());
-        Ok(Self { keeper, clock, kill_timer, timer, end: None })
+        Ok(Self { keeper, freezer: Freezer::new(clock.clone()), clock, kill_timer, timer, end: None })
     }
 
     pub(super) const fn phase(&self) -> Phase {
@@ -112,6 +117,15 @@ impl<'a> Countdown<'a> {
     /// Whether a stop is a planned one that the deadline does not press yet.
     pub(super) fn has_time(&self) -> bool {
         matches!(self.keeper.phase, Phase::Stopping { .. }) && self.clock.now() < self.keeper.deadline.ends_from()
+    }
+
+    /// `groups` are the cgroups that have the replica's processes, or why there are none.
+    pub(super) fn on_pause(&mut self, asked: &Request<Pause>, groups: Result<Vec<PathBuf>, &str>, node: &Node) {
+        let groups = if self.keeper.phase == Phase::Running { groups } else { Err(STOPPING) };
+        match asked.action {
+            Pause::Freeze(at_most) => self.freezer.freeze(asked.request, groups, at_most),
+            Pause::Thaw => node.tell(&Report::Answer(self.freezer.thaw(asked.request))),
+        }
     }
 
     /// Lets the behavior decide, and does what it says.
@@ -125,6 +139,8 @@ impl<'a> Countdown<'a> {
         self.keeper.on(Turn { now, ..Turn::default() }, event, &mut effects);
         if before == Phase::Running && self.keeper.phase != Phase::Running {
             self.end.get_or_insert(end);
+            // A frozen program could not use its time to stop.
+            self.freezer.interrupt(STOPPING);
         }
         if let Some(kill) = StopKill::of(before, self.keeper.phase, now)
             && subject.is_running()

@@ -54,6 +54,12 @@ impl Enclosure {
         &self.groups[usize::from(self.gate.is_some()).min(self.groups.len())..]
     }
 
+    /// The cgroups in which something may run. That of an original which has stopped is a seal, or about to be one.
+    pub(super) fn in_use(&self) -> Vec<PathBuf> {
+        let has_stopped = |group: &PathBuf| self.originals().contains(group) && Cgroup::at(group.clone()).is_empty();
+        self.groups.iter().filter(|group| !has_stopped(group)).cloned().collect()
+    }
+
     /// The directory that has the gate's files.
     fn home(&self) -> Option<&Path> {
         Path::new(&self.gate.as_ref()?.directory).parent()

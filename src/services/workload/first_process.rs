@@ -44,6 +44,7 @@ use super::{
     message::ReplicaSpec,
     process::{KEEPER, OWN_PROGRAM, reap},
     signals::{stop_ignoring, system_signal},
+    thawer,
 };
 
 /// How long it may take to prepare a replica. It takes milliseconds; a host that needs longer has other troubles.
@@ -132,6 +133,7 @@ pub(super) fn run(part: &str) -> ExitCode {
         launch::COMMAND_PART => launch::run_command(&keeper),
         command::PART => command::run(&keeper),
         check::PART => check::run(&keeper),
+        thawer::PART => thawer::run(&keeper),
         _ => Err(io::Error::other("only a keeper starts this")),
     };
     result.map_or_else(

@@ -115,6 +115,6 @@ impl<'a> Init<'a> {
                 }
             }
         };
-        say(self.keeper, &FirstReport::Answer(Answer { request, outcome }))
+        say(self.keeper, &FirstReport::Answer(Answer::new(request, outcome)))
     }
 }

@@ -43,6 +43,9 @@ const LAST_LINES_WAIT: Duration = Duration::from_millis(250);
 /// How often it is looked whether what was prepared in vain has stopped.
 const LOOK_INTERVAL: Duration = Duration::from_millis(5);
 
+const NO_CGROUP: &str = "this host gives the replica no cgroup of version 2, so it cannot be paused. Run the node as \
+    root, or under systemd with postroad service install, and restart the workload";
+
 /// The process, from its start to its end. `serve_containers` gets the node's first line if that is not about a
 /// program.
 pub(super) fn run(serve_containers: impl AsyncFnOnce(&str, Node) -> io::Result<()>) -> ExitCode {
@@ -153,6 +156,7 @@ fn start<'a>(
         limits: containment.limits,
         takes_requests: true,
         takes_commands: true,
+        takes_pauses: true,
         containers: None,
     };
     let listener = publish(&record)?;
@@ -185,6 +189,10 @@ impl Watch<'_> {
             let event = select! {
                 biased;
                 () = &mut self.countdown.timer => Event::Timer,
+                answer = self.countdown.freezer.next() => {
+                    self.node.tell(&Report::Answer(answer));
+                    continue;
+                }
                 report = reports.next::<FirstReport>(), if has_first => {
                     has_first = report.is_some();
                     self.on_first(report);
@@ -213,6 +221,11 @@ impl Watch<'_> {
                         self.pass_on(&request, &requests);
                         continue;
                     }
+                    FromNode::Pause(request) => {
+                        let groups = self.record.group.clone().map(|group| vec![group]).ok_or(NO_CGROUP);
+                        self.countdown.on_pause(&request, groups, self.node);
+                        continue;
+                    }
                 },
             };
             self.countdown.on(event, &mut self.containment);
@@ -238,7 +251,7 @@ impl Watch<'_> {
     fn pass_on(&self, request: &Request, first: &Outgoing) {
         if let Err(error) = first.send(request) {
             let outcome = Err(format!("the replica takes no requests: {error}"));
-            self.node.tell(&Report::Answer(Answer { request: request.request, outcome }));
+            self.node.tell(&Report::Answer(Answer::new(request.request, outcome)));
         }
     }
 

@@ -153,6 +153,15 @@ impl ReplicaSpec {
 pub(super) enum FromNode<A = Action> {
     Order(Order),
     Request(Request<A>),
+    Pause(Request<Pause>),
+}
+
+/// What every keeper serves itself.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) enum Pause {
+    /// For at most so long. The answer comes when all processes are frozen.
+    Freeze(Duration),
+    Thaw,
 }
 
 /// Something that has an [`Answer`]. The keeper of a program passes it on to the replica's first process.
@@ -182,6 +191,15 @@ pub(super) enum Action {
 pub(super) struct Answer {
     pub(super) request: u64,
     pub(super) outcome: Result<(), String>,
+    /// How long a freeze has lasted that [`Pause::Thaw`] has found unbroken.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) frozen_for: Option<Duration>,
+}
+
+impl Answer {
+    pub(super) const fn new(request: u64, outcome: Result<(), String>) -> Self {
+        Self { request, outcome, frozen_for: None }
+    }
 }
 
 /// What a replica's first process tells the keeper, once it was told to start the program.
@@ -333,6 +351,9 @@ pub struct KeeperRecord {
     /// Keepers of release 0.2.0 ignore [`Action::Command`].
     #[serde(default)]
     pub(super) takes_commands: bool,
+    /// Keepers of earlier releases ignore every [`Pause`].
+    #[serde(default)]
+    pub(super) takes_pauses: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) containers: Option<ContainerRecord>,
 }

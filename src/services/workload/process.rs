@@ -34,6 +34,7 @@ struct Stat {
     parent: i32,
     /// It has exited, and its parent has not asked for its status yet.
     is_dead: bool,
+    is_busy: bool,
     started: u64,
 }
 
@@ -42,7 +43,13 @@ fn stat(pid: i32) -> Option<Stat> {
     // The second field is a name in parentheses, which may hold anything.
     let fields: Vec<&str> = text.rsplit_once(')')?.1.split_whitespace().collect();
     let is_dead = matches!(*fields.first()?, "Z" | "X");
-    Some(Stat { parent: fields.get(1)?.parse().ok()?, is_dead, started: fields.get(19)?.parse().ok()? })
+    let (parent, started) = (fields.get(1)?.parse().ok()?, fields.get(19)?.parse().ok()?);
+    Some(Stat { parent, is_dead, is_busy: matches!(fields[0], "R" | "D"), started })
+}
+
+/// Whether a thread runs, or sleeps where no signal wakes it. A frozen one does neither.
+pub(super) fn is_busy(thread: i32) -> bool {
+    stat(thread).is_some_and(|stat| stat.is_busy)
 }
 
 /// Every process.

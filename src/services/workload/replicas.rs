@@ -33,7 +33,7 @@ use super::{
     enclosure::Enclosure,
     listeners::Owners,
     message::{
-        self, Action, Answer, ContainerRecord, ContainmentKind, KeeperRecord, ReplicaEnd, ReplicaLabel, ReplicaSpec,
+        self, Action, Answer, ContainerRecord, ContainmentKind, KeeperRecord, Pause, ReplicaEnd, ReplicaLabel, ReplicaSpec,
         Report, Request, StartError, read,
     },
     process::boot,
@@ -50,7 +50,7 @@ const KILL_AGAIN: Duration = Duration::from_millis(10);
 /// busy host.
 const CHECK_ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// Answers that wait to be read. A node has one check, one reload and one hold under way for a replica.
+/// Answers that wait to be read. A node has one check, one reload, one hold and one freeze under way for a replica.
 const ANSWERS_MAX: usize = 16;
 
 /// What a request to a replica fails with once the replica is gone.
@@ -307,7 +307,35 @@ impl RunningReplica {
         self.request(Action::Reload(signal), ANSWER_MAX).await
     }
 
+    /// Has the keeper freeze every process for at most so long, and completes when they are frozen.
+    #[doc(hidden)]
+    pub async fn freeze(&self, at_most: Duration) -> Result<(), String> {
+        self.pause(Pause::Freeze(at_most), at_most.saturating_add(ANSWER_MAX)).await?.outcome
+    }
+
+    /// Thaws them, and says for how long they were frozen. It fails unless the freeze was unbroken.
+    #[doc(hidden)]
+    pub async fn thaw(&self) -> Result<Duration, String> {
+        let answer = self.pause(Pause::Thaw, ANSWER_MAX).await?;
+        answer.outcome.map(|()| answer.frozen_for.unwrap_or_default())
+    }
+
+    async fn pause(&self, pause: Pause, within: Duration) -> Result<Answer, String> {
+        if !self.record.takes_pauses {
+            let workload = &self.record.label.policy;
+            return Err(format!(
+                "an earlier release has started the replica, and its keeper cannot pause it. Restart it once: \
+                 postroad workload restart {workload}"
+            ));
+        }
+        self.ask(pause, within).await
+    }
+
     pub(super) async fn request(&self, action: impl Serialize, within: Duration) -> Result<(), String> {
+        self.ask(action, within).await?.outcome
+    }
+
+    async fn ask(&self, action: impl Serialize, within: Duration) -> Result<Answer, String> {
         static REQUESTS: AtomicU64 = AtomicU64::new(0);
         if !self.record.takes_requests {
             return Err(STARTED_EARLIER.to_owned());
@@ -319,7 +347,7 @@ impl RunningReplica {
         let answer = async {
             loop {
                 match answers.recv().await {
-                    Ok(answer) if answer.request == request => return answer.outcome,
+                    Ok(answer) if answer.request == request => return Ok(answer),
                     Ok(_) | Err(broadcast::error::RecvError::Lagged(_)) => {}
                     Err(broadcast::error::RecvError::Closed) => return Err(STOPPED.to_owned()),
                 }
@@ -395,6 +423,7 @@ mod tests {
                 limits: postroad_cluster::workload::record::Limits::default(),
                 takes_requests: true,
                 takes_commands: true,
+                takes_pauses: true,
                 containers: None,
             };
             fs::write(replicas.directory.join(record.label.record_file()), message::line(&record)).unwrap();

@@ -4,6 +4,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use postroad_actors::ports::{
     command::{CommandFuture, CommandRequest, StartedCommand},
+    data::{DataHost, Pending},
     engine::WakeFuture,
     one_off::{OneOff, OneOffStart},
     replica::{
@@ -26,6 +27,8 @@ use super::{
     OWN_PROGRAM,
     cgroup::Cgroup,
     command_streams,
+    data::SystemData,
+    docker::engine::SystemEngine,
     message::{ContainmentKind, ProcessSetup, ReplicaEnd, ReplicaLabel, ReplicaSpec, StartError},
     output_log,
     replicas::{Replicas, RunningReplica, STOPPED},
@@ -48,6 +51,7 @@ pub struct SystemReplicaRunner {
     replicas: Replicas,
     is_host: bool,
     allowed_users: Option<Vec<String>>,
+    data: SystemData,
 }
 
 /// A replica that is being started, or runs.
@@ -77,13 +81,21 @@ impl SystemReplicaRunner {
                 format!("could not make the directory for replicas of workloads in {}: {error}", data.display());
             Failure::failed("COPIES", message).hint("Check its owner and the disk")
         });
-        opened.map(|replicas| Self { replicas, is_host, allowed_users: None })
+        opened.map(|replicas| Self { replicas, is_host, allowed_users: None, data: SystemData::new(data) })
     }
 
     /// Starts only replicas whose user is among these, which are the host's `workload.users`.
     #[must_use]
     pub fn allowing(self, allowed_users: Option<Vec<String>>) -> Self {
         Self { allowed_users, ..self }
+    }
+
+    /// Finds the data of containers too, on this engine.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_volumes_of(mut self, engine: SystemEngine) -> Self {
+        self.data.engine = Some(engine);
+        self
     }
 }
 
@@ -217,6 +229,16 @@ impl ReplicaHandle for SystemReplica {
         let state = self.state.clone();
         Box::pin(async move { running(state).await?.reload(signal).await })
     }
+
+    fn freeze(&self, at_most: Duration) -> OutcomeFuture {
+        let state = self.state.clone();
+        Box::pin(async move { running(state).await?.freeze(at_most).await })
+    }
+
+    fn thaw(&self) -> Pending<Result<Duration, String>> {
+        let state = self.state.clone();
+        Box::pin(async move { running(state).await?.thaw().await })
+    }
 }
 
 impl ReplicaRunner for SystemReplicaRunner {
@@ -270,5 +292,9 @@ impl ReplicaRunner for SystemReplicaRunner {
 
     fn timed_output(&self, workload: &Name, place: OutputPlace) -> TimedOutputFuture {
         output_log::read_timed_soon(self.replicas.output_file(workload), place)
+    }
+
+    fn data(&self) -> Option<Arc<dyn DataHost>> {
+        Some(Arc::new(self.data.clone()))
     }
 }

@@ -30,6 +30,7 @@ pub(in crate::workload) fn plan(workload: Name, program: ProgramSpec, setup: &Co
         neighbors: setup.neighbors.clone(),
         has_original: setup.original.is_some(),
         original: setup.original.as_ref().map(|view| view.original.clone()),
+        data: setup.data.clone(),
     }
 }
 

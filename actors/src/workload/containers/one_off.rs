@@ -9,6 +9,7 @@ use postroad_runtime::locks::lock;
 use super::{host::Host, launch};
 use crate::ports::{
     command::StartedCommand,
+    data::Pending,
     engine::{ContainerPlan, OneOffContainer, ReplicaId, ReplicaNetwork, Selection},
     fence::{FenceHandle, FenceStart, FenceSubject, FirstProcess},
     one_off::{OneOff, OneOffStart},
@@ -43,6 +44,14 @@ impl ReplicaHandle for Keeper {
 
     fn reload(&self, _signal: ProcessSignal) -> OutcomeFuture {
         Box::pin(ready(Err("a one-off is not reloaded".to_owned())))
+    }
+
+    fn freeze(&self, at_most: Duration) -> OutcomeFuture {
+        self.0.freeze(at_most)
+    }
+
+    fn thaw(&self) -> Pending<Result<Duration, String>> {
+        self.0.thaw()
     }
 }
 

@@ -240,6 +240,16 @@ impl ReplicaHandle for Replica {
         })
     }
 
+    fn freeze(&self, at_most: Duration) -> OutcomeFuture {
+        let keeper = self.state().keeper.clone();
+        Box::pin(async move { keeper.ok_or("the replica is just starting")?.freeze(at_most).await })
+    }
+
+    fn thaw(&self) -> crate::ports::data::Pending<Result<Duration, String>> {
+        let keeper = self.state().keeper.clone();
+        Box::pin(async move { keeper.ok_or("the replica was not frozen")?.thaw().await })
+    }
+
     fn containers(&self) -> Option<&dyn ContainerHandle> {
         Some(self)
     }

@@ -88,7 +88,11 @@ impl Replicas {
         // Only a definition has networks.
         let programs = view.preparations.values().flat_map(|it| it.revisions.values()).filter(|_| definition.is_some());
         let neighbors = programs.filter_map(|program| secrets::definition(&self.node, program).ok()?).collect();
-        Ok(ContainerSetup { definition, original, neighbors, ..ContainerSetup::default() })
+        let data = view.data.get(workload).map_or_else(DataSetup::default, |data| DataSetup {
+            is_standby: data.ownership.owner != self.node.me,
+            original: data.original.clone(),
+        });
+        Ok(ContainerSetup { definition, original, neighbors, data, ..ContainerSetup::default() })
     }
 
     /// What the driver needs to prepare a program, or why this node cannot say.

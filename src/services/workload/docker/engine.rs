@@ -56,6 +56,7 @@ use super::{
 };
 use crate::workload::output_log;
 
+mod data;
 mod services;
 
 /// Where a node keeps what it knows about its engine, in the data directory.
@@ -208,13 +209,14 @@ impl Shared {
         Holders { client: &self.client, names: &self.names, images: &self.images }
     }
 
-    /// A replica can run without a holder, so a refusal keeps none from starting.
-    async fn hold_volumes(&self, ContainerPlan { workload, program, .. }: &ContainerPlan) -> Result<(), EngineError> {
+    /// A replica can run without a holder, so a refusal keeps none from starting. It is logged if the host should have
+    /// all volumes: a standby makes them only for its first copy.
+    async fn hold_volumes(&self, workload: &Name, program: &ProgramSpec, has_all: bool) -> Result<(), EngineError> {
         let mut unheld = self.unheld.lock().await;
         match self.holders().hold(workload, program).await {
             Ok(()) => _ = unheld.remove(workload),
             Err(error) if error.is_transient() => return Err(error),
-            Err(error) if unheld.insert(workload.clone()) => {
+            Err(error) if has_all && unheld.insert(workload.clone()) => {
                 tracing::warn!(%workload, %error, "docker volume prune could delete its volumes while it is stopped");
             }
             Err(_) => {}
@@ -223,7 +225,7 @@ impl Shared {
     }
 
     async fn prepare(&self, plan: &ContainerPlan, peers: Option<&dyn ImagePeers>) -> Result<(), EngineError> {
-        self.hold_volumes(plan).await?;
+        self.hold_volumes(&plan.workload, &plan.program, !plan.data.is_standby).await?;
         let ingredients = self.ingredients(plan, peers).await?;
         let described = json!([plan.workload, plan.program, ingredients.1.version]).to_string();
         let definition = plan.definition.as_ref().map_or(&[][..], |definition| &definition.0);
@@ -240,7 +242,8 @@ impl Shared {
             CgroupDriver::Systemd => "postroad-trial.slice".to_owned(),
         };
         let gate = Gate { directory: self.trial_gate.clone(), cgroup_parent, cgroup: String::new() };
-        let created = create(&self.client, &self.tool, &self.setup(plan, TRIAL, Some(&gate), &ingredients)).await;
+        let plan = data::for_trial(plan);
+        let created = create(&self.client, &self.tool, &self.setup(&plan, TRIAL, Some(&gate), &ingredients)).await;
         // What a silent engine has left goes with the next trial or clean-up.
         if !created.as_ref().is_err_and(EngineError::is_transient) {
             self.remove(&trial).await?;

@@ -19,9 +19,11 @@ use std::{
     fs,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use postroad_actors::ports::{
+    data::Pending,
     engine::{Gate, ReplicaId, WakeFuture},
     fence::{
         Fence, FenceHandle, FenceStart, FindFencesFuture, FirstProcess, FoundFence, HeldProject, OpenFuture, StopRule,
@@ -74,6 +76,11 @@ impl SystemFence {
         })?;
         Ok(Self { replicas, originals: Originals::within(&directory) })
     }
+}
+
+/// The cgroups of the original that a keeper has held for a workload. Each has the id of its container in its name.
+pub(crate) fn original_groups(data: &Path, workload: &Name) -> Result<Vec<PathBuf>, String> {
+    Originals::within(&data.join(DIRECTORY)).groups(workload)
 }
 
 /// Why a host cannot fence containers, and what to do about it.
@@ -205,6 +212,16 @@ impl FenceHandle for Handle {
 
     fn detach(&self) -> OutcomeFuture {
         self.request(Action::Detach)
+    }
+
+    fn freeze(&self, at_most: Duration) -> OutcomeFuture {
+        let replica = Arc::clone(&self.0);
+        Box::pin(async move { replica.freeze(at_most).await })
+    }
+
+    fn thaw(&self) -> Pending<Result<Duration, String>> {
+        let replica = Arc::clone(&self.0);
+        Box::pin(async move { replica.thaw().await })
     }
 
     fn gap(&self) -> Option<String> {

@@ -7,12 +7,15 @@
 //! - `storage`: what a host does for a command
 //! - `holder`: keeps volumes from being pruned
 //! - `unmounted`: finds a source whose file system is not there
+//! - `volume`: where a volume's files are; `users`: who else uses a workload's data
 
 pub mod archive;
 pub(super) mod described;
 pub(super) mod holder;
 pub(super) mod request;
-pub(super) mod storage;
+pub(crate) mod storage;
 #[cfg(test)]
 mod tests;
-mod unmounted;
+pub(crate) mod unmounted;
+pub(crate) mod users;
+pub(crate) mod volume;

@@ -79,12 +79,13 @@ impl Setup<'_> {
     }
 
     /// The host name of a service that has data and sets none. Docker keeps a container, and so its name, through crashes
-    /// and reboots, and some message brokers find their data by that name. It is the original's if there is one.
+    /// and reboots, and some message brokers find their data by that name. It is the original's if there is one, on
+    /// every host.
     pub(crate) fn lasting_host_name(&self, service: &str, network_mode: &str, uts_mode: &str) -> Option<String> {
         let mut mounts = self.plan.program.containers.iter().flat_map(|containers| &containers.mounts);
         let has_data = mounts.any(|mount| mount.service == service && mount.kind == MountKind::Data);
         let is_shared = network_mode == "host" || network_mode.contains(':') || !uts_mode.is_empty();
-        let mut originals = self.plan.original.iter().flat_map(|original| &original.containers);
+        let mut originals = self.plan.original.iter().chain(&self.plan.data.original).flat_map(|it| &it.containers);
         let id = originals.find(|container| container.service == service).map(|container| container.id.clone());
         let made =
             || HEXLOWER.encode(&postroad_trust::sha256(&[format!("{}/{service}", self.plan.workload).as_bytes()]));

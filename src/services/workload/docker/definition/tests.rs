@@ -56,6 +56,7 @@ impl Replica {
                 neighbors: Vec::new(),
                 has_original: false,
                 original: None,
+                data: postroad_actors::ports::engine::DataSetup::default(),
             },
             gate: Some(Gate { directory: "/gate".to_owned(), cgroup_parent: "/fence".to_owned(), ..Gate::default() }),
             images: services.iter().map(|service| ((*service).to_owned(), format!("pinned/{service}"))).collect(),

@@ -38,6 +38,7 @@ use crate::workload::{
 };
 
 const STOPPING: &str = "the replica is already stopping";
+const GIVEN_BACK: &str = "the original is being given back";
 
 /// How often a stop is looked at, for the containers whose own time to stop is over.
 const STOP_LOOK: Duration = Duration::from_millis(50);
@@ -147,6 +148,7 @@ async fn keep(spec: &FenceSpec, node: &mut Node, kill_timer: &mut KillTimer) -> 
         limits: Limits::default(),
         takes_requests: true,
         takes_commands: false,
+        takes_pauses: true,
         containers: Some(containers.record.clone()),
     };
     let enclosure = containers.record.enclosure.clone();
@@ -221,6 +223,10 @@ impl Watch<'_> {
             let event = select! {
                 biased;
                 () = &mut self.countdown.timer => Some(Event::Timer),
+                answer = self.countdown.freezer.next() => {
+                    self.node.tell(&Report::Answer(answer));
+                    None
+                }
                 _ = terminated.recv() => Some(Event::Stop),
                 Ok((stream, _)) = listener.accept() => {
                     self.node.replace(stream);
@@ -231,6 +237,11 @@ impl Watch<'_> {
                     FromNode::Order(order) => Some(order.into()),
                     FromNode::Request(request) => {
                         self.on_request(request);
+                        None
+                    }
+                    FromNode::Pause(request) => {
+                        let groups = Some(self.containers.record.enclosure.in_use()).filter(|_| self.detach.is_none());
+                        self.countdown.on_pause(&request, groups.ok_or(GIVEN_BACK), self.node);
                         None
                     }
                 },
@@ -278,6 +289,7 @@ impl Watch<'_> {
             Action::Detach if self.countdown.phase() != Phase::Running => Err(STOPPING.to_owned()),
             Action::Detach if !self.containers.has_only_originals() => Err("a clone still runs".to_owned()),
             Action::Detach => {
+                self.countdown.freezer.interrupt(GIVEN_BACK);
                 self.containers.untie_all();
                 self.detach = Some(request);
                 return;
@@ -285,7 +297,7 @@ impl Watch<'_> {
         };
         // The node knows the new state by the time it has the answer.
         self.report_changes();
-        self.node.tell(&Report::Answer(Answer { request, outcome }));
+        self.node.tell(&Report::Answer(Answer::new(request, outcome)));
     }
 
     /// Answers a request to detach once its outcome is known. The deadline holds until then.
@@ -297,7 +309,7 @@ impl Watch<'_> {
             leave_original(&self.record.label);
         }
         let outcome = if is_running { Ok(()) } else { Err(STOPPING.to_owned()) };
-        self.node.tell(&Report::Answer(Answer { request, outcome }));
+        self.node.tell(&Report::Answer(Answer::new(request, outcome)));
         is_running
     }
 

@@ -90,6 +90,10 @@ impl Originals {
         seal(&group).map_err(|error| format!("could not seal the original: {error}"))
     }
 
+    pub(super) fn groups(&self, workload: &Name) -> Result<Vec<PathBuf>, String> {
+        self.read(workload).map(|original| original.groups)
+    }
+
     pub(super) fn workloads(&self) -> Vec<Name> {
         let entries = fs::read_dir(&self.0).into_iter().flatten().flatten();
         entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()

@@ -23,7 +23,7 @@ use crate::workload::docker::{
 };
 
 /// The label that names a holder's workload.
-const VOLUMES_OF: &str = "postroad.volumes-of";
+pub(super) const VOLUMES_OF: &str = "postroad.volumes-of";
 
 pub(crate) struct Holders<'a> {
     pub(crate) client: &'a Client,

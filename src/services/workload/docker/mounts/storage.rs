@@ -28,11 +28,12 @@ use serde_json::{Value, json};
 use super::{
     archive::{self, COMPARED_MAX, FILL_BYTES_MAX, ROOT},
     request::{declared, has_volume},
+    users::is_live,
 };
 use crate::workload::docker::{
     client::{Client, Request, escaped},
     images::{Images, local_name},
-    inspect::{items, restart_policy, text},
+    inspect::{items, text},
     names::{COMPOSE_PROJECT, Names, TRIAL},
 };
 
@@ -89,6 +90,7 @@ impl Storage<'_> {
                 on_disk(move || archive::for_definition(Path::new(&path)).map(Value::from)).await
             }
             StorageTask::Writers { target } => self.writers(Path::new(&target)).await.map(|all| json!(all)),
+            StorageTask::Measure(_) => Err(EngineError::refused("the node measures data, and not its engine")),
         }
     }
 
@@ -97,14 +99,11 @@ impl Storage<'_> {
         let is_it = |mount: &&Value| Path::new(text(&mount["Destination"])) == target && mount["RW"] != false;
         for container in items(&listed) {
             let Some(mount) = items(&container["Mounts"]).iter().find(is_it) else { continue };
-            let path = format!("/containers/{}/json", escaped(text(&container["Id"])));
-            let is_live = !["created", "dead", "exited"].contains(&text(&container["State"]))
-                || self.client.get(&path).await.is_ok_and(|inspected| restart_policy(&inspected) == "always");
             found.push(Writer {
                 container: text(&container["Names"][0]).trim_start_matches('/').to_owned(),
                 project: text(&container["Labels"][COMPOSE_PROJECT]).to_owned(),
                 source: text(&mount[if mount["Type"] == "volume" { "Name" } else { "Source" }]).to_owned(),
-                is_live,
+                is_live: is_live(self.client, container).await,
             });
         }
         Ok(found)

@@ -8,7 +8,7 @@ use std::{
 use postroad_cluster::workload::container::mount::MountKind;
 
 /// The mount point of `/etc/fstab` above a source, if nothing is mounted there.
-pub(super) fn point_of(source: &Path, kind: MountKind) -> Option<PathBuf> {
+pub(crate) fn point_of(source: &Path, kind: MountKind) -> Option<PathBuf> {
     let read = |path| fs::read(path).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
     find(&read("/etc/fstab")?, &read("/proc/self/mounts")?, source, kind)
 }

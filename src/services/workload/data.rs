@@ -1,0 +1,308 @@
+//! The node's port to the data of workloads on this host: where it is, and whether it can be copied soundly.
+//!
+//! - `fitness`: the paths and file systems that are refused
+
+mod fitness;
+
+use std::{
+    env::consts::ARCH,
+    fs::{self, DirBuilder, File, Permissions},
+    io,
+    os::unix::fs::{DirBuilderExt as _, PermissionsExt as _},
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use nix::unistd::{Gid, Uid};
+use postroad_actors::ports::{
+    data::{DataHost, DataPurpose, OpenData, Pending, WantedData},
+    engine::EngineError,
+    original::{Measure, Measured, MeasuredRoot},
+};
+use postroad_cluster::{
+    id::Name,
+    workload::{data::DataRoot, record::ProgramSpec},
+};
+use postroad_copier::{Error, estimate, files::Files, ports::Threads};
+use postroad_host::system::{
+    clock::BootClock,
+    files::{SystemFiles, SystemThreads},
+};
+use tokio::{task::spawn_blocking, time::timeout};
+
+use super::{
+    account::Account,
+    docker::{
+        engine::SystemEngine,
+        fence::original_groups,
+        mounts::{users::User, volume::Volume},
+    },
+};
+
+/// Where the copier has its own directory for each workload, in the data directory.
+const DIRECTORY: &str = "copies";
+
+/// In that directory: what never exists, and what is always empty. No workload has such a name.
+const NOWHERE: &str = ".nowhere";
+const EMPTY: &str = ".empty";
+
+/// How long finding the data may take. An engine's call ends sooner, and a look at a network share may never end.
+const OPEN_MAX: Duration = Duration::from_mins(1);
+
+#[derive(Clone, Debug)]
+pub(super) struct SystemData {
+    /// The node's data directory.
+    node: PathBuf,
+    pub(super) engine: Option<SystemEngine>,
+}
+
+/// A root, as this host has it.
+struct Found {
+    root: DataRoot,
+    /// Without symbolic links.
+    path: PathBuf,
+    refusal: Option<String>,
+}
+
+/// The name that a root has on every host, and in messages.
+fn name(root: &DataRoot) -> String {
+    match root {
+        DataRoot::Volume(name) => format!("the volume {name}"),
+        DataRoot::Path(path) => path.clone(),
+    }
+}
+
+fn engine_failed(error: EngineError) -> Error {
+    Error::Failed(error.message)
+}
+
+async fn on_disk<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T, Error> {
+    let done = spawn_blocking(work).await.map_err(io::Error::other);
+    done.flatten().map_err(|error| Error::Failed(format!("could not open the data: {error}")))
+}
+
+async fn in_time<T>(work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    let late = |_| Error::Failed("the data was not found within a minute. Check the host's disks".to_owned());
+    timeout(OPEN_MAX, work).await.map_err(late)?
+}
+
+/// Makes a directory and those above it, so that they outlast a power cut.
+fn make_directory(path: &Path, mode: u32) -> io::Result<()> {
+    let Some(parent) = path.parent().filter(|_| !path.exists()) else { return Ok(()) };
+    make_directory(parent, mode)?;
+    DirBuilder::new().recursive(true).mode(mode).create(path)?;
+    // The node's umask would shut a replica's user out.
+    fs::set_permissions(path, Permissions::from_mode(mode))?;
+    File::open(parent)?.sync_all()
+}
+
+impl SystemData {
+    pub(super) fn new(node: &Path) -> Self {
+        Self { node: node.canonicalize().unwrap_or_else(|_| node.to_owned()), engine: None }
+    }
+
+    fn own(&self, name: &str) -> PathBuf {
+        self.node.join(DIRECTORY).join(name)
+    }
+
+    fn engine(&self) -> Result<&SystemEngine, Error> {
+        let advice = "this host has no container engine. Set engine under [workload] in its postroad.toml";
+        self.engine.as_ref().ok_or_else(|| Error::Unsound(advice.to_owned()))
+    }
+
+    /// Finds a root, and judges its place. It makes nothing.
+    async fn find(&self, workload: &Name, root: &DataRoot) -> Result<Found, Error> {
+        let volume = match root {
+            DataRoot::Volume(name) => self.engine()?.volume(name).await.map_err(engine_failed)?,
+            DataRoot::Path(path) => Volume::Bound(path.into()),
+        };
+        let (this, workload, root) = (self.clone(), workload.clone(), root.clone());
+        on_disk(move || {
+            let (path, refusal) = match volume {
+                Volume::Missing => (this.own(NOWHERE), None),
+                // Its directory comes and goes with its containers. The owner may run on it all the same.
+                Volume::Elsewhere(what) => (this.own(EMPTY), Some(fitness::elsewhere(&what))),
+                Volume::Kept(path) => {
+                    let path = fitness::resolve(&path)?;
+                    let refusal = fitness::of_file_system(&path)?;
+                    (path, refusal)
+                }
+                Volume::Bound(named) => {
+                    let path = fitness::resolve(&named)?;
+                    let refusal = fitness::of_place(&path, &this.node, &workload).or(fitness::of_file_system(&path)?);
+                    (path, refusal)
+                }
+            };
+            Ok(Found { refusal: refusal.map(|why| format!("{} {why}", name(&root))), root, path })
+        })
+        .await
+    }
+
+    async fn find_all(&self, workload: &Name, roots: &[DataRoot]) -> Result<Vec<Found>, Error> {
+        let mut all: Vec<Found> = Vec::new();
+        for root in roots {
+            let mut found = self.find(workload, root).await?;
+            let is_real = !found.path.starts_with(self.node.join(DIRECTORY));
+            let overlaps = |other: &&Found| other.path.starts_with(&found.path) || found.path.starts_with(&other.path);
+            if let Some(other) = all.iter().find(overlaps).filter(|_| is_real && found.refusal.is_none()) {
+                let (one, other) = (name(root), name(&other.root));
+                found.refusal = Some(format!("{one} and {other} share files on this host. Mount them by one name"));
+            }
+            all.push(found);
+        }
+        Ok(all)
+    }
+
+    /// Refuses the roots that others use. Returns a container of the workload itself that runs on one.
+    async fn check_users(
+        &self,
+        workload: &Name,
+        all: &mut [Found],
+        original: &[String],
+        needs_engine: bool,
+    ) -> Result<Option<String>, Error> {
+        let users = match &self.engine {
+            _ if all.is_empty() => return Ok(None),
+            _ if needs_engine => self.engine()?.users().await.map_err(engine_failed)?,
+            // A process depends on no engine, and so its copies do not.
+            Some(engine) => engine.users().await.unwrap_or_default(),
+            None => return Ok(None),
+        };
+        let (node, of) = (self.node.clone(), workload.clone());
+        let adopted = on_disk(move || original_groups(&node, &of).map_err(io::Error::other)).await?;
+        let is_own = |user: &User| {
+            user.workload.as_deref() == Some(workload.as_str())
+                || original.contains(&user.id)
+                || adopted.iter().any(|group| group.to_string_lossy().contains(&user.id))
+        };
+        let mut running = None;
+        for Found { root, path, refusal } in all {
+            for user in users.iter().filter(|user| user.uses(root, path, fitness::is_system)) {
+                if !is_own(user) {
+                    refusal.get_or_insert_with(|| format!("{} {}", name(root), user.refusal()));
+                } else if user.is_live {
+                    running = Some(user.name.clone());
+                }
+            }
+        }
+        Ok(running)
+    }
+
+    async fn platform(&self, program: &ProgramSpec) -> Result<String, Error> {
+        if program.workload_kind().needs_engine() {
+            return Ok(format!("{ARCH} with {}", self.engine()?.user_mapping().await.map_err(engine_failed)?));
+        }
+        let (settings, own) = (program.settings.clone(), (Uid::effective(), Gid::effective()));
+        let account = on_disk(move || Ok(Account::find(&settings, None, own))).await?;
+        let identity = account.map_err(|error| Error::Unsound(format!("{error}. {}", error.hint())))?.identity;
+        let (user, group) = identity.map_or((own.0.as_raw(), own.1.as_raw()), |it| (it.user, it.group));
+        Ok(format!("{ARCH} with the user {user} and the group {group}"))
+    }
+
+    async fn files(&self, own: PathBuf, all: Vec<Found>) -> Result<Arc<dyn Files>, Error> {
+        let empty = self.own(EMPTY);
+        on_disk(move || {
+            make_directory(&own, 0o700)?;
+            if all.iter().any(|found| found.path == empty) {
+                make_directory(&empty, 0o700)?;
+            }
+            let roots = all.into_iter().map(|found| (name(&found.root), found.path)).collect();
+            Ok(Arc::new(SystemFiles::new(own, roots)) as Arc<dyn Files>)
+        })
+        .await
+    }
+
+    async fn open_now(&self, WantedData { workload, roots, program, purpose }: WantedData) -> Result<OpenData, Error> {
+        let refuse = |all: &[Found]| all.iter().find_map(|it| it.refusal.clone()).map(Error::Unsound).map_or(Ok(()), Err);
+        let (mut all, mut platform) = (self.find_all(&workload, &roots).await?, String::new());
+        if purpose != DataPurpose::Look && !all.is_empty() {
+            let needs_engine = program.workload_kind().needs_engine();
+            let running = self.check_users(&workload, &mut all, &[], needs_engine).await?;
+            refuse(&all)?;
+            platform = self.platform(&program).await?;
+            if let Some(container) = running.filter(|_| purpose == DataPurpose::Receive) {
+                return Err(Error::Failed(format!("the container {container} still runs on this host's copy")));
+            }
+        }
+        if purpose == DataPurpose::Receive {
+            if roots.iter().any(|root| matches!(root, DataRoot::Volume(_))) {
+                self.engine()?.provide_volumes(&workload, &roots, &program).await.map_err(engine_failed)?;
+                all = self.find_all(&workload, &roots).await?;
+                refuse(&all)?;
+            }
+            // Otherwise the copier would make a directory in the place of a volume that was pruned just now.
+            if let Some(found) = all.iter().find(|found| found.path == self.own(NOWHERE)) {
+                return Err(Error::Failed(format!("{} was removed as soon as it was made", name(&found.root))));
+            }
+            let above: Vec<PathBuf> = all.iter().filter_map(|found| found.path.parent().map(Path::to_owned)).collect();
+            on_disk(move || above.iter().try_for_each(|path| make_directory(path, 0o755))).await?;
+        }
+        Ok(OpenData { files: self.files(self.own(workload.as_str()), all).await?, platform })
+    }
+
+    async fn measure_now(&self, Measure { workload, roots, original }: Measure) -> Result<Measured, Error> {
+        let mut measured = Measured::default();
+        let finding = async {
+            let mut all = self.find_all(&workload, &roots).await?;
+            let needs_engine = !original.is_empty() || roots.iter().any(|root| matches!(root, DataRoot::Volume(_)));
+            self.check_users(&workload, &mut all, &original, needs_engine).await?;
+            let nowhere = self.own(NOWHERE);
+            on_disk(move || Ok(all.into_iter().map(|it| (it.path != nowhere && it.path.exists(), it)).collect())).await
+        };
+        let (all, mut fit): (Vec<(bool, Found)>, _) = (in_time(finding).await?, Vec::new());
+        for (is_there, found) in all {
+            measured.roots.push(MeasuredRoot { is_there, refusal: found.refusal.clone(), ..MeasuredRoot::default() });
+            fit.extend((is_there && found.refusal.is_none()).then_some(found));
+        }
+        let clock = BootClock::start().map_err(|error| Error::Failed(format!("could not start a clock: {error}")))?;
+        match estimate(&self.files(self.node.clone(), fit).await?, &*self.threads(), &clock).await {
+            Ok(found) => {
+                let fit = measured.roots.iter_mut().filter(|root| root.is_there && root.refusal.is_none());
+                fit.zip(found.roots).for_each(|(root, figures)| (root.files, root.bytes) = figures);
+                (measured.busy_bytes, measured.pause_ms) = (found.busy_bytes, found.pause.as_millis() as u64);
+            }
+            Err(Error::Unsound(why)) => measured.refusal = Some(why),
+            Err(error) => return Err(error),
+        }
+        Ok(measured)
+    }
+
+    fn list(&self) -> io::Result<Vec<Name>> {
+        let entries = match fs::read_dir(self.node.join(DIRECTORY)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries?,
+        };
+        let mut workloads = Vec::new();
+        for entry in entries {
+            let entry = entry?;
+            let Some(workload) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
+            // A look leaves an empty directory.
+            if fs::read_dir(entry.path())?.next().is_some() {
+                workloads.push(workload);
+            }
+        }
+        Ok(workloads)
+    }
+}
+
+impl DataHost for SystemData {
+    fn threads(&self) -> Arc<dyn Threads> {
+        Arc::new(SystemThreads)
+    }
+
+    fn recorded(&self) -> Pending<Result<Vec<Name>, String>> {
+        let this = self.clone();
+        Box::pin(async move { on_disk(move || this.list()).await.map_err(|error| error.to_string()) })
+    }
+
+    fn open(&self, wanted: WantedData) -> Pending<Result<OpenData, Error>> {
+        let this = self.clone();
+        Box::pin(async move { in_time(this.open_now(wanted)).await })
+    }
+
+    fn measure(&self, wanted: Measure) -> Pending<Result<Measured, String>> {
+        let this = self.clone();
+        Box::pin(async move { this.measure_now(wanted).await.map_err(|error| error.to_string()) })
+    }
+}

@@ -1,0 +1,105 @@
+//! The places whose files cannot be copied soundly. Each refusal continues a sentence that begins with the data's name.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use postroad_cluster::{id::Name, workload::container::mount::MountKind};
+
+use crate::workload::docker::mounts::{storage, unmounted};
+
+/// The file systems whose files only this kernel changes, and which keep owners and stamps through a reboot.
+const LOCAL: [&str; 8] = ["bcachefs", "btrfs", "ext2", "ext3", "ext4", "f2fs", "xfs", "zfs"];
+
+/// What belongs to the host, with all that is above it; and that of which every part does.
+const SYSTEM: &str = "/etc/fstab /etc/group /etc/hostname /etc/hosts /etc/localtime /etc/machine-id /etc/passwd \
+    /etc/resolv.conf /etc/shadow /etc/timezone /home /root /tmp /usr/local /usr/share /usr/src /var/cache /var/log \
+    /var/lib/containers/storage/volumes /var/lib/docker/volumes /var/tmp";
+const SYSTEM_TREES: &str = "/bin /boot /dev /etc/postroad /etc/ssh /etc/ssl/certs /etc/systemd /lib /lib64 /proc /run \
+    /sbin /sys /usr/bin /usr/lib /usr/lib64 /usr/sbin /usr/share/zoneinfo /var/lib/containerd \
+    /var/lib/docker/containers /var/log/journal";
+
+const PROVIDE: &str = "or provide it on each host, and declare it with --mount NAME=host or leave it out of --data-in";
+
+/// The path without symbolic links, of which the end may be missing.
+pub(super) fn resolve(path: &Path) -> io::Result<PathBuf> {
+    let failed = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
+    match (path.canonicalize(), path.parent().zip(path.file_name())) {
+        // A link that leads nowhere is not replaced: its target may be on a disk that is missing.
+        (Err(error), Some((parent, name))) if error.kind() == io::ErrorKind::NotFound && !path.is_symlink() => {
+            Ok(resolve(parent)?.join(name))
+        }
+        (resolved, _) => resolved.map_err(failed),
+    }
+}
+
+pub(super) fn is_system(path: &Path) -> bool {
+    SYSTEM.split(' ').any(|own| Path::new(own).starts_with(path))
+        || SYSTEM_TREES.split(' ').any(|top| path.starts_with(top) || Path::new(top).starts_with(path))
+}
+
+/// `node` is the node's data directory.
+pub(super) fn of_place(path: &Path, node: &Path, workload: &Name) -> Option<String> {
+    let is_bound = path.starts_with(node.join(storage::DIRECTORY).join(workload.as_str()));
+    if is_system(path) {
+        Some(format!("belongs to the host's system. Name a directory that has only the workload's data; {PROVIDE}"))
+    } else if node.starts_with(path) || path.starts_with(node) && !is_bound {
+        Some(format!("overlaps {}, which has the node's own keys and store. Keep the data elsewhere", node.display()))
+    } else {
+        None
+    }
+}
+
+pub(super) fn elsewhere(what: &str) -> String {
+    format!("is on {what}, of which no sound copy can be made. Move it to a local ext4, XFS, btrfs or ZFS; {PROVIDE}")
+}
+
+pub(super) fn of_file_system(path: &Path) -> io::Result<Option<String>> {
+    // What is missing would be made on the disk below the mount point.
+    let kind = if path.exists() { MountKind::Data } else { MountKind::Host };
+    if let Some(point) = unmounted::point_of(path, kind) {
+        return Ok(Some(format!("needs {}, which is not mounted. Mount it, or take it out of /etc/fstab", point.display())));
+    }
+    let mounts = String::from_utf8_lossy(&fs::read("/proc/self/mountinfo")?).into_owned();
+    let kind = file_system(&mounts, path).unwrap_or("an unknown file system");
+    Ok((!LOCAL.contains(&kind)).then(|| elsewhere(kind)))
+}
+
+/// The type of the mount that has a path. Of several at one point, the last is on top.
+fn file_system<'a>(mounts: &'a str, path: &Path) -> Option<&'a str> {
+    let entry = |line: &'a str| {
+        let point = line.split(' ').nth(4)?.replace(r"\040", " ").replace(r"\011", "\t").replace(r"\134", r"\");
+        let kind = line.split_once(" - ")?.1.split(' ').next()?;
+        path.starts_with(&point).then_some((point.len(), kind))
+    };
+    mounts.lines().filter_map(entry).max_by_key(|(depth, _)| *depth).map(|(_, kind)| kind)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_has_the_file_system_of_the_nearest_and_latest_mount() {
+        let mounts = "2 1 0:1 / /mnt/my\\040disk rw - autofs systemd-1 rw\n1 0 8:1 / / rw shared:1 - ext4 /dev/a rw\n\
+                      3 2 0:2 / /mnt/my\\040disk rw - nfs4 nas:/ rw";
+        for (path, kind) in [("/srv", "ext4"), ("/mnt/my disk/films", "nfs4"), ("/mnt/my disks", "ext4")] {
+            assert_eq!(file_system(mounts, Path::new(path)), Some(kind), "{path}");
+        }
+    }
+
+    #[test]
+    fn data_lies_neither_in_the_system_nor_in_the_store() {
+        let refusal = |path| of_place(Path::new(path), Path::new("/opt/road/node"), &"shop".parse().unwrap());
+        for path in ["/srv", "/home/me/db", "/etc/letsencrypt", "/var/lib/mysql", "/opt/road/node/mounts/shop/project"] {
+            assert_eq!(refusal(path), None, "{path}");
+        }
+        for path in ["/", "/etc", "/etc/passwd", "/var/lib", "/var/lib/docker", "/home", "/proc/1", "/usr/lib/x"] {
+            assert!(refusal(path).unwrap().contains("system"), "{path}");
+        }
+        for path in ["/opt/road", "/opt/road/node", "/opt/road/node/copies", "/opt/road/node/mounts/blog/project"] {
+            assert!(refusal(path).unwrap().contains("store"), "{path}");
+        }
+    }
+}

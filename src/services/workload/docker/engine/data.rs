@@ -1,0 +1,77 @@
+//! What the engine says and does for the copies of a workload's data.
+
+use postroad_actors::ports::engine::{ContainerPlan, EngineError, EngineErrorKind};
+use postroad_cluster::{
+    id::Name,
+    workload::{container::mount::MountKind, data::DataRoot, record::ProgramSpec},
+};
+
+use super::SystemEngine;
+use crate::workload::docker::{
+    client::escaped,
+    inspect::{items, text},
+    mounts::{
+        users::{User, users},
+        volume::{Volume, creation},
+    },
+};
+
+/// The plan of a trial, which must not write to the data: an engine fills an empty volume when it creates a container.
+/// A standby may have no data yet, so it tries scratch volumes in its place.
+pub(super) fn for_trial(plan: &ContainerPlan) -> ContainerPlan {
+    let mut trial = plan.clone();
+    let mounts = trial.program.containers.iter_mut().flat_map(|containers| &mut containers.mounts);
+    for mount in mounts.filter(|mount| mount.kind == MountKind::Data) {
+        mount.is_uncopied = true;
+        if plan.data.is_standby {
+            mount.kind = MountKind::Scratch;
+        }
+    }
+    trial
+}
+
+impl SystemEngine {
+    pub(crate) async fn volume(&self, name: &str) -> Result<Volume, EngineError> {
+        match self.0.client.get(&format!("/volumes/{}", escaped(name))).await {
+            // Podman also takes the beginning of a name.
+            Ok(inspected) if inspected["Name"] == name => Ok(Volume::of(&inspected)),
+            Err(error) if error.kind != EngineErrorKind::Missing => Err(error),
+            Ok(_) | Err(_) => Ok(Volume::Missing),
+        }
+    }
+
+    /// Makes the volumes that a standby lacks, and keeps them from being pruned.
+    pub(crate) async fn provide_volumes(
+        &self,
+        workload: &Name,
+        roots: &[DataRoot],
+        program: &ProgramSpec,
+    ) -> Result<(), EngineError> {
+        for root in roots {
+            if let DataRoot::Volume(name) = root
+                && self.volume(name).await? == Volume::Missing
+            {
+                self.0.client.post("/volumes/create", &creation(name, program)).await?;
+            }
+        }
+        self.0.hold_volumes(workload, program, true).await
+    }
+
+    pub(crate) async fn users(&self) -> Result<Vec<User>, EngineError> {
+        users(&self.0.client, &self.0.names).await
+    }
+
+    /// How the users in containers are numbered on the disk, in words.
+    pub(crate) async fn user_mapping(&self) -> Result<String, EngineError> {
+        let info = self.0.client.get("/info").await?;
+        let has = |option: &str| items(&info["SecurityOptions"]).iter().any(|it| it == option);
+        Ok(if has("name=rootless") {
+            "a rootless engine".to_owned()
+        } else if has("name=userns") {
+            // The directory is named after the numbers of root's user and group.
+            format!("users remapped to {}", text(&info["DockerRootDir"]).rsplit('/').next().unwrap_or_default())
+        } else {
+            "the host's users".to_owned()
+        })
+    }
+}

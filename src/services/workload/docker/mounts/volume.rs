@@ -1,0 +1,63 @@
+//! Where an engine keeps a volume, and how a standby makes one.
+
+use std::path::PathBuf;
+
+use postroad_cluster::workload::{container::mount::MountOrigin, record::ProgramSpec};
+use serde_json::{Value, json};
+
+use crate::workload::docker::{inspect::text, names::COMPOSE_PROJECT};
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Volume {
+    Missing,
+    /// In this directory of the engine.
+    Kept(PathBuf),
+    /// At a path that the operator has chosen.
+    Bound(PathBuf),
+    /// On this, which the engine mounts only for a container.
+    Elsewhere(String),
+}
+
+impl Volume {
+    pub(crate) fn of(inspected: &Value) -> Self {
+        let [kind, device, options] = ["type", "device", "o"].map(|key| text(&inspected["Options"][key]));
+        let (driver, directory) = (text(&inspected["Driver"]), text(&inspected["Mountpoint"]));
+        if driver != "local" || !directory.starts_with('/') {
+            Self::Elsewhere(format!("the volume plugin {driver}"))
+        } else if device.starts_with('/') && options.split(',').any(|option| ["bind", "rbind"].contains(&option)) {
+            Self::Bound(device.into())
+        } else if kind.is_empty() && device.is_empty() {
+            Self::Kept(directory.into())
+        } else {
+            Self::Elsewhere(format!("a mount of the engine ({kind})"))
+        }
+    }
+}
+
+/// The request for a standby's volume. Compose takes one for its own by its labels.
+pub(crate) fn creation(name: &str, program: &ProgramSpec) -> Value {
+    let mounts = program.containers.iter().flat_map(|containers| &containers.mounts);
+    let mut named = mounts.filter(|it| it.origin == MountOrigin::Volume && it.source == name && !it.service.is_empty());
+    let labels = named.find_map(|mount| {
+        let project = name.strip_suffix(&mount.name)?.strip_suffix('_')?;
+        Some(json!({ COMPOSE_PROJECT: project, "com.docker.compose.volume": mount.name }))
+    });
+    json!({ "Name": name, "Labels": labels })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_local_volume_without_a_mount_of_its_own_has_a_directory() {
+        let of = |driver: &str, options: Value| Volume::of(&json!({ "Driver": driver, "Mountpoint": "/v", "Options": options }));
+        assert_eq!(of("local", Value::Null), Volume::Kept("/v".into()));
+        assert_eq!(of("local", json!({ "o": "uid=5" })), Volume::Kept("/v".into()));
+        assert_eq!(of("local", json!({ "type": "none", "o": "rw,bind", "device": "/db" })), Volume::Bound("/db".into()));
+        let shared = json!({ "type": "nfs", "o": "addr=nas", "device": ":/db" });
+        for (driver, options) in [("local", shared), ("rclone", Value::Null)] {
+            assert!(matches!(of(driver, options), Volume::Elsewhere(_)), "{driver}");
+        }
+    }
+}

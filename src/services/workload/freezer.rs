@@ -1,0 +1,163 @@
+//! How a keeper freezes its replica for a copy of the data, and proves afterwards that nothing has run.
+//!
+//! The freezer of cgroup v2 stops a thread only on its way out of the kernel, so a frozen replica has no `write` under
+//! way. A thread that cannot leave the kernel is never frozen, and the freeze then fails at its deadline.
+
+use std::{
+    fs::{self, File},
+    future::pending,
+    io,
+    os::{fd::OwnedFd, unix::fs::FileExt as _},
+    path::PathBuf,
+    time::Duration,
+};
+
+use postroad_core::time::{Clock as _, MonotonicTime};
+use postroad_host::system::clock::BootClock;
+use rustix::{
+    fs::inotify::{self, CreateFlags, WatchFlags},
+    io::ioctl_fionread,
+};
+
+use super::{cgroup::Cgroup, message::Answer, thawer::Thawer};
+
+/// How often the kernel is asked whether all are frozen. That takes it less on an idle host.
+const LOOK_INTERVAL: Duration = Duration::from_millis(1);
+
+const NOT_FROZEN: &str = "the replica was not frozen";
+
+/// A cgroup's `cgroup.freeze`. It is kept open, so a seal that takes the cgroup's place is never thawed.
+struct Switch {
+    group: PathBuf,
+    file: File,
+    /// Whether it was off. What a person has paused stays so.
+    is_ours: bool,
+}
+
+fn is_on(switch: &File) -> io::Result<bool> {
+    let mut value = [0];
+    switch.read_exact_at(&mut value, 0).map(|()| value == *b"1")
+}
+
+/// A freeze, which ends when this is dropped.
+struct Freeze {
+    since: MonotonicTime,
+    until: MonotonicTime,
+    switches: Vec<Switch>,
+    /// The cgroups that did not exist. systemd makes a slice only for its first container.
+    absent: Vec<PathBuf>,
+    /// Has an event for each write to a switch, which shows a thaw even if another freeze has followed it.
+    writes: OwnedFd,
+    _thawer: Thawer,
+}
+
+impl Freeze {
+    fn begin(groups: Vec<PathBuf>, at_most: Duration, clock: &BootClock) -> io::Result<Self> {
+        let (present, absent): (Vec<_>, Vec<_>) = groups.into_iter().partition(|group| group.exists());
+        let mut switches = Vec::new();
+        for group in present {
+            let file = File::options().read(true).write(true).open(group.join("cgroup.freeze"))?;
+            switches.push(Switch { is_ours: !is_on(&file)?, group, file });
+        }
+        let (writes, thawer) = (inotify::init(CreateFlags::CLOEXEC)?, Thawer::start()?);
+        let since = clock.now();
+        let until = since.saturating_add(at_most);
+        thawer.guard(switches.iter().filter(|switch| switch.is_ours).map(|switch| &switch.file), until)?;
+        let freeze = Self { since, until, switches, absent, writes, _thawer: thawer };
+        for switch in &freeze.switches {
+            if switch.is_ours {
+                switch.file.write_all_at(b"1", 0)?;
+            }
+            inotify::add_watch(&freeze.writes, switch.group.join("cgroup.freeze"), WatchFlags::MODIFY)?;
+        }
+        Ok(freeze)
+    }
+
+    fn is_complete(&self) -> bool {
+        self.switches.iter().all(|switch| Cgroup::at(switch.group.clone()).stands_still())
+    }
+
+    fn check(&self) -> Result<(), &'static str> {
+        let is_off = |switch: &Switch| !is_on(&switch.file).unwrap_or(false);
+        if self.switches.iter().any(is_off) || ioctl_fionread(&self.writes) != Ok(0) {
+            Err("another program has thawed the replica during its pause, or has removed one of its cgroups")
+        } else if self.absent.iter().any(|group| fs::exists(group).unwrap_or(true)) {
+            Err("a container has started during the replica's pause")
+        } else {
+            Ok(())
+        }
+    }
+}
+
+impl Drop for Freeze {
+    fn drop(&mut self) {
+        for switch in self.switches.iter().filter(|switch| switch.is_ours) {
+            // This fails only for a cgroup that was removed.
+            let _ = switch.file.write_all_at(b"0", 0);
+        }
+    }
+}
+
+/// Serves a node's requests to freeze and to thaw.
+pub(super) struct Freezer {
+    clock: BootClock,
+    /// The present freeze, or why there is none.
+    freeze: Result<Freeze, String>,
+    /// The request that waits until all are frozen.
+    waiting: Option<u64>,
+}
+
+impl Freezer {
+    pub(super) fn new(clock: BootClock) -> Self {
+        Self { clock, freeze: Err(NOT_FROZEN.to_owned()), waiting: None }
+    }
+
+    /// Freezes these cgroups, in place of any earlier freeze. [`Self::next`] has the answer.
+    pub(super) fn freeze(&mut self, request: u64, groups: Result<Vec<PathBuf>, &str>, at_most: Duration) {
+        self.interrupt(NOT_FROZEN);
+        let failed = |error: io::Error| format!("this host could not freeze the replica's cgroup: {error}");
+        let begin = |groups| Freeze::begin(groups, at_most, &self.clock).map_err(failed);
+        (self.freeze, self.waiting) = (groups.map_err(str::to_owned).and_then(begin), Some(request));
+    }
+
+    /// Thaws, and answers whether the freeze was complete and unbroken.
+    pub(super) fn thaw(&mut self, request: u64) -> Answer {
+        self.expire();
+        let frozen = std::mem::replace(&mut self.freeze, Err(NOT_FROZEN.to_owned())).and_then(|freeze| {
+            self.waiting.map_or_else(|| freeze.check(), |_| Err(NOT_FROZEN))?;
+            Ok(self.clock.now().duration_since(freeze.since))
+        });
+        Answer { request, frozen_for: frozen.as_ref().ok().copied(), outcome: frozen.map(drop) }
+    }
+
+    /// Thaws for a reason of the keeper's own, which the node gets in its next answer.
+    pub(super) fn interrupt(&mut self, why: &str) {
+        if self.freeze.is_ok() {
+            self.freeze = Err(why.to_owned());
+        }
+    }
+
+    fn expire(&mut self) {
+        let Some(freeze) = self.freeze.as_ref().ok().filter(|it| self.clock.now() >= it.until) else { return };
+        let limit = freeze.until.duration_since(freeze.since).as_secs_f64();
+        self.interrupt(&if self.waiting.is_some() {
+            format!("the replica did not freeze within {limit} s: a process may be waiting for a disk")
+        } else {
+            format!("the replica was thawed at its limit of {limit} s")
+        });
+    }
+
+    /// Thaws at the deadline, and completes with the answer to a request to freeze. It may be dropped at any time.
+    pub(super) async fn next(&mut self) -> Answer {
+        loop {
+            self.expire();
+            let is_known = self.waiting.is_some() && self.freeze.as_ref().map_or(true, Freeze::is_complete);
+            if let Some(request) = self.waiting.take_if(|_| is_known) {
+                return Answer::new(request, self.freeze.as_ref().map(|_| ()).map_err(String::clone));
+            }
+            let Ok(freeze) = &self.freeze else { return pending().await };
+            let look = self.waiting.map_or(MonotonicTime::NEVER, |_| self.clock.now().saturating_add(LOOK_INTERVAL));
+            self.clock.sleep_until(freeze.until.min(look)).await;
+        }
+    }
+}
