@@ -56,6 +56,7 @@ mod ingress_frameworks;
 mod ingress_load;
 mod keepers;
 mod mounts;
+mod moved_projects;
 mod one_host;
 mod outage;
 mod package;

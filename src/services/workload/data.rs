@@ -214,7 +214,8 @@ impl SystemData {
     }
 
     async fn open_now(&self, WantedData { workload, roots, program, purpose }: WantedData) -> Result<OpenData, Error> {
-        let refuse = |all: &[Found]| all.iter().find_map(|it| it.refusal.clone()).map(Error::Unsound).map_or(Ok(()), Err);
+        let refuse =
+            |all: &[Found]| all.iter().find_map(|it| it.refusal.clone()).map(Error::Unsound).map_or(Ok(()), Err);
         let (mut all, mut platform) = (self.find_all(&workload, &roots).await?, String::new());
         if purpose != DataPurpose::Look && !all.is_empty() {
             let needs_engine = program.workload_kind().needs_engine();

@@ -33,8 +33,8 @@ use super::{
     enclosure::Enclosure,
     listeners::Owners,
     message::{
-        self, Action, Answer, ContainerRecord, ContainmentKind, KeeperRecord, Pause, ReplicaEnd, ReplicaLabel, ReplicaSpec,
-        Report, Request, StartError, read,
+        self, Action, Answer, ContainerRecord, ContainmentKind, KeeperRecord, Pause, ReplicaEnd, ReplicaLabel,
+        ReplicaSpec, Report, Request, StartError, read,
     },
     process::boot,
 };

@@ -59,7 +59,10 @@ pub(super) fn of_file_system(path: &Path) -> io::Result<Option<String>> {
     // What is missing would be made on the disk below the mount point.
     let kind = if path.exists() { MountKind::Data } else { MountKind::Host };
     if let Some(point) = unmounted::point_of(path, kind) {
-        return Ok(Some(format!("needs {}, which is not mounted. Mount it, or take it out of /etc/fstab", point.display())));
+        return Ok(Some(format!(
+            "needs {}, which is not mounted. Mount it, or take it out of /etc/fstab",
+            point.display()
+        )));
     }
     let mounts = String::from_utf8_lossy(&fs::read("/proc/self/mountinfo")?).into_owned();
     let kind = file_system(&mounts, path).unwrap_or("an unknown file system");
@@ -92,7 +95,8 @@ mod tests {
     #[test]
     fn data_lies_neither_in_the_system_nor_in_the_store() {
         let refusal = |path| of_place(Path::new(path), Path::new("/opt/road/node"), &"shop".parse().unwrap());
-        for path in ["/srv", "/home/me/db", "/etc/letsencrypt", "/var/lib/mysql", "/opt/road/node/mounts/shop/project"] {
+        for path in ["/srv", "/home/me/db", "/etc/letsencrypt", "/var/lib/mysql", "/opt/road/node/mounts/shop/project"]
+        {
             assert_eq!(refusal(path), None, "{path}");
         }
         for path in ["/", "/etc", "/etc/passwd", "/var/lib", "/var/lib/docker", "/home", "/proc/1", "/usr/lib/x"] {

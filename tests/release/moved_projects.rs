@@ -1,0 +1,161 @@
+//! The data of containers on real engines: what is refused, and the way of an adopted project to another host and back.
+
+use std::fs;
+
+use postroad_client::{Client, plan::jobs};
+use serde_json::{Value, json};
+
+use crate::support::{
+    engines::{Bed, engine::compose_tool, image::Image},
+    hosts::CommandOutput,
+    turn,
+};
+
+const PROJECT: &str = r#"services:
+  web:
+    image: web:1
+    ports: ["8080:80"]
+    volumes: ["./files:/files", "./motd:/motd:ro", "/srv/place:/place", "cache:/cache", "bound:/bound"]
+    depends_on: [db]
+  db:
+    image: db:1
+volumes:
+  cache:
+  bound: { driver_opts: { type: none, o: bind, device: /srv/bound } }
+"#;
+
+const HOME: usize = 1;
+const AWAY: usize = 2;
+
+/// Three hosts, each with its own `/srv`.
+fn bed() -> Option<Bed> {
+    let mut bed = compose_tool().and_then(|_| Bed::new(3))?;
+    bed.each(|engine| drop(engine.run("mkdir srv; mount --bind srv /srv")));
+    bed.start_fleet();
+    // An engine would copy these files into an empty volume.
+    let filled = |name| Image::web(name, name).layer(&[("/cache/seed", "image"), ("/db/seed", "image")]);
+    bed.engine(HOME).load(&filled("web:1"));
+    bed.engine(HOME).load(&filled("db:1").set("Volumes", json!({ "/db": {} })));
+    Some(bed)
+}
+
+fn say(bed: &Bed, line: &str) -> CommandOutput {
+    let mut said = bed.hosts.say(0, &format!("workload {line}"));
+    if said.exit != 0 {
+        said.text += &bed.logs();
+    }
+    said
+}
+
+fn inside(bed: &Bed, host: usize, service: &str, script: &str) -> String {
+    let list = format!("docker ps --quiet --filter label=com.docker.compose.service={service}");
+    let mut output = Err(String::new());
+    // An engine runs no command in an original during a pause.
+    bed.eventually(script, || {
+        output = bed.engine(host).try_run(&format!("docker exec $({list}) sh -ec '{script}'"));
+        output.is_ok()
+    });
+    output.unwrap()
+}
+
+/// Adds a word to a file in each writable mount.
+fn mark(bed: &Bed, host: usize, word: &str) {
+    inside(bed, host, "web", &format!("for it in files place cache bound; do echo {word} >>/$it/mark; done"));
+    inside(bed, host, "db", &format!("echo {word} >>/db/mark; rm -f /db/seed"));
+}
+
+#[track_caller]
+fn assert_marks(bed: &Bed, host: usize, words: &str) {
+    let script = "for it in files place cache bound; do echo $(cat /$it/mark); done; cat /motd; wget -qO- db";
+    assert_eq!(inside(bed, host, "web", script), format!("{}hello\ndb:1", format!("{words}\n").repeat(4)));
+    assert_eq!(inside(bed, host, "db", "echo $(cat /db/*)"), words, "the image has not filled the volume again");
+}
+
+fn await_copy(bed: &Bed, owner: &str) -> Value {
+    bed.hosts.until(0, "workload data shop", |data| data["owner"] == owner && data["copy"].is_object())
+}
+
+#[test]
+fn an_adopted_project_moves_with_all_its_data_and_comes_back() {
+    let _turn = turn::shared();
+    let Some(bed) = bed() else { return };
+    let (home, away) = (bed.engine(HOME), bed.engine(AWAY));
+    home.run("mkdir -p /srv/shop/files /srv/place /srv/bound; echo hello >/srv/shop/motd");
+    fs::write(home.path("srv/shop/compose.yaml"), PROJECT).unwrap();
+    home.run("cd /srv/shop; docker-compose up --detach --pull never");
+    mark(&bed, HOME, "one");
+    let host_name = inside(&bed, HOME, "db", "hostname");
+    // A trial must leave this empty, or the first copy would find it occupied.
+    away.run("docker volume create shop_bound");
+
+    say(&bed, "adopt shop --on fra-1 --on par-1 --prove-after 1 --yes").done();
+    say(&bed, "set shop --copy-every 2 --max-pause 10").done();
+    await_copy(&bed, "fra-1");
+    assert_eq!(home.running(), ["shop-db-1", "shop-web-1"], "the original was paused, and runs on");
+    away.run("docker volume prune --force; ! docker volume rm shop_cache");
+    let labels = away.api("GET", "/volumes/shop_cache", &Value::Null).1["Labels"].clone();
+    assert_eq!(labels, json!({ "com.docker.compose.project": "shop", "com.docker.compose.volume": "cache" }));
+
+    say(&bed, "move shop par-1").done();
+    assert_marks(&bed, AWAY, "one");
+    assert_eq!((home.running().len(), inside(&bed, AWAY, "db", "hostname")), (0, host_name));
+    inside(&bed, AWAY, "web", "! echo no 2>/dev/null >/motd");
+    mark(&bed, AWAY, "two");
+    say(&bed, "disable shop --on fra-1 --yes").failed(3, "DATA_IN_THE_WAY");
+    // The former owner prepares this revision beside its copy, and gets copies of the clones.
+    say(&bed, "set shop --env B=2").done();
+    bed.eventually("a copy comes home", || fs::read_to_string(home.path("srv/place/mark")).unwrap() == "one\ntwo\n");
+
+    say(&bed, "move shop fra-1").done();
+    assert_marks(&bed, HOME, "one two");
+    assert_eq!(home.run("docker ps --format {{.Ports}} | grep -c :8080"), "1");
+    mark(&bed, HOME, "three");
+    say(&bed, "disable shop --on fra-1 --yes").done();
+    bed.eventually("the original runs", || home.running() == ["shop-db-1", "shop-web-1"]);
+    assert_marks(&bed, HOME, "one two three");
+    assert_eq!(away.run("head -1 /srv/place/mark; docker volume ls --quiet | wc -l"), "one\n3", "the copy stays");
+}
+
+#[test]
+fn data_that_cannot_be_copied_soundly_is_refused_with_the_reason() {
+    let _turn = turn::shared();
+    let Some(bed) = bed() else { return };
+    let home = bed.engine(HOME);
+    home.run(
+        "mkdir -p /srv/fine /srv/memory /srv/shared/inner; mount -t tmpfs none /srv/memory; echo 12345 >/srv/fine/file
+         ln -s /etc /srv/link; docker volume create --opt type=tmpfs --opt device=tmpfs memory
+         docker run --detach --pull never --name stranger -v taken:/a -v /srv/shared:/b -v /srv:/c:ro web:1
+         docker create --pull never --name retired -v /srv/fine:/a web:1",
+    );
+    say(&bed, "add blog --image db:1 --on fra-1 --mode available --prove-after 1").done();
+    let (path, volume) = (|path: &str| json!({ "Path": path }), |name: &str| json!({ "Volume": name }));
+    let cases = [
+        (path("/srv/fine"), ""),
+        (path("/srv/missing/db"), ""),
+        (volume("missing"), ""),
+        (path("/srv/memory"), "is on tmpfs"),
+        (volume("memory"), "is on a mount of the engine (tmpfs)"),
+        (path("/srv/link"), "belongs to the host's system"),
+        (path(bed.hosts.path("data-1").to_str().unwrap()), "the node's own keys and store"),
+        (volume("taken"), "is also used by the container stranger"),
+        (path("/srv/shared/inner"), "is also used by the container stranger"),
+        (volume("blog_.db"), "is also used by the workload blog"),
+    ];
+    let roots: Vec<&Value> = cases.iter().map(|(root, _)| root).collect();
+    let task = json!({ "storage": { "measure": { "workload": "shop", "roots": roots, "original": [] } } });
+    let client = Client::new(bed.hosts.path("data-0/api.sock"), String::new());
+    let measured: Value = jobs::run(&client, "fra-1", serde_json::from_value(task).unwrap()).unwrap();
+    for ((root, reason), found) in cases.iter().zip(measured["roots"].as_array().unwrap()) {
+        let refusal = found["refusal"].as_str().unwrap_or_default();
+        assert!(refusal.contains(reason) && refusal.is_empty() == reason.is_empty(), "{root}: {refusal}");
+    }
+    assert_eq!((&measured["roots"][0]["bytes"], &measured["roots"][1]["is_there"]), (&json!(6), &json!(false)));
+    home.run("test ! -e /srv/missing; ! docker volume inspect missing");
+
+    // The same keeps a workload's copies from being made, and the workload runs on.
+    home.run("docker run --detach --pull never --name reader -v blog_.db:/a:ro web:1");
+    say(&bed, "set blog --mode strict --on fra-1 --on par-1 --copy-every 1").done();
+    bed.hosts.until(0, "workload data blog", |data| data["troubles"].to_string().contains("the container reader"));
+    home.run("docker rm --force reader");
+    bed.hosts.until(0, "workload data blog", |data| data["copy"].is_object());
+}
