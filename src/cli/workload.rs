@@ -3,6 +3,7 @@
 mod adopt;
 mod change;
 mod check;
+mod data;
 mod disable;
 pub(super) mod drain;
 mod exec;
@@ -36,7 +37,7 @@ use serde_json::json;
 
 pub use self::file::SCHEMA;
 pub(super) use self::follow::{Following, follow_all};
-use self::order::{order, remove};
+use self::order::{move_to, order, remove};
 use super::{Context, options::Parsed};
 
 /// Run programs and containers that restart on another node when their node fails
@@ -72,8 +73,8 @@ enum Verb {
     },
     /// Make a running container or Compose project a workload, without restarting it
     #[command(after_help = "Example: postroad workload adopt shop\n\n\
-                      What runs becomes the first replica. It stays on its node, with its data, unless --on names \
-                      others too. To see the obstacles first: postroad workload check shop")]
+                      What runs becomes the first replica. It stays on its node unless --on names others too, of which \
+                      the next gets copies of its data. To see the obstacles first: postroad workload check shop")]
     Adopt {
         /// The workload's name
         workload: Name,
@@ -215,13 +216,53 @@ enum Verb {
         workload: Name,
     },
     /// Move a workload's only replica to another node; in strict mode the workload is down briefly
-    #[command(after_help = "Example: postroad workload move api web-2")]
+    #[command(after_help = "Example: postroad workload move api web-2\n\n\
+                            A workload's data moves with it, and nothing is lost. It is copied while the workload runs, \
+                            and the rest after its stop. If that fails, the workload runs on where it was.")]
     Move {
         /// The workload's name
         workload: Name,
         /// The node that is to run it
+        #[arg(value_name = "NODE", required_unless_present = "cancel")]
+        to: Option<String>,
+        /// Give up the move or promotion of its data that is under way
+        #[arg(long, conflicts_with_all = ["to", "detach"])]
+        cancel: bool,
+        /// Return once the cluster has accepted the move, without following it
+        #[arg(long)]
+        detach: bool,
+    },
+    /// Show who owns a workload's data, who stands by, and how old the copy is
+    #[command(after_help = "Example: postroad workload data shop\n\n\
+                            A workload with data gets a standby when its --on names a second node. The standby has \
+                            only the latest copy, so it is no backup.")]
+    Data {
+        /// The workload's name
+        workload: Name,
+        /// Delete the workload's data on this node, which must not be its owner
+        #[arg(long, value_name = "NODE")]
+        discard: Option<String>,
+        /// Do not ask for confirmation
+        #[arg(long, requires = "discard")]
+        yes: bool,
+    },
+    /// Start a workload on its standby's copy after the owner of its data is lost; newer writes are lost
+    #[command(after_help = "Example: postroad workload promote shop\n\n\
+                            The command shows when the copy was taken, and asks. While the owner answers, use workload \
+                            move, which loses nothing. The old owner's data stays until you discard it.")]
+    Promote {
+        /// The workload's name
+        workload: Name,
+        /// The new owner. The present owner, or a former one, goes on with the files that it has now [default: the
+        /// standby]
         #[arg(value_name = "NODE")]
-        to: String,
+        to: Option<String>,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+        /// Return once the cluster has accepted the promotion, without following it
+        #[arg(long)]
+        detach: bool,
     },
     /// Turn off a workload's failover, and keep it on one node
     #[command(after_help = "Example: postroad workload disable api --on web-1\n\n\
@@ -306,7 +347,13 @@ impl Command {
             Verb::Stop { workload } => order(context, workload, &WorkloadOrder::Stop),
             Verb::Restart { workload } => order(context, workload, &WorkloadOrder::Restart),
             Verb::Retry { workload } => order(context, workload, &WorkloadOrder::Retry),
-            Verb::Move { workload, to } => order(context, workload, &WorkloadOrder::Move { to: to.clone() }),
+            Verb::Move { workload, to: Some(to), detach, .. } => move_to(context, workload, to, *detach),
+            Verb::Move { workload, to: None, .. } => data::follow::cancel(context, workload),
+            Verb::Data { workload, discard: Some(node), yes } => data::discard(context, workload, node, *yes),
+            Verb::Data { workload, discard: None, .. } => data::show(context, workload),
+            Verb::Promote { workload, to, yes, detach } => {
+                data::promote::promote(context, workload, to.as_deref(), *yes, *detach)
+            }
             Verb::Disable { workload, on, yes } => disable::disable(context, workload, on.as_deref(), *yes),
             Verb::Logs(logs) => logs.run(context),
             Verb::Exec(exec) => exec.run(context),

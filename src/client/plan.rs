@@ -9,8 +9,10 @@
 //! | merge a workload's flags, and pin its images | [`draft`], [`images`], [`mounts`], [`jobs`], [`failover`] |
 //! | say what a project's update changes | [`update`] |
 //! | plan and carry out | this one |
-//! | wait until the change has taken effect | [`rollout`], [`wait`], [`goal`], [`outcome`] |
+//! | wait until the change has taken effect | [`rollout`], [`data`], [`wait`], [`goal`], [`outcome`] |
 
+#[doc(hidden)]
+pub mod data;
 pub mod draft;
 pub mod failover;
 pub mod goal;

@@ -272,6 +272,7 @@ impl Model {
             protocol: spec.protocol,
             request_buffer_bytes: spec.request_buffer_bytes,
             is_reserved: spec.reserved,
+            data: spec.data,
             ..WorkloadSpec::default()
         });
         self.apply(command::Action::Capability(

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use postroad_api::types::{Description, EngineHost, EnginePage, Obstacle, OriginalQuery, Task};
+use postroad_api::types::{Description, EngineHost, EnginePage, Obstacle, OriginalQuery, Task, WorkloadSpec};
 use postroad_client::{
     Client,
     options::{
@@ -38,6 +38,7 @@ use postroad_services::workload::docker::definition::{host_uses, privileges, ser
 use super::{
     change,
     check::{self, Report, finding},
+    data::measure::{self, Subject},
     images, mounts, urls,
 };
 use crate::cli::{Context, confirm};
@@ -112,13 +113,16 @@ impl Which {
 }
 
 impl Found {
-    /// What was found, for people.
-    fn lines(&self, name: &Name, containers: &ContainerSpec) -> Vec<String> {
-        let anchor = containers
-            .anchor()
-            .map(|anchor| format!("{name} {}, so it stays on {} and cannot fail over", anchor.reason, self.host.node));
-        let hosts = if anchor.is_some() { "its" } else { "every" };
-        let mounts = containers.mounts.iter().map(|mount| format!("mount {}", describe(mount)));
+    /// What was found, for people, apart from its mounts. `on` are the nodes that it is to have, the original's first.
+    fn lines(&self, name: &Name, containers: &ContainerSpec, on: &[String]) -> Vec<String> {
+        let node = &self.host.node;
+        let anchor = containers.anchor().map(|anchor| match on.get(1) {
+            Some(standby) => {
+                format!("{node} stays the owner of its data, and {standby} gets copies; it cannot fail over")
+            }
+            None => format!("{name} {}, so it stays on {node} and cannot fail over", anchor.reason),
+        });
+        let hosts = if anchor.is_some() && on.len() < 2 { "its" } else { "every" };
         let Description { name, is_project, images, .. } = &self.description;
         let what = if *is_project { "the Compose project" } else { "the container" };
         let images = images.iter().map(|(service, image)| match service.as_str() {
@@ -127,7 +131,7 @@ impl Found {
         });
         let privileges = self.privileges.iter().map(|privilege| format!("on {hosts} host, {privilege}"));
         let place = format!("{what} {name} is on {} ({})", self.host.node, self.host.engine.version);
-        [place].into_iter().chain(images).chain(mounts).chain(privileges).chain(anchor).collect()
+        [place].into_iter().chain(images).chain(privileges).chain(anchor).collect()
     }
 
     /// What it would use of its host. The files of a `config` are not read yet.
@@ -173,7 +177,11 @@ pub(super) fn check(context: &Context, name: &Name, host: Option<&str>, which: &
     let client = context.client()?;
     let unknown = match present::workload(&client, name) {
         Ok(_) if is_named => return Err(taken(name)),
-        Ok((workload, _)) => return Ok(check::output(&workload, context.style)),
+        Ok((workload, _)) => {
+            let mut report = check::report(&workload);
+            measure::check(&client, &workload, &mut report);
+            return Ok(report.output(name, context.style));
+        }
         Err(failure) if present::is_unknown_workload(&failure) => failure,
         Err(failure) => return Err(failure),
     };
@@ -208,11 +216,15 @@ pub(super) fn check(context: &Context, name: &Name, host: Option<&str>, which: &
             "Add relays: postroad token create --role relay; or use --mode available",
         )
     });
-    let report = Report {
-        promises: found.lines(name, &containers),
+    let mut report = Report {
+        promises: found.lines(name, &containers, &[]),
         found: obstacles,
         notes: found.notes(stays).cloned().chain(lack).chain(few_relays).collect(),
     };
+    let can_have_standby = containers.anchor().is_some_and(|anchor| anchor.is_data());
+    let spec = &WorkloadSpec { containers: Some(containers), ..WorkloadSpec::default() };
+    let original = description.containers.iter().map(|container| container.id.clone()).collect();
+    Subject { name, spec, owner: &found.host.node, original }.check(&client, &mut report);
     let mut output = report.output(name, context.style);
     if output.exit.is_none() {
         let flag =
@@ -220,6 +232,9 @@ pub(super) fn check(context: &Context, name: &Name, host: Option<&str>, which: &
         let flags = if is_named { format!(" --host {}{flag}", found.host.node) } else { String::new() };
         let on = if stays { "" } else { " --on any" };
         output.human = format!("{}\nTo adopt it: postroad workload adopt {name}{on}{flags}", output.human);
+        if can_have_standby {
+            output.human.extend(["\nTo give its data a standby, add: --on ", &found.host.node, " --on NODE"]);
+        }
     }
     Ok(output.warn(found.warnings))
 }
@@ -253,19 +268,33 @@ pub(super) fn adopt(
     }
     let mut draft = Draft::new(name, flags.new_spec(Some(kind))?);
     urls::spread(context, &mut draft, flags, None)?;
-    let (on, node) = (draft.spec.on.clone(), found.host.node.clone());
+    let node = found.host.node.clone();
     mounts::store_configs(context, &mut found.description, &draft, None, Some(&node))?;
     let kinds = draft.spec.containers.as_ref().map(|it| it.mount_kinds.clone()).unwrap_or_default();
     let (description, containers) = (&found.description, found.containers(name, &kinds)?);
     mounts::check_anchor(&draft, &containers)
         .map_err(|failure| failure.hint(format!("Keep it on {node}, by leaving out --on, --replicas and --kind; or declare what holds no data, with --mount NAME=KIND")))?;
+    if containers.anchor().is_some() {
+        // Its data begins where it is.
+        let place = draft.spec.on.iter().position(|listed| *listed == node).unwrap_or_default();
+        draft.spec.on[..=place].rotate_right(1);
+    }
+    let on = draft.spec.on.clone();
     if let Some(lack) = found.lack_of_spare(&page, &on, |_| true) {
         return Err(refusal(&[lack]));
     }
     draft.define(description, flags, service_with_port)?;
-    let notes = found.notes(on.len() == 1).map(|note| format!("{} ({})", note.message, note.code));
+    let notes = found
+        .notes(on.len() == 1 || containers.anchor().is_some())
+        .map(|note| format!("{} ({})", note.message, note.code));
     let progress = ProgressOutput::new(context.style, context.global.json);
-    found.lines(name, &containers).into_iter().chain(notes).for_each(|line| progress.line(printable(&line)));
+    let mounted = containers.mounts.iter().map(|mount| format!("mount {}", describe(mount)));
+    found
+        .lines(name, &containers, &on)
+        .into_iter()
+        .chain(mounted)
+        .chain(notes)
+        .for_each(|line| progress.line(printable(&line)));
     confirm(
         yes,
         &format!("it becomes the workload {name} without a restart, and its own restart policy is turned off"),
@@ -279,6 +308,7 @@ pub(super) fn adopt(
     draft.warn_of_default_mode(flags);
     draft.original = Some(found.original());
     mounts::settle(context, &mut draft, None, None)?;
+    draft.settle_failover(flags, None);
     mounts::provide(context, &mut draft, true)?;
     urls::publish(context, &mut draft, flags, None, Some(yes))?;
     let output = change::add_draft(context, draft, detach)?;

@@ -5,7 +5,7 @@ use std::path::Path;
 use postroad_api::{Failure, Output, types::Workload};
 use postroad_client::{
     answer::with_exact_spec,
-    options::workload::{Flags, addresses, changes::changes, undo},
+    options::workload::{Flags, addresses, changes::changes, data::has_standby, undo},
     plan::{
         Present, Step, Wanted, carry_out, draft::Draft, goal::Goal, outcome::Outcome, plan, present, rollout::Subject,
     },
@@ -14,7 +14,7 @@ use postroad_cluster::{id::Name, workload::ingress::HttpAddresses};
 use postroad_host::output::progress::ProgressOutput;
 
 use super::{
-    file,
+    data, file,
     flags::Sending,
     follow::{Follower, Following},
     give_back, images, mounts, text, urls,
@@ -38,7 +38,7 @@ pub(super) fn add_draft(context: &Context, draft: Draft, detach: bool) -> Result
 }
 
 fn await_addition(context: &Context, draft: Draft, answer: Output, detach: bool) -> Result<Output, Failure> {
-    let Draft { name, spec, original, mut warnings, done, .. } = draft;
+    let Draft { name, spec, original, mut warnings, mut done, .. } = draft;
     warnings.extend(addresses::odd_paths(&spec.from));
     if detach {
         return Ok(done.add_to(at_once(answer, Outcome::Detached)?).warn(warnings));
@@ -50,6 +50,7 @@ fn await_addition(context: &Context, draft: Draft, answer: Output, detach: bool)
     }
     warnings.extend(if has_https { certificate::warnings(context, &name) } else { closed_ingresses(&read(&output)?) });
     warnings.extend(replica_warnings(&read(&output)?));
+    done.lines.extend(data::introduction(&read(&output)?));
     Ok(done.add_to(output).warn(warnings))
 }
 
@@ -154,6 +155,9 @@ fn await_change(
             output.warnings.extend(certificate::warnings(context, name));
         }
         output.warnings.extend(addresses::odd_paths(&after.spec.from));
+    }
+    if after.spec.on != before.spec.on || has_standby(&after.spec) != has_standby(&before.spec) {
+        output.human.extend(data::introduction(&after).iter().flat_map(|line| ["\n", line]));
     }
     output = draft.done.add_to(output);
     if output.data["outcome"] != Outcome::Superseded.as_str() {

@@ -1,14 +1,17 @@
 //! `postroad workload check`: which failures a workload would survive, and what prevents it from surviving more.
 
+use std::time::Duration;
+
 use postroad_api::{
     status::workload::{WorkloadState, WorkloadStatus},
     types::{Obstacle, Workload},
 };
+use postroad_client::plan::data;
 use postroad_cluster::{
     id::Name,
     printable::{printable, some},
     refusal::Kind,
-    workload::{Mode, WorkloadKind, lease::Terms},
+    workload::{Mode, WorkloadKind, container::ContainerSpec, lease::Terms},
 };
 use postroad_host::output::{
     format,
@@ -19,7 +22,7 @@ use serde_json::json;
 
 /// What no policy helps with (AV-55).
 const NOT_COVERED: &str =
-    "not checked: its data, the databases that it uses, and the nodes through which it is reached";
+    "not checked: what its data holds, the databases that it uses, and the nodes through which it is reached";
 
 /// The result of a check.
 #[derive(Serialize)]
@@ -54,7 +57,7 @@ impl Report {
 }
 
 /// Every obstacle, and how long a takeover lasts (AV-4, AV-54).
-pub(super) fn output(workload: &Workload, style: Style) -> Output {
+pub(super) fn report(workload: &Workload) -> Report {
     let found = workload.status.as_ref().map(|status| findings(workload, status)).unwrap_or_default();
     let redirect = super::text::redirected_check(workload);
     let redirect = redirect.map(|(message, hint)| finding("AVAILABILITY_CHECK_REDIRECTED", message, hint));
@@ -66,8 +69,11 @@ pub(super) fn output(workload: &Workload, style: Style) -> Output {
         Some(Err(note)) => notes.push(note),
         None => {}
     }
-    promises.extend(order_of_services(workload).into_iter().chain(super::mounts::lines(&workload.spec)));
-    Report { promises, found, notes }.output(&workload.name, style)
+    promises.extend(order_of_services(workload));
+    let anchor =
+        workload.spec.containers.as_ref().and_then(ContainerSpec::anchor).filter(|_| workload.spec.on.len() == 1);
+    promises.extend(anchor.map(|anchor| format!("it {}, so no other node can take it over", anchor.reason)));
+    Report { promises, found, notes }
 }
 
 /// What the order of a project's services adds to each start, and so to a takeover.
@@ -167,7 +173,15 @@ fn lease_promises(workload: &Workload) -> Vec<String> {
     let silence = terms.usable().saturating_sub(terms.ending());
     let has_spare = workload.status.as_ref().is_none_or(|status| status.spares().next().is_some());
     vec![
-        if has_spare {
+        if let Some(data) = data::status(workload) {
+            let (owner, every) = (&data.owner, format::duration(Duration::from_secs(data.copy_every_seconds)));
+            let by = data.promote_after_seconds.map_or_else(|| "by you".to_owned(), |after| format!("after {after} s"));
+            format!(
+                "if {owner} dies, it waits until that node is back or its standby is promoted {by}, which loses what is \
+                 newer than the copy; one is made every {every}, and {}",
+                data.copy_summary()
+            )
+        } else if has_spare {
             // Candidates look each second, and the promises to the dead node have to end first.
             let seconds = terms.duration.as_secs() + 1;
             format!("if its node dies, another node starts it within {seconds} s; its own startup time comes on top")
@@ -200,6 +214,7 @@ fn findings(workload: &Workload, status: &WorkloadStatus) -> Vec<Obstacle> {
         }
     }
     if status.next.is_none()
+        && status.data.is_none()
         && !status.awaits_spare()
         && status.state != WorkloadState::Stopped
         && !workload.has_no_failover()
@@ -220,12 +235,16 @@ fn findings(workload: &Workload, status: &WorkloadStatus) -> Vec<Obstacle> {
         add("AVAILABILITY_NO_SPARE", "no other node could run it now".to_owned(), hint);
     }
     for (node, left) in &status.single_points {
-        let hint = if status.voters.is_empty() {
+        let hint = if status.voters.is_empty() || status.data.is_some() {
             "Run three reachable control nodes, each on its own host: postroad token create --role control"
         } else {
             "Run three reachable relays, each on its own host: postroad token create --role relay"
         };
-        let message = format!("nothing would take over a replica on {node} if its host died: {left}");
+        let message = if status.data.is_some() {
+            format!("no standby could be promoted if the host of {node} died: {left}")
+        } else {
+            format!("nothing would take over a replica on {node} if its host died: {left}")
+        };
         add("AVAILABILITY_SINGLE_POINT", message, hint.to_owned());
     }
     if let Some((original, problem)) = status.original.as_ref().and_then(|it| Some((it, it.problem.as_ref()?))) {
@@ -256,6 +275,10 @@ mod tests {
     use postroad_core::time::WallTime;
 
     use super::*;
+
+    fn output(workload: &Workload, style: Style) -> Output {
+        report(workload).output(&workload.name, style)
+    }
 
     // Every obstacle is listed with its code, among them that no second node is there.
     #[test]

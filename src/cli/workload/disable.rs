@@ -4,6 +4,7 @@ use postroad_api::{Failure, Output, status::workload::OriginalStatus, types::Wor
 use postroad_client::{
     options::workload::undo,
     plan::{
+        data,
         failover::{self, Survivor},
         goal::{Goal, serves_elsewhere},
         present,
@@ -27,7 +28,9 @@ pub(super) fn disable(context: &Context, name: &Name, on: Option<&str>, yes: boo
         Survivor::Original(original) => return give_back(context, &before, original, yes),
         Survivor::Replica(node) => node,
     };
-    let what = format!("workload {name} stays on {survivor} in available mode, and stops if that node fails");
+    let has_standby = data::status(&before).is_some();
+    let mode = if has_standby { "without a standby" } else { "in available mode" };
+    let what = format!("workload {name} stays on {survivor} {mode}, and stops if that node fails");
     confirm_by(name.as_str(), yes, &what)?;
     let adopted = before.status.as_ref().and_then(|status| status.original.as_ref());
     let left = adopted.map(|adopted| {
@@ -40,8 +43,7 @@ pub(super) fn disable(context: &Context, name: &Name, on: Option<&str>, yes: boo
     let draft = failover::kept_on(&before, survivor);
     let changed = set_draft(context, &before, draft, &Following::default(), Subject::change)?;
     let output = await_move(context, &before, survivor, changed)?;
-    let human =
-        format!("failover is off: workload {name} may run only on {survivor}, in available mode\n{}", output.human);
+    let human = format!("failover is off: workload {name} may run only on {survivor}, {mode}\n{}", output.human);
     Ok(Output { human, ..output }.warn(left))
 }
 

@@ -1,11 +1,11 @@
 //! `postroad node drain|resume`: moves a node's replicas to other nodes, and lets it run replicas again.
 
 use postroad_api::{Failure, Output, endpoint, segment};
-use postroad_client::plan::goal::Goal;
+use postroad_client::plan::{data::Aim, goal::Goal, present};
 use postroad_host::output::progress::ProgressOutput;
 use serde_json::json;
 
-use super::wait::wait;
+use super::{data::follow::follow, wait::wait};
 use crate::cli::Context;
 
 /// Drains a node, and waits until each of its workloads runs without it.
@@ -16,7 +16,14 @@ pub(in crate::cli) fn begin(context: &Context, node: &str) -> Result<Output, Fai
     let undo = format!("To undo: postroad node resume {node}");
     let (mut moved, mut warnings) = (Vec::new(), Vec::new());
     for before in &page.workloads {
-        let output = wait(context, &before.name, Some(before), Goal::Off(node))?;
+        let output = match before.data.as_ref().filter(|data| data.owner == node) {
+            Some(data) => {
+                let (_, first) = present::workload(&context.client()?, &before.name)?;
+                let next = data.outcome.as_ref().map_or(0, |ended| ended.id + 1);
+                follow(context, first, Some(before), Aim::Off(next, node))?
+            }
+            None => wait(context, &before.name, Some(before), Goal::Off(node))?,
+        };
         progress.line(&output.human);
         if output.exit.is_some() {
             let name = &before.name;

@@ -10,7 +10,7 @@ use crate::cli::options::{Parsed, Table, argument, removal};
 
 /// The headings of the help, each with its flags. The first three have what most people need.
 #[rustfmt::skip]
-const HEADINGS: [(&str, &[&str]); 8] = [
+const HEADINGS: [(&str, &[&str]); 9] = [
     ("What runs", &["compose", "image", "run", "build", "push"]),
     ("How it is reached", &["url", "port", "service"]),
     ("Where it runs", &["on", "replicas"]),
@@ -20,6 +20,7 @@ const HEADINGS: [(&str, &[&str]); 8] = [
         "health-start-period", "prove-after",
     ]),
     ("Containers", &["kind", "link", "mount", "host", "tie"]),
+    ("Data", &["data-in", "copy-every", "max-pause", "promote-after", "max-loss"]),
     ("Traffic", &["from", "protocol", "request-buffer", "reserved"]),
     ("Processes", &["user", "group", "workdir", "stop-signal", "reload-signal"]),
 ];

@@ -1,6 +1,6 @@
 //! Prints a rollout while it is followed, with a line whenever a node's replica changes.
 
-mod interrupt;
+pub(super) mod interrupt;
 mod outcome;
 
 use std::{

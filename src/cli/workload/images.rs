@@ -72,7 +72,11 @@ pub(super) fn resolve(
         .supply_images(&client, flags, project, containers, supply, &mut |progress| print(context, progress))
         .map_err(|failure| push::advise(failure, flags, &built))?;
     push.report(draft);
+    if let Some(choice) = &choice {
+        choice.make_for_process(context, draft)?;
+    }
     mounts::settle(context, draft, before, choice.as_ref())?;
+    draft.settle_failover(flags, before);
     let (Some(containers), Some(origin)) = (containers, origin) else { return Ok(Update::default()) };
     let update = Update::of(&client, draft, containers, &origin, &files)?;
     draft.warnings.extend(update.warning.clone());

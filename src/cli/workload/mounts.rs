@@ -13,7 +13,7 @@ use data_encoding::BASE64;
 use postroad_api::{
     Failure,
     types::{
-        Definition, Description, Task, Workload, WorkloadSpec,
+        Definition, Description, Task, Workload,
         storage::{Mounted, SourceState, StorageTask, Writer},
     },
 };
@@ -21,6 +21,7 @@ use postroad_client::{
     Client,
     options::workload::mounts::describe,
     plan::{
+        data,
         draft::Draft,
         hosts, jobs,
         mounts::{self, Known, NewSource},
@@ -60,13 +61,6 @@ fn ask<T: DeserializeOwned>(client: &Client, node: &str, task: StorageTask) -> R
 
 fn containers(workload: Option<&Workload>) -> Option<&ContainerSpec> {
     workload?.spec.containers.as_ref()
-}
-
-/// A workload's mounts for `check`, and why it stays on its node.
-pub(super) fn lines(spec: &WorkloadSpec) -> Vec<String> {
-    let Some(containers) = &spec.containers else { return Vec::new() };
-    let anchor = containers.anchor().map(|anchor| format!("it {}, so no other node can take it over", anchor.reason));
-    anchor.into_iter().chain(containers.mounts.iter().map(|mount| format!("mount {}", describe(mount)))).collect()
 }
 
 /// Puts the files of `config` mounts into a description's definition. `host` is the node of an original, and otherwise
@@ -133,17 +127,18 @@ pub(super) fn settle(
     } else {
         Default::default()
     };
+    let (kinds, image_volumes) = (&spec.mount_kinds.clone(), &image_volumes);
+    let known = Known { workload: &name, kinds, before: &earlier.mounts, image_volumes, directory: "" };
+    let trial = mounts::settle(&mounted, known)?;
+    let has_data = trial.mounts.iter().any(|mount| mount.kind == MountKind::Data);
     if let Some(choice) = choice {
-        let (kinds, image_volumes) = (&spec.mount_kinds, &image_volumes);
-        let trial =
-            mounts::settle(&mounted, Known { workload: &name, kinds, before: &[], image_volumes, directory: "" })?;
         choice.make(context, draft, &ContainerSpec { mounts: trial.mounts, ..spec.clone() }, &trial.new)?;
     }
-    let node = draft.spec.on.first().filter(|_| draft.spec.on.len() == 1).cloned();
+    let node = home(draft, before, has_data);
     let original = before.and_then(|before| before.status.as_ref()?.original.as_ref());
     // In an original's place the ports are published anyway.
     let is_adopted = draft.original.is_some() || original.is_some_and(|it| Some(&it.node) == node.as_ref());
-    if node.is_none() || is_adopted || too_old.is_some() {
+    if node.is_none() || is_adopted && draft.spec.on.len() == 1 || too_old.is_some() {
         spec.host_uses.remove(&HostUse::Ports);
     }
     if let (Some(node), Some(definition)) = (&node, described.as_ref().and_then(|it| it.definition.as_ref()))
@@ -168,9 +163,8 @@ pub(super) fn settle(
         Some(node) => ask(&client, node, StorageTask::Directory { workload: name.clone() })?,
         None => String::new(),
     };
-    let (kinds, image_volumes) = (&spec.mount_kinds, &image_volumes);
-    let known = Known { workload: &name, kinds, before: &earlier.mounts, image_volumes, directory: &directory };
-    let mut settled = mounts::settle(&mounted, known)?;
+    let mut settled = mounts::settle(&mounted, Known { directory: &directory, ..known })?;
+    settled.node.clone_from(&node);
     let named: Vec<&Mount> = settled.mounts.iter().chain(mounted.mounts.iter().map(|it| &it.mount)).collect();
     let is_unknown = |word: &&String| {
         !earlier.mount_kinds.contains_key(*word) && !named.iter().any(|mount| mounts::is_named(mount, word))
@@ -187,7 +181,7 @@ pub(super) fn settle(
     if is_afar(&client) && draft.original.is_none() {
         settled.warnings.extend(afar::check(&client, &name, node.as_deref(), &spec, &settled.new)?);
     }
-    let is_moved = before.is_some_and(|before| !before.spec.on.is_empty() && before.spec.on != draft.spec.on);
+    let is_moved = before.and_then(data::owner).is_some_and(|owner| !draft.spec.on.contains(owner));
     if let Some(anchor) = earlier.anchor().filter(|_| is_moved && !settled.new.is_empty()) {
         return Err(anchor.holds(&name).into());
     }
@@ -204,6 +198,14 @@ pub(super) fn settle(
     draft.warnings.extend(settled.warnings.iter().map(|warning| printable(warning).into_owned()));
     (draft.spec.containers, draft.mounts) = (Some(spec), settled);
     Ok(())
+}
+
+/// The node that has the sources of a draft's mounts: its only one, or the owner of its data. An adoption lists the
+/// original's node first.
+fn home(draft: &Draft, before: Option<&Workload>, has_data: bool) -> Option<String> {
+    let on = &draft.spec.on;
+    let owner = before.and_then(data::owner).filter(|owner| on.contains(owner));
+    owner.or(on.first()).filter(|_| has_data || on.len() == 1).cloned()
 }
 
 /// The paths that the image of each service declares as volumes.
@@ -288,8 +290,8 @@ pub(super) fn provide(context: &Context, draft: &mut Draft, yes: bool) -> Result
         let what = format!("{}. The old data stays on the node, and is not copied", settled.changed.join("; "));
         confirm(yes, &printable(&what))?;
     }
-    // With several nodes the sources are all of the kind `host`, and each node's preparation looks for them.
-    let ([node], Some(spec)) = (&draft.spec.on[..], &draft.spec.containers) else { return Ok(()) };
+    // Without such a node the sources are all of the kind `host`, and each node's preparation looks for them.
+    let (Some(node), Some(spec)) = (&settled.node, &draft.spec.containers) else { return Ok(()) };
     let (client, images) = (context.client()?, spec.images.values().cloned().collect());
     let progress = ProgressOutput::new(context.style, context.global.json);
     let mut provider = Provider { client: &client, node, workload: &draft.name, images, made: Vec::new(), progress };

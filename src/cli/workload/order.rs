@@ -7,16 +7,42 @@ use postroad_api::{
 };
 use postroad_client::{
     options::workload::command_line,
-    plan::{goal::Goal, present},
+    plan::{self, goal::Goal, outcome::Outcome, present},
 };
-use postroad_cluster::{id::Name, printable::printable, workload::container::mount::MountKind};
+use postroad_cluster::{id::Name, printable::printable, refusal::code};
 
 use super::{
+    data,
     follow::{Follower, Following},
     text,
     wait::{unreached, wait},
 };
 use crate::cli::{Context, confirm, read};
+
+pub(super) fn move_to(context: &Context, name: &Name, to: &str, detach: bool) -> Result<Output, Failure> {
+    let (before, answer) = present::workload(&context.client()?, name)?;
+    let wanted = WorkloadOrder::Move { to: to.to_owned() };
+    let moved = if plan::data::status(&before).is_some() {
+        data::follow::move_to(context, answer, to, detach)
+    } else if detach {
+        let human = format!("The move continues. See how far it is: postroad workload show {name}");
+        let accepted = context.send(endpoint::WORKLOAD_ORDER.with(name, &wanted));
+        accepted.map(|answer| Outcome::Detached.mark(Output { human, ..answer }))
+    } else {
+        order(context, name, &wanted)
+    };
+    moved.map_err(|failure| {
+        let is_unlisted = plan::data::has_data(&before.spec) && before.spec.on.iter().all(|node| node != to);
+        if !is_unlisted
+            || ![code::WORKLOAD_INVALID, code::AVAILABILITY_HAS_MOUNTS].iter().any(|it| failure.code == it.as_str())
+        {
+            return failure;
+        }
+        let hint =
+            format!("List it first: postroad workload set {name} --on {to} && postroad workload move {name} {to}");
+        failure.hint(printable(&hint))
+    })
+}
 
 pub(super) fn order(context: &Context, name: &Name, order: &WorkloadOrder) -> Result<Output, Failure> {
     let (before, _) = present::workload(&context.client()?, name)?;
@@ -60,11 +86,7 @@ pub(super) fn remove(context: &Context, name: &Name, yes: bool, force: bool) -> 
     let request = endpoint::WORKLOAD_REMOVE.request(name).query("vouched", if force { "1" } else { "0" });
     let (workload, mut output) = context.call(request)?;
     let is_defined = workload.spec.containers.as_ref().is_some_and(|containers| containers.definition.is_some());
-    let mounts = workload.spec.containers.iter().flat_map(|containers| &containers.mounts);
-    let data: Vec<String> =
-        mounts.filter(|it| it.kind == MountKind::Data).map(|it| format!("{} ({})", it.storage(), it.place())).collect();
-    let data =
-        if data.is_empty() { String::new() } else { format!("\nIts data stays: {}", printable(&data.join(", "))) };
+    let data: String = data::remains(&workload).iter().flat_map(|line| ["\n", line]).collect();
     let rest = match workload.status.and_then(|status| status.original) {
         Some(original) => {
             let (name, node) = (original.name, original.node);

@@ -5,13 +5,14 @@ use postroad_api::{
     types::{
         EngineHost, Task, Workload,
         hosts::{Host, HostPage},
-        storage::{StorageTask, Writer},
+        storage::{Measure, Measured, StorageTask, Writer},
     },
 };
 use postroad_client::{
     Client,
     options::workload::Flags,
     plan::{
+        data,
         draft::Draft,
         hosts,
         jobs::{self, Hosts},
@@ -21,9 +22,12 @@ use postroad_client::{
 use postroad_cluster::{
     id::{Name, NodeId},
     printable::printable,
-    workload::container::{
-        ContainerSpec,
-        mount::{HostUse, MountKind, MountOrigin},
+    workload::{
+        container::{
+            ContainerSpec,
+            mount::{HostUse, MountKind, MountOrigin},
+        },
+        data::DataRoot,
     },
 };
 use postroad_host::output::progress::ProgressOutput;
@@ -39,7 +43,7 @@ pub(super) fn is_afar(client: &Client) -> bool {
 pub(super) struct Choice(HostPage);
 
 impl Choice {
-    /// Nothing if there is no choice to make. A file without nodes keeps the node that its workload needs.
+    /// Nothing if there is no choice to make. A file without nodes keeps those that its workload needs.
     pub(super) fn prepare(
         client: &Client,
         draft: &mut Draft,
@@ -51,7 +55,7 @@ impl Choice {
         }
         let Some(Workload { spec, .. }) = before else { return hosts::list(client).map(Self).map(Some) };
         let is_anchored = spec.containers.as_ref().is_some_and(|containers| containers.anchor().is_some());
-        if spec.on.len() == 1 && is_anchored {
+        if is_anchored || data::has_data(spec) {
             draft.spec.on.clone_from(&spec.on);
         }
         Ok(None)
@@ -85,13 +89,34 @@ impl Choice {
                 holders.push(host.node.clone());
             }
         }
-        if let Some((node, why)) = hosts::only_node(&candidates, &holders)? {
-            let line = format!("{} {need}, so it stays on {node}, {why}. To choose another: --on NODE", draft.name);
-            ProgressOutput::new(context.style, context.global.json).line(printable(&line));
-            draft.spec.on = vec![node];
-        }
-        Ok(())
+        place(context, draft, &need, &candidates, &holders)
     }
+
+    /// The same for a process that has directories with data.
+    pub(super) fn make_for_process(&self, context: &Context, draft: &mut Draft) -> Result<(), Failure> {
+        if draft.spec.data.directories.is_empty() {
+            return Ok(());
+        }
+        let (client, candidates, mut holders) = (context.client()?, hosts::by_room(&self.0), Vec::new());
+        let roots = draft.spec.data.directories.iter().cloned().map(DataRoot::Path).collect();
+        let measure = Measure { workload: draft.name.clone(), roots, original: Vec::new() };
+        for host in &candidates {
+            let task = Task::Storage(StorageTask::Measure(measure.clone()));
+            let measured: Measured = jobs::run(&client, &host.node, task)
+                .map_err(|failure| failure.hint("Name the node that has the data: --on NODE"))?;
+            holders.extend(measured.roots.iter().any(|root| root.is_there).then(|| host.node.clone()));
+        }
+        place(context, draft, "keeps data on its node", &candidates, &holders)
+    }
+}
+
+fn place(context: &Context, draft: &mut Draft, need: &str, hosts: &[&Host], holders: &[String]) -> Result<(), Failure> {
+    if let Some((node, why)) = hosts::only_node(hosts, holders)? {
+        let line = format!("{} {need}, so it stays on {node}, {why}. To choose another: --on NODE", draft.name);
+        ProgressOutput::new(context.style, context.global.json).line(printable(&line));
+        draft.spec.on = vec![node];
+    }
+    Ok(())
 }
 
 /// Whether a node has data of an earlier workload of this name, or of the project under Compose.

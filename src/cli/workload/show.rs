@@ -105,6 +105,9 @@ fn describe(spec: &WorkloadSpec, status: &WorkloadStatus, style: Style, line: &m
             line("  service", format!("{} {state}{original}{}", service.name, restarts.unwrap_or_default()));
         }
     }
+    if let Some(data) = &status.data {
+        super::data::describe(&status.name, data, style, line);
+    }
     if let Some(original) = &status.original {
         let state = match original.state {
             AdoptionState::Adopting => "is being taken over",
@@ -134,6 +137,13 @@ fn describe(spec: &WorkloadSpec, status: &WorkloadStatus, style: Style, line: &m
             line(
                 "failover",
                 format!("none, it stays on {}", status.only_node.clone().unwrap_or_else(|| spec.on.join(", "))),
+            );
+        }
+        _ if status.data.is_some() => {
+            let name = &status.name;
+            line(
+                "failover",
+                format!("none, it waits for the owner of its data or a promotion: postroad workload data {name}"),
             );
         }
         // The lines about single points say why.

@@ -63,7 +63,7 @@ pub(super) fn ways_out(status: &WorkloadStatus) -> Option<String> {
 
 /// Whether a workload's replicas can leave data behind for their successors.
 const fn keeps_data(spec: &WorkloadSpec) -> bool {
-    spec.containers.is_some()
+    spec.containers.is_some() || !spec.data.directories.is_empty()
 }
 
 /// What a rollback, by hand or automatic, leaves as it is.

@@ -4,6 +4,8 @@
 pub mod addresses;
 pub mod changes;
 pub mod containers;
+#[doc(hidden)]
+pub mod data;
 mod flags;
 mod health;
 #[doc(hidden)]

@@ -6,12 +6,12 @@ use postroad_api::{
 };
 use postroad_cluster::{
     id::Name,
-    workload::{Mode, container::original::Original},
+    workload::{Mode, container::original::Original, record::FailoverSpeed},
 };
 use serde_json::{Map, Value};
 
 use super::mounts::Settled;
-use crate::options::workload::Flags;
+use crate::options::workload::{Flags, data::has_standby};
 
 /// A workload as it is about to be sent. It has no `Debug`, because a definition of containers may hold secrets.
 #[derive(Clone, PartialEq, Eq)]
@@ -107,6 +107,17 @@ impl Draft {
                     .to_owned(),
             ),
             Mode::Available | Mode::Strict | Mode::Replicated => {}
+        }
+    }
+
+    /// Makes failover slow for a workload that gets a standby, unless a speed was chosen. No node takes it over, so a
+    /// short lease would only stop it sooner. Its mounts must be settled.
+    #[doc(hidden)]
+    pub fn settle_failover(&mut self, flags: &Flags, before: Option<&Workload>) {
+        let had_standby = !self.is_declared && before.is_some_and(|before| has_standby(&before.spec));
+        let is_chosen = flags.has("failover") || had_standby || self.spec.failover != FailoverSpeed::default();
+        if has_standby(&self.spec) && !is_chosen {
+            self.spec.failover = FailoverSpeed::Slow;
         }
     }
 

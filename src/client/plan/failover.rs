@@ -5,9 +5,9 @@ use postroad_api::{
     status::workload::{OriginalStatus, WorkloadStatus},
     types::{Workload, WorkloadSpec},
 };
-use postroad_cluster::workload::policy::Policy;
+use postroad_cluster::{refusal::code, workload::policy::Policy};
 
-use super::draft::Draft;
+use super::{data, draft::Draft};
 
 /// What is left of a workload without its failover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +29,19 @@ pub fn survivor<'a>(workload: &'a Workload, on: Option<&'a str>) -> Result<Survi
     let adopted = workload.status.as_ref().and_then(|status| status.original.as_ref());
     // Giving back an original that is lost would leave nothing running, so its node keeps a clone as any other would.
     let original = adopted.filter(|it| !it.is_lost() || it.state.is_ending());
+    if let Some(owner) = data::status(workload).map(|data| data.owner.as_str()) {
+        let node = on.or(original.map(|original| original.node.as_str())).unwrap_or(owner);
+        if node != owner {
+            return Err(Failure::refused(
+                code::DATA_IN_THE_WAY.as_str(),
+                format!("the data of {name} is on {owner}, not on {node}"),
+            )
+            .hint(format!(
+                "Move it there first: postroad workload move {name} {node}; or keep it where it is: --on {owner}"
+            )));
+        }
+        return Ok(original.filter(|it| it.node == owner).map_or(Survivor::Replica(owner), Survivor::Original));
+    }
     // A command that is repeated keeps the survivor of the first.
     let is_home =
         |it: &&OriginalStatus| it.state.is_ending() || running.is_empty() || running.contains(&it.node.as_str());
@@ -54,6 +67,8 @@ pub fn survivor<'a>(workload: &'a Workload, on: Option<&'a str>) -> Result<Survi
 
 /// The workload without anything that could move or stop its replica on this node.
 pub fn kept_on(workload: &Workload, node: &str) -> Draft {
-    let policy = Policy { drain_seconds: workload.spec.policy.drain_seconds, ..Policy::AVAILABLE };
+    // Data that has had a standby stays in strict mode.
+    let mode = if data::status(workload).is_some() { Policy::STRICT } else { Policy::AVAILABLE };
+    let policy = Policy { drain_seconds: workload.spec.policy.drain_seconds, ..mode };
     Draft::new(&workload.name, WorkloadSpec { on: vec![node.to_owned()], policy, ..workload.spec.clone() })
 }

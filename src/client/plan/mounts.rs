@@ -47,6 +47,8 @@ pub struct Known<'a> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settled {
     pub mounts: Vec<Mount>,
+    /// The node that has the sources: the only one, or the owner of the data.
+    pub node: Option<String>,
     /// The sources that the node has to provide, each after those that contain it.
     pub new: Vec<NewSource>,
     /// The local files of relative bind mounts that stay as they are, each with its source on the node.

@@ -170,16 +170,16 @@ fn confirmed(
 }
 
 /// Asks a node for a workload again and again.
-struct Watch<'a> {
+pub(super) struct Watch<'a> {
     client: &'a Client,
     deadline: Option<Instant>,
-    view: View,
+    pub(super) view: View,
     /// Since when, and why, there has been no answer of a node that has a leader.
     silence: Option<(Instant, Failure)>,
 }
 
 impl<'a> Watch<'a> {
-    fn new(client: &'a Client, answer: Output, until: Until) -> Result<Self, Failure> {
+    pub(super) fn new(client: &'a Client, answer: Output, until: Until) -> Result<Self, Failure> {
         let deadline = match until {
             Until::Deadline(deadline) => Some(deadline),
             Until::Accepted | Until::End => None,
@@ -188,7 +188,7 @@ impl<'a> Watch<'a> {
     }
 
     /// Asks for the workload after a pause. A failure that may pass is only noted.
-    fn ask_again(&mut self, report: &mut dyn FnMut(Progress<'_>)) -> Result<(), Failure> {
+    pub(super) fn ask_again(&mut self, report: &mut dyn FnMut(Progress<'_>)) -> Result<(), Failure> {
         sleep(ASK_EVERY);
         let request = endpoint::WORKLOAD_SHOW.request(&self.view.workload.name);
         // The last request may end a moment after the deadline, so that it can still bring the result.
@@ -217,8 +217,12 @@ impl<'a> Watch<'a> {
         Ok(())
     }
 
-    /// Why the command stops following a rollout that has not ended, if it does.
-    fn gives_up(&self, is_late: bool) -> Option<Outcome> {
+    pub(super) const fn is_silent(&self) -> bool {
+        self.silence.is_some()
+    }
+
+    /// Why the command stops following a change that has not ended, if it does.
+    pub(super) fn gives_up(&self, is_late: bool) -> Option<Outcome> {
         match self.silence.as_ref().filter(|(since, _)| since.elapsed() >= SILENCE_MAX) {
             Some((_, failure)) if failure.kind == Kind::Unreachable => Some(Outcome::Unknown),
             Some(_) => Some(Outcome::TimedOut),

@@ -77,6 +77,7 @@ fn text<R>(field: &Field<R>, value: &Toml, source: &str) -> Option<String> {
         _ if field.rules.contains(&Rule::Address) && value.as_str() == Some("") => Some(String::new()),
         KeyKind::Words => shlex::try_join(words()?.iter().map(String::as_str)).ok(),
         KeyKind::Items | KeyKind::Section(Section { values: SectionValues::Items, .. }) => Some(words()?.join(" ")),
+        KeyKind::TextOrNumber if field.value_name == "SECONDS" && value.is_float() => word_of(value, source),
         KeyKind::TextOrNumber => value.as_integer().map(|number| number.to_string()),
         KeyKind::Section(Section { values: SectionValues::Literal, .. })
             if value.as_str().is_none_or(str::is_empty) =>

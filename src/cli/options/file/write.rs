@@ -36,7 +36,7 @@ pub(in crate::cli) fn entries<R>(main: &'static str, fields: &[Field<R>], argume
             }
             (_, None) if !matches!(field.adding, Adding::Required { .. }) => continue,
             (KeyKind::Items, _) | (_, None) => values.into_iter().collect(),
-            (KeyKind::Words, _) if field.kind == Kind::Paths => values.into_iter().collect(),
+            (KeyKind::Words, _) if matches!(field.kind, Kind::Paths | Kind::List) => values.into_iter().collect(),
             (KeyKind::Boolean, Some(word)) => (word != "off").into(),
             (_, Some(bytes)) if field.value_name == "SIZE" => size(bytes),
             (KeyKind::Number(..) | KeyKind::TextOrNumber, Some(text)) => number_or_text(text),

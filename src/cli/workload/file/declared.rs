@@ -175,6 +175,11 @@ pub(in crate::cli) fn arguments(
     if has_urls {
         draft = spread;
     }
+    // The default of its failover depends on its mounts, which a file does not list.
+    if let Some((new, old)) = draft.spec.containers.as_mut().zip(before.spec.containers.as_ref()) {
+        new.mounts.clone_from(&old.mounts);
+    }
+    draft.settle_failover(&flags, Some(before));
     inherit(&mut draft, Some(before))?;
     let mut arguments = export(&draft.spec);
     arguments.extend(flags.values("url").into_iter().filter(|_| !has_urls).map(|url| Argument::new("url", url)));

@@ -151,6 +151,12 @@ impl Flags {
             }
         }
 
+        // An automatic promotion has both limits or none.
+        if ["promote-after", "max-loss"].iter().any(|flag| self.0.one(flag) == Some("")) {
+            spec.data.promote_after_seconds.take_if(|_| !self.has("promote-after"));
+            spec.data.max_loss_seconds.take_if(|_| !self.has("max-loss"));
+        }
+
         let mut check = spec.check.take().unwrap_or_default();
         // A kind of check replaces the previous kind.
         let has_command = self.0.one("health-command").is_some_and(|command| !command.is_empty());
@@ -190,8 +196,12 @@ impl Flags {
             WorkloadKind::Container | WorkloadKind::Deployment => "a single container",
             WorkloadKind::Compose => "a Compose project",
         };
-        Err(Failure::usage(format!("--{} does not apply to {name}, which is {what}", field.flag))
-            .hint("Leave it out, or add another workload with --image or --compose"))
+        let hint = if field.flag == "data-in" {
+            "Leave it out: the data of containers is in their volumes and bind mounts"
+        } else {
+            "Leave it out, or add another workload with --image or --compose"
+        };
+        Err(Failure::usage(format!("--{} does not apply to {name}, which is {what}", field.flag)).hint(hint))
     }
 
     /// Refuses what `adopt` cannot give the original, which becomes the first replica as it runs. `spec` is the new

@@ -13,7 +13,7 @@ pub(super) const OPTIONS: &[Entry] = &[Entry::new(
     "mount",
     "NAME=KIND",
     Kind::List,
-    "Declare what a mount holds, by its volume or path: `data` keeps the workload on its node, `config` is stored with \
+    "Declare what a mount holds, by its volume or path: `data` is copied to a standby, `config` is stored with \
      the definition, `scratch` is new for each replica, and `host` is provided by you on each host; can be repeated",
     |spec| {
         let kinds = spec.containers.iter().flat_map(|containers| &containers.mount_kinds);
@@ -41,7 +41,7 @@ pub(super) const OPTIONS: &[Entry] = &[Entry::new(
         KeyKind::Items,
         "cache=scratch, /mnt/media=host",
         "What the mounts of the containers hold, by their volumes or paths: data, config, scratch or host.",
-        "a workload with data stays on one node",
+        "a workload runs only where its data is",
     )
     .read(|text| Ok(items(text))),
 )

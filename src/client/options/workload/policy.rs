@@ -10,6 +10,7 @@ use postroad_cluster::workload::{
 
 use super::{
     Entry,
+    data::has_standby,
     values::{line, number, one, positive, put},
 };
 use crate::options::{Key, KeyKind, Kind, Line, ParameterKind, Rule, Show};
@@ -27,8 +28,9 @@ pub(super) const OPTIONS: &[Entry] = &[
         "SPEED",
         Kind::Choice(&SPEEDS),
         "How soon another node takes over the only replica: after 8, 15 or 40 s. With faster failover, a shorter \
-         network outage is enough to stop the replica [default: fast]",
-        |spec| one((spec.failover != FailoverSpeed::default()).then_some(spec.failover.as_str())),
+         network outage is enough to stop the replica [default: fast, or slow with data]",
+        // A new workload with a standby would be slow without the flag.
+        |spec| one((spec.failover != FailoverSpeed::default() || has_standby(spec)).then_some(spec.failover.as_str())),
         |spec, text| put(&mut spec.failover, speed(text)),
     )
     .rules(&[Rule::ValueAlias("calm", "slow")])
@@ -37,7 +39,8 @@ pub(super) const OPTIONS: &[Entry] = &[
         "failover",
         KeyKind::Choice(&SPEEDS),
         "slow",
-        "How soon another node takes over the only replica: after 8, 15 or 40 s. If unset, it is fast.",
+        "How soon another node takes over the only replica: after 8, 15 or 40 s. If unset, it is fast, or slow for a \
+         workload with data.",
         "with faster failover, a shorter network outage is enough to stop the replica",
     )),
     Entry::new(

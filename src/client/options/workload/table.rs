@@ -5,15 +5,16 @@
 use postroad_api::types::WorkloadSpec;
 use postroad_cluster::id::Name;
 
-use super::{Entry, addresses, containers, health, mounts, policy, process, program, secrets, traffic, values};
+use super::{Entry, addresses, containers, data, health, mounts, policy, process, program, secrets, traffic, values};
 use crate::options::{self, Argument, Line, arranged};
 
-const GROUPS: [&[Entry]; 9] = [
+const GROUPS: [&[Entry]; 10] = [
     containers::OPTIONS,
     mounts::OPTIONS,
     program::OPTIONS,
     addresses::OPTIONS,
     policy::OPTIONS,
+    data::OPTIONS,
     process::OPTIONS,
     health::OPTIONS,
     traffic::OPTIONS,

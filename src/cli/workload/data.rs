@@ -1,0 +1,219 @@
+//! `postroad workload data`: who has a workload's data, how old its copy is, and deleting what a node no longer needs.
+
+pub(super) mod follow;
+pub(super) mod measure;
+pub(super) mod promote;
+
+use std::time::Duration;
+
+use postroad_api::{
+    Failure, Output, endpoint,
+    format::{bytes, duration, plural, time_of_day},
+    status::workload::{DataFault, DataStatus},
+    types::{Workload, WorkloadDataOrder, WorkloadSpec},
+};
+use postroad_client::{
+    options::workload::data::seconds,
+    plan::{data, outcome::Outcome, present},
+};
+use postroad_cluster::{
+    id::Name,
+    printable::{printable, some},
+    refusal::code,
+    workload::container::mount::{Mount, MountKind},
+};
+use postroad_core::collect::Collect as _;
+use postroad_host::output::{
+    format::{now, relative_time},
+    progress::ProgressOutput,
+    result::Style,
+};
+use serde_json::json;
+
+use crate::cli::{Context, confirm_by, read};
+
+fn mounts(spec: &WorkloadSpec, kind: MountKind) -> impl Iterator<Item = &Mount> {
+    spec.containers.iter().flat_map(|containers| &containers.mounts).filter(move |mount| mount.kind == kind)
+}
+
+/// The volumes and paths that hold a workload's data, all of them.
+fn places(spec: &WorkloadSpec) -> String {
+    let all = mounts(spec, MountKind::Data).map(Mount::storage).chain(spec.data.directories.clone()).collect_set();
+    printable(&all.into_iter().collect::<Vec<_>>().join(", ")).into_owned()
+}
+
+/// What a command says of a workload that has no owner and standby.
+fn lack_of_standby(workload: &Workload) -> (String, String) {
+    let name = &workload.name;
+    match data::owner(workload).filter(|_| data::has_data(&workload.spec)) {
+        Some(owner) => (
+            format!("the data of {name} is only on {owner}"),
+            format!("To give it a standby: postroad workload set {name} --on NODE"),
+        ),
+        None if workload.spec.containers.is_some() => {
+            (format!("{name} has no data"), format!("See its mounts: postroad workload show {name}"))
+        }
+        None => (
+            format!("{name} has no data"),
+            format!("If its program keeps some, name the directory: postroad workload set {name} --data-in DIR"),
+        ),
+    }
+}
+
+/// The state of a workload's data, for a command that needs a standby.
+fn required(workload: &Workload) -> Result<&DataStatus, Failure> {
+    data::status(workload).ok_or_else(|| {
+        let (message, hint) = lack_of_standby(workload);
+        Failure::refused(code::DATA_NO_COPY.as_str(), message).hint(hint)
+    })
+}
+
+pub(super) fn show(context: &Context, name: &Name) -> Result<Output, Failure> {
+    let answer = present::settled_workload(&context.client()?, name)?;
+    let workload: Workload = read(&answer)?;
+    let Some(data) = data::status(&workload) else {
+        let ((message, hint), places) = (lack_of_standby(&workload), places(&workload.spec));
+        let places = if places.is_empty() { places } else { format!(", in {places}") };
+        let owner = data::owner(&workload).filter(|_| !places.is_empty());
+        let data = json!({ "owner": owner, "standby": null, "copy": null });
+        return Ok(Output { data, human: format!("{message}{places}\n{hint}"), ..answer });
+    };
+    let mut text = vec![context.style.heading(name)];
+    let mut line = |word: &str, said: String| text.push(format!("  {word:<9} {said}"));
+    line("data in", places(&workload.spec));
+    describe(name, data, context.style, &mut line);
+    let (every, pause) = (duration(Duration::from_secs(data.copy_every_seconds)), seconds(data.max_pause_ms));
+    line("copies", format!("every {every}, with a pause of at most {pause} s; they are no backup"));
+    let promotion = match data.promote_after_seconds.zip(data.max_loss_seconds) {
+        Some((after, loss)) => {
+            format!("automatic after {after} s of the owner's silence, if it loses at most {loss} s of writes")
+        }
+        None => format!("only by you: postroad workload promote {name}"),
+    };
+    line("promotion", promotion);
+    if let Some(ended) = &data.outcome {
+        line("last", format!("{}: {}", relative_time(ended.ended, now()), ended.summary()));
+    }
+    Ok(Output { data: answer.data["status"]["data"].clone(), human: text.join("\n"), ..answer })
+}
+
+/// The lines that `workload show` has too.
+pub(super) fn describe(name: &Name, data: &DataStatus, style: Style, line: &mut impl FnMut(&str, String)) {
+    let node = |node: &String| {
+        if data.is_unreachable(node) { format!("{node}, which is {}", style.bad("unreachable")) } else { node.clone() }
+    };
+    line("owner", node(&data.owner));
+    let next = data.next_standby.as_ref().map(|next| format!("; {next} replaces it once it has a copy"));
+    match &data.standby {
+        Some(standby) => line("standby", node(standby) + &next.unwrap_or_default()),
+        None => line("standby", style.warning("none")),
+    }
+    if let Some(copy) = &data.copy {
+        let age = format!("{} old", copy.age());
+        let age = if data.is_stale { style.bad(format!("{age}, which is stale")) } else { age };
+        let (taken, files) = (time_of_day(copy.taken), plural(copy.files, "file"));
+        line("copy", format!("{age}, of {taken}: {} in {files}, {} sent", bytes(copy.bytes), bytes(copy.sent_bytes)));
+        line("pause", format!("{} ms for that copy", copy.pause_ms));
+        if copy.differences > 0 {
+            let files = plural(copy.differences, "file");
+            line("trouble", style.warning(format!("{files} differed when both hosts last compared everything")));
+        }
+    } else if data.standby.is_some() {
+        line("copy", style.warning(data.copy_summary()));
+    }
+    if let Some(sending) = &data.sending {
+        line("sending", format!("to {}: {}", sending.to, sending.progress()));
+    }
+    if let Some(change) = &data.change {
+        line("now", change.summary());
+    }
+    if data.is_doubted {
+        line("trouble", style.warning("after the restore, nothing starts until its hosts have said who the owner is"));
+    }
+    for trouble in &data.troubles {
+        line("trouble", style.warning(format!("{}: {}", trouble.node, trouble.reason)));
+        if trouble.kind == DataFault::PauseTooShort {
+            line("next", format!("See the pause that it needs: postroad workload check {name}"));
+        }
+    }
+    if data.change.is_none()
+        && data.promotable().is_some()
+        && (data.is_unreachable(&data.owner) || data.loss().is_some())
+    {
+        line("next", format!("To go on with the copy, and lose what is newer: postroad workload promote {name}"));
+    }
+    for old in data.replaced.iter().filter(|old| !data.discarding.contains(&old.node)) {
+        let since = relative_time(old.since, now());
+        line("replaced", format!("{} was the owner until {since}, and keeps its data", old.node));
+        line("next", format!("To delete that: postroad workload data {name} --discard {}", old.node));
+    }
+    for discarding in &data.discarding {
+        line("discard", format!("{} is to delete its data", node(discarding)));
+    }
+}
+
+/// What a command says once a workload with data has got other nodes.
+pub(super) fn introduction(workload: &Workload) -> Vec<String> {
+    let Some((data, name)) = data::status(workload).zip(Some(&workload.name)) else { return Vec::new() };
+    let owner = &data.owner;
+    let Some(standby) = data.next_standby.as_ref().or(data.standby.as_ref()) else {
+        return vec![format!("{owner} owns its data, and no node stands by")];
+    };
+    let every = duration(Duration::from_secs(data.copy_every_seconds));
+    let provided = some(mounts(&workload.spec, MountKind::Host).map(Mount::storage).collect_set());
+    let mut lines = vec![format!(
+        "{owner} owns its data. {standby} stands by, and gets a copy every {every}: postroad workload data {name}"
+    )];
+    lines.extend((!provided.is_empty()).then(|| format!("Not copied, so provide it on each host: {provided}")));
+    lines.push(format!(
+        "This is no failover and no backup. If {owner} is lost, you recover by a promotion, which loses what is newer \
+         than the copy: postroad workload promote {name}"
+    ));
+    lines
+}
+
+/// Where the data of a workload that is removed stays.
+pub(super) fn remains(workload: &Workload) -> Vec<String> {
+    let Some(owner) = data::owner(workload).filter(|_| data::has_data(&workload.spec)) else { return Vec::new() };
+    let mut lines = vec![format!("Its data stays on {owner}: {}", places(&workload.spec))];
+    if let Some(data) = data::status(workload) {
+        let standbys = data.standby.iter().chain(&data.next_standby);
+        lines.extend(standbys.map(|node| format!("What was copied to {node} stays there, in the same places")));
+        let former = data.replaced.iter().map(|old| &old.node);
+        lines.extend(former.map(|node| format!("The data of the former owner {node} stays there, in the same places")));
+    }
+    lines
+}
+
+pub(super) fn discard(context: &Context, name: &Name, node: &str, yes: bool) -> Result<Output, Failure> {
+    let client = context.client()?;
+    let before: Workload = read(&present::settled_workload(&client, name)?)?;
+    let (data, places) = (required(&before)?, places(&before.spec));
+    let whose = match data.replaced.iter().find(|old| old.node == node) {
+        Some(_) => "It was the owner, so what was written there after its last copy exists nowhere else",
+        None => "That is its copy",
+    };
+    let what = format!("{node} deletes all that it has of {name} in {places}. {whose}");
+    // The cluster refuses the owner, but the answer must not depend on that.
+    if data.owner == node {
+        return Err(Failure::refused(code::DATA_IN_THE_WAY.as_str(), format!("{node} owns the data of {name}"))
+            .hint(format!("See which other nodes have some: postroad workload data {name}")));
+    }
+    confirm_by(node, yes, &printable(&what))?;
+    let order = WorkloadDataOrder::Discard { node: node.to_owned() };
+    let answer = client.send(endpoint::WORKLOAD_DATA_ORDER.with(name, &order))?;
+    ProgressOutput::new(context.style, context.global.json).line(printable(&format!("{node} deletes its data")));
+    let (outcome, view) = data::await_discard(&client, answer, node)?;
+    let data = data::status(&view.workload);
+    let human = if outcome == Outcome::Done {
+        format!("{node} has deleted its data of {name}: {places}")
+    } else {
+        let trouble = data.and_then(|data| data.trouble_of(node)).map(|trouble| trouble.reason.as_str());
+        let silence = data.filter(|data| data.is_unreachable(node)).map(|_| "it is unreachable");
+        let why = silence.or(trouble).map(|why| format!(": {why}")).unwrap_or_default();
+        format!(
+            "{node} has not deleted its data yet{why}\nThe order stands. See how far it is: postroad workload data {name}"
+        )
+    };
+    Ok(outcome.mark(Output { human, ..view.answer }))
+}

@@ -1,0 +1,181 @@
+//! `postroad workload move` for a workload with data, and printing a change of its owner while that is followed.
+
+use std::time::{Duration, Instant};
+
+use postroad_api::{
+    Failure, Output, endpoint,
+    status::workload::{DataCause, DataStep, WorkloadStatus},
+    types::{Workload, WorkloadDataOrder, WorkloadOrder},
+};
+use postroad_client::plan::{
+    data::{self, Aim, Followed},
+    goal::Goal,
+    outcome::Outcome,
+    present,
+    rollout::Progress,
+};
+use postroad_cluster::{id::Name, printable::printable};
+use postroad_host::output::progress::ProgressOutput;
+use serde_json::json;
+
+use super::super::{follow::interrupt::Interrupt, wait::wait};
+use crate::cli::{Context, read};
+
+/// How often a log gets a line about the bytes.
+const LINE_EVERY: Duration = Duration::from_secs(10);
+
+/// Moves a workload with its data. `answer` describes it as it is.
+pub(in crate::cli::workload) fn move_to(
+    context: &Context,
+    answer: Output,
+    to: &str,
+    detach: bool,
+) -> Result<Output, Failure> {
+    let before: Workload = read(&answer)?;
+    let name = &before.name;
+    let data = data::status(&before);
+    // A command that is repeated follows the move of the first.
+    let (entry, answer) = match data.and_then(|data| data.change.as_ref()).filter(|change| change.to == to) {
+        Some(change) => (change.id, answer),
+        None => {
+            let order = WorkloadOrder::Move { to: to.to_owned() };
+            let (accepted, answer) = context.call(endpoint::WORKLOAD_ORDER.with(name, &order))?;
+            (accepted.entry.unwrap_or(accepted.as_of), answer)
+        }
+    };
+    if detach {
+        return Ok(Outcome::Detached.mark(Output { human: continues(name, "The move continues"), ..answer }));
+    }
+    let mut output = follow(context, answer, before.status.as_ref(), Aim::To(entry, to))?;
+    if let Some(old) = data.map(|data| &data.owner).filter(|old| output.exit.is_none() && *old != to) {
+        output.human = format!("{}\nTo undo: postroad workload move {name} {old}", output.human);
+    }
+    Ok(output)
+}
+
+pub(in crate::cli::workload) fn cancel(context: &Context, name: &Name) -> Result<Output, Failure> {
+    let (before, _) = present::workload(&context.client()?, name)?;
+    let (after, answer) = context.call(endpoint::WORKLOAD_DATA_ORDER.with(name, &WorkloadDataOrder::Cancel))?;
+    let data = super::required(&after)?;
+    let said = match data::status(&before).and_then(|data| data.change.as_ref()) {
+        Some(change) => format!("the {} to {} is given up", change.cause.as_str(), change.to),
+        None => "no move or promotion is under way".to_owned(),
+    };
+    let mut output = Output { human: format!("{said}, and {} owns the data", data.owner), ..answer };
+    if after.status.as_ref().is_some_and(WorkloadStatus::is_wanted) && !data.is_unreachable(&data.owner) {
+        let waited = wait(context, name, None, Goal::On(&data.owner))?;
+        output = Output { human: format!("{}\n{}", output.human, waited.human), ..waited };
+    }
+    Ok(super::super::change::waited(output))
+}
+
+pub(super) fn continues(name: &Name, what: &str) -> String {
+    format!(
+        "{what}. See how far it is: postroad workload data {name}\nTo give it up: postroad workload move {name} --cancel"
+    )
+}
+
+/// Follows a change of owner, beginning with the workload as `first` describes it, and says how it has ended.
+pub(in crate::cli::workload) fn follow(
+    context: &Context,
+    first: Output,
+    before: Option<&WorkloadStatus>,
+    aim: Aim<'_>,
+) -> Result<Output, Failure> {
+    let name = &read::<Workload>(&first)?.name;
+    let interrupt = Interrupt::catch(context.global.json);
+    let output = ProgressOutput::new(context.style, context.global.json);
+    let mut printer = Printer { output, step: String::new(), printed: Instant::now() };
+    let followed = data::follow(&context.client()?, first, aim, &mut |progress| match progress {
+        Progress::Continues(view) => {
+            let human = match data::status(&view.workload).and_then(|data| data.change.as_ref()) {
+                Some(change) => continues(
+                    name,
+                    &format!("The command was interrupted, and the {} continues", change.cause.as_str()),
+                ),
+                None => format!("The command was interrupted. See what happens: postroad workload data {name}"),
+            };
+            interrupt.prepare(Outcome::Interrupted.mark(Output { human: format!("\n{human}"), ..view.answer.clone() }));
+            printer.print(&view.workload, aim);
+        }
+        Progress::Silence(failure) => printer.output.line(format!("still waiting: {}", printable(&failure.message))),
+        Progress::Queued(_) => {}
+    });
+    printer.output.end_progress();
+    drop(interrupt);
+    conclude(context, followed?, before)
+}
+
+fn conclude(context: &Context, followed: Followed, before: Option<&WorkloadStatus>) -> Result<Output, Failure> {
+    let Followed { outcome, view, ended, gap } = followed;
+    let (name, data) = (&view.workload.name, data::status(&view.workload));
+    let (Some(data), Outcome::Done | Outcome::Failed) = (data, outcome) else {
+        let why = match outcome {
+            Outcome::Superseded => "Another command has changed the owner since",
+            Outcome::Unknown => "The node no longer answers, so the result is unknown",
+            _ => "The command has stopped waiting, and the owner has not changed yet",
+        };
+        let human = format!("{why}. See what happens: postroad workload data {name}");
+        return Ok(outcome.mark(Output { human, ..view.answer }));
+    };
+    let can_run = view.workload.status.as_ref().is_some_and(WorkloadStatus::is_wanted)
+        && (outcome == Outcome::Done || !data.is_unreachable(&data.owner) && data.loss().is_none());
+    let mut lines: Vec<String> =
+        ended.iter().filter(|_| outcome == Outcome::Failed).map(|ended| ended.summary()).collect();
+    let mut output = if can_run {
+        wait(context, name, before, Goal::On(&data.owner))?
+    } else {
+        Output { human: super::super::text::state(&view.workload), ..view.answer.clone() }
+    };
+    lines.push(output.human.clone());
+    lines.extend(gap.map(|gap| format!("It was down for at most {:.1} s", gap.as_secs_f64())));
+    lines.push(match (&data.standby, outcome) {
+        (_, Outcome::Failed) => format!("{} still owns the data. See more: postroad workload data {name}", data.owner),
+        (Some(standby), _) => format!("{} owns the data, and {standby} stands by", data.owner),
+        (None, _) => format!("{} owns the data, and no node stands by", data.owner),
+    });
+    output.human = lines.join("\n");
+    output.data["down_ms"] = json!(gap.map(|gap| gap.as_millis() as u64));
+    Ok(if outcome == Outcome::Failed { outcome.mark(output) } else { super::super::change::waited(output) })
+}
+
+/// Prints a line for each step, and the bytes in between.
+struct Printer {
+    output: ProgressOutput,
+    step: String,
+    printed: Instant,
+}
+
+impl Printer {
+    fn print(&mut self, workload: &Workload, aim: Aim<'_>) {
+        let (Some(data), name) = (data::status(workload), &workload.name) else { return };
+        let (owner, (Aim::To(entry, _) | Aim::Off(entry, _))) = (&data.owner, aim);
+        let step = match &data.change {
+            Some(change) => match (change.cause, change.step) {
+                (DataCause::Move | DataCause::Drain, DataStep::Copying) => {
+                    format!("copying the data of {name} from {owner} to {}", change.to)
+                }
+                (_, DataStep::Stopping) => format!("stopping {name} on {owner}, and sending the rest"),
+                (_, DataStep::Closing) => format!("waiting until {name} cannot run on {owner} any more"),
+                (_, DataStep::Fencing) => format!("making {} the owner", change.to),
+                _ => change.summary(),
+            },
+            None if data.outcome.as_ref().is_some_and(|ended| ended.id >= entry) => {
+                format!("starting {name} on {owner}")
+            }
+            None => return,
+        };
+        if step != self.step {
+            self.output.line(&step);
+            (self.step, self.printed) = (step, Instant::now());
+        }
+        let Some(change) = &data.change else { return };
+        let sending = data.sending.as_ref().filter(|sending| sending.to == change.to && sending.total_bytes > 0);
+        if let Some(sending) = sending.filter(|_| self.output.is_terminal()) {
+            self.output.progress(sending.read_bytes as f64 / sending.total_bytes as f64, &sending.progress());
+        } else if self.printed.elapsed() >= LINE_EVERY {
+            self.output.line(format!("  {}", sending.map_or_else(|| change.waits_for.clone(), |it| it.progress())));
+            self.printed = Instant::now();
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! What `workload check` says of data: its size, the pause of a copy, and what would keep it from being copied.
+
+use postroad_api::{
+    Failure, endpoint,
+    format::{bytes, plural},
+    types::{
+        Task, Workload, WorkloadSpec,
+        storage::{Measure, Measured, StorageTask},
+    },
+};
+use postroad_client::{
+    Client,
+    options::workload::{data::seconds, mounts::describe},
+    plan::{data, jobs},
+};
+use postroad_cluster::{id::Name, workload::data::DataRoot};
+use postroad_core::collect::Collect as _;
+
+use super::super::check::{Report, finding};
+
+/// The data that is checked.
+pub(in crate::cli::workload) struct Subject<'a> {
+    pub(in crate::cli::workload) name: &'a Name,
+    pub(in crate::cli::workload) spec: &'a WorkloadSpec,
+    pub(in crate::cli::workload) owner: &'a str,
+    /// The containers that are not adopted yet.
+    pub(in crate::cli::workload) original: Vec<String>,
+}
+
+impl Subject<'_> {
+    /// Adds a line for each mount and directory. What stands against copies is an obstacle only where they are wanted.
+    pub(in crate::cli::workload) fn check(&self, client: &Client, report: &mut Report) {
+        let (name, spec, owner) = (self.name, self.spec, self.owner);
+        let mounts = spec.containers.iter().flat_map(|containers| &containers.mounts);
+        let directories = spec.data.directories.iter();
+        let parts: Vec<(String, Option<DataRoot>)> = mounts
+            .map(|mount| (format!("mount {}", describe(mount)), data::root(mount)))
+            .chain(directories.map(|path| (format!("data in {path}"), Some(DataRoot::Path(path.clone())))))
+            .collect();
+        let roots: Vec<DataRoot> =
+            parts.iter().filter_map(|(_, root)| root.clone()).collect_set().into_iter().collect();
+        let measured = (!roots.is_empty()).then(|| self.measure(client, &roots));
+        let known = measured.as_ref().and_then(|measured| measured.as_ref().ok());
+        for (line, root) in parts {
+            let found = known.and_then(|known| known.roots.get(roots.iter().position(|it| Some(it) == root.as_ref())?));
+            report.promises.push(match found {
+                Some(found) if found.refusal.is_some() || known.is_some_and(|it| it.refusal.is_some()) => line,
+                Some(found) if found.is_there => {
+                    format!("{line}: {} in {}", bytes(found.bytes), plural(found.files, "file"))
+                }
+                Some(_) => format!("{line}: missing on {owner}"),
+                None => line,
+            });
+        }
+        let measured = match measured {
+            None => return,
+            Some(Ok(measured)) => measured,
+            Some(Err(failure)) => {
+                let message = format!("its data was not measured: {}", failure.message);
+                return report.notes.push(finding(&failure.code, message, failure.hint.unwrap_or_default()));
+            }
+        };
+        let mut found = Vec::new();
+        for refusal in measured.roots.iter().filter_map(|root| root.refusal.as_ref()).chain(&measured.refusal) {
+            let hint = format!("Until that is mended, {name} can run only on {owner}");
+            found.push(finding("DATA_NOT_COPYABLE", format!("its data cannot be copied: {refusal}"), hint));
+        }
+        let (pause, limit) = (measured.pause_ms.max(1), spec.data.max_pause().as_millis() as u64);
+        if found.is_empty() {
+            let (busy, limit) = (bytes(measured.busy_bytes), seconds(limit));
+            report.promises.push(format!(
+                "a copy would pause it for about {} s, with {busy} of files being written; the limit is {limit} s",
+                seconds(pause)
+            ));
+        }
+        if found.is_empty() && pause > limit {
+            let message = "the pause is over the limit, so copies may never succeed; a move still works".to_owned();
+            let hint = format!(
+                "Give a large, busy database its own replication, behind a database balancer: postroad balancer add \
+                 --help. Or, if requests may wait that long, set --max-pause {}",
+                pause.div_ceil(1_000) + 1
+            );
+            found.push(finding("DATA_PAUSE_TOO_LONG", message, hint));
+        }
+        if data::has_standby(spec) { &mut report.found } else { &mut report.notes }.append(&mut found);
+        // With a standby, the workload's status says this.
+        if !data::has_standby(spec) && takes_majority(client, owner) {
+            let message = format!(
+                "the loss of {owner}'s host would take the control nodes' majority with it, and a promotion needs that"
+            );
+            let hint = "Run three control nodes, each on its own host: postroad token create --role control";
+            report.notes.push(finding("DATA_NEEDS_MAJORITY", message, hint));
+        }
+    }
+
+    fn measure(&self, client: &Client, roots: &[DataRoot]) -> Result<Measured, Failure> {
+        let measure = Measure { workload: self.name.clone(), roots: roots.to_vec(), original: self.original.clone() };
+        jobs::run(client, self.owner, Task::Storage(StorageTask::Measure(measure)))
+    }
+}
+
+/// Whether most control nodes would be gone with a node's host. Nodes that declare the same host fail together.
+fn takes_majority(client: &Client, node: &str) -> bool {
+    let Ok((overview, _)) = client.call(endpoint::OVERVIEW_PAGE.request()) else { return false };
+    let host = |name: &str| overview.relays.list.iter().find(|relay| relay.name.as_str() == name)?.domain.host.as_ref();
+    let is_along = |name: &str| name == node || host(node).is_some() && host(name) == host(node);
+    overview.control.as_ref().is_some_and(|control| {
+        control.voters().filter(|voter| !is_along(&voter.name)).count() <= control.voters().count() / 2
+    })
+}
+
+/// Adds what is known of a workload's data.
+pub(in crate::cli::workload) fn check(client: &Client, workload: &Workload, report: &mut Report) {
+    let (name, owner) = (&workload.name, data::owner(workload).map_or("", String::as_str));
+    Subject { name, spec: &workload.spec, owner, original: Vec::new() }.check(client, report);
+    let Some(data) = data::status(workload).filter(|_| data::has_standby(&workload.spec)) else { return };
+    let look = || format!("See more: postroad workload data {name}");
+    for trouble in &data.troubles {
+        report.found.push(finding("DATA_NOT_COPYABLE", format!("{}: {}", trouble.node, trouble.reason), look()));
+    }
+    if data.promotable().is_none() || data.is_stale {
+        report.found.push(finding("DATA_NO_COPY", data.copy_summary(), look()));
+    }
+}

@@ -1,0 +1,101 @@
+//! `postroad workload promote`: makes a node the owner of a workload's data, once the operator has seen what that loses.
+
+use postroad_api::{
+    Failure, Output, endpoint,
+    format::time_of_day,
+    status::workload::DataStatus,
+    types::{Workload, WorkloadDataOrder},
+};
+use postroad_client::plan::{
+    data::{self, Aim},
+    outcome::Outcome,
+    present,
+};
+use postroad_cluster::{id::Name, refusal::code};
+use postroad_host::output::{
+    format::{now, relative_time},
+    progress::ProgressOutput,
+};
+
+use super::follow::{continues, follow};
+use crate::cli::{Context, confirm_by, read};
+
+pub(in crate::cli::workload) fn promote(
+    context: &Context,
+    name: &Name,
+    node: Option<&str>,
+    yes: bool,
+    detach: bool,
+) -> Result<Output, Failure> {
+    let before: Workload = read(&present::settled_workload(&context.client()?, name)?)?;
+    let data = super::required(&before)?;
+    let to = node.or(data.standby.as_deref()).ok_or_else(|| no_copy(name, data, format!("{name} has no standby")))?;
+    let (facts, loss) = consequences(&before, data, to)?;
+    let progress = ProgressOutput::new(context.style, context.global.json);
+    facts.iter().for_each(|line| progress.line(line));
+    confirm_by(name.as_str(), yes, &loss)?;
+    if yes {
+        progress.line(&loss);
+    }
+    // The node is named, so that no other is promoted than the one that was shown.
+    let order = WorkloadDataOrder::Promote { node: Some(to.to_owned()) };
+    let (accepted, answer) = context.call(endpoint::WORKLOAD_DATA_ORDER.with(name, &order))?;
+    if detach {
+        return Ok(Outcome::Detached.mark(Output { human: continues(name, "The promotion continues"), ..answer }));
+    }
+    let mut output = follow(context, answer, None, Aim::To(accepted.entry.unwrap_or(accepted.as_of), to))?;
+    let (after, old): (Workload, _) = (read(&output)?, &data.owner);
+    if data::status(&after).is_some_and(|data| data.owner == to && data.replaced.iter().any(|it| it.node == *old)) {
+        output.human = format!(
+            "{}\n{old} does not start {name} again, and its data stays untouched in {}. Nothing is merged.\nOnce you \
+             have what you need of it: postroad workload data {name} --discard {old}",
+            output.human,
+            super::places(&after.spec)
+        );
+    }
+    Ok(output)
+}
+
+fn no_copy(name: &Name, data: &DataStatus, message: String) -> Failure {
+    let owner = &data.owner;
+    Failure::refused(code::DATA_NO_COPY.as_str(), message)
+        .hint(format!("See which nodes have its data, and whether {owner} answers: postroad workload data {name}"))
+}
+
+/// What the operator has to know, and the loss to which they say yes. The cluster decides what is allowed: this refuses
+/// only what no honest question could be asked about.
+fn consequences(workload: &Workload, data: &DataStatus, to: &str) -> Result<(Vec<String>, String), Failure> {
+    let (name, owner) = (&workload.name, &data.owner);
+    let state = match data.loss() {
+        Some(trouble) => format!("The owner {owner} cannot go on: {}", trouble.reason),
+        None if data.is_unreachable(owner) => {
+            format!("The owner {owner} is unreachable. If it returns first, {name} starts there and loses nothing")
+        }
+        None => format!("The owner {owner} answers"),
+    };
+    if to == owner {
+        let loss = format!("{name} goes on with the files that {to} has now, and they replace the standby's copy");
+        return Ok((vec![state, format!("Now {}", data.copy_summary())], loss));
+    }
+    if let Some(old) = data.replaced.iter().find(|old| old.node == to) {
+        let fact = format!("{to} was the owner until {}", relative_time(old.since, now()));
+        let loss = format!("{name} goes on with the files that {to} has now, without what was written on {owner}");
+        return Ok((vec![state, fact], loss));
+    }
+    if data.standby.as_deref() != Some(to) {
+        return Err(no_copy(name, data, format!("{to} is not the standby of {name}")));
+    }
+    if !data.is_unreachable(owner) && data.loss().is_none() && !data.is_doubted {
+        let message = format!("{owner} owns the data of {name} and answers, so a promotion would lose data needlessly");
+        return Err(Failure::refused(code::DATA_OWNER_ANSWERS.as_str(), message).hint(format!(
+            "Move it, which loses nothing: postroad workload move {name} {to}. If {owner} has only just failed, try \
+             again in a moment"
+        )));
+    }
+    let copy =
+        data.copy.ok_or_else(|| no_copy(name, data, format!("{name} cannot be promoted: {}", data.copy_summary())))?;
+    let taken = time_of_day(copy.taken);
+    let fact = format!("The copy on {to} was taken at {taken}, {} ago", copy.age());
+    let loss = format!("{to} becomes the owner, and {name} loses everything written after {taken}, {} ago", copy.age());
+    Ok((vec![state, fact], loss))
+}
