@@ -254,7 +254,7 @@ fn files_the_terminal_and_the_browser_are_the_local_ones() {
     assert!(bundle["configuration"]["node.data"].as_str().unwrap().contains("data-1"), "{}", bundle["configuration"]);
 
     let user = if geteuid().is_root() { 65_534 } else { geteuid().as_raw() };
-    let flags = format!("--on fra-1 --mode available --user {user} --workdir / --secret-env KEY=key");
+    let flags = format!("--on fra-1 --mode available --prove-after 1 --user {user} --workdir / --secret-env KEY=key");
     laptop.say(&format!("workload add app --run '/bin/sh -c \"echo began; exec sleep 600\"' {flags}")).done();
     // A deploy needs only the API, so it works where the host ignores the requested command.
     for line in ["wait app", "set app --env COLOUR=red", "wait app", "rollback app", "show app"] {
