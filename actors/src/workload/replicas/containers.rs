@@ -25,7 +25,9 @@ use super::{Replicas, running::wanted};
 use crate::{
     addresses,
     ports::{
+        data::DataHost,
         driver::{ContainerDriver, ContainerSetup, Preparation},
+        engine::DataSetup,
         links::PeerStream,
     },
     workload::secrets,
@@ -35,6 +37,10 @@ impl Replicas {
     /// The driver of containers, if this host has an engine.
     pub(in crate::workload) fn driver(&self) -> Option<Arc<dyn ContainerDriver>> {
         self.runner.as_ref()?.containers()
+    }
+
+    pub(in crate::workload) fn data_host(&self) -> Option<Arc<dyn DataHost>> {
+        self.runner.as_ref()?.data()
     }
 
     pub(in crate::workload) fn findings(&self) -> Arc<Findings> {
@@ -92,7 +98,11 @@ impl Replicas {
         // Only a definition has networks.
         let programs = view.preparations.values().flat_map(|it| it.revisions.values()).filter(|_| definition.is_some());
         let neighbors = programs.filter_map(|program| secrets::definition(&self.node, program).ok()?).collect();
-        Ok(ContainerSetup { definition, original, neighbors, ..ContainerSetup::default() })
+        let data = view.data.get(workload).map_or_else(DataSetup::default, |data| DataSetup {
+            is_standby: data.ownership.owner != self.node.me,
+            original: data.original.clone(),
+        });
+        Ok(ContainerSetup { definition, original, neighbors, data, ..ContainerSetup::default() })
     }
 
     /// What the driver needs to prepare a program, or why this node cannot say.
