@@ -25,7 +25,9 @@ use super::{Replicas, running::wanted};
 use crate::{
     addresses,
     ports::{
+        data::DataHost,
         driver::{ContainerDriver, ContainerSetup, Preparation},
+        engine::DataSetup,
         links::PeerStream,
     },
     workload::secrets,
@@ -35,6 +37,10 @@ impl Replicas {
     /// The driver of containers, if this host has an engine.
     pub(in crate::workload) fn driver(&self) -> Option<Arc<dyn ContainerDriver>> {
         self.runner.as_ref()?.containers()
+    }
+
+    pub(in crate::workload) fn data_host(&self) -> Option<Arc<dyn DataHost>> {
+        self.runner.as_ref()?.data()
     }
 
     pub(in crate::workload) fn findings(&self) -> Arc<Findings> {
@@ -51,20 +57,24 @@ impl Replicas {
         }
     }
 
-    /// Tells the claimant or the placement of a workload of containers whether it may start a replica.
+    /// Tells the claimant or the placement of a workload with containers or data whether it may start a replica.
     pub(in crate::workload) fn inform_starter(&self, workload: &Name) {
         let in_order = lock(&self.informing);
         let Some(accepted) = self.node.snapshot() else { return };
         let view = &accepted.content.workloads;
-        let Some(replica) = wanted(view, workload).filter(|it| it.program.workload_kind().needs_preparation()) else {
-            return;
-        };
-        let is_prepared = self.findings().may_start(view, workload, replica);
+        let has_data = self.custody(workload).is_some();
+        let replica = wanted(view, workload).filter(|it| has_data || it.program.workload_kind().needs_preparation());
+        let Some(replica) = replica else { return };
+        let is_barred = self.is_barred(workload);
+        let is_prepared = !is_barred && self.findings().may_start(view, workload, replica);
         let renewed = self.renew(view, workload, replica, is_prepared);
         if let Some(claimant) = addresses::claimant(&self.node.registry, workload) {
             let _ = claimant.send(claimant::Event::Prepared { is_prepared });
         }
         if let Some(placed) = addresses::placement(&self.node.registry, workload) {
+            if has_data {
+                let _ = placed.send(placement::Event::Barred { is_barred });
+            }
             // Unlike `Prepared`, this overtakes no earlier event, so the placement never replaces what has been renewed.
             let current = self.get(workload).filter(|it| is_prepared && it.run > 0 && it.version == replica.version);
             let _ = placed.send(match current {
@@ -88,7 +98,11 @@ impl Replicas {
         // Only a definition has networks.
         let programs = view.preparations.values().flat_map(|it| it.revisions.values()).filter(|_| definition.is_some());
         let neighbors = programs.filter_map(|program| secrets::definition(&self.node, program).ok()?).collect();
-        Ok(ContainerSetup { definition, original, neighbors, ..ContainerSetup::default() })
+        let data = view.data.get(workload).map_or_else(DataSetup::default, |data| DataSetup {
+            is_standby: data.ownership.owner != self.node.me,
+            original: data.original.clone(),
+        });
+        Ok(ContainerSetup { definition, original, neighbors, data, ..ContainerSetup::default() })
     }
 
     /// What the driver needs to prepare a program, or why this node cannot say.
