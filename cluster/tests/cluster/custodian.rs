@@ -297,6 +297,9 @@ fn failed_copies_wait_longer_each_time_and_never_stop_the_owner() {
         host.wait()
     });
     assert!(waits.is_sorted() && waits[0] >= Duration::from_secs(15) && waits[11] <= EVERY, "{waits:?}");
+    host.fail(TroubleKind::Superseded);
+    assert_eq!((host.may_start(), host.trouble()), (true, Some((TroubleKind::Unsound, None))));
+    host.wait();
     host.done(Some(with_copy(OWNER, host.turn.wall, None)));
     assert_eq!(host.trouble(), None);
 }

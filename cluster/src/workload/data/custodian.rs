@@ -299,7 +299,12 @@ impl Custodian {
             (Job::Send(transfer), Outcome::Failed { kind, reason }) => {
                 // Either host's data may be meant. If it is this one's, the next check says so.
                 self.standing.checked.take_if(|_| kind == TroubleKind::Lost);
-                let kind = if kind == TroubleKind::Lost { TroubleKind::Failed } else { kind };
+                // The leader takes these two for the loss of the owner, which no standby may bring about.
+                let kind = match kind {
+                    TroubleKind::Lost => TroubleKind::Failed,
+                    TroubleKind::Superseded => TroubleKind::Unsound,
+                    other => other,
+                };
                 if let Some(view) = &self.view {
                     self.schedule.failed(turn, view, transfer, DataTrouble { kind, reason, of_move: None });
                 }
