@@ -37,6 +37,7 @@ fn view(change: impl FnOnce(&mut Ownership)) -> DataView {
         ownership,
         roots: vec![DataRoot::Path("/srv/data".to_owned())],
         program: ProgramSpec::default(),
+        original: None,
         copy_every: EVERY,
         max_pause: Duration::from_secs(1),
     }

@@ -31,7 +31,7 @@ fn a_move_may_follow_the_naming_of_its_node_at_once() {
     bench.list(&[A, B]).unwrap();
     bench.order(MoveTo(B)).unwrap();
     bench.until(10, |it| it.runner() == Some(B));
-    assert_eq!(bench.host(B).writes, bench.hosts[&A].writes + 1);
+    assert_eq!(bench.hosts[&B].writes, bench.hosts[&A].writes + 1);
 }
 
 #[test]
