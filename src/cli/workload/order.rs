@@ -32,10 +32,7 @@ pub(super) fn move_to(context: &Context, name: &Name, to: &str, detach: bool) ->
         order(context, name, &wanted)
     };
     moved.map_err(|failure| {
-        let is_unlisted = plan::data::has_data(&before.spec) && before.spec.on.iter().all(|node| node != to);
-        if !is_unlisted
-            || ![code::WORKLOAD_INVALID, code::AVAILABILITY_HAS_MOUNTS].iter().any(|it| failure.code == it.as_str())
-        {
+        if failure.code != code::AVAILABILITY_NODE_NOT_LISTED.as_str() {
             return failure;
         }
         let hint =

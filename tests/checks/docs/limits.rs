@@ -122,6 +122,7 @@ impl Constants {
             Some(Value::Time(time)) => duration(time),
             Some(Value::Number(number)) if name.contains("BYTES") => bytes(number),
             Some(Value::Number(number)) if name.contains("SECONDS") => duration(Duration::from_secs(number)),
+            Some(Value::Number(number)) if name.contains("PAUSE_MS") => duration(Duration::from_millis(number)),
             Some(Value::Number(number)) if name.contains("PERCENT") => format!("{number} %"),
             Some(Value::Number(number)) => grouped(number),
             None => panic!("{}: teach `evaluate` to read {expression}", constant.id()),

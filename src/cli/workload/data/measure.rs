@@ -63,7 +63,7 @@ impl Subject<'_> {
         let mut found = Vec::new();
         for refusal in measured.roots.iter().filter_map(|root| root.refusal.as_ref()).chain(&measured.refusal) {
             let hint = format!("Until that is mended, {name} can run only on {owner}");
-            found.push(finding("DATA_NOT_COPYABLE", format!("its data cannot be copied: {refusal}"), hint));
+            found.push(finding("AVAILABILITY_NOT_COPYABLE", format!("its data cannot be copied: {refusal}"), hint));
         }
         let (pause, limit) = (measured.pause_ms.max(1), spec.data.max_pause().as_millis() as u64);
         if found.is_empty() {
@@ -80,7 +80,7 @@ impl Subject<'_> {
                  --help. Or, if requests may wait that long, set --max-pause {}",
                 pause.div_ceil(1_000) + 1
             );
-            found.push(finding("DATA_PAUSE_TOO_LONG", message, hint));
+            found.push(finding("AVAILABILITY_LONG_PAUSE", message, hint));
         }
         if data::has_standby(spec) { &mut report.found } else { &mut report.notes }.append(&mut found);
         // With a standby, the workload's status says this.
@@ -89,7 +89,7 @@ impl Subject<'_> {
                 "the loss of {owner}'s host would take the control nodes' majority with it, and a promotion needs that"
             );
             let hint = "Run three control nodes, each on its own host: postroad token create --role control";
-            report.notes.push(finding("DATA_NEEDS_MAJORITY", message, hint));
+            report.notes.push(finding("AVAILABILITY_SINGLE_POINT", message, hint));
         }
     }
 
@@ -116,9 +116,13 @@ pub(in crate::cli::workload) fn check(client: &Client, workload: &Workload, repo
     let Some(data) = data::status(workload).filter(|_| data::has_standby(&workload.spec)) else { return };
     let look = || format!("See more: postroad workload data {name}");
     for trouble in &data.troubles {
-        report.found.push(finding("DATA_NOT_COPYABLE", format!("{}: {}", trouble.node, trouble.reason), look()));
+        report.found.push(finding(
+            "AVAILABILITY_NOT_COPYABLE",
+            format!("{}: {}", trouble.node, trouble.reason),
+            look(),
+        ));
     }
     if data.promotable().is_none() || data.is_stale {
-        report.found.push(finding("DATA_NO_COPY", data.copy_summary(), look()));
+        report.found.push(finding("AVAILABILITY_NO_SPARE", data.copy_summary(), look()));
     }
 }

@@ -73,6 +73,12 @@ fn consequences(workload: &Workload, data: &DataStatus, to: &str) -> Result<(Vec
         }
         None => format!("The owner {owner} answers"),
     };
+    if data.is_doubted {
+        let fact =
+            "The cluster was restored, and its hosts have not shown which of them has the newest data".to_owned();
+        let loss = format!("{name} goes on with the files that {to} has now, without what is newer on another host");
+        return Ok((vec![fact], loss));
+    }
     if to == owner {
         let loss = format!("{name} goes on with the files that {to} has now, and they replace the standby's copy");
         return Ok((vec![state, format!("Now {}", data.copy_summary())], loss));
@@ -85,7 +91,7 @@ fn consequences(workload: &Workload, data: &DataStatus, to: &str) -> Result<(Vec
     if data.standby.as_deref() != Some(to) {
         return Err(no_copy(name, data, format!("{to} is not the standby of {name}")));
     }
-    if !data.is_unreachable(owner) && data.loss().is_none() && !data.is_doubted {
+    if !data.is_unreachable(owner) && data.loss().is_none() {
         let message = format!("{owner} owns the data of {name} and answers, so a promotion would lose data needlessly");
         return Err(Failure::refused(code::DATA_OWNER_ANSWERS.as_str(), message).hint(format!(
             "Move it, which loses nothing: postroad workload move {name} {to}. If {owner} has only just failed, try \
