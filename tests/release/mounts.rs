@@ -241,7 +241,7 @@ fn a_container_keeps_its_volumes_until_they_are_declared_scratch() {
     assert_eq!([run("cat /db/mark /conf"), run("hostname -i")], ["kept\none\n", "10.55.0.9\n"]);
 
     let refused = say(&bed, "set db --on ams-1").failed(3, "AVAILABILITY_HAS_MOUNTS");
-    assert!(refused.contains("--mount /db=scratch"), "{refused}");
+    assert!(refused.contains("--mode strict"), "{refused}");
     say(&bed, "set db --mount /db=scratch --mount /wal=scratch").done();
     run("touch /db/new");
     say(&bed, "restart db").done();

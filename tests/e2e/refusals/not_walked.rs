@@ -307,6 +307,18 @@ pub(crate) const NOT_WALKED: &[(&str, &[&str])] = &[
         &["AVAILABILITY_ADOPTION_IN_PROGRESS"],
     ),
     (
+        "a_workload_gets_a_standby_and_moves_by_the_commands_that_are_suggested in tests/e2e/data/commands.rs",
+        &["DATA_NO_COPY", "DATA_OWNER_ANSWERS", "DATA_IN_THE_WAY"],
+    ),
+    (
+        "orders_during_a_move_wait_for_it_or_go_along in cluster/tests/cluster/data/moves.rs",
+        &["DATA_CHANGE_IN_PROGRESS"],
+    ),
+    (
+        "the_standby_of_a_removed_owner_waits_for_its_promotion in cluster/tests/cluster/data/promotions.rs",
+        &["DATA_OWNER_UNCERTAIN"],
+    ),
+    (
         "a_container_keeps_its_volumes_until_they_are_declared_scratch in tests/release/mounts.rs",
         &["AVAILABILITY_HAS_MOUNTS"],
     ),
