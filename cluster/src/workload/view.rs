@@ -187,6 +187,10 @@ pub struct ReplicaView {
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub awaits_command: bool,
+    /// The entry that added the workload. A host may have recorded the data of an earlier one with the same name.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<3>")]
+    pub added: Version,
 }
 
 impl ReplicaView {
@@ -253,7 +257,7 @@ pub(super) fn view(records: &WorkloadRecords, node: NodeId, level: Level) -> Wor
         trials,
         commands,
         spares: spares.collect_map(),
-        data: BTreeMap::new(),
+        data: all().filter_map(|(name, record)| Some((name.clone(), record.data_view(node)?))).collect_map(),
         originals: all().filter_map(|(name, record)| Some((name.clone(), original(record, node)?))).collect_map(),
     }
 }
@@ -288,7 +292,7 @@ fn item(record: &WorkloadRecord, node: NodeId, connects: bool, level: Level) -> 
     let votes = record.lease.voters.contains(&VoterId::of(node));
     let replica = runs.then(|| replica(record, node, level));
     let wanted = match record.unconfirmed() {
-        _ if record.starts_after_command() => Wanted::Stopped,
+        _ if record.starts_after_command() || record.is_closed() => Wanted::Stopped,
         Some(only) if record.lease.admits(only) => Wanted::OnlyOn(only),
         Some(_) => Wanted::Stopped,
         None => record.lease.wanted,
@@ -303,7 +307,7 @@ fn placed(record: &WorkloadRecord, node: NodeId, level: Level) -> Option<Placeme
         revision: record.lease.revision,
         replica: replica(record, node, level),
         oldest: placement.replica_version,
-        is_wanted: record.is_wanted() && !placement.is_leaving && !record.starts_after_command(),
+        is_wanted: record.is_wanted() && !placement.is_leaving && !record.starts_after_command() && !record.is_closed(),
         port: record.template_on(node).port,
         drain_seconds: record.spec.policy.drain_seconds,
         has_two_slots: record.spec.has_two_slots(),
@@ -339,6 +343,7 @@ fn replica(record: &WorkloadRecord, node: NodeId, level: Level) -> ReplicaView {
             .then(|| record.restarted().max(record.added)),
         aliases: record.spec.aliases.clone(),
         awaits_command: record.serves_after_command() && record.has_current(node),
+        added: if level >= Level(3) { record.added } else { Version(0) },
     }
 }
 

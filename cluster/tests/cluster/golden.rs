@@ -2,6 +2,7 @@
 //! only added; one that changes means that a released message can no longer be read.
 
 mod certificates;
+mod data;
 mod recovery;
 mod rolling_updates;
 mod settings;
@@ -1262,6 +1263,7 @@ fn every_message_keeps_its_bytes() {
     certificates::check(&mut golden);
     rolling_updates::check(&mut golden);
     settings::check(&mut golden);
+    data::check(&mut golden);
     golden.end();
 }
 

@@ -33,6 +33,7 @@ use super::{
 };
 
 mod comparison;
+mod data;
 
 pub(super) const ROUTES: &[Route] = &[
     serve(endpoint::WORKLOAD_PAGE.pattern, &ApiState::workload_page),
@@ -45,6 +46,7 @@ pub(super) const ROUTES: &[Route] = &[
     serve(endpoint::WORKLOAD_SET.pattern, &ApiState::workload_set),
     serve(endpoint::WORKLOAD_REMOVE.pattern, &ApiState::workload_remove),
     serve(endpoint::WORKLOAD_ORDER.pattern, &ApiState::workload_order),
+    serve(endpoint::WORKLOAD_DATA_ORDER.pattern, &ApiState::workload_data_order),
     serve(endpoint::WORKLOAD_GIVE_BACK.pattern, &ApiState::workload_give_back),
     serve(endpoint::WORKLOAD_COMPARE.pattern, &ApiState::workload_compare).open_to(OpenTo::ThisHost),
     serve(endpoint::NODE_DRAIN.pattern, &ApiState::node_drain),
@@ -354,6 +356,7 @@ pub(super) fn described(state: &ClusterState, spec: &WorkloadSpec) -> types::Wor
         protocol: spec.protocol,
         request_buffer_bytes: spec.request_buffer_bytes,
         reserved: spec.is_reserved,
+        data: spec.data.clone(),
         ..types::WorkloadSpec::default()
     };
     placement.with(Template::of(spec))
@@ -378,6 +381,7 @@ fn stored(state: &ClusterState, spec: types::WorkloadSpec) -> Result<WorkloadSpe
         protocol,
         request_buffer_bytes,
         is_reserved: reserved,
+        data: spec.data,
         ..WorkloadSpec::default()
     }))
 }
