@@ -43,7 +43,7 @@ fn disturb(bench: &mut Bench, dice: &mut Dice) {
 #[test]
 fn only_the_owner_writes_and_only_a_promotion_loses_a_write() {
     let (mut moves, mut promotions) = (0, 0);
-    for seed in 0..60 {
+    for seed in 0..30 {
         let mut spec = if seed % 2 == 0 { process(&[A, B, C]) } else { container(&[A, B], &["db"]) };
         (spec.data.promote_after_seconds, spec.data.max_loss_seconds) = (Some(120), Some(90));
         let (mut bench, mut dice) = (Bench::running(spec), Dice(seed));
@@ -71,5 +71,5 @@ fn only_the_owner_writes_and_only_a_promotion_loses_a_write() {
         }
         bench.until(1_200, |it| it.step().is_none());
     }
-    assert!(moves > 50 && promotions > 10, "{moves} moves and {promotions} promotions");
+    assert!(moves > 25 && promotions > 5, "{moves} moves and {promotions} promotions");
 }

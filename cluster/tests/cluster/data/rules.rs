@@ -1,5 +1,7 @@
 //! What a workload with data may be, and how its nodes change.
 
+use std::time::Duration;
+
 use postroad_cluster::{
     command::Action,
     id::{NodeId, SecretKeyId},
@@ -14,9 +16,17 @@ use postroad_cluster::{
             original::{Original, OriginalContainer},
         },
         data::{DataOrder, DataRoot},
+        lease::{
+            Epoch,
+            claimant::{Claimant, Event},
+        },
         policy::Policy,
         record::WorkloadSpec,
     },
+};
+use postroad_core::{
+    behavior::{Behavior as _, Turn},
+    time::MonotonicTime,
 };
 
 use super::bench::{A, B, Bench, C, Fault, Reach, container, process, shop};
@@ -193,4 +203,17 @@ fn a_workload_waits_for_its_owner_whatever_else_is_ordered() {
     bench.run(900);
     assert_eq!((bench.runner(), bench.record().lease.candidates.clone()), (None, vec![A]));
     assert_eq!(bench.data(DataOrder::Discard(B)), Err(code::DATA_OWNER_UNCERTAIN));
+}
+
+#[test]
+fn an_owner_whose_replica_fails_waits_for_no_other_candidate() {
+    let lease = Bench::running(process(&[A, B])).record().lease.clone();
+    for (candidates, seconds) in [(vec![A], 2), (vec![A, B], 80)] {
+        let (mut claimant, epoch) = (Claimant::new(A, lease.clone(), Epoch(0), 0), Epoch(1));
+        claimant.policy.candidates = candidates;
+        for event in [Event::Found { epoch }, Event::Failed { epoch, wait: Duration::from_secs(2), moves: true }] {
+            claimant.on(Turn::default(), event, &mut Vec::new());
+        }
+        assert_eq!(claimant.waits_until.duration_since(MonotonicTime::ZERO), Duration::from_secs(seconds));
+    }
 }

@@ -157,12 +157,16 @@ impl Owned<'_> {
         // A new leader first hears what all nodes have to say.
         let is_known = |node| self.is_silent(node) || self.planner.is_heard(self.now, node);
         let is_informed = self.record.data_nodes().into_iter().all(is_known);
+        // An operator may know of the owner's end before its last report has expired.
+        let has_answered = self.planner.silence(self.now, owner) < self.stalled_for();
         match self.objection(to) {
-            Some(Objection::OwnerAnswers) => return Some(given_up(owner, "answers, and its data is sound")),
+            Some(Objection::OwnerAnswers) if has_answered => {
+                return Some(given_up(owner, "answers, and its data is sound"));
+            }
             Some(Objection::LaterOwner(later)) => return Some(given_up(later, "has owned the data in a later term")),
             Some(Objection::NoCopy) => return Some(given_up(to, "has no whole copy")),
             Some(Objection::Silent) if self.is_silent(to) => return Some(given_up(to, "does not answer")),
-            Some(Objection::Silent) => {}
+            Some(Objection::Silent | Objection::OwnerAnswers) => {}
             None if !is_informed => {}
             None if change.step == ChangeStep::Closing && !self.has_ended() => {}
             None if change.step == ChangeStep::Closing && ownership.accepts_files_of(to) => {
