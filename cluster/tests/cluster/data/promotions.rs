@@ -189,3 +189,18 @@ fn an_automatic_promotion_keeps_to_both_limits() {
         );
     }
 }
+
+#[test]
+fn a_former_owner_that_has_discarded_its_data_is_not_promoted() {
+    let mut bench = Bench::running(automatic(&[A, B]));
+    bench.host(A).reach = Reach::Down;
+    bench.until(200, |it| it.runner() == Some(B) && it.ownership().is_recorded);
+    bench.data(Discard(A)).unwrap();
+    bench.host(A).reach = Reach::Up;
+    let before = bench.state.clone();
+    bench.tick();
+    // The leader has not heard of the end yet.
+    bench.state = before;
+    bench.apply(Action::NodeRemoveForced { node: B }).unwrap();
+    assert_eq!(bench.data(Promote(A)), Err(code::DATA_NO_COPY));
+}

@@ -1,6 +1,7 @@
 //! A backup of the control plane that is older than what the hosts know.
 
 use postroad_cluster::{
+    id::NodeId,
     refusal::code,
     workload::{
         change::ReplicaOrder::MoveTo,
@@ -78,4 +79,18 @@ fn a_backup_from_before_the_second_node_does_not_revive_the_first() {
     bench.list(&[A, B]).unwrap();
     bench.until(60, |it| it.runner().is_some());
     assert_eq!((bench.runner(), bench.host(A).starts), (Some(B), 1));
+}
+
+#[test]
+fn the_successor_of_a_control_node_takes_its_place() {
+    let control = NodeId(1);
+    for on in [[control, A], [A, control]] {
+        let mut bench = Bench::empty();
+        bench.put(process(&on)).unwrap();
+        bench.restore(bench.state.clone());
+        let (on, ownership) = (&bench.record().spec.on, bench.ownership());
+        assert!(!on.contains(&control) && ownership.is_doubted);
+        assert_eq!((ownership.owner, ownership.standby), (on[0], Some(on[1])));
+        assert_eq!(bench.record().lease.candidates, [on[0]]);
+    }
 }

@@ -99,7 +99,7 @@ impl Owned<'_> {
             return Some(Objection::LaterOwner(later));
         }
         let has_files = match report.role {
-            Some(DataRole::Standby) if ownership.is_doubted => report.copy.is_some(),
+            Some(DataRole::Standby) if ownership.is_doubted || was_owner => report.copy.is_some(),
             Some(DataRole::Owner { .. } | DataRole::Replaced) if ownership.is_doubted => true,
             _ => node == ownership.owner || was_owner || self.copy(node).is_some(),
         };
