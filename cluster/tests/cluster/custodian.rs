@@ -246,6 +246,20 @@ fn without_a_view_only_this_workloads_record_of_another_owner_forbids_a_start() 
 }
 
 #[test]
+fn a_record_that_cannot_be_read_is_reported_except_to_a_leader_that_would_take_it_for_none() {
+    for is_doubted in [false, true] {
+        let (mut custodian, view) = (Custodian::new(A), view(|it| it.is_doubted = is_doubted));
+        let outcome = Outcome::Failed { kind: TroubleKind::Lost, reason: "why".to_owned() };
+        for event in [Event::Changed { view: Some(Box::new(view.clone())) }, Event::Ended { outcome }] {
+            custodian.on(Turn::default(), event, &mut Vec::new());
+        }
+        let report = custodian.standing.report((A, ADDED, Some(&view)), MonotonicTime::ZERO, START);
+        assert_eq!(report.is_some_and(|report| report.trouble.is_some()), !is_doubted);
+        assert!(custodian.standing.obstacle(A, ADDED, Some(&view), true).is_some());
+    }
+}
+
+#[test]
 fn roots_that_were_replaced_bar_starts_and_copies_until_they_are_back() {
     let mut host = Host::owner();
     host.on(Event::CheckFailed { kind: TroubleKind::Lost, reason: "why".to_owned() });

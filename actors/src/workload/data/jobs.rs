@@ -14,7 +14,7 @@ use postroad_cluster::{
 };
 use postroad_copier::{Ending, Error, Finished, Record, Role, Sending, Site};
 use postroad_runtime::handle::Handle;
-use tokio::{io::AsyncWriteExt as _, sync::oneshot};
+use tokio::sync::oneshot;
 
 use super::writers::Writers;
 use crate::{
@@ -193,9 +193,6 @@ impl Worker {
         let mut stream = self.workloads.replicas.peers.open_copy(view.added, to).await.map_err(Error::Failed)?;
         let (freezer, progress) = (Arc::new(writers.clone()), Arc::clone(&self.custody.state().progress));
         let sending = Sending { term, platform, freezer, max_pause: view.max_pause, is_thorough, ending, progress };
-        let sent = site.send(&files, &mut stream, sending).await;
-        // It never waits for the other end.
-        let _ = stream.shutdown().await;
-        sent
+        site.send(&files, &mut stream, sending).await
     }
 }

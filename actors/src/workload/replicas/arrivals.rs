@@ -64,7 +64,8 @@ impl Replicas {
             if let Some(why) = &refusal {
                 postroad_copier::refuse(&mut stream, why).await;
             }
-            stream.shutdown().await?;
+            // The copier may have shut it down already.
+            let _ = stream.shutdown().await;
             tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
         };
         tokio::select! {

@@ -297,7 +297,7 @@ impl Custodian {
                 }
             }
             (Job::Send(transfer), Outcome::Failed { kind, reason }) => {
-                // Either host's data may be meant. If it is this one's, the next check says so.
+                // If a recorded root is meant, and not one that the next start will make, the check says so.
                 self.standing.checked.take_if(|_| kind == TroubleKind::Lost);
                 // The leader takes these two for the loss of the owner, which no standby may bring about.
                 let kind = match kind {

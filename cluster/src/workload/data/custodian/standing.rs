@@ -161,7 +161,7 @@ impl Standing {
         if is_fenced && report.role == Some(DataRole::Standby) && !self.has_checked(view) {
             report.term = report.term.min(view.ownership.term.saturating_sub(1));
         }
-        // No role would say that the host has no record.
-        self.is_read.then_some(report)
+        // A restored leader would take a record that cannot be read for none. Otherwise people must hear of it.
+        (self.is_read || self.trouble.is_some() && !view.ownership.is_doubted).then_some(report)
     }
 }
