@@ -1,6 +1,6 @@
 //! The real side of every port, and other code for this operating system.
 //!
-//! - [`clock`], [`entropy`], [`disk`], [`net`]: the ports
+//! - [`clock`], [`entropy`], [`disk`], [`net`], `files`: the ports
 //! - [`certificate`]: what this host shows to clients over TLS
 //! - [`dial`]: connections to servers outside of the cluster
 //! - [`handover`]: a worker's side of its supervisor
@@ -18,6 +18,8 @@ pub mod clock;
 pub mod dial;
 pub mod disk;
 pub mod entropy;
+#[doc(hidden)]
+pub mod files;
 pub mod handover;
 pub mod http;
 pub mod limiter;

@@ -1,161 +1,113 @@
-//! The data of one workload on one host, and what the host has recorded about it.
-#![allow(unused)]
+//! The data of one workload on one host, and the calls that change what the host has recorded about it.
 
-use std::{
-    fmt,
-    sync::{Arc, atomic::AtomicU64},
-    time::Duration,
-};
+use std::sync::Arc;
 
-use postroad_core::time::{Clock, WallTime};
-use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncRead, AsyncWrite};
+use postroad_core::time::Clock;
+use tokio::sync::RwLock;
 
 use crate::{
+    error::Error,
     files::Files,
-    ports::{Freezer, Pending, Threads},
+    index::Index,
+    journal,
+    ports::Threads,
+    receive::receive,
+    record::{Generation, Record, Role, State},
+    roots::{self, Identities},
+    scan::aged,
+    send::{Sending, send},
+    standby::inspect,
+    stored::{self, INDEX},
+    wire::{Stream, Wire, converse},
+    work::{Work, run_alone},
 };
-
-/// A finished copy. Later ones are greater.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Generation {
-    pub term: u64,
-    pub counter: u64,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Role {
-    /// The host has owned the data since this term.
-    Owner {
-        since: u64,
-    },
-    Standby,
-    /// It was the owner, and may have writes that no other host has.
-    Replaced,
-}
-
-/// What a host stores beside the data.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Record {
-    /// Tells the workload from an earlier one with its name.
-    pub workload: u64,
-    /// The highest term that the host knows. It takes no copy of a lower one.
-    pub term: u64,
-    pub role: Role,
-    /// The copy that a standby has whole, or the last one that an owner has sent.
-    pub copy: Option<Finished>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Finished {
-    pub generation: Generation,
-    /// The moment that it shows, by this host's clock.
-    pub taken: WallTime,
-    /// The move whose last copy it is.
-    pub ends_move: Option<u64>,
-    pub files: u64,
-    pub bytes: u64,
-    /// How many bytes were sent for it.
-    pub sent: u64,
-    /// The longest freeze that it took.
-    pub pause: Duration,
-    /// How many files differed unexpectedly when both hosts last hashed everything. They were sent again.
-    pub differences: u64,
-}
-
-/// Why something was not done. Each has a sentence.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Error {
-    /// A root is missing, or is not the one that the host has recorded.
-    Lost(String),
-    /// A root has files that are neither a copy nor discarded.
-    Occupied(String),
-    /// The other host knows this higher term.
-    Superseded(u64),
-    /// The data cannot be copied soundly, or not to that host.
-    Unsound(String),
-    NoRoom(String),
-    /// The last pass did not fit into the pause.
-    PauseTooShort(String),
-    /// Another try may succeed.
-    Failed(String),
-}
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        unimplemented!()
-    }
-}
-
-/// How far a copy has come, in bytes.
-#[derive(Debug, Default)]
-pub struct Progress {
-    /// What it has found to read so far.
-    pub total: AtomicU64,
-    pub read: AtomicU64,
-    pub sent: AtomicU64,
-}
-
-pub struct Sending {
-    pub term: u64,
-    /// The architecture and the mapping of users, which must be the receiver's too.
-    pub platform: String,
-    pub freezer: Arc<dyn Freezer>,
-    pub max_pause: Duration,
-    /// Whether both hosts hash everything.
-    pub is_thorough: bool,
-    pub ending: Ending,
-    pub progress: Arc<Progress>,
-}
-
-/// How the last pass gets files that stand still.
-pub enum Ending {
-    Freeze,
-    /// `stopped` is first polled when the rest no longer shrinks. It completes once no process runs or can start.
-    Move {
-        id: u64,
-        stopped: Pending<Result<(), String>>,
-    },
-}
-
-/// What a copy would take.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Estimate {
-    /// The files and the bytes of each root.
-    pub roots: Vec<(u64, u64)>,
-    /// The size of the files that are being written.
-    pub busy_bytes: u64,
-    pub pause: Duration,
-}
 
 /// Only one may exist for a workload, and its calls do not overlap. Any of them may be dropped, or cut by a power
 /// failure. The next call then first waits for the work that was left on a thread, and applies a complete journal.
 #[derive(Debug)]
-pub struct Site {}
+pub struct Site {
+    threads: Arc<dyn Threads>,
+    clock: Arc<dyn Clock>,
+    busy: Arc<RwLock<()>>,
+}
 
 impl Site {
     pub fn new(threads: Arc<dyn Threads>, clock: Arc<dyn Clock>) -> Self {
-        unimplemented!()
+        Self { threads, clock, busy: Arc::default() }
+    }
+
+    fn work(&self, files: &Arc<dyn Files>) -> Work<'_> {
+        Work::new(files, &*self.threads, &*self.clock, Arc::clone(&self.busy))
     }
 
     /// What the host has recorded. It needs no data, so `files` may have no roots.
     pub async fn record(&mut self, files: &Arc<dyn Files>) -> Result<Option<Record>, Error> {
-        unimplemented!()
+        Ok(recover(&self.work(files)).await?.as_ref().map(State::shown))
     }
 
     /// Records that the host owns whatever the roots hold. It fails if one is missing.
     pub async fn found(&mut self, files: &Arc<dyn Files>, workload: u64, since: u64) -> Result<Record, Error> {
-        unimplemented!()
+        let work = self.work(files);
+        let mut next = State::new(workload, since, Role::Owner { since });
+        match recover(&work).await?.filter(|state| state.record.workload == workload) {
+            Some(state) if state.record.role == next.record.role => return confirmed(&work, state, 0).await,
+            Some(state) if state.record.term > since => return Err(Error::Superseded(state.record.term)),
+            Some(state) => next.counter = state.counter,
+            None => {}
+        }
+        let founded = work.run(move |disk| {
+            next.roots = roots::own_all(disk, Identities::new())?;
+            // The files may have been restored from anywhere.
+            stored::remove(disk, INDEX)?;
+            stored::sync_names(disk)?;
+            next.store(disk)?;
+            Ok(next.shown())
+        });
+        founded.await
     }
 
     /// Makes a standby the owner, if it has this generation whole and untouched.
     pub async fn take_over(&mut self, files: &Arc<dyn Files>, of: Generation, since: u64) -> Result<Record, Error> {
-        unimplemented!()
+        let work = self.work(files);
+        let mut state = recover(&work).await?.ok_or_else(unrecorded)?;
+        if state.record.role == (Role::Owner { since }) {
+            return confirmed(&work, state, 0).await;
+        }
+        if state.record.term > since {
+            return Err(Error::Superseded(state.record.term));
+        }
+        let has_it = state.record.copy.is_some_and(|copy| copy.generation == of) && !state.is_applying;
+        if state.record.role != Role::Standby || !has_it {
+            return Err(Error::Lost("this host does not have the copy that it is to start from".into()));
+        }
+        if let Some(name) = work.roots().iter().find(|name| !state.digests.contains_key(*name)) {
+            return Err(Error::Lost(format!("{name} was added after the last copy")));
+        }
+        let index = match inspect(&work, &mut state, false).await {
+            Ok(inspected) if !state.is_damaged => inspected.index,
+            Ok(_) | Err(Error::Occupied(_)) => {
+                return Err(Error::Lost("the copy on this host was changed or removed".into()));
+            }
+            Err(error) => return Err(error),
+        };
+        let mut next = State::new(state.record.workload, since, Role::Owner { since });
+        (next.roots, next.counter) = (state.roots, state.counter.max(of.counter.min(u64::MAX / 2)));
+        let (now, epoch) = (work.now(), work.epoch());
+        let taken = work.on(&index, move |index, disk| {
+            // Programs will write here, so the stamps must meet an owner's rules.
+            index.trust_only(epoch, |seen| aged(seen.stamp, now));
+            index.forget_stored(disk)?;
+            index.store_if_room(disk)?;
+            next.store(disk)?;
+            Ok(next.shown())
+        });
+        taken.await
     }
 
     /// Checks that an owner's roots are those that it has recorded. It records new roots, and a higher term.
     pub async fn confirm(&mut self, files: &Arc<dyn Files>, term: u64) -> Result<Record, Error> {
-        unimplemented!()
+        let work = self.work(files);
+        confirmed(&work, owner(&work, term).await?, term).await
     }
 
     /// Makes the host a standby that refuses lower terms, and checks that its copy is whole and untouched. Roots that it
@@ -167,17 +119,83 @@ impl Site {
         term: u64,
         moved: Option<Generation>,
     ) -> Result<Record, Error> {
-        unimplemented!()
+        let work = self.work(files);
+        let Some(mut state) = load(&work).await?.filter(|state| state.record.workload == workload) else {
+            let state = State::new(workload, term, Role::Standby);
+            let begun = work.run(move |disk| {
+                roots::vacant(disk, &state.roots)?;
+                stored::remove(disk, INDEX)?;
+                state.store(disk)?;
+                journal::clear(disk)?;
+                Ok(state.shown())
+            });
+            return begun.await;
+        };
+        let last = state.offered.filter(|last| last.ends_move.is_some() && Some(last.generation) == moved);
+        match (state.record.role, last) {
+            (Role::Standby, _) => state.change(&work, |state| raise(state, term)).await?,
+            (Role::Owner { .. }, Some(last)) if term > last.generation.term => {
+                let epoch = work.epoch();
+                let doubted = work.run(move |disk| {
+                    let mut index = Index::load(disk)?;
+                    index.follow_clock(epoch);
+                    if index.is_changed { index.forget_stored(disk) } else { Ok(()) }
+                });
+                doubted.await?;
+                raise(&mut state, term);
+                (state.record.role, state.record.copy, state.offered) = (Role::Standby, Some(last), None);
+                // The last writes may not be on the disk yet, so the copy counts only once it is checked.
+                state.is_damaged = true;
+                state.save(&work).await?;
+            }
+            (Role::Owner { .. } | Role::Replaced, _) => return Err(kept()),
+        }
+        let mut state = recover(&work).await?.ok_or_else(unrecorded)?;
+        if state.record.copy.is_some() && !work.roots().is_empty() {
+            inspect(&work, &mut state, false).await?;
+        } else {
+            let known = state.roots.clone();
+            work.run(move |disk| roots::vacant(disk, &known)).await?;
+        }
+        Ok(state.shown())
     }
 
     /// Records that an owner was replaced. Its data stays untouched.
     pub async fn step_down(&mut self, files: &Arc<dyn Files>, term: u64) -> Result<Record, Error> {
-        unimplemented!()
+        let work = self.work(files);
+        let mut state = load(&work).await?.ok_or_else(unrecorded)?;
+        let step_down = |state: &mut State| {
+            raise(state, term);
+            if state.record.role != Role::Standby {
+                state.record.role = Role::Replaced;
+            }
+        };
+        state.change(&work, step_down).await?;
+        Ok(state.shown())
     }
 
     /// Empties the recorded roots of a standby or of a replaced owner. The host is then a standby without a copy.
     pub async fn discard(&mut self, files: &Arc<dyn Files>) -> Result<Option<Record>, Error> {
-        unimplemented!()
+        let work = self.work(files);
+        let Some(state) = load(&work).await? else { return Ok(None) };
+        if matches!(state.record.role, Role::Owner { .. }) {
+            return Err(Error::Occupied("this host owns the data, which is therefore not discarded".into()));
+        }
+        let discarded = work.run(move |disk| {
+            let mut next = State::new(state.record.workload, state.record.term, state.record.role);
+            (next.roots, next.counter) = (state.roots, state.counter);
+            // Half of a copy must never count as one.
+            next.store(disk)?;
+            stored::remove(disk, INDEX)?;
+            journal::clear(disk)?;
+            roots::empty(disk, &next.roots)?;
+            // Whatever is put there from now on is somebody else's.
+            next.roots.retain(|name, _| !disk.files.roots().contains(name));
+            next.record.role = Role::Standby;
+            next.store(disk)?;
+            Ok(Some(next.shown()))
+        });
+        discarded.await
     }
 
     /// Sends a copy. It succeeds when the standby has it on its disk.
@@ -187,7 +205,25 @@ impl Site {
         stream: &mut (dyn Stream + '_),
         sending: Sending,
     ) -> Result<Record, Error> {
-        unimplemented!()
+        let work = self.work(files);
+        let (mut wire, pumps) = Wire::open(stream, work.clock);
+        let talk = async {
+            let sent = async {
+                let mut state = owner(&work, sending.term).await?;
+                let known = state.roots.clone();
+                let roots = work.run(move |disk| roots::own_all(disk, known)).await?;
+                state.change(&work, |state| (state.roots, state.record.term) = (roots, sending.term)).await?;
+                let index = send(&work, &mut wire, &mut state, sending).await?;
+                Ok((state, index))
+            };
+            let sent = sent.await;
+            wire.close("the owner", sent.as_ref().err()).await;
+            sent
+        };
+        let (state, index) = tidy_after_failure(&work, converse(pumps, Box::pin(talk)).await).await?;
+        state.save(&work).await?;
+        work.on(&index, Index::store_if_room).await?;
+        Ok(state.shown())
     }
 
     /// Takes a copy as a standby. The caller has checked that the peer is the owner.
@@ -197,20 +233,101 @@ impl Site {
         stream: &mut (dyn Stream + '_),
         platform: &str,
     ) -> Result<Record, Error> {
-        unimplemented!()
+        let work = self.work(files);
+        let (mut wire, pumps) = Wire::open(stream, work.clock);
+        let talk = async {
+            let received = async {
+                let mut state = match recover(&work).await? {
+                    Some(state) if state.record.role == Role::Standby && !state.is_applying => state,
+                    Some(State { record: Record { role: Role::Replaced, .. }, .. }) => return Err(kept()),
+                    _ => return Err(Error::Failed("the host is not ready for copies yet".into())),
+                };
+                receive(&work, &mut wire, &mut state, platform).await?;
+                Ok(state.shown())
+            };
+            let received = received.await;
+            wire.close("the standby", received.as_ref().err()).await;
+            received
+        };
+        tidy_after_failure(&work, converse(pumps, Box::pin(talk)).await).await
     }
 }
 
-/// Tells a sender why this host takes no copy, in place of [`Site::receive`].
-pub async fn refuse(stream: &mut (dyn Stream + '_), why: &Error) {
-    unimplemented!()
+/// Fails with `Lost` where [`Site::confirm`] would. It only reads, and so may run beside any call of a [`Site`].
+pub async fn check_roots(files: &Arc<dyn Files>, threads: &dyn Threads) -> Result<(), Error> {
+    let checked = run_alone(files, threads, |disk| match State::load(disk)? {
+        Some(state) if matches!(state.record.role, Role::Owner { .. }) => roots::check(disk, &state.roots),
+        Some(_) => Err(Error::Lost("this host does not own the data".into())),
+        None => Err(unrecorded()),
+    });
+    checked.await
 }
 
-/// Measures what a copy would take. It only reads, freezes nothing, needs no `Root::Own`, and takes some seconds.
-pub async fn estimate(files: &Arc<dyn Files>, threads: &dyn Threads, clock: &dyn Clock) -> Result<Estimate, Error> {
-    unimplemented!()
+fn unrecorded() -> Error {
+    Error::Lost("this host has no record of the data".into())
 }
 
-pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+fn kept() -> Error {
+    Error::Occupied("the data of an earlier owner is still there, and stays until it is discarded".into())
+}
 
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+fn raise(state: &mut State, term: u64) {
+    state.record.term = state.record.term.max(term);
+}
+
+/// The state, once no earlier call is at work any more. What such a call has left unfinished is removed.
+async fn load(work: &Work<'_>) -> Result<Option<State>, Error> {
+    work.idle().await;
+    let loaded = work.run(|disk| {
+        let state = State::load(disk)?;
+        if let Some(state) = &state {
+            // The call that has stored it may have ended before its name was on the disk.
+            stored::sync_names(disk)?;
+            if !state.is_applying {
+                journal::clear(disk)?;
+            }
+        }
+        Ok(state)
+    });
+    loaded.await
+}
+
+/// The same, after a complete journal was applied. That waits for a call which has the roots.
+async fn recover(work: &Work<'_>) -> Result<Option<State>, Error> {
+    match load(work).await? {
+        Some(mut state) if state.is_applying && !work.roots().is_empty() => {
+            work.run(move |disk| journal::apply(disk, &mut state, false).map(|()| Some(state))).await
+        }
+        state => Ok(state),
+    }
+}
+
+/// Frees the room of a spool, or of a journal that is not complete.
+async fn tidy_after_failure<T>(work: &Work<'_>, result: Result<T, Error>) -> Result<T, Error> {
+    if result.is_err() {
+        // The first failure says more, and the next call tries this again.
+        drop(load(work).await);
+    }
+    result
+}
+
+async fn owner(work: &Work<'_>, term: u64) -> Result<State, Error> {
+    let state = load(work).await?.ok_or_else(unrecorded)?;
+    match state.record.role {
+        _ if state.record.term > term => Err(Error::Superseded(state.record.term)),
+        Role::Owner { .. } => Ok(state),
+        Role::Replaced => Err(Error::Superseded(state.record.term)),
+        Role::Standby => Err(Error::Lost("this host has only a copy of the data".into())),
+    }
+}
+
+async fn confirmed(work: &Work<'_>, mut state: State, term: u64) -> Result<Record, Error> {
+    let known = state.roots.clone();
+    let roots = work.run(move |disk| roots::own(disk, known)).await?;
+    let confirm = |state: &mut State| {
+        state.roots = roots;
+        raise(state, term);
+    };
+    state.change(work, confirm).await?;
+    Ok(state.shown())
+}

@@ -30,6 +30,19 @@ pub(crate) const IMPORTS: &[Import] = &[
         why: "decisions, store and transport know no actors",
     },
     Import {
+        library: "postroad-copier",
+        allowed: &[
+            "cluster/copier/",
+            "actors/src/",
+            "actors/Cargo.toml",
+            "simulations/",
+            "src/",
+            "tests/",
+            "Cargo.toml",
+        ],
+        why: "behaviors touch no files",
+    },
+    Import {
         library: "postroad-trust",
         allowed: &[
             "cluster/trust/",
@@ -191,6 +204,7 @@ pub(crate) const IMPORTS: &[Import] = &[
     Import {
         library: "tokio",
         allowed: &[
+            "cluster/copier/",
             "cluster/trust/",
             "cluster/store/",
             "cluster/raft/",
@@ -240,6 +254,23 @@ pub(crate) const ORDER: &[Order] = &[
             "deprecated",
         ],
         why: "a capability knows no other, and what lists them all stands above, so that a new one changes none",
+    },
+    Order {
+        source: "cluster/copier/src/",
+        layers: &[
+            "error files limits mutation ports",
+            "operation work",
+            "room stored walk",
+            "index",
+            "changes scan writer",
+            "roots",
+            "record",
+            "journal standby wire",
+            "passes receive",
+            "estimate send",
+            "site",
+        ],
+        why: "owner and standby know the same operations and index, and nothing of each other",
     },
     Order {
         source: "cluster/trust/src/",

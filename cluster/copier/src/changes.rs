@@ -1,0 +1,159 @@
+//! Operations that are held back: an owner's spool, or a standby's journal. Of each name and block only the last counts.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    error::Error,
+    files::{File, Root},
+    index::remove_tree,
+    limits::BLOCK,
+    operation::{Batch, Batches, Block, Item, Key, Operation, Seen, Shape, hash},
+    room::Room,
+    stored::BLOCKS,
+    work::Disk,
+};
+
+/// The bytes of blocks, one after the other. The first may be in memory, and the rest are in a file.
+#[derive(Default)]
+pub(crate) struct Store {
+    memory: Vec<u8>,
+    memory_max: u64,
+    file: Option<Box<dyn File>>,
+    room: Room,
+    pub(crate) end: u64,
+}
+
+impl Store {
+    pub(crate) fn with_memory(memory_max: u64) -> Self {
+        Self { memory_max, ..Self::default() }
+    }
+
+    /// Keeps a block's bytes, in the place of an earlier block if they fit there.
+    fn keep(&mut self, disk: &Disk, bytes: &[u8], earlier: Option<Block>) -> Result<u64, Error> {
+        let length = bytes.len() as u64;
+        let offset = if let Some(earlier) = earlier.filter(|earlier| u64::from(earlier.length) >= length) {
+            earlier.offset
+        } else {
+            if self.end + length > self.memory_max {
+                self.end = self.end.max(self.memory_max);
+                self.room.take(disk, Root::Own, length)?;
+            } else {
+                // Pages that are never touched cost nothing, while growing would copy them.
+                self.memory.reserve_exact(self.memory_max as usize - self.memory.len());
+                self.memory.resize((self.end + length) as usize, 0);
+            }
+            self.end += length;
+            self.end - length
+        };
+        if let Some(at) = offset.checked_sub(self.memory_max) {
+            let file = self.file(disk)?;
+            disk.at("write", BLOCKS, |_| file.write_at(at, bytes))?;
+        } else {
+            self.memory[offset as usize..][..bytes.len()].copy_from_slice(bytes);
+        }
+        Ok(offset)
+    }
+
+    fn file(&mut self, disk: &Disk) -> Result<&dyn File, Error> {
+        let file = self.file.take().map_or_else(|| disk.at("open", BLOCKS, |files| files.open_to_write(BLOCKS)), Ok)?;
+        Ok(&**self.file.insert(file))
+    }
+
+    pub(crate) fn sync(&self, disk: &Disk) -> Result<(), Error> {
+        self.file.as_ref().map_or(Ok(()), |file| disk.at("sync", BLOCKS, |_| file.sync_data()))
+    }
+
+    /// Gives operations the bytes of their blocks; nothing if those are damaged.
+    pub(crate) fn load(&mut self, disk: &Disk, mut operations: Vec<Operation>) -> Result<Option<Batch>, Error> {
+        let mut bytes = Vec::new();
+        for operation in &mut operations {
+            let Operation::Blocks(_, blocks) = operation else { continue };
+            for block in blocks.iter_mut().filter(|block| block.length > 0) {
+                let start = bytes.len();
+                if let Some(at) = block.offset.checked_sub(self.memory_max) {
+                    bytes.resize(start + block.length as usize, 0);
+                    let file = self.file(disk)?;
+                    disk.at("read", BLOCKS, |_| file.read_at(at, &mut bytes[start..]))?;
+                } else {
+                    bytes.extend_from_slice(block.within(&self.memory).unwrap_or_default());
+                }
+                if hash(&bytes[start..]) != block.hash {
+                    return Ok(None);
+                }
+                block.offset = start as u64;
+            }
+        }
+        Ok(Some(Batch { operations, bytes }))
+    }
+}
+
+#[derive(Default)]
+struct Change {
+    is_removed: bool,
+    cut: Option<u64>,
+    item: Option<Box<Item>>,
+    blocks: BTreeMap<u64, Block>,
+}
+
+#[derive(Default)]
+pub(crate) struct Changes {
+    by_key: BTreeMap<Key, Change>,
+    pub(crate) store: Store,
+}
+
+impl Changes {
+    pub(crate) const fn new(store: Store) -> Self {
+        Self { by_key: BTreeMap::new(), store }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.by_key.is_empty()
+    }
+
+    /// Adds an operation whose blocks are in these bytes.
+    pub(crate) fn add(&mut self, disk: &Disk, operation: &Operation, bytes: &[u8]) -> Result<(), Error> {
+        if let Operation::Remove(key) = operation {
+            remove_tree(&mut self.by_key, key);
+        }
+        let change = self.by_key.entry(operation.key().clone()).or_default();
+        match operation {
+            Operation::Remove(_) => change.is_removed = true,
+            Operation::Cut(_, size) => {
+                change.cut = Some(change.cut.map_or(*size, |cut| cut.min(*size)));
+                change.blocks.split_off(&(size / BLOCK));
+                if let Some(item) = change.item.as_mut().filter(|item| item.size() > Some(*size)) {
+                    item.shape = Shape::File { size: *size };
+                }
+            }
+            Operation::Put(_, item, _) => change.item = Some(item.clone()),
+            Operation::Blocks(_, blocks) => {
+                for block in blocks {
+                    let offset = match block.within(bytes).filter(|bytes| !bytes.is_empty()) {
+                        Some(bytes) => self.store.keep(disk, bytes, change.blocks.get(&block.number).copied())?,
+                        None => 0,
+                    };
+                    change.blocks.insert(block.number, Block { offset, ..*block });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes the operations out. Their blocks stay in the store. Each name occurs once, and what is cut or removed is
+    /// written whole afterwards, so they give the same files however much of them was applied before.
+    pub(crate) fn take(&mut self) -> Vec<Batch> {
+        let mut batches = Batches::default();
+        for (key, change) in std::mem::take(&mut self.by_key) {
+            match change.cut {
+                _ if change.is_removed => batches.push(Operation::Remove(key.clone())),
+                Some(size) => batches.push(Operation::Cut(key.clone(), size)),
+                None => {}
+            }
+            if let Some(item) = change.item {
+                batches.push(Operation::Put(key.clone(), item, Seen::default()));
+            }
+            change.blocks.into_values().for_each(|block| batches.push_block(&key, block, &[]));
+        }
+        batches.finish()
+    }
+}

@@ -1,0 +1,68 @@
+//! Why a copy was not made.
+
+use std::{fmt, io};
+
+use serde::{Deserialize, Serialize};
+
+/// Why something was not done. Each has a sentence.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Error {
+    /// A root is missing, or is not the one that the host has recorded.
+    Lost(String),
+    /// A root has files that are neither a copy nor discarded.
+    Occupied(String),
+    /// The other host knows this higher term.
+    Superseded(u64),
+    /// The data cannot be copied soundly, or not to that host.
+    Unsound(String),
+    NoRoom(String),
+    /// The last pass did not fit into the pause.
+    PauseTooShort(String),
+    /// Another try may succeed.
+    Failed(String),
+}
+
+impl Error {
+    pub(crate) fn of_io(doing: &str, what: &str, error: &io::Error) -> Self {
+        let sentence = format!("cannot {doing} {what}: {error}");
+        match error.kind() {
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::NoRoom(sentence),
+            io::ErrorKind::Unsupported | io::ErrorKind::PermissionDenied => Self::Unsound(sentence),
+            _ => Self::Failed(sentence),
+        }
+    }
+
+    /// The peer has sent what no sound host would.
+    pub(crate) fn of_peer(what: &str) -> Self {
+        Self::Failed(format!("the other host has sent {what}"))
+    }
+
+    pub(crate) fn reworded(mut self, reword: impl FnOnce(&str) -> String) -> Self {
+        match &mut self {
+            Self::Superseded(_) => {}
+            Self::Lost(text)
+            | Self::Occupied(text)
+            | Self::Unsound(text)
+            | Self::NoRoom(text)
+            | Self::PauseTooShort(text)
+            | Self::Failed(text) => *text = reword(text),
+        }
+        self
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Superseded(term) => write!(f, "the data has passed on to term {term}"),
+            Self::Lost(text)
+            | Self::Occupied(text)
+            | Self::Unsound(text)
+            | Self::NoRoom(text)
+            | Self::PauseTooShort(text)
+            | Self::Failed(text) => f.write_str(text),
+        }
+    }
+}
+
+impl std::error::Error for Error {}

@@ -1,0 +1,75 @@
+//! Measures what a copy would take.
+
+use std::{sync::Arc, time::Duration};
+
+use postroad_core::{collect::StableSort as _, time::Clock};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    error::Error,
+    files::{Files, Kind},
+    index::Index,
+    limits::{SECOND, SINGLE_SYNCS_MAX},
+    passes::TimedWalk,
+    ports::Threads,
+    scan::{Rules, Scan, Survey, Task},
+    walk::{Found, Motion},
+    work::{Shared, Work},
+};
+
+/// A file counts as being written if its stamp changes within this time.
+const WATCH: Duration = Duration::from_secs(3);
+/// Linux writes a mapped file back within this time, and the next store then changes its stamp.
+const WRITE_BACK: i64 = 60 * SECOND;
+/// The pace of reading is known well enough after this time.
+const SAMPLE: Duration = Duration::from_secs(1);
+
+/// What a copy would take.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Estimate {
+    /// The files and the bytes of each root.
+    pub roots: Vec<(u64, u64)>,
+    /// The size of the files that are being written.
+    pub busy_bytes: u64,
+    pub pause: Duration,
+}
+
+/// Measures what a copy would take. It only reads, freezes nothing, needs no `Root::Own`, and takes some seconds.
+pub async fn estimate(files: &Arc<dyn Files>, threads: &dyn Threads, clock: &dyn Clock) -> Result<Estimate, Error> {
+    let work = Work::new(files, threads, clock, Arc::default());
+    let count = work.roots().len();
+    let before = TimedWalk::of(&work, 0..count, Motion::Running).await?.walk;
+    let written_back = work.run(move |disk| {
+        let is_recent = |one: &&Found| one.size().is_some() && one.about.stamp.changed > before.now - WRITE_BACK;
+        let mut recent: Vec<_> = before.found.iter().filter(is_recent).collect();
+        recent.stable_sort_by_key(|one| std::cmp::Reverse(one.size()));
+        for one in recent.into_iter().take(SINGLE_SYNCS_MAX) {
+            one.unless_gone(disk, Motion::Running, disk.files.open(one.key.place()).and_then(|file| file.sync_data()))?;
+        }
+        Ok(before)
+    });
+    let before = written_back.await?;
+    clock.sleep_until(clock.now().saturating_add(WATCH)).await;
+
+    let TimedWalk { mut walk, took, .. } = TimedWalk::of(&work, 0..count, Motion::Running).await?;
+    let index = Shared::<Index>::default();
+    let surveyed = work.on(&index, move |index, disk| {
+        let mut roots = vec![(0_u64, 0_u64); count];
+        for one in walk.found.iter().filter(|one| one.about.kind != Kind::Directory) {
+            let (files, bytes) = &mut roots[one.key.root];
+            (*files, *bytes) = (*files + 1, bytes.saturating_add(one.size().unwrap_or(0)));
+        }
+        walk.found.retain(|one| {
+            let at = before.found.binary_search_by(|earlier| earlier.key.cmp(&one.key));
+            !at.is_ok_and(|at| before.found[at].about.stamp == one.about.stamp)
+        });
+        let rules = Rules { motion: Motion::Running, doubts_from: i64::MIN, trusts: |_, _| None };
+        Ok((roots, Survey::new(disk, index, walk, rules)?))
+    });
+    let (roots, survey) = surveyed.await?;
+    let (busy_bytes, cost) = (survey.tasks.iter().map(Task::bytes).sum(), survey.cost());
+    let (mut scan, began) = (Scan::new(&work, &index, survey, Arc::default()), clock.now());
+    while scan.next().await?.is_some() && clock.now().duration_since(began) < SAMPLE {}
+    let reading = clock.now().duration_since(began).mul_f64(cost as f64 / scan.cost_done.max(1) as f64);
+    Ok(Estimate { roots, busy_bytes, pause: took + reading })
+}

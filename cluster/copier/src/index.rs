@@ -1,0 +1,295 @@
+//! What the files hold, block by block. It only saves reading: a host that loses it reads its files again.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
+
+use crate::{
+    error::Error,
+    files::Root,
+    limits::{BLOCK, BLOCK_WEIGHT, CLOCK_STEP_MAX, ENTRY_WEIGHT},
+    operation::{Batch, Batches, Block, HOLE, Hash, Item, Key, Operation, Seen, Shape, UNKNOWN, is_plain, shortened},
+    room,
+    stored::{self, INDEX, Output, Part},
+    work::Disk,
+};
+
+/// The hashes of a file's blocks, without its holes. Most files have one block, and so need no map.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Hashes {
+    first: Hash,
+    rest: BTreeMap<u64, Hash>,
+}
+
+impl Hashes {
+    pub(crate) fn get(&self, number: u64) -> Hash {
+        if number == 0 { self.first } else { self.rest.get(&number).copied().unwrap_or(HOLE) }
+    }
+
+    fn set(&mut self, number: u64, hash: Hash) {
+        match (number, hash) {
+            (0, _) => self.first = hash,
+            (_, HOLE) => drop(self.rest.remove(&number)),
+            _ => drop(self.rest.insert(number, hash)),
+        }
+    }
+
+    fn cut(&mut self, size: u64) {
+        let last = size / BLOCK;
+        let is_split = !size.is_multiple_of(BLOCK) && self.get(last) != HOLE;
+        self.rest.split_off(&last);
+        self.set(last, if is_split { UNKNOWN } else { HOLE });
+    }
+
+    pub(crate) fn within(&self, numbers: Range<u64>) -> impl Iterator<Item = (u64, Hash)> {
+        let first = (numbers.contains(&0) && self.first != HOLE).then_some((0, self.first));
+        first.into_iter().chain(self.rest.range(numbers).map(|(number, hash)| (*number, *hash)))
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = (u64, Hash)> {
+        self.within(0..u64::MAX)
+    }
+
+    fn count(&self) -> u64 {
+        self.rest.len() as u64 + u64::from(self.first != HOLE)
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Entry {
+    pub(crate) item: Item,
+    pub(crate) hashes: Hashes,
+    pub(crate) seen: Seen,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Index {
+    /// Boxed, since a map that is filled in order leaves half of each node empty.
+    pub(crate) entries: BTreeMap<Key, Box<Entry>>,
+    /// The epoch in which an owner has trusted the stamps.
+    epoch: i64,
+    /// Whether it differs from the stored one.
+    pub(crate) is_changed: bool,
+}
+
+/// Removes a key and all below it.
+pub(crate) fn remove_tree<V>(map: &mut BTreeMap<Key, V>, key: &Key) {
+    map.remove(key);
+    map.extract_if(key.below(), |_, _| true).for_each(drop);
+}
+
+impl Index {
+    pub(crate) fn load(disk: &Disk) -> Result<Self, Error> {
+        let mut index = Self::default();
+        let epoch = stored::read_operations(disk, INDEX, &mut |operations| {
+            operations.iter().for_each(|operation| index.apply(operation));
+            Ok(())
+        })?;
+        Ok(epoch.map_or_else(Self::default, |epoch| Self { epoch, is_changed: false, ..index }))
+    }
+
+    /// Stores it, if it has changed.
+    pub(crate) fn store(&mut self, disk: &Disk) -> Result<(), Error> {
+        if !self.is_changed {
+            return Ok(());
+        }
+        let mut output = Output::begin(disk, INDEX)?;
+        output.push(&Part::Start { roots: disk.files.roots().to_vec(), epoch: self.epoch })?;
+        self.list(true, &mut |batch| output.push(&Part::Operations(batch.operations)))?;
+        output.push(&Part::End)?;
+        output.finish()?;
+        self.is_changed = false;
+        Ok(())
+    }
+
+    /// An owner whose disk is nearly full goes without, and reads more for the next copy. It must still be able to move.
+    pub(crate) fn store_if_room(&mut self, disk: &Disk) -> Result<(), Error> {
+        if self.is_changed && room::available(disk, Root::Own)? >= self.weight() { self.store(disk) } else { Ok(()) }
+    }
+
+    pub(crate) fn forget_stored(&mut self, disk: &Disk) -> Result<(), Error> {
+        self.is_changed = true;
+        stored::remove(disk, INDEX)?;
+        stored::sync_names(disk)
+    }
+
+    /// The operations that make this index from nothing.
+    pub(crate) fn list(
+        &self,
+        with_stamps: bool,
+        each: &mut dyn FnMut(Batch) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let mut batches = Batches::default();
+        for (key, entry) in &self.entries {
+            let seen = if with_stamps { entry.seen } else { Seen::default() };
+            batches.push(Operation::Put(key.clone(), Box::new(entry.item.clone()), seen));
+            for (number, hash) in entry.hashes.all() {
+                batches.push_block(key, Block::bare(number, hash), &[]);
+            }
+            batches.full.drain(..).try_for_each(&mut *each)?;
+        }
+        batches.finish().into_iter().try_for_each(each)
+    }
+
+    pub(crate) fn apply(&mut self, operation: &Operation) {
+        self.is_changed = true;
+        match (operation, self.entries.get_mut(operation.key())) {
+            (Operation::Remove(key), _) => remove_tree(&mut self.entries, key),
+            (Operation::Cut(_, size), Some(entry)) if entry.item.size() > Some(*size) => {
+                entry.item.shape = Shape::File { size: *size };
+                entry.hashes.cut(*size);
+                entry.seen.until = None;
+            }
+            (Operation::Put(_, item, seen), Some(entry)) => (entry.item, entry.seen) = ((**item).clone(), *seen),
+            (Operation::Put(key, item, seen), None) => {
+                let entry = Entry { item: (**item).clone(), hashes: Hashes::default(), seen: *seen };
+                self.entries.insert(key.clone(), Box::new(entry));
+            }
+            (Operation::Blocks(_, blocks), Some(entry)) => {
+                blocks.iter().for_each(|block| entry.hashes.set(block.number, block.hash));
+            }
+            (Operation::Cut(..) | Operation::Blocks(..), _) => {}
+        }
+    }
+
+    /// Checks an operation of a peer. Nothing is ever put below anything but a directory of the index.
+    pub(crate) fn admit(&self, operation: &Operation, roots: usize) -> Result<(), Error> {
+        let key = operation.key();
+        if key.root >= roots || !is_plain(&key.path) {
+            return Err(Error::of_peer("a path that leaves the data"));
+        }
+        let present = self.item(key);
+        let is_admitted = match operation {
+            Operation::Remove(_) => !key.path.is_empty(),
+            Operation::Cut(..) => present.is_none_or(|item| item.size().is_some()),
+            Operation::Put(_, item, seen) => {
+                let has_place = match key.parent() {
+                    Some(parent) => self.item(&parent).is_some_and(|parent| parent.shape == Shape::Directory),
+                    None => matches!(item.shape, Shape::Directory | Shape::File { .. }),
+                };
+                let follows = |old: &Item| old.shape.is_like(&item.shape) && old.size() <= item.size();
+                has_place && item.is_valid() && *seen == Seen::default() && present.is_none_or(follows)
+            }
+            Operation::Blocks(_, blocks) => present.and_then(Item::size).is_some_and(|size| {
+                let fits = |block: &Block| {
+                    block.number < size.div_ceil(BLOCK)
+                        && u64::from(block.length) <= BLOCK.min(size - block.number * BLOCK)
+                };
+                !blocks.is_empty() && blocks.iter().all(fits)
+            }),
+        };
+        if is_admitted { Ok(()) } else { Err(Error::of_peer("a change that does not fit the files")) }
+    }
+
+    pub(crate) fn item(&self, key: &Key) -> Option<&Item> {
+        self.entries.get(key).map(|entry| &entry.item)
+    }
+
+    pub(crate) fn see(&mut self, key: &Key, seen: Seen) {
+        if let Some(entry) = self.entries.get_mut(key).filter(|entry| entry.seen != seen) {
+            entry.seen = seen;
+            self.is_changed = true;
+        }
+    }
+
+    /// Trusts only stamps of which this holds, from this epoch on.
+    pub(crate) fn trust_only(&mut self, epoch: i64, until: impl Fn(&Seen) -> Option<i64>) {
+        self.entries.values_mut().for_each(|entry| entry.seen.until = entry.seen.until.min(until(&entry.seen)));
+        (self.epoch, self.is_changed) = (epoch, true);
+    }
+
+    /// A clock that was set back repeats stamps. And `fdatasync` puts a write on the disk without its stamp, so after a
+    /// power cut a file may be newer than its stamp says.
+    pub(crate) fn follow_clock(&mut self, epoch: i64) {
+        if self.epoch.abs_diff(epoch) > CLOCK_STEP_MAX as u64 {
+            self.trust_only(epoch, |_| None);
+        }
+    }
+
+    /// Takes another host's index as its own, and keeps the stamps of the files that both have alike.
+    pub(crate) fn adopt(&mut self, mut other: Self) {
+        for (key, theirs) in &mut other.entries {
+            let ours = self.entries.get(key).filter(|ours| ours.item == theirs.item && ours.hashes == theirs.hashes);
+            theirs.seen = ours.map(|ours| ours.seen).unwrap_or_default();
+        }
+        (self.entries, self.is_changed) = (other.entries, true);
+    }
+
+    /// A hash of all that each root holds.
+    pub(crate) fn digests(&self, roots: usize) -> Vec<Hash> {
+        let mut hashers = vec![blake3::Hasher::new(); roots];
+        let mut bytes = Vec::new();
+        for (key, entry) in &self.entries {
+            let Item { shape, mode, user, group, modified, attributes } = &entry.item;
+            let (tag, size, path): (u64, u64, &[u8]) = match shape {
+                Shape::Directory => (0, 0, b""),
+                Shape::File { size } => (1, *size, b""),
+                Shape::Symlink { target } => (2, 0, target),
+                Shape::Fifo => (3, 0, b""),
+                Shape::Link { first } => (4, 0, first),
+            };
+            let numbers = [tag, size, (*mode).into(), (*user).into(), (*group).into(), modified.cast_unsigned()];
+            for number in numbers.into_iter().chain([attributes.len() as u64, entry.hashes.count()]) {
+                bytes.extend_from_slice(&number.to_le_bytes());
+            }
+            let attributes = attributes.iter().flat_map(|(name, value)| [&name[..], value]);
+            for text in [&key.path[..], path].into_iter().chain(attributes) {
+                bytes.extend_from_slice(&(text.len() as u64).to_le_bytes());
+                bytes.extend_from_slice(text);
+            }
+            for (number, hash) in entry.hashes.all() {
+                bytes.extend_from_slice(&number.to_le_bytes());
+                bytes.extend_from_slice(&hash);
+            }
+            hashers[key.root].update(&bytes);
+            bytes.clear();
+        }
+        hashers.iter().map(|hasher| shortened(hasher.finalize())).collect()
+    }
+
+    /// Whether it could be the files of one moment, which passes over running programs need not give.
+    pub(crate) fn is_complete(&self, roots: usize) -> bool {
+        let is_whole = |(key, entry): (&Key, &Entry)| match &entry.item.shape {
+            Shape::Link { first } => *first < key.path && self.item(&key.with(first)).and_then(Item::size).is_some(),
+            _ => entry.hashes.all().all(|(_, hash)| hash != UNKNOWN),
+        };
+        (0..roots).all(|root| self.entries.contains_key(&Key::top(root)))
+            && self.entries.iter().all(|(key, entry)| is_whole((key, entry)))
+    }
+
+    /// Adds the names that change along with these: the other names of their files, and the directories of all.
+    pub(crate) fn widen(&self, keys: &mut BTreeSet<Key>) {
+        for (key, entry) in &self.entries {
+            if let Shape::Link { first } = &entry.item.shape {
+                let first = key.with(first);
+                if keys.contains(key) || keys.contains(&first) {
+                    keys.extend([key.clone(), first]);
+                }
+            }
+        }
+        let mut parents = BTreeSet::new();
+        parents.extend(keys.iter().filter_map(Key::parent));
+        keys.extend(parents);
+    }
+
+    /// About how much memory it takes, which is more than it takes on the disk.
+    pub(crate) fn weight(&self) -> u64 {
+        let entries = self.entries.iter().map(|(key, entry)| {
+            ENTRY_WEIGHT + (key.path.len() + entry.item.bytes()) as u64 + BLOCK_WEIGHT * entry.hashes.count()
+        });
+        entries.sum()
+    }
+
+    /// How many names are no directories, and the size of the files.
+    pub(crate) fn totals(&self) -> (u64, u64) {
+        let items = self.entries.values().map(|entry| &entry.item).filter(|item| item.shape != Shape::Directory);
+        items.fold((0, 0), |(files, bytes), item| (files + 1, item.size().unwrap_or(0).saturating_add(bytes)))
+    }
+
+    /// About how much room a root's blocks take.
+    pub(crate) fn stored_bytes(&self, root: usize) -> u64 {
+        let entries = self.entries.range(Key::top(root)..Key::top(root + 1));
+        entries.map(|(_, entry)| entry.item.size().unwrap_or(0).min(entry.hashes.count() * BLOCK)).sum()
+    }
+}

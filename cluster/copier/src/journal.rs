@@ -1,0 +1,72 @@
+//! Takes a standby from one generation to the next, so that a power cut leaves it with one of the two.
+
+use crate::{
+    changes::{Changes, Store},
+    error::Error,
+    index::Index,
+    mutation::{CopyFault, is_planted},
+    record::State,
+    roots,
+    stored::{self, BLOCKS, JOURNAL, NEXT, Output, Part},
+    work::Disk,
+    writer::Writer,
+};
+
+/// Puts the journal on the disk. It counts once the record says so.
+pub(crate) fn write(disk: &Disk, mut changes: Changes) -> Result<(), Error> {
+    let mut output = Output::begin(disk, JOURNAL)?;
+    output.push(&Part::Start { roots: disk.files.roots().to_vec(), epoch: 0 })?;
+    for batch in changes.take() {
+        output.push(&Part::Operations(batch.operations))?;
+    }
+    output.push(&Part::End)?;
+    if is_planted(CopyFault::UnsyncedJournal) {
+        return output.rename();
+    }
+    changes.store.sync(disk)?;
+    output.finish()
+}
+
+/// Applies the complete journal. Unless it was just written, anything may have happened to the files since, so the next
+/// check reads those that it touches.
+pub(crate) fn apply(disk: &Disk, state: &mut State, is_fresh: bool) -> Result<(), Error> {
+    let names = disk.files.roots();
+    state.digests.retain(|name, _| names.contains(name));
+    let mut is_whole = true;
+    for (root, name) in names.iter().enumerate() {
+        is_whole &= !state.digests.contains_key(name) || roots::is_recorded(disk, &state.roots, root)?;
+    }
+    if is_whole {
+        let (mut index, mut store, mut writer) = (Index::load(disk)?, Store::default(), Writer::default());
+        let read = stored::read_operations(disk, JOURNAL, &mut |operations| {
+            match store.load(disk, operations)?.filter(|_| is_whole) {
+                Some(batch) => batch.operations.iter().try_for_each(|operation| {
+                    index.apply(operation);
+                    writer.apply(disk, operation, &batch.bytes)
+                })?,
+                None => is_whole = false,
+            }
+            Ok(())
+        })?;
+        is_whole &= read.is_some();
+        if is_whole {
+            writer.settle(disk, &mut index, is_fresh.then_some(i64::MAX))?;
+            for (root, _) in names.iter().enumerate().filter(|(_, name)| state.digests.contains_key(*name)) {
+                disk.sync(root)?;
+            }
+            index.store(disk)?;
+        }
+    }
+    if !is_whole {
+        // The journal or a root is lost. The files are read again, and the next copy mends them.
+        stored::remove(disk, stored::INDEX)?;
+    }
+    (state.is_applying, state.is_damaged) = (false, !is_whole);
+    state.store(disk)?;
+    clear(disk)
+}
+
+/// Removes a journal or a spool that does not count.
+pub(crate) fn clear(disk: &Disk) -> Result<(), Error> {
+    [JOURNAL, BLOCKS, NEXT].into_iter().try_for_each(|place| stored::remove(disk, place))
+}

@@ -1,0 +1,352 @@
+//! The passes in which an owner reads its files, until they are those of one moment.
+
+use std::{
+    ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use postroad_core::time::MonotonicTime;
+
+use crate::{
+    changes::{Changes, Store},
+    error::Error,
+    files::Root,
+    index::Index,
+    limits::{BLOCK, MOVE_DOUBT, PASSES_MAX, SMALL_PASS, SPOOL_BYTES_MAX, SPOOL_MEMORY, YOUNG},
+    mutation::{CopyFault, is_planted},
+    operation::{Batch, Hash, Operation},
+    ports::{Freezer, Pending},
+    room,
+    scan::{Rules, Scan, Survey, Task, aged},
+    stored::{self, BLOCKS},
+    walk::{Motion, Walk},
+    wire::{Frame, Wire, out_of_turn},
+    work::{Shared, Work, within},
+};
+
+/// How far a copy has come, in bytes.
+#[derive(Debug, Default)]
+pub struct Progress {
+    /// What it has found to read so far.
+    pub total: AtomicU64,
+    pub read: AtomicU64,
+    pub sent: AtomicU64,
+}
+
+/// A walk, when it began, and how long it took.
+pub(crate) struct TimedWalk {
+    pub(crate) walk: Walk,
+    pub(crate) began: MonotonicTime,
+    pub(crate) took: Duration,
+}
+
+impl TimedWalk {
+    pub(crate) async fn of(work: &Work<'_>, roots: Range<usize>, motion: Motion) -> Result<Self, Error> {
+        let began = work.clock.now();
+        let walk = work.run(move |disk| Walk::of(disk, roots, motion)).await?;
+        Ok(Self { walk, began, took: work.clock.now().duration_since(began) })
+    }
+}
+
+/// What a pass did.
+#[derive(Default)]
+struct Pass {
+    /// The bytes of the blocks that differed.
+    differing: u64,
+    /// How long it waited for files to be read.
+    reading: Duration,
+    surprises: u64,
+}
+
+/// Where a pass puts its operations.
+#[derive(Clone, Copy)]
+enum Target {
+    Wire,
+    /// A block that changes again there is sent only once. When the spool has this size, the pass goes on with the wire.
+    SpoolUpTo(u64),
+    /// The programs are frozen until then, and must not wait for the network.
+    SpoolUntil(MonotonicTime),
+}
+
+pub(crate) struct Passes<'a, 'w> {
+    pub(crate) work: &'a Work<'a>,
+    pub(crate) wire: &'a mut Wire<'w>,
+    pub(crate) index: &'a Shared<Index>,
+    pub(crate) freezer: &'a dyn Freezer,
+    pub(crate) max_pause: Duration,
+    pub(crate) progress: &'a Progress,
+    /// The standby has no generation.
+    pub(crate) is_first: bool,
+    pub(crate) is_thorough: bool,
+    /// The sorted hashes of the blocks in the standby's generation.
+    pub(crate) known: Arc<Vec<Hash>>,
+    pub(crate) spool: Shared<Changes>,
+    pub(crate) longest_pause: Duration,
+    pub(crate) surprises: u64,
+}
+
+pub(crate) fn empty_spool() -> Changes {
+    Changes::new(Store::with_memory(SPOOL_MEMORY))
+}
+
+impl Passes<'_, '_> {
+    /// Sends the files as they are at one moment, and returns that.
+    pub(crate) async fn with_freeze(&mut self, walk: TimedWalk) -> Result<MonotonicTime, Error> {
+        let moment = match self.approach(walk, false).await? {
+            Some(moment) => moment,
+            None if is_planted(CopyFault::NoFreeze) => {
+                let moment = self.work.clock.now();
+                self.last_pass(self.all_roots(), Motion::Running, i64::MAX, Target::Wire).await?;
+                moment
+            }
+            None if is_planted(CopyFault::FreezePerRoot) => {
+                let mut moment = self.work.clock.now();
+                for root in self.all_roots() {
+                    moment = self.pause(root..root + 1).await?;
+                }
+                moment
+            }
+            None => self.pause(self.all_roots()).await?,
+        };
+        self.drain().await?;
+        Ok(moment)
+    }
+
+    /// Sends the files as the programs leave them when they stop.
+    pub(crate) async fn with_stop(
+        &mut self,
+        walk: TimedWalk,
+        stopped: Pending<Result<(), String>>,
+    ) -> Result<MonotonicTime, Error> {
+        self.approach(walk, true).await?;
+        self.wire.unless_broken(stopped).await?.map_err(Error::Failed)?;
+        let (moment, doubts_from) = (self.work.clock.now(), self.work.now().saturating_sub(MOVE_DOUBT));
+        let fingerprint = self.last_pass(self.all_roots(), Motion::Still, doubts_from, Target::Wire).await?;
+        if self.work.run(|disk| Ok(Walk::all(disk, Motion::Still)?.fingerprint())).await? != fingerprint {
+            return Err(Error::Failed("something else than the workload writes to its files".into()));
+        }
+        Ok(moment)
+    }
+
+    fn all_roots(&self) -> Range<usize> {
+        0..self.work.roots().len()
+    }
+
+    /// Reads while the programs run, as long as the rest shrinks. If the stamps prove that nothing has changed, the files
+    /// are those of the moment that it returns, and need no pause.
+    async fn approach(&mut self, mut walked: TimedWalk, is_move: bool) -> Result<Option<MonotonicTime>, Error> {
+        let (mut previous, mut has_waited, mut pace) = (u64::MAX, false, f64::INFINITY);
+        for number in 0.. {
+            let doubts_from = if self.is_thorough && number == 0 { i64::MIN } else { i64::MAX };
+            let survey = self.survey(walked.walk, Rules { motion: Motion::Running, doubts_from, trusts: aged }).await?;
+            if survey.is_unchanged {
+                if is_move {
+                    self.flush().await?;
+                }
+                return Ok(Some(walked.began));
+            }
+            if self.is_first && number == 0 {
+                let mut sizes = vec![0; self.work.roots().len()];
+                survey.tasks.iter().for_each(|task| sizes[task.found.key.root] += task.bytes());
+                self.wire.send(Frame::Expect(sizes)).await?;
+            }
+            let (cost, young) = (survey.cost(), survey.tasks.iter().filter(|task| task.is_young()).map(Task::cost));
+            let young: u64 = young.sum();
+            let survey = self.earn_trust(survey).await?;
+            let target = match number {
+                _ if is_move || self.is_first => Target::Wire,
+                0 => Target::SpoolUpTo(SPOOL_MEMORY),
+                // The other half is for the pause.
+                _ => Target::SpoolUpTo(self.spool_room().await? / 2),
+            };
+            let pass = self.read(survey, target).await?;
+            self.surprises += pass.surprises;
+            if is_move {
+                self.flush().await?;
+            }
+
+            pace = pace.min(pass.reading.as_secs_f64() / cost.max(1) as f64);
+            let expected = walked.took + Duration::from_secs_f64(pace * young as f64);
+            // A block that differs is also written, which takes longer than hashing it.
+            let rest = cost + 2 * pass.differing;
+            if rest <= SMALL_PASS || rest > previous / 4 * 3 || number + 1 >= PASSES_MAX {
+                if is_move || expected <= self.max_pause || (has_waited && expected <= self.max_pause * 2) {
+                    break;
+                }
+                if has_waited {
+                    return Err(self.too_short(&format!("would take about {:.1} s", expected.as_secs_f64())));
+                }
+                // Files that were written just now may be at rest by then.
+                has_waited = true;
+                let aged = self.work.clock.now().saturating_add(Duration::from_nanos(YOUNG as u64));
+                self.wire.unless_broken(self.work.clock.sleep_until(aged)).await?;
+            }
+            previous = rest;
+            walked = TimedWalk::of(self.work, self.all_roots(), Motion::Running).await?;
+        }
+        Ok(None)
+    }
+
+    async fn survey(&mut self, walk: Walk, rules: Rules) -> Result<Survey, Error> {
+        let epoch = self.work.epoch();
+        let surveyed = self.work.on(self.index, move |index, disk| {
+            index.follow_clock(epoch);
+            Survey::new(disk, index, walk, rules)
+        });
+        surveyed.await
+    }
+
+    /// Sees to it that every later write changes the stamps that this pass will trust.
+    async fn earn_trust(&mut self, mut survey: Survey) -> Result<Survey, Error> {
+        if !survey.tasks.iter().any(Task::gains_trust) {
+            return Ok(survey);
+        }
+        // A `write` stamps its file when it begins, and a process freezes only once that has ended.
+        if !is_planted(CopyFault::NoFirstFreeze) {
+            self.freeze().await?;
+            self.thaw().await.map_err(Error::Failed)?;
+        }
+        if is_planted(CopyFault::NoDataSync) {
+            return Ok(survey);
+        }
+        self.work.run(move |disk| survey.write_back(disk).map(|()| survey)).await
+    }
+
+    async fn freeze(&mut self) -> Result<(), Error> {
+        self.wire.check()?;
+        self.freezer.freeze(self.max_pause).await.map_err(Error::Failed)
+    }
+
+    async fn thaw(&mut self) -> Result<(), String> {
+        self.longest_pause = self.longest_pause.max(self.freezer.thaw().await?);
+        Ok(())
+    }
+
+    fn too_short(&self, what: &str) -> Error {
+        Error::PauseTooShort(format!(
+            "reading the files that are being written {what}, and the pause may last {:.1} s",
+            self.max_pause.as_secs_f64()
+        ))
+    }
+
+    /// Reads the rest while the programs are frozen.
+    async fn pause(&mut self, roots: Range<usize>) -> Result<MonotonicTime, Error> {
+        let (clock, max_pause) = (self.work.clock, self.max_pause);
+        let moment = clock.now();
+        self.freeze().await?;
+        let deadline = moment.saturating_add(max_pause);
+        let left = deadline.duration_since(clock.now());
+        let read = if is_planted(CopyFault::EarlyThawIgnored) {
+            Some(self.last_pass(roots, Motion::Running, i64::MAX, Target::SpoolUntil(MonotonicTime::NEVER)).await)
+        } else {
+            within(clock, left, self.last_pass(roots, Motion::Still, i64::MAX, Target::SpoolUntil(deadline))).await
+        };
+        let thawed =
+            self.thaw().await.or_else(|why| if is_planted(CopyFault::EarlyThawIgnored) { Ok(()) } else { Err(why) });
+        match (read, thawed) {
+            (Some(read), Ok(())) => read.map(|_| moment),
+            (Some(_), Err(why)) if clock.now() < deadline => Err(Error::Failed(why)),
+            _ => Err(self.too_short("took too long")),
+        }
+    }
+
+    /// Reads files that stand still, and returns the fingerprint of their stamps. It trusts none of those that it reads,
+    /// since they are not written back.
+    async fn last_pass(
+        &mut self,
+        roots: Range<usize>,
+        motion: Motion,
+        doubts_from: i64,
+        target: Target,
+    ) -> Result<Hash, Error> {
+        let walked = self.work.run(move |disk| {
+            let walk = Walk::of(disk, roots, motion)?;
+            Ok((walk.fingerprint(), walk))
+        });
+        let (fingerprint, walk) = walked.await?;
+        let survey = self.survey(walk, Rules { motion, doubts_from, trusts: |_, _| None }).await?;
+        self.read(survey, target).await?;
+        Ok(fingerprint)
+    }
+
+    async fn read(&mut self, survey: Survey, mut target: Target) -> Result<Pass, Error> {
+        let (clock, cost) = (self.work.clock, survey.cost());
+        self.progress.total.fetch_add(survey.tasks.iter().map(Task::bytes).sum(), Ordering::Relaxed);
+        let mut scan = Scan::new(self.work, self.index, survey, Arc::clone(&self.known));
+        let (mut pass, began) = (Pass::default(), clock.now());
+        loop {
+            let (asked, before) = (clock.now(), scan.bytes_done);
+            let Some(batches) = scan.next().await? else { return Ok(Pass { surprises: scan.surprises, ..pass }) };
+            pass.reading += clock.now().duration_since(asked);
+            self.progress.read.fetch_add(scan.bytes_done - before, Ordering::Relaxed);
+            let bytes: u64 = batches.iter().map(|batch| batch.bytes.len() as u64).sum();
+            pass.differing += bytes;
+            // A block that does not fit into the rest of the memory leaves that unused.
+            let spooled = self.spool.lock().store.end + bytes + BLOCK;
+            match target {
+                Target::SpoolUpTo(most) if spooled > most => target = Target::Wire,
+                Target::SpoolUntil(_) if spooled > SPOOL_BYTES_MAX => return Err(self.too_short("fills the spool")),
+                Target::SpoolUntil(deadline) => {
+                    let (spent, allowed) = (clock.now().duration_since(began), deadline.duration_since(began));
+                    let needed = spent.as_secs_f64() * cost as f64 / scan.cost_done as f64;
+                    if scan.cost_done > 0 && spent > allowed / 4 && needed > allowed.as_secs_f64() * 2.0 {
+                        return Err(self.too_short(&format!("would take about {needed:.1} s")));
+                    }
+                }
+                Target::Wire | Target::SpoolUpTo(_) => {}
+            }
+            if !matches!(target, Target::SpoolUntil(_)) {
+                self.wire.check()?;
+            }
+            if matches!(target, Target::Wire) {
+                self.drain().await?;
+                for batch in batches {
+                    self.send(batch).await?;
+                }
+            } else if !batches.is_empty() {
+                let held = self.work.on(&self.spool, move |spool, disk| {
+                    let mut add = |operation: &Operation, batch: &Batch| spool.add(disk, operation, &batch.bytes);
+                    batches.iter().try_for_each(|batch| batch.operations.iter().try_for_each(|one| add(one, batch)))
+                });
+                held.await?;
+            }
+        }
+    }
+
+    async fn spool_room(&mut self) -> Result<u64, Error> {
+        let free = self.work.run(|disk| room::available(disk, Root::Own)).await?;
+        Ok(self.spool.lock().store.end.max(SPOOL_MEMORY).saturating_add(free).min(SPOOL_BYTES_MAX))
+    }
+
+    async fn send(&mut self, batch: Batch) -> Result<(), Error> {
+        self.wire.send_batch(batch).await?;
+        self.progress.sent.store(self.wire.bytes_sent, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Sends what the spool holds.
+    async fn drain(&mut self) -> Result<(), Error> {
+        if self.spool.lock().is_empty() {
+            return Ok(());
+        }
+        for batch in self.work.on(&self.spool, |spool, _| Ok(spool.take())).await? {
+            let loaded = self.work.on(&self.spool, move |spool, disk| spool.store.load(disk, batch.operations)).await?;
+            self.send(loaded.ok_or_else(|| Error::Failed("the spool was damaged on the disk".into()))?).await?;
+        }
+        let emptied = self.work.on(&self.spool, |spool, disk| {
+            *spool = empty_spool();
+            stored::remove(disk, BLOCKS)
+        });
+        emptied.await
+    }
+
+    /// Waits until the standby has all so far on its disk, which would otherwise happen while the workload is stopped.
+    async fn flush(&mut self) -> Result<(), Error> {
+        self.wire.send(Frame::Flush).await?;
+        if matches!(self.wire.receive().await?.0, Frame::Flushed) { Ok(()) } else { Err(out_of_turn()) }
+    }
+}

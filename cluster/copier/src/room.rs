@@ -1,0 +1,69 @@
+//! Keeps a part of each disk free for the programs that run there.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    error::Error,
+    files::{Place, Root, Space},
+    limits::{RESERVE_BYTES_MAX, RESERVE_DIVISOR, ROOM_STEP},
+    work::Disk,
+};
+
+fn space(disk: &Disk, root: Root) -> Result<Space, Error> {
+    disk.at("measure", Place { root, path: b"" }, |files| files.space(root))
+}
+
+fn usable(space: Space) -> u64 {
+    space.free.saturating_sub((space.total / RESERVE_DIVISOR).min(RESERVE_BYTES_MAX))
+}
+
+/// What may be written to a root.
+pub(crate) fn available(disk: &Disk, root: Root) -> Result<u64, Error> {
+    space(disk, root).map(usable)
+}
+
+fn no_room(disk: &Disk, root: Root, needed: u64, usable: u64) -> Error {
+    Error::NoRoom(format!(
+        "the copy needs {} MiB more on the disk of {}, which has {} MiB beside its reserve",
+        needed.div_ceil(1 << 20),
+        disk.name(Place { root, path: b"" }),
+        usable >> 20
+    ))
+}
+
+/// Checks that all of these fit at once, since roots may share a disk.
+pub(crate) fn check(disk: &Disk, needs: impl IntoIterator<Item = (Root, u64)>) -> Result<(), Error> {
+    let mut by_device = BTreeMap::<u64, u64>::new();
+    for (root, bytes) in needs.into_iter().filter(|(_, bytes)| *bytes > 0) {
+        let space = space(disk, root)?;
+        let sum = by_device.entry(space.device).or_default();
+        *sum = sum.saturating_add(bytes);
+        if *sum > usable(space) {
+            return Err(no_room(disk, root, *sum, usable(space)));
+        }
+    }
+    Ok(())
+}
+
+/// What may still be written before the disk is asked again.
+#[derive(Default)]
+pub(crate) struct Room {
+    device: BTreeMap<Root, u64>,
+    allowed: BTreeMap<u64, u64>,
+}
+
+impl Room {
+    pub(crate) fn take(&mut self, disk: &Disk, root: Root, bytes: u64) -> Result<(), Error> {
+        if let Some(allowed) = self.device.get(&root).and_then(|device| self.allowed.get_mut(device))
+            && *allowed >= bytes
+        {
+            *allowed -= bytes;
+            return Ok(());
+        }
+        let space = space(disk, root)?;
+        let rest = usable(space).checked_sub(bytes).ok_or_else(|| no_room(disk, root, bytes, usable(space)))?;
+        self.device.insert(root, space.device);
+        self.allowed.insert(space.device, rest.min(ROOM_STEP));
+        Ok(())
+    }
+}

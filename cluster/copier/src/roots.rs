@@ -1,0 +1,156 @@
+//! Tells the roots that hold a workload's files from others at the same paths.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    error::Error,
+    files::{About, Kind, New},
+    operation::Key,
+    work::{Disk, top},
+    writer::remove_all,
+};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Identity {
+    Directory {
+        inode: u64,
+        born: i64,
+    },
+    /// Editors replace a file whenever they save it, so any file is the same one.
+    File,
+}
+
+pub(crate) type Identities = BTreeMap<String, Identity>;
+
+impl Identity {
+    fn of(about: &About) -> Option<Self> {
+        match about.kind {
+            Kind::Directory => Some(Self::Directory { inode: about.stamp.inode, born: about.born }),
+            Kind::File => Some(Self::File),
+            Kind::Symlink | Kind::Fifo | Kind::Socket | Kind::Device | Kind::Mount => None,
+        }
+    }
+
+    fn is_of(self, about: &About) -> bool {
+        match self {
+            Self::Directory { inode, born } => {
+                let is_as_old = born == about.born || born == 0 || about.born == 0;
+                about.kind == Kind::Directory && inode == about.stamp.inode && is_as_old
+            }
+            Self::File => about.kind == Kind::File,
+        }
+    }
+}
+
+pub(crate) fn missing(name: &str) -> Error {
+    Error::Lost(format!("{name} is missing"))
+}
+
+/// Whether a root is there, and is the recorded one.
+pub(crate) fn is_recorded(disk: &Disk, known: &Identities, root: usize) -> Result<bool, Error> {
+    let Some(identity) = known.get(&disk.files.roots()[root]) else { return Ok(false) };
+    Ok(disk.about(top(root))?.is_some_and(|about| identity.is_of(&about)))
+}
+
+/// Checks that the recorded roots are still there.
+pub(crate) fn check(disk: &Disk, known: &Identities) -> Result<(), Error> {
+    for (root, name) in disk.files.roots().iter().enumerate() {
+        let Some(identity) = known.get(name) else { continue };
+        if !identity.is_of(&disk.about(top(root))?.ok_or_else(|| missing(name))?) {
+            return Err(Error::Lost(format!("{name} was made anew, or its disk is not mounted")));
+        }
+    }
+    Ok(())
+}
+
+/// Checks an owner's roots, and adds the new ones. A new one may be missing, since the next start makes it.
+pub(crate) fn own(disk: &Disk, mut known: Identities) -> Result<Identities, Error> {
+    check(disk, &known)?;
+    for (root, name) in disk.files.roots().iter().enumerate() {
+        if !known.contains_key(name)
+            && let Some(about) = disk.about(top(root))?
+        {
+            let unfit = || Error::Unsound(format!("{name} is neither a directory nor a regular file"));
+            known.insert(name.clone(), Identity::of(&about).ok_or_else(unfit)?);
+            // After a power cut, the record must not name a root that never reached the disk.
+            disk.sync(root)?;
+        }
+    }
+    Ok(known)
+}
+
+/// The same, where no root may be missing.
+pub(crate) fn own_all(disk: &Disk, known: Identities) -> Result<Identities, Error> {
+    let known = own(disk, known)?;
+    match disk.files.roots().iter().find(|name| !known.contains_key(*name)) {
+        Some(name) => Err(missing(name)),
+        None => Ok(known),
+    }
+}
+
+/// Whether nothing would be lost. A new file system has an empty `lost+found`.
+fn is_vacant(disk: &Disk, key: &Key) -> Result<bool, Error> {
+    let Some(about) = disk.about(key.place())? else { return Ok(true) };
+    if about.kind != Kind::Directory {
+        return Ok(about.kind == Kind::File && about.stamp.size == 0 && key.path.is_empty());
+    }
+    match &disk.at("list", key.place(), |files| files.list(key.place()))?[..] {
+        [] => Ok(true),
+        [(name, _)] if key.path.is_empty() && name == b"lost+found" => is_vacant(disk, &key.child(name)),
+        _ => Ok(false),
+    }
+}
+
+/// The roots of a standby that are not the recorded ones. It fails if one of those has files.
+pub(crate) fn vacant(disk: &Disk, known: &Identities) -> Result<Vec<usize>, Error> {
+    let mut vacant = Vec::new();
+    for (root, name) in disk.files.roots().iter().enumerate() {
+        if is_recorded(disk, known, root)? {
+            continue;
+        }
+        if !is_vacant(disk, &Key::top(root))? {
+            return Err(Error::Occupied(format!(
+                "{name} has files that are no copy of this workload's data. Move them away or delete them"
+            )));
+        }
+        vacant.push(root);
+    }
+    Ok(vacant)
+}
+
+/// Makes a vacant root ready for a copy. It stays vacant, so a crash before it is recorded does no harm.
+pub(crate) fn claim(disk: &Disk, root: usize, is_file: bool) -> Result<Identity, Error> {
+    let (place, kind) = (top(root), if is_file { Kind::File } else { Kind::Directory });
+    let present = disk.about(place)?.map(|about| about.kind);
+    if present != Some(kind) {
+        if present.is_some() {
+            disk.at("remove", place, |files| files.remove(place))?;
+        }
+        disk.at("make", place, |files| {
+            if is_file { files.open_to_write(place).map(drop) } else { files.make(place, New::Directory) }
+        })?;
+    }
+    disk.sync(root)?;
+    disk.about(place)?.as_ref().and_then(Identity::of).ok_or_else(|| missing(&disk.name(place)))
+}
+
+/// Empties the roots that are the recorded ones. They stay, since they may be mount points.
+pub(crate) fn empty(disk: &Disk, known: &Identities) -> Result<(), Error> {
+    for (root, name) in disk.files.roots().iter().enumerate() {
+        if !is_recorded(disk, known, root)? {
+            continue;
+        }
+        let place = top(root);
+        if known.get(name) == Some(&Identity::File) {
+            disk.at("empty", place, |files| files.open_to_write(place)?.set_size(0))?;
+        } else {
+            for (name, _) in disk.at("list", place, |files| files.list(place))? {
+                remove_all(disk, &Key::top(root).child(&name))?;
+            }
+        }
+        disk.sync(root)?;
+    }
+    Ok(())
+}

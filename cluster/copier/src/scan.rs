@@ -1,0 +1,402 @@
+//! Reads the files whose stamps prove nothing, and brings the index up to them.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    io, mem,
+    ops::Range,
+    sync::Arc,
+};
+
+use postroad_core::collect::Collect as _;
+
+use crate::{
+    error::Error,
+    files::{File, Kind, Stamp},
+    index::Index,
+    limits::{BLOCK, FILE_BYTES_MAX, JOB_BYTES, JOBS_MAX, OPEN_COST, SINGLE_SYNCS_MAX, YOUNG},
+    mutation::{CopyFault, is_planted},
+    operation::{Batch, Batches, Block, HOLE, Hash, Item, Key, Operation, Seen, Shape, hash, trimmed},
+    ports::Pending,
+    walk::{Found, Motion, Walk},
+    work::{Disk, Shared, Work},
+};
+
+/// Until when a stamp that was read at `now` will prove that its file is unchanged. One from the future does so until
+/// the clock comes near it.
+pub(crate) fn aged(stamp: Stamp, now: i64) -> Option<i64> {
+    if stamp.changed < now.saturating_sub(YOUNG) || is_planted(CopyFault::YoungStampTrusted) {
+        return Some(i64::MAX);
+    }
+    Some(stamp.changed.saturating_sub(YOUNG)).filter(|until| now < *until)
+}
+
+/// How a pass treats stamps.
+#[derive(Clone, Copy)]
+pub(crate) struct Rules {
+    pub(crate) motion: Motion,
+    /// Files that have changed since this time are read, whatever the index says.
+    pub(crate) doubts_from: i64,
+    /// Until when it trusts the stamp of a file that it reads, given the time of the walk.
+    pub(crate) trusts: fn(Stamp, i64) -> Option<i64>,
+}
+
+/// A file or a part of one that must be read.
+#[derive(Clone)]
+pub(crate) struct Task {
+    pub(crate) found: Found,
+    /// The numbers of its blocks. All but the last `JOB_BYTES` were holes.
+    blocks: Range<u64>,
+    is_last: bool,
+    was_trusted: bool,
+    until: Option<i64>,
+}
+
+impl Task {
+    pub(crate) fn bytes(&self) -> u64 {
+        let end = (self.blocks.end * BLOCK).min(self.found.size().unwrap_or(0));
+        end.saturating_sub(self.blocks.start * BLOCK).min(JOB_BYTES)
+    }
+
+    /// How long it takes, as the bytes that could be hashed in that time.
+    pub(crate) fn cost(&self) -> u64 {
+        OPEN_COST + self.bytes()
+    }
+
+    pub(crate) const fn is_young(&self) -> bool {
+        self.until.is_none()
+    }
+
+    /// Whether the file's stamp is about to be trusted for its content.
+    pub(crate) fn gains_trust(&self) -> bool {
+        self.until.is_some() && !self.was_trusted && self.found.size().is_some()
+    }
+}
+
+fn open(disk: &Disk, found: &Found) -> io::Result<Box<dyn File>> {
+    let file = disk.files.open(found.key.place())?;
+    if found.is(&file.about()?) { Ok(file) } else { Err(io::ErrorKind::NotFound.into()) }
+}
+
+/// Divides a file into parts that one job can read.
+fn parts(disk: &Disk, found: &Found) -> io::Result<Vec<Range<u64>>> {
+    let size = found.size().unwrap_or(0);
+    let end = size.div_ceil(BLOCK);
+    let file = if size > JOB_BYTES { Some(open(disk, found)?) } else { None };
+    let (mut parts, mut start) = (Vec::new(), 0);
+    loop {
+        let data = file.as_ref().map_or(Ok(None), |file| file.next_data(start * BLOCK))?;
+        let next = data.map_or(end, |data| ((data / BLOCK).max(start) + JOB_BYTES / BLOCK).min(end));
+        parts.push(start..next);
+        if next == end {
+            return Ok(parts);
+        }
+        start = next;
+    }
+}
+
+/// What a pass has to do.
+pub(crate) struct Survey {
+    /// What has gone or shrunk. The index has it already.
+    losses: Vec<Batch>,
+    pub(crate) tasks: VecDeque<Task>,
+    motion: Motion,
+    /// Whether the stamps prove that the index holds the files as they were when the walk began.
+    pub(crate) is_unchanged: bool,
+}
+
+impl Survey {
+    pub(crate) fn new(disk: &Disk, index: &mut Index, walk: Walk, rules: Rules) -> Result<Self, Error> {
+        let losses = losses(index, &walk);
+        losses.iter().flat_map(|batch| &batch.operations).for_each(|operation| index.apply(operation));
+        let (mut tasks, mut is_unchanged) = (VecDeque::new(), losses.is_empty());
+        for found in walk.found {
+            let stamp = found.about.stamp;
+            let was_trusted =
+                index.entries.get(&found.key).is_some_and(|entry| entry.seen.vouches_for(stamp, walk.now));
+            if was_trusted && stamp.changed < rules.doubts_from {
+                continue;
+            }
+            is_unchanged = false;
+            if stamp.size > FILE_BYTES_MAX {
+                return Err(Error::Unsound(format!("{} is larger than 16 TiB", disk.name(found.key.place()))));
+            }
+            disk.go_on()?;
+            let parts = found.unless_gone(disk, rules.motion, parts(disk, &found))?.unwrap_or_default();
+            let (count, until) = (parts.len(), (rules.trusts)(stamp, walk.now));
+            for (at, blocks) in parts.into_iter().enumerate() {
+                tasks.push_back(Task { found: found.clone(), blocks, is_last: at + 1 == count, was_trusted, until });
+            }
+        }
+        Ok(Self { losses, tasks, motion: rules.motion, is_unchanged })
+    }
+
+    /// Writes back the files whose stamps will be trusted, so that the next store through `mmap` changes those.
+    pub(crate) fn write_back(&mut self, disk: &Disk) -> Result<(), Error> {
+        let mut by_root = BTreeMap::<usize, Vec<&mut Task>>::new();
+        // Only the last part of a file sets its stamp.
+        for task in self.tasks.iter_mut().filter(|task| task.gains_trust() && task.is_last) {
+            by_root.entry(task.found.key.root).or_default().push(task);
+        }
+        for (root, tasks) in by_root {
+            if tasks.len() > SINGLE_SYNCS_MAX {
+                disk.sync(root)?;
+                continue;
+            }
+            for task in tasks {
+                disk.go_on()?;
+                let synced = open(disk, &task.found).and_then(|file| file.sync_data());
+                if task.found.unless_gone(disk, self.motion, synced)?.is_none() {
+                    task.until = None;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn cost(&self) -> u64 {
+        self.tasks.iter().map(Task::cost).sum()
+    }
+}
+
+/// What the index has and the files no longer have.
+fn losses(index: &Index, walk: &Walk) -> Vec<Batch> {
+    let mut batches = Batches::default();
+    let mut found = walk.found.iter().peekable();
+    let mut removed: Option<Range<Key>> = None;
+    for (key, entry) in index.entries.range(Key::top(walk.roots.start)..Key::top(walk.roots.end)) {
+        while found.next_if(|one| one.key < *key).is_some() {}
+        let one = found.peek().filter(|one| one.key == *key).filter(|one| match (&entry.item.shape, &one.first) {
+            (Shape::Link { first }, now) => Some(first) == now.as_ref(),
+            (_, Some(_)) => false,
+            (Shape::Directory, None) => one.about.kind == Kind::Directory,
+            (Shape::File { .. }, None) => one.about.kind == Kind::File,
+            (Shape::Symlink { .. }, None) => one.about.kind == Kind::Symlink,
+            (Shape::Fifo, None) => one.about.kind == Kind::Fifo,
+        });
+        match one.map(|one| one.size()) {
+            Some(Some(size)) if entry.item.size() > Some(size) => batches.push(Operation::Cut(key.clone(), size)),
+            Some(_) => {}
+            None if removed.as_ref().is_some_and(|removed| removed.contains(key)) => {}
+            None => {
+                batches.push(Operation::Remove(key.clone()));
+                if entry.item.shape == Shape::Directory {
+                    removed = Some(key.below());
+                }
+            }
+        }
+    }
+    batches.finish()
+}
+
+/// A task, and what the index has of its file.
+struct Job {
+    task: Task,
+    item: Option<Item>,
+    hashes: BTreeMap<u64, Hash>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Read,
+    /// It differs although its stamp was trusted.
+    Surprising,
+    Gone,
+}
+
+/// Reads the files of one job.
+struct Reader<'a> {
+    disk: &'a Disk,
+    known: &'a [Hash],
+    buffer: Vec<u8>,
+    batches: Batches,
+}
+
+impl Reader<'_> {
+    fn read(&mut self, job: &mut Job, motion: Motion) -> Result<Outcome, Error> {
+        let (disk, found) = (self.disk, &job.task.found);
+        let Some((item, file)) = found.unless_gone(disk, motion, describe(disk, found))? else {
+            // The walk may have found files in it, which need a directory in the index.
+            if found.about.kind == Kind::Directory && job.item.is_none() {
+                self.put(&found.key, Item { shape: Shape::Directory, ..Item::link(Vec::new()) });
+            }
+            return Ok(Outcome::Gone);
+        };
+        if !item.is_valid() {
+            let name = disk.name(found.key.place());
+            return Err(Error::Unsound(format!("{name} has an owner or extended attributes that a copy cannot hold")));
+        }
+        let mut differs = job.item.as_ref() != Some(&item);
+        if job.item.as_ref().is_some_and(|old| !old.shape.is_like(&item.shape)) {
+            self.batches.push(Operation::Remove(found.key.clone()));
+        }
+        if differs {
+            self.put(&found.key, item);
+        }
+        let Some(file) = file else { return Ok(Outcome::Read) };
+        let compared = self.compare(&job.task, &*file, mem::take(&mut job.hashes));
+        let Some(blocks_differ) = found.unless_gone(disk, motion, compared)? else { return Ok(Outcome::Gone) };
+        differs |= blocks_differ;
+        let has_its_stamp = || file.about().is_ok_and(|about| about.stamp == found.about.stamp);
+        Ok(if differs && job.task.was_trusted && has_its_stamp() { Outcome::Surprising } else { Outcome::Read })
+    }
+
+    fn put(&mut self, key: &Key, item: Item) {
+        self.batches.push(Operation::Put(key.clone(), Box::new(item), Seen::default()));
+    }
+
+    /// Collects the blocks that differ from the old ones, and says whether there were any.
+    fn compare(&mut self, task: &Task, file: &dyn File, mut old: BTreeMap<u64, Hash>) -> io::Result<bool> {
+        let (key, size) = (&task.found.key, task.found.about.stamp.size);
+        let (mut number, mut taken, mut differs) = (task.blocks.start, 0, false);
+        let mut may_be_hole = task.blocks.end - number > JOB_BYTES / BLOCK;
+        while number < task.blocks.end {
+            if mem::take(&mut may_be_hole) {
+                number = file.next_data(number * BLOCK)?.map_or(u64::MAX, |data| number.max(data / BLOCK));
+                continue;
+            }
+            let wanted = &mut self.buffer[..(size - number * BLOCK).min(BLOCK) as usize];
+            let length = file.read_at(number * BLOCK, wanted)?;
+            let bytes = trimmed(&wanted[..length]);
+            may_be_hole = bytes.is_empty();
+            if !may_be_hole {
+                taken += bytes.len() as u64;
+                if taken > JOB_BYTES {
+                    // The holes of this part were filled meanwhile, and would take any amount of memory.
+                    return Err(io::ErrorKind::WouldBlock.into());
+                }
+                let hash = hash(bytes);
+                if old.remove(&number) != Some(hash) {
+                    let bytes = if self.known.binary_search(&hash).is_ok() { &[] } else { bytes };
+                    self.batches.push_block(key, Block::bare(number, hash), bytes);
+                    differs = true;
+                }
+            }
+            number += 1;
+        }
+        old.keys().for_each(|number| self.batches.push_block(key, Block::bare(*number, HOLE), &[]));
+        Ok(differs || !old.is_empty())
+    }
+}
+
+/// The item of a name, and the open file if it has blocks.
+fn describe(disk: &Disk, found: &Found) -> io::Result<(Item, Option<Box<dyn File>>)> {
+    if let Some(first) = &found.first {
+        return Ok((Item::link(first.clone()), None));
+    }
+    let (place, about) = (found.key.place(), &found.about);
+    let attributes = disk.files.attributes(place)?;
+    let shape = match about.kind {
+        Kind::File => Shape::File { size: about.stamp.size },
+        Kind::Directory => Shape::Directory,
+        Kind::Symlink => Shape::Symlink { target: disk.files.link_target(place)? },
+        Kind::Fifo => Shape::Fifo,
+        Kind::Socket | Kind::Device | Kind::Mount => return Err(io::ErrorKind::Unsupported.into()),
+    };
+    // A directory above may have been exchanged, which changes no stamp below it.
+    let file = match about.kind {
+        Kind::File => Some(open(disk, found)?),
+        _ if disk.files.about(place)?.is_some_and(|now| found.is(&now)) => None,
+        _ => return Err(io::ErrorKind::NotFound.into()),
+    };
+    let (mode, user, group, modified) = (about.mode & 0o7777, about.user, about.group, about.stamp.modified);
+    Ok((Item { shape, mode, user, group, modified, attributes }, file))
+}
+
+/// What a job has read.
+struct Read {
+    batches: Vec<Batch>,
+    outcomes: Vec<(Task, Outcome)>,
+}
+
+/// Does the tasks of a survey on several threads, and gives their operations in order.
+pub(crate) struct Scan<'a> {
+    work: &'a Work<'a>,
+    index: &'a Shared<Index>,
+    survey: Survey,
+    /// Sorted hashes of blocks whose bytes nobody needs.
+    known: Arc<Vec<Hash>>,
+    jobs: VecDeque<Pending<Result<Read, Error>>>,
+    /// What has happened to the earlier parts of the present file.
+    has_gone: bool,
+    has_surprised: bool,
+    /// How many files differed although their stamps were trusted.
+    pub(crate) surprises: u64,
+    pub(crate) bytes_done: u64,
+    pub(crate) cost_done: u64,
+}
+
+impl<'a> Scan<'a> {
+    pub(crate) const fn new(
+        work: &'a Work<'a>,
+        index: &'a Shared<Index>,
+        survey: Survey,
+        known: Arc<Vec<Hash>>,
+    ) -> Self {
+        let jobs = VecDeque::new();
+        let (has_gone, has_surprised) = (false, false);
+        Self { work, index, survey, known, jobs, has_gone, has_surprised, surprises: 0, bytes_done: 0, cost_done: 0 }
+    }
+
+    /// The next operations, which the index has already; nothing at the end.
+    pub(crate) async fn next(&mut self) -> Result<Option<Vec<Batch>>, Error> {
+        self.start_jobs();
+        if !self.survey.losses.is_empty() {
+            return Ok(Some(mem::take(&mut self.survey.losses)));
+        }
+        let Some(job) = self.jobs.pop_front() else { return Ok(None) };
+        let Read { batches, outcomes } = job.await?;
+        self.note(&batches, outcomes);
+        self.start_jobs();
+        Ok(Some(batches))
+    }
+
+    fn note(&mut self, batches: &[Batch], outcomes: Vec<(Task, Outcome)>) {
+        let mut index = self.index.lock();
+        batches.iter().flat_map(|batch| &batch.operations).for_each(|operation| index.apply(operation));
+        for (task, outcome) in outcomes {
+            self.bytes_done += task.bytes();
+            self.cost_done += task.cost();
+            self.has_gone |= outcome == Outcome::Gone;
+            self.has_surprised |= outcome == Outcome::Surprising;
+            if task.is_last {
+                let has_gone = mem::take(&mut self.has_gone);
+                index.see(
+                    &task.found.key,
+                    Seen { stamp: task.found.about.stamp, until: task.until.filter(|_| !has_gone) },
+                );
+                self.surprises += u64::from(mem::take(&mut self.has_surprised));
+            }
+        }
+    }
+
+    fn start_jobs(&mut self) {
+        while self.jobs.len() < JOBS_MAX && !self.survey.tasks.is_empty() {
+            let (jobs, known, motion) = (self.next_jobs(), Arc::clone(&self.known), self.survey.motion);
+            self.jobs.push_back(self.work.run(move |disk| {
+                let mut reader =
+                    Reader { disk, known: &known, buffer: vec![0; BLOCK as usize], batches: Batches::default() };
+                let mut outcomes = Vec::new();
+                for mut job in jobs {
+                    disk.go_on()?;
+                    let outcome = reader.read(&mut job, motion)?;
+                    outcomes.push((job.task, outcome));
+                }
+                Ok(Read { batches: reader.batches.finish(), outcomes })
+            }));
+        }
+    }
+
+    fn next_jobs(&mut self) -> Vec<Job> {
+        let index = self.index.lock();
+        let (mut jobs, mut cost) = (Vec::new(), 0);
+        while cost < JOB_BYTES
+            && let Some(task) = self.survey.tasks.pop_front()
+        {
+            cost += task.cost();
+            let entry = index.entries.get(&task.found.key);
+            let hashes = entry.iter().flat_map(|entry| entry.hashes.within(task.blocks.clone())).collect_map();
+            jobs.push(Job { item: entry.map(|entry| entry.item.clone()), hashes, task });
+        }
+        jobs
+    }
+}

@@ -1,0 +1,165 @@
+//! The owner's side of a copy.
+
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use postroad_core::collect::StableSort as _;
+
+use crate::{
+    error::Error,
+    index::Index,
+    limits::{INDEX_WEIGHT_MAX, LISTING_WEIGHT_SPARE, YOUNG},
+    operation::{Hash, Operation},
+    passes::{Passes, Progress, TimedWalk, empty_spool},
+    ports::{Freezer, Pending},
+    record::{Finished, Generation, State},
+    roots::{self, Identity},
+    walk::{Motion, too_large},
+    wire::{Commit, Frame, Offer, Wire, out_of_turn},
+    work::{Shared, Work},
+};
+
+pub struct Sending {
+    pub term: u64,
+    /// The architecture and the mapping of users, which must be the receiver's too.
+    pub platform: String,
+    pub freezer: Arc<dyn Freezer>,
+    pub max_pause: Duration,
+    /// Whether both hosts hash everything.
+    pub is_thorough: bool,
+    pub ending: Ending,
+    pub progress: Arc<Progress>,
+}
+
+/// How the last pass gets files that stand still.
+pub enum Ending {
+    Freeze,
+    /// `stopped` is first polled when the rest no longer shrinks. It completes once no process runs or can start.
+    Move {
+        id: u64,
+        stopped: Pending<Result<(), String>>,
+    },
+}
+
+/// Sends a copy, which is then the record's. Returns the index, which the standby has too.
+pub(crate) async fn send(
+    work: &Work<'_>,
+    wire: &mut Wire<'_>,
+    state: &mut State,
+    sending: Sending,
+) -> Result<Shared<Index>, Error> {
+    let Sending { term, platform, freezer, max_pause, is_thorough, ending, progress } = sending;
+    let (clock, count, index) = (work.clock, work.roots().len(), Shared::<Index>::default());
+    let loaded = work.on(&index, move |index, disk| {
+        *index = Index::load(disk)?;
+        Ok((index.digests(count), index.weight()))
+    });
+    let (digests, weight) = loaded.await?;
+    let roots =
+        work.roots().iter().map(|name| (name.clone(), state.roots.get(name) == Some(&Identity::File))).collect();
+    wire.send(Frame::Offer(Offer { workload: state.record.workload, term, platform, roots, digests, is_thorough }))
+        .await?;
+
+    // The standby checks its files meanwhile.
+    let mut walked = TimedWalk::of(work, 0..count, Motion::Running).await?;
+    let Frame::Accept(accept) = wire.receive().await?.0 else { return Err(out_of_turn()) };
+    let accepted = clock.now();
+    if accept.lists {
+        let most = weight.max(walked.walk.weight()).min(INDEX_WEIGHT_MAX) * 2 + LISTING_WEIGHT_SPARE;
+        adopt_listing(work, wire, &index, most).await?;
+    }
+    if clock.now().duration_since(walked.began) > walked.took + Duration::from_nanos(YOUNG as u64) {
+        walked = TimedWalk::of(work, 0..count, Motion::Running).await?;
+    }
+
+    let known = if accept.is_first { Vec::new() } else { work.on(&index, |index, _| Ok(hashes(index))).await? };
+    let mut passes = Passes {
+        work,
+        wire,
+        index: &index,
+        freezer: &*freezer,
+        max_pause,
+        progress: &progress,
+        is_first: accept.is_first,
+        is_thorough,
+        known: Arc::new(known),
+        spool: Shared::new(empty_spool()),
+        longest_pause: Duration::ZERO,
+        surprises: 0,
+    };
+    let (moment, ends_move) = match ending {
+        Ending::Freeze => (passes.with_freeze(walked).await?, None),
+        Ending::Move { id, stopped } => (passes.with_stop(walked, stopped).await?, Some(id)),
+    };
+    let (pause, surprises) = (passes.longest_pause, passes.surprises);
+    drop(passes);
+
+    let recorded = state.roots.clone();
+    let checked = work.on(&index, move |index, disk| {
+        roots::own_all(disk, recorded)?;
+        if index.weight() > INDEX_WEIGHT_MAX {
+            return Err(too_large());
+        }
+        if !index.is_complete(count) {
+            return Err(Error::Failed("the files changed while they were to stand still".into()));
+        }
+        Ok((index.digests(count), index.totals()))
+    });
+    let (digests, (files, bytes)) = checked.await?;
+    let earlier_differences = state.record.copy.map_or(0, |copy| copy.differences);
+    let finished = Finished {
+        generation: Generation { term, counter: state.counter + 1 },
+        taken: clock.wall().before(clock.now().duration_since(moment)),
+        ends_move,
+        files,
+        bytes,
+        sent: wire.bytes_sent,
+        pause,
+        differences: if is_thorough { surprises.saturating_add(accept.differences) } else { earlier_differences },
+    };
+    // From the commit on the standby may have this generation, so its number is used up, and a move may have ended.
+    (state.offered, state.counter) = (Some(finished), finished.generation.counter);
+    state.set_digests(work.roots(), &digests);
+    state.save(work).await?;
+    let (age, after_accept) = (clock.now().duration_since(moment), moment.duration_since(accepted));
+    wire.send(Frame::Commit(Commit { finished, digests, age, after_accept })).await?;
+    progress.sent.store(wire.bytes_sent, Ordering::Relaxed);
+    let Frame::Done = wire.receive().await?.0 else { return Err(out_of_turn()) };
+    state.record.copy = Some(finished);
+    Ok(index)
+}
+
+/// Takes what the standby has as the base of this copy. The listing's paths are never opened here.
+async fn adopt_listing(work: &Work<'_>, wire: &mut Wire<'_>, index: &Shared<Index>, most: u64) -> Result<(), Error> {
+    let (mut theirs, mut weight) = (Index::default(), 0);
+    loop {
+        let operations = match wire.receive().await?.0 {
+            Frame::Operations(operations) => operations,
+            Frame::Listed => break,
+            _ => return Err(out_of_turn()),
+        };
+        weight += 1 + operations.iter().map(Operation::weight).sum::<u64>();
+        if weight > most {
+            return Err(Error::Occupied("the standby has far more files than the owner. Discard its data".into()));
+        }
+        for operation in &operations {
+            theirs.admit(operation, work.roots().len())?;
+            theirs.apply(operation);
+        }
+    }
+    let adopted = work.on(index, |index, _| {
+        index.adopt(theirs);
+        Ok(())
+    });
+    adopted.await
+}
+
+/// The standby finds these blocks by itself, so a file that was renamed or copied is not sent again.
+fn hashes(index: &Index) -> Vec<Hash> {
+    let mut hashes: Vec<_> =
+        index.entries.values().flat_map(|entry| entry.hashes.all()).map(|(_, hash)| hash).collect();
+    hashes.stable_sort();
+    hashes
+}

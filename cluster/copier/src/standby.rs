@@ -1,0 +1,57 @@
+//! Finds out what a standby's files hold, and whether they are still its copy.
+
+use std::sync::Arc;
+
+use crate::{
+    error::Error,
+    index::Index,
+    operation::Hash,
+    record::State,
+    roots,
+    scan::{Rules, Scan, Survey},
+    walk::{Motion, Walk},
+    work::{Shared, Work},
+};
+
+pub(crate) struct Inspected {
+    /// What the files hold now.
+    pub(crate) index: Shared<Index>,
+    pub(crate) digests: Vec<Hash>,
+    pub(crate) fingerprint: Hash,
+    /// How many files differed although their stamps had not changed.
+    pub(crate) surprises: u64,
+}
+
+/// Reads the files whose stamps have changed, or all of them, and records whether the copy is damaged.
+pub(crate) async fn inspect(work: &Work<'_>, state: &mut State, is_thorough: bool) -> Result<Inspected, Error> {
+    let (index, known) = (Shared::<Index>::default(), state.roots.clone());
+    let doubts_from = if is_thorough { i64::MIN } else { i64::MAX };
+    // No program runs here, so a stamp need not be old.
+    let rules = Rules { motion: Motion::Still, doubts_from, trusts: |_, _| Some(i64::MAX) };
+    let surveyed = work.on(&index, move |index, disk| {
+        let vacant = roots::vacant(disk, &known)?;
+        *index = Index::load(disk)?;
+        let mut walk = Walk::all(disk, Motion::Still)?;
+        walk.found.retain(|found| !vacant.contains(&found.key.root));
+        Ok((walk.fingerprint(), Survey::new(disk, index, walk, rules)?, vacant))
+    });
+    let (fingerprint, survey, vacant) = surveyed.await?;
+    let is_unchanged = survey.is_unchanged;
+    let mut scan = Scan::new(work, &index, survey, Arc::default());
+    while scan.next().await?.is_some() {}
+    let surprises = scan.surprises;
+    drop(scan);
+    let digests = work.on(&index, move |index, disk| {
+        if !is_unchanged {
+            // What was read may be in memory only, and the index must not outlive it.
+            (0..disk.files.roots().len()).filter(|root| !vacant.contains(root)).try_for_each(|root| disk.sync(root))?;
+            index.store_if_room(disk)?;
+        }
+        Ok(index.digests(disk.files.roots().len()))
+    });
+    let digests = digests.await?;
+    let differs = |(name, digest)| state.digests.get(name).is_some_and(|recorded| recorded != digest);
+    let is_damaged = work.roots().iter().zip(&digests).any(differs);
+    state.change(work, |state| state.is_damaged = is_damaged).await?;
+    Ok(Inspected { index, digests, fingerprint, surprises })
+}

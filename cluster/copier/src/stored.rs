@@ -1,0 +1,154 @@
+//! The copier's own files. Each is a row of checked messages, and is replaced in one step.
+
+use postroad_core::codec::{self, Message, WireError};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    error::Error,
+    files::{File, Place, Root},
+    limits::HEAD_BYTES_MAX,
+    operation::{Hash, Operation, hash},
+    work::Disk,
+};
+
+/// The first byte of every message that is stored or sent. Another shape of any of them needs another number.
+pub(crate) const FORMAT: u8 = 1;
+
+pub(crate) const RECORD: Place<'static> = own(b"record");
+pub(crate) const INDEX: Place<'static> = own(b"index");
+/// The operations of a journal, whose blocks are in `BLOCKS`.
+pub(crate) const JOURNAL: Place<'static> = own(b"journal");
+/// The blocks of a standby's journal, or an owner's spool.
+pub(crate) const BLOCKS: Place<'static> = own(b"blocks");
+/// What will replace one of the others.
+pub(crate) const NEXT: Place<'static> = own(b"next");
+pub(crate) const DIRECTORY: Place<'static> = own(b"");
+
+const fn own(path: &'static [u8]) -> Place<'static> {
+    Place { root: Root::Own, path }
+}
+
+/// A message's length and hash stand before it.
+const PREFIX: usize = 4 + size_of::<Hash>();
+
+/// A message of the index or of the journal.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Part {
+    Start { roots: Vec<String>, epoch: i64 },
+    Operations(Vec<Operation>),
+    End,
+}
+
+impl Message for Part {
+    const NAME: &'static str = "list of files";
+    const TAG: Option<u8> = Some(FORMAT);
+}
+
+pub(crate) fn remove(disk: &Disk, place: Place<'_>) -> Result<(), Error> {
+    if disk.about(place)?.is_some() { disk.at("remove", place, |files| files.remove(place)) } else { Ok(()) }
+}
+
+pub(crate) fn sync_names(disk: &Disk) -> Result<(), Error> {
+    disk.at("sync", DIRECTORY, |files| files.sync_directory(DIRECTORY))
+}
+
+pub(crate) struct Output<'a> {
+    disk: &'a Disk,
+    place: Place<'static>,
+    file: Box<dyn File>,
+    end: u64,
+}
+
+impl<'a> Output<'a> {
+    pub(crate) fn begin(disk: &'a Disk, place: Place<'static>) -> Result<Self, Error> {
+        remove(disk, NEXT)?;
+        Ok(Self { disk, place, file: disk.at("write", place, |files| files.open_to_write(NEXT))?, end: 0 })
+    }
+
+    pub(crate) fn push(&mut self, message: &impl Message) -> Result<(), Error> {
+        self.disk.go_on()?;
+        let body = codec::encode(message);
+        let bytes = [&(body.len() as u32).to_le_bytes()[..], &hash(&body), &body].concat();
+        self.disk.at("write", self.place, |_| self.file.write_at(self.end, &bytes))?;
+        self.end += bytes.len() as u64;
+        Ok(())
+    }
+
+    pub(crate) fn finish(self) -> Result<(), Error> {
+        self.disk.at("sync", self.place, |_| self.file.sync_data())?;
+        self.rename()
+    }
+
+    /// Gives the file its name, whether or not its content is on the disk.
+    pub(crate) fn rename(self) -> Result<(), Error> {
+        self.disk.go_on()?;
+        self.disk.at("replace", self.place, |files| files.rename(Root::Own, NEXT.path, self.place.path))?;
+        sync_names(self.disk)
+    }
+}
+
+pub(crate) struct Input<'a> {
+    disk: &'a Disk,
+    place: Place<'static>,
+    file: Box<dyn File>,
+    offset: u64,
+}
+
+impl<'a> Input<'a> {
+    pub(crate) fn open(disk: &'a Disk, place: Place<'static>) -> Result<Option<Self>, Error> {
+        if disk.about(place)?.is_none() {
+            return Ok(None);
+        }
+        Ok(Some(Self { disk, place, file: disk.at("read", place, |files| files.open(place))?, offset: 0 }))
+    }
+
+    /// Nothing if the file is damaged here.
+    pub(crate) fn next<M: Message>(&mut self) -> Result<Option<M>, Error> {
+        self.disk.go_on()?;
+        let Some(prefix) = self.take(PREFIX)? else { return Ok(None) };
+        let length = u32::from_le_bytes(std::array::from_fn(|at| prefix[at])) as usize;
+        if length > HEAD_BYTES_MAX {
+            return Ok(None);
+        }
+        let Some(body) = self.take(length)?.filter(|body| hash(body) == prefix[4..]) else { return Ok(None) };
+        match codec::decode(&body) {
+            Err(WireError::Version { found, .. }) => Err(Error::Unsound(format!(
+                "{} has format {found}, which a later release has written. Update this node",
+                self.disk.name(self.place)
+            ))),
+            decoded => Ok(decoded.ok()),
+        }
+    }
+
+    fn take(&mut self, length: usize) -> Result<Option<Vec<u8>>, Error> {
+        let mut bytes = vec![0; length];
+        let read = self.disk.at("read", self.place, |_| self.file.read_at(self.offset, &mut bytes))?;
+        self.offset += read as u64;
+        Ok((read == length).then_some(bytes))
+    }
+}
+
+/// Reads the operations of an index or a journal, for the roots that the host has now. Returns the epoch of its
+/// start, and nothing if the file is missing or damaged.
+pub(crate) fn read_operations(
+    disk: &Disk,
+    place: Place<'static>,
+    each: &mut dyn FnMut(Vec<Operation>) -> Result<(), Error>,
+) -> Result<Option<i64>, Error> {
+    let Some(mut input) = Input::open(disk, place)? else { return Ok(None) };
+    let Some(Part::Start { roots, epoch }) = input.next()? else { return Ok(None) };
+    let numbers: Vec<_> = roots.iter().map(|name| disk.files.roots().iter().position(|root| root == name)).collect();
+    loop {
+        match input.next()? {
+            Some(Part::Operations(mut operations)) => {
+                operations.retain_mut(|operation| {
+                    let key = operation.key_mut();
+                    numbers.get(key.root).copied().flatten().map(|root| key.root = root).is_some()
+                });
+                each(operations)?;
+            }
+            Some(Part::End) => return Ok(Some(epoch)),
+            Some(Part::Start { .. }) | None => return Ok(None),
+        }
+    }
+}

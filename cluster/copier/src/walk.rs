@@ -1,0 +1,132 @@
+//! Reads the stamps of all files.
+
+use std::{collections::BTreeMap, io, ops::Range};
+
+use postroad_core::collect::StableSort as _;
+
+use crate::{
+    error::Error,
+    files::{About, Kind},
+    limits::{BLOCK, BLOCK_WEIGHT, ENTRY_WEIGHT, INDEX_WEIGHT_MAX, PATH_BYTES_MAX},
+    operation::{Hash, Key, shortened},
+    work::Disk,
+};
+
+/// Whether programs may be changing the files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Motion {
+    /// What vanishes is left to a later pass.
+    Running,
+    Still,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Found {
+    pub(crate) key: Key,
+    pub(crate) about: About,
+    /// The path of its first name, if it is a further name of a file.
+    pub(crate) first: Option<Vec<u8>>,
+}
+
+impl Found {
+    /// Nothing unless it is the first name of a regular file.
+    pub(crate) fn size(&self) -> Option<u64> {
+        (self.about.kind == Kind::File && self.first.is_none()).then_some(self.about.stamp.size)
+    }
+
+    pub(crate) fn is(&self, about: &About) -> bool {
+        (about.kind, about.stamp.inode, about.born) == (self.about.kind, self.about.stamp.inode, self.about.born)
+    }
+
+    /// Nothing if a running program has taken the file away meanwhile.
+    pub(crate) fn unless_gone<T>(&self, disk: &Disk, motion: Motion, read: io::Result<T>) -> Result<Option<T>, Error> {
+        let error = match read {
+            Ok(value) => return Ok(Some(value)),
+            Err(error) => error,
+        };
+        let place = self.key.place();
+        let is_gone = || {
+            matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory | io::ErrorKind::WouldBlock)
+                || !matches!(disk.files.about(place), Ok(Some(about)) if about.stamp == self.about.stamp)
+        };
+        if motion == Motion::Running && is_gone() {
+            Ok(None)
+        } else {
+            Err(Error::of_io("read", &disk.name(place), &error))
+        }
+    }
+}
+
+pub(crate) struct Walk {
+    /// Sorted by key. A root that is missing has no entry.
+    pub(crate) found: Vec<Found>,
+    pub(crate) roots: Range<usize>,
+    /// The time of stamps before the first was read.
+    pub(crate) now: i64,
+}
+
+pub(crate) fn too_large() -> Error {
+    Error::Unsound("the data has more than a copy can list: about two million files, or a terabyte".into())
+}
+
+impl Walk {
+    pub(crate) fn all(disk: &Disk, motion: Motion) -> Result<Self, Error> {
+        Self::of(disk, 0..disk.files.roots().len(), motion)
+    }
+
+    pub(crate) fn of(disk: &Disk, roots: Range<usize>, motion: Motion) -> Result<Self, Error> {
+        let now = disk.files.now();
+        let mut found = Vec::new();
+        for key in roots.clone().map(Key::top) {
+            found.extend(disk.about(key.place())?.map(|about| Found { key, about, first: None }));
+        }
+        let (mut next, mut weight) = (0, 0);
+        while let Some(one) = found.get(next) {
+            next += 1;
+            weight += ENTRY_WEIGHT + one.key.path.len() as u64;
+            if weight > INDEX_WEIGHT_MAX {
+                return Err(too_large());
+            }
+            let unsound = |why| Err(Error::Unsound(format!("{} {why}", disk.name(one.key.place()))));
+            match one.about.kind {
+                _ if one.key.path.len() > PATH_BYTES_MAX => return unsound("has a path of more than 4095 bytes"),
+                Kind::Mount => return unsound("is a mount within the data. Mount it elsewhere"),
+                Kind::Device => return unsound("is a device, which means nothing on another host"),
+                Kind::Directory => {}
+                Kind::File | Kind::Symlink | Kind::Fifo | Kind::Socket => continue,
+            }
+            disk.go_on()?;
+            let listed = one.unless_gone(disk, motion, disk.files.list(one.key.place()))?;
+            let parent = one.key.clone();
+            let children = listed.into_iter().flatten().filter(|(_, about)| about.kind != Kind::Socket);
+            found.extend(children.map(|(name, about)| Found { key: parent.child(&name), about, first: None }));
+        }
+        found.stable_sort_by(|one, other| one.key.cmp(&other.key));
+        let mut firsts = BTreeMap::new();
+        for one in found.iter_mut().filter(|one| one.about.kind == Kind::File && one.about.links > 1) {
+            let inode = (one.key.root, one.about.stamp.inode, one.about.born);
+            let first = firsts.entry(inode).or_insert_with(|| one.key.path.clone());
+            one.first = (*first != one.key.path).then(|| first.clone());
+        }
+        Ok(Self { found, roots, now })
+    }
+
+    /// A hash of all stamps, which tells whether anything has changed between two walks.
+    pub(crate) fn fingerprint(&self) -> Hash {
+        let mut hasher = blake3::Hasher::new();
+        for Found { key, about: About { stamp, .. }, .. } in &self.found {
+            let times = [stamp.modified, stamp.changed].map(i64::cast_unsigned);
+            let numbers = [key.path.len() as u64, stamp.inode, stamp.size, times[0], times[1]];
+            hasher.update(numbers.map(u64::to_le_bytes).as_flattened()).update(&key.path);
+        }
+        shortened(hasher.finalize())
+    }
+
+    /// The most that an index of these files would weigh, apart from their attributes.
+    pub(crate) fn weight(&self) -> u64 {
+        let blocks = |one: &Found| one.size().unwrap_or(0).div_ceil(BLOCK);
+        let weights =
+            self.found.iter().map(|one| ENTRY_WEIGHT + one.key.path.len() as u64 + BLOCK_WEIGHT * blocks(one));
+        weights.fold(0, u64::saturating_add)
+    }
+}

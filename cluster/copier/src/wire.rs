@@ -1,0 +1,285 @@
+//! The frames between an owner and a standby. Both directions move while a host works on its files.
+
+use std::{convert::Infallible, future, io, time::Duration};
+
+use postroad_core::{
+    codec::{self, Message, WireError},
+    time::Clock,
+};
+use serde::{Deserialize, Serialize};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
+    sync::{mpsc, oneshot},
+};
+
+use crate::{
+    error::Error,
+    limits::{
+        ALIVE_EVERY, BODY_BYTES_MAX, CLOSING_MAX, FRAMES_QUEUED_MAX, HEAD_BYTES_MAX, SENTENCE_CHARS_MAX, SILENCE_MAX,
+        STALL_MAX,
+    },
+    operation::{Batch, Hash, Operation},
+    record::Finished,
+    stored::FORMAT,
+    work::within,
+};
+
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+/// The owner offers, and the standby accepts and perhaps lists. Then the owner sends operations, and commits.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Frame {
+    Alive,
+    Refusal(Error),
+    Offer(Offer),
+    Accept(Accept),
+    /// The only frame with a body, which holds the bytes of its blocks.
+    Operations(Vec<Operation>),
+    Listed,
+    /// How many bytes a first copy will have in each root.
+    Expect(Vec<u64>),
+    /// Has the standby put what it has on its disk, which shortens the gap of a move.
+    Flush,
+    Flushed,
+    Commit(Commit),
+    Done,
+}
+
+impl Message for Frame {
+    const NAME: &'static str = "frame of a copy";
+    const TAG: Option<u8> = Some(FORMAT);
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Offer {
+    pub(crate) workload: u64,
+    pub(crate) term: u64,
+    pub(crate) platform: String,
+    /// The name of each root, and whether it is a single file.
+    pub(crate) roots: Vec<(String, bool)>,
+    /// What the owner believes that the standby has.
+    pub(crate) digests: Vec<Hash>,
+    pub(crate) is_thorough: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Accept {
+    /// The standby has no generation, and writes straight into its files.
+    pub(crate) is_first: bool,
+    /// It has something else than the owner believes, and lists that now.
+    pub(crate) lists: bool,
+    pub(crate) differences: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Commit {
+    pub(crate) finished: Finished,
+    pub(crate) digests: Vec<Hash>,
+    /// The copy's moment was this long ago, and this long after the standby accepted. The hosts' clocks may differ.
+    pub(crate) age: Duration,
+    pub(crate) after_accept: Duration,
+}
+
+/// A frame's bytes: the lengths of both parts with its head, and its body.
+struct Encoded(Vec<u8>, Vec<u8>);
+
+impl Encoded {
+    fn new(frame: &Frame, body: Vec<u8>) -> Self {
+        let head = codec::encode(frame);
+        let lengths = [head.len(), body.len()].map(|length| (length as u32).to_le_bytes());
+        Self([lengths.as_flattened(), &head].concat(), body)
+    }
+
+    async fn write(&self, stream: &mut (impl AsyncWrite + Unpin + ?Sized)) -> io::Result<()> {
+        stream.write_all(&self.0).await?;
+        stream.write_all(&self.1).await?;
+        stream.flush().await
+    }
+}
+
+/// Tells a sender why this host takes no copy, in place of [`Site::receive`](crate::Site::receive).
+pub async fn refuse(stream: &mut (dyn Stream + '_), why: &Error) {
+    // A sender that no longer listens needs no reason.
+    if Encoded::new(&Frame::Refusal(why.clone()), Vec::new()).write(stream).await.is_ok() {
+        drop(stream.shutdown().await);
+    }
+}
+
+type Received = Result<(Frame, Vec<u8>), Error>;
+
+pub(crate) struct Wire<'a> {
+    clock: &'a dyn Clock,
+    outgoing: mpsc::Sender<Encoded>,
+    incoming: mpsc::Receiver<Received>,
+    /// Closed when the last frame is written.
+    written: oneshot::Receiver<()>,
+    /// Whether the peer has ended the conversation, and so needs no reason.
+    has_ended: bool,
+    pub(crate) bytes_sent: u64,
+}
+
+fn closed() -> Error {
+    Error::Failed("the connection to the other host has ended".into())
+}
+
+pub(crate) fn out_of_turn() -> Error {
+    Error::of_peer("a frame out of turn")
+}
+
+impl<'a> Wire<'a> {
+    /// The wire, and what must be polled beside its user.
+    pub(crate) fn open(stream: &'a mut dyn Stream, clock: &'a dyn Clock) -> (Self, impl Future<Output = Infallible>) {
+        let (outgoing, to_write) = mpsc::channel(FRAMES_QUEUED_MAX);
+        let (read, incoming) = mpsc::channel(FRAMES_QUEUED_MAX);
+        let (writing, written) = oneshot::channel();
+        let pumps = async move {
+            let (reader, writer) = tokio::io::split(stream);
+            let write = async move {
+                // The reader learns of a broken stream too, and perhaps of the reason.
+                drop(write_frames(writer, clock, to_write).await);
+                drop(writing);
+            };
+            tokio::join!(biased; write, read_frames(reader, clock, read));
+            future::pending().await
+        };
+        (Self { clock, outgoing, incoming, written, has_ended: false, bytes_sent: 0 }, pumps)
+    }
+
+    pub(crate) async fn send(&mut self, frame: Frame) -> Result<(), Error> {
+        self.send_encoded(Encoded::new(&frame, Vec::new())).await
+    }
+
+    pub(crate) async fn send_batch(&mut self, batch: Batch) -> Result<(), Error> {
+        self.send_encoded(Encoded::new(&Frame::Operations(batch.operations), batch.bytes)).await
+    }
+
+    async fn send_encoded(&mut self, encoded: Encoded) -> Result<(), Error> {
+        self.bytes_sent += (encoded.0.len() + encoded.1.len()) as u64;
+        let (outgoing, clock) = (self.outgoing.clone(), self.clock);
+        if self.unless_broken(outgoing.send(encoded)).await?.is_ok() {
+            return Ok(());
+        }
+        Err(within(clock, CLOSING_MAX, self.receive()).await.and_then(Result::err).unwrap_or_else(closed))
+    }
+
+    pub(crate) async fn receive(&mut self) -> Received {
+        let stalled = || Error::Failed("the other host has made no progress for hours".into());
+        let received = within(self.clock, STALL_MAX, self.incoming.recv()).await.ok_or_else(stalled)?;
+        let received = received.unwrap_or_else(|| Err(closed()));
+        self.has_ended |= received.is_err();
+        received
+    }
+
+    /// Waits for something else, at a time when the peer has nothing to say.
+    pub(crate) async fn unless_broken<T>(&mut self, future: impl Future<Output = T>) -> Result<T, Error> {
+        self.check()?;
+        tokio::select! {
+            biased;
+            value = future => Ok(value),
+            received = self.receive() => Err(received.err().unwrap_or_else(out_of_turn)),
+        }
+    }
+
+    /// Fails if the peer has gone or refused.
+    pub(crate) fn check(&mut self) -> Result<(), Error> {
+        let Ok(received) = self.incoming.try_recv() else { return Ok(()) };
+        self.has_ended |= received.is_err();
+        Err(received.err().unwrap_or_else(out_of_turn))
+    }
+
+    /// Tells the peer of a failure on this side, and waits briefly until it has read everything.
+    pub(crate) async fn close(self, side: &str, failure: Option<&Error>) {
+        let Self { clock, outgoing, mut incoming, written, has_ended, .. } = self;
+        let refusal = failure.filter(|_| !has_ended).map(|error| {
+            Encoded::new(&Frame::Refusal(error.clone().reworded(|text| format!("on {side}, {text}"))), Vec::new())
+        });
+        let tell = async move {
+            if let Some(refusal) = refusal {
+                drop(outgoing.send(refusal).await);
+            }
+            drop(outgoing);
+            drop(written.await);
+        };
+        let listen = async { while incoming.recv().await.is_some() {} };
+        within(clock, CLOSING_MAX, async { tokio::join!(biased; tell, listen) }).await;
+    }
+}
+
+/// Runs a conversation while the frames of its wire move.
+pub(crate) async fn converse<T>(pumps: impl Future<Output = Infallible>, talk: impl Future<Output = T>) -> T {
+    tokio::select! {
+        biased;
+        never = pumps => match never {},
+        value = talk => value,
+    }
+}
+
+async fn write_frames(
+    mut stream: impl AsyncWrite + Unpin,
+    clock: &dyn Clock,
+    mut frames: mpsc::Receiver<Encoded>,
+) -> io::Result<()> {
+    loop {
+        match within(clock, ALIVE_EVERY, frames.recv()).await {
+            Some(Some(frame)) => frame.write(&mut stream).await?,
+            Some(None) => return stream.shutdown().await,
+            None => Encoded::new(&Frame::Alive, Vec::new()).write(&mut stream).await?,
+        }
+    }
+}
+
+async fn read_frames(mut stream: impl AsyncRead + Unpin, clock: &dyn Clock, frames: mpsc::Sender<Received>) {
+    loop {
+        let received = match read_frame(&mut stream, clock).await {
+            Ok((Frame::Alive, _)) => continue,
+            Ok((Frame::Refusal(error), _)) => Err(heard(error)),
+            other => other,
+        };
+        let is_last = received.is_err();
+        if frames.send(received).await.is_err() || is_last {
+            return;
+        }
+    }
+}
+
+/// A peer's sentence stays one line of text, and its loss is not this host's.
+fn heard(error: Error) -> Error {
+    let printable = |letter: char| if letter.is_control() { ' ' } else { letter };
+    match error.reworded(|text| text.chars().take(SENTENCE_CHARS_MAX).map(printable).collect()) {
+        Error::Lost(text) => Error::Failed(text),
+        other => other,
+    }
+}
+
+async fn read_frame(stream: &mut (impl AsyncRead + Unpin), clock: &dyn Clock) -> Received {
+    let lengths = read_bytes(stream, clock, 8).await?;
+    let [head, body] = [0, 4].map(|start| u32::from_le_bytes(std::array::from_fn(|at| lengths[start + at])) as usize);
+    if head > HEAD_BYTES_MAX || body > BODY_BYTES_MAX {
+        return Err(Error::of_peer("a frame that is too long"));
+    }
+    let frame = codec::decode(&read_bytes(stream, clock, head).await?).map_err(|error| match error {
+        WireError::Version { found, .. } => {
+            Error::Unsound(format!("the other host sends copies of format {found}. Update both to one release"))
+        }
+        _ => Error::of_peer("a frame that cannot be read"),
+    })?;
+    Ok((frame, read_bytes(stream, clock, body).await?))
+}
+
+async fn read_bytes(stream: &mut (impl AsyncRead + Unpin), clock: &dyn Clock, length: usize) -> Result<Vec<u8>, Error> {
+    let mut bytes = Vec::with_capacity(length);
+    let mut stream = stream.take(length as u64);
+    while bytes.len() < length {
+        match within(clock, SILENCE_MAX, stream.read_buf(&mut bytes)).await {
+            Some(Ok(0)) => return Err(closed()),
+            Some(Ok(_)) => {}
+            Some(Err(error)) => {
+                return Err(Error::Failed(format!("the connection to the other host has failed: {error}")));
+            }
+            None => return Err(Error::Failed(format!("the other host was silent for {} s", SILENCE_MAX.as_secs()))),
+        }
+    }
+    Ok(bytes)
+}

@@ -1,0 +1,198 @@
+//! Runs what blocks on threads, and knows when all of it has ended.
+
+use std::{
+    io,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use postroad_core::time::Clock;
+use tokio::sync::{RwLock, oneshot};
+
+use crate::{
+    error::Error,
+    files::{About, Files, Place, Root},
+    ports::{Pending, Threads},
+};
+
+/// The files, as a job on a thread has them.
+pub(crate) struct Disk {
+    pub(crate) files: Arc<dyn Files>,
+    is_dropped: AtomicBool,
+}
+
+impl Disk {
+    fn new(files: &Arc<dyn Files>) -> Self {
+        Self { files: Arc::clone(files), is_dropped: AtomicBool::new(false) }
+    }
+
+    /// Ends a long job for which nobody waits any more.
+    pub(crate) fn go_on(&self) -> Result<(), Error> {
+        if self.is_dropped.load(Ordering::Relaxed) {
+            Err(Error::Failed("the copy was given up".into()))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Makes one call of the port, and gives its failure a sentence.
+    pub(crate) fn at<T>(
+        &self,
+        doing: &str,
+        place: Place<'_>,
+        call: impl FnOnce(&dyn Files) -> io::Result<T>,
+    ) -> Result<T, Error> {
+        call(&*self.files).map_err(|error| Error::of_io(doing, &self.name(place), &error))
+    }
+
+    pub(crate) fn about(&self, place: Place<'_>) -> Result<Option<About>, Error> {
+        self.at("look at", place, |files| files.about(place))
+    }
+
+    pub(crate) fn sync(&self, root: usize) -> Result<(), Error> {
+        self.at("sync", top(root), |files| files.sync(Root::Data(root)))
+    }
+
+    pub(crate) fn sync_all(&self) -> Result<(), Error> {
+        (0..self.files.roots().len()).try_for_each(|root| self.sync(root))
+    }
+
+    /// Names that others have chosen are quoted, so that they stay text.
+    pub(crate) fn name(&self, place: Place<'_>) -> String {
+        let root = match place.root {
+            Root::Data(root) => &self.files.roots()[root],
+            Root::Own => "the copier's directory",
+        };
+        if place.path.is_empty() {
+            return root.into();
+        }
+        let path: String = String::from_utf8_lossy(place.path).chars().take(200).collect();
+        format!("{path:?} in {root}")
+    }
+}
+
+pub(crate) const fn top(root: usize) -> Place<'static> {
+    Place { root: Root::Data(root), path: b"" }
+}
+
+/// A value that jobs use in turn.
+#[derive(Default)]
+pub(crate) struct Shared<T>(Arc<Mutex<T>>);
+
+impl<T> Shared<T> {
+    pub(crate) fn new(value: T) -> Self {
+        Self(Arc::new(Mutex::new(value)))
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, T> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<T> Clone for Shared<T> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+/// The jobs of one call.
+pub(crate) struct Work<'a> {
+    threads: &'a dyn Threads,
+    pub(crate) clock: &'a dyn Clock,
+    disk: Arc<Disk>,
+    /// Each job holds it for reading, also when its call was dropped.
+    busy: Arc<RwLock<()>>,
+}
+
+impl<'a> Work<'a> {
+    pub(crate) fn new(
+        files: &Arc<dyn Files>,
+        threads: &'a dyn Threads,
+        clock: &'a dyn Clock,
+        busy: Arc<RwLock<()>>,
+    ) -> Self {
+        Self { threads, clock, disk: Arc::new(Disk::new(files)), busy }
+    }
+
+    pub(crate) fn roots(&self) -> &[String] {
+        self.disk.files.roots()
+    }
+
+    /// The time of stamps.
+    pub(crate) fn now(&self) -> i64 {
+        self.disk.files.now()
+    }
+
+    /// When the host has booted, by the clock of stamps. It changes with a reboot, and when that clock is set.
+    pub(crate) fn epoch(&self) -> i64 {
+        self.now().saturating_sub_unsigned(self.clock.now().0)
+    }
+
+    /// Waits for the jobs that were dropped.
+    pub(crate) async fn idle(&self) {
+        drop(self.busy.write().await);
+    }
+
+    /// The job begins before its future is polled.
+    pub(crate) fn run<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&Disk) -> Result<T, Error> + Send + 'static,
+    ) -> Pending<Result<T, Error>> {
+        let (disk, busy) = (Arc::clone(&self.disk), Arc::clone(&self.busy).try_read_owned());
+        start(self.threads, move || {
+            let _busy = busy;
+            disk.go_on().and_then(|()| job(&disk))
+        })
+    }
+
+    pub(crate) fn on<V: Send + 'static, T: Send + 'static>(
+        &self,
+        value: &Shared<V>,
+        job: impl FnOnce(&mut V, &Disk) -> Result<T, Error> + Send + 'static,
+    ) -> Pending<Result<T, Error>> {
+        let value = value.clone();
+        self.run(move |disk| job(&mut value.lock(), disk))
+    }
+}
+
+impl Drop for Work<'_> {
+    fn drop(&mut self) {
+        self.disk.is_dropped.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Runs a job that only reads, for which no later call needs to wait.
+pub(crate) fn run_alone<T: Send + 'static>(
+    files: &Arc<dyn Files>,
+    threads: &dyn Threads,
+    job: impl FnOnce(&Disk) -> Result<T, Error> + Send + 'static,
+) -> Pending<Result<T, Error>> {
+    let disk = Disk::new(files);
+    start(threads, move || job(&disk))
+}
+
+fn start<T: Send + 'static>(
+    threads: &dyn Threads,
+    job: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Pending<Result<T, Error>> {
+    let (sender, mut result) = oneshot::channel();
+    let ended = threads.run(Box::new(move || drop(sender.send(job()))));
+    Box::pin(async move {
+        ended.await;
+        result.try_recv().unwrap_or_else(|_| Err(Error::Failed("a thread has ended before its work".into())))
+    })
+}
+
+/// Nothing if the time is over first.
+pub(crate) async fn within<T>(clock: &dyn Clock, time: Duration, future: impl Future<Output = T>) -> Option<T> {
+    let deadline = clock.now().saturating_add(time);
+    tokio::select! {
+        biased;
+        value = future => Some(value),
+        // Most futures are ready at once, and then need no timer.
+        () = async { clock.sleep_until(deadline).await } => None,
+    }
+}

@@ -1,0 +1,172 @@
+//! Carries out operations on a standby's files.
+
+use std::{collections::BTreeSet, mem};
+
+use crate::{
+    error::Error,
+    files::{About, File, Kind, New, Stamp},
+    index::Index,
+    limits::BLOCK,
+    operation::{Block, Item, Key, Operation, Seen, Shape},
+    work::Disk,
+};
+
+/// Removes a name and all below it, if it is there.
+pub(crate) fn remove_all(disk: &Disk, key: &Key) -> Result<(), Error> {
+    let Some(about) = disk.about(key.place())? else { return Ok(()) };
+    let mut left = vec![(key.clone(), about.kind == Kind::Directory)];
+    while let Some((key, may_hold_more)) = left.pop() {
+        disk.go_on()?;
+        if may_hold_more {
+            let listed = disk.at("list", key.place(), |files| files.list(key.place()))?;
+            left.push((key.clone(), false));
+            left.extend(listed.iter().map(|(name, about)| (key.child(name), about.kind == Kind::Directory)));
+        } else {
+            disk.at("remove", key.place(), |files| files.remove(key.place()))?;
+        }
+    }
+    Ok(())
+}
+
+/// Makes a name, unless it is the right one already.
+fn ensure(disk: &Disk, key: &Key, new: New<'_>, is_right: impl FnOnce(&About) -> bool) -> Result<(), Error> {
+    match disk.about(key.place())? {
+        Some(about) if is_right(&about) => return Ok(()),
+        Some(_) => remove_all(disk, key)?,
+        None => {}
+    }
+    disk.at("make", key.place(), |files| files.make(key.place(), new))
+}
+
+struct Open {
+    key: Key,
+    file: Box<dyn File>,
+    size: u64,
+    /// From here on the file has only zeros.
+    written: u64,
+}
+
+impl Open {
+    fn resize(&mut self, disk: &Disk, size: u64) -> Result<(), Error> {
+        if size != self.size {
+            disk.at("resize", self.key.place(), |_| self.file.set_size(size))?;
+            (self.size, self.written) = (size, self.written.min(size));
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, disk: &Disk, block: &Block, bytes: &[u8]) -> Result<(), Error> {
+        let start = block.number * BLOCK;
+        let (end, stale_end) = (start + bytes.len() as u64, self.written.min(start + BLOCK));
+        disk.at("write", self.key.place(), |_| {
+            if !bytes.is_empty() {
+                self.file.write_at(start, bytes)?;
+            }
+            if end < stale_end { self.file.punch_hole(end, stale_end - end) } else { Ok(()) }
+        })?;
+        if !bytes.is_empty() {
+            self.written = self.written.max(end);
+        }
+        Ok(())
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Writer {
+    open: Option<Open>,
+    /// The names whose links and metadata are still to be set.
+    touched: BTreeSet<Key>,
+}
+
+impl Writer {
+    /// Carries out an operation whose blocks are in these bytes.
+    pub(crate) fn apply(&mut self, disk: &Disk, operation: &Operation, bytes: &[u8]) -> Result<(), Error> {
+        disk.go_on()?;
+        if !self.touched.contains(operation.key()) {
+            self.touched.insert(operation.key().clone());
+        }
+        match operation {
+            Operation::Remove(key) => {
+                self.open = None;
+                remove_all(disk, key)
+            }
+            Operation::Cut(key, size) => match disk.about(key.place())? {
+                Some(about) if about.kind == Kind::File && about.stamp.size > *size => {
+                    self.open(disk, key)?.resize(disk, *size)
+                }
+                _ => Ok(()),
+            },
+            Operation::Put(key, item, _) => match &item.shape {
+                Shape::File { size } => self.open(disk, key)?.resize(disk, *size),
+                Shape::Directory => ensure(disk, key, New::Directory, |about| about.kind == Kind::Directory),
+                Shape::Fifo => ensure(disk, key, New::Fifo, |about| about.kind == Kind::Fifo),
+                Shape::Symlink { target } => {
+                    ensure(disk, key, New::Symlink { target }, |about| about.kind == Kind::Symlink)
+                }
+                Shape::Link { .. } => Ok(()),
+            },
+            Operation::Blocks(key, blocks) => {
+                let open = self.open(disk, key)?;
+                blocks.iter().try_for_each(|block| open.write(disk, block, block.within(bytes).unwrap_or_default()))
+            }
+        }
+    }
+
+    fn open(&mut self, disk: &Disk, key: &Key) -> Result<&mut Open, Error> {
+        if let Some(open) = self.open.take().filter(|open| open.key == *key) {
+            return Ok(self.open.insert(open));
+        }
+        let place = key.place();
+        let file = match disk.at("write", place, |files| files.open_to_write(place)) {
+            // A socket is in no index, so nothing has removed it.
+            Err(_) if disk.about(place)?.is_some_and(|about| about.kind != Kind::File) => {
+                remove_all(disk, key)?;
+                disk.at("write", place, |files| files.open_to_write(place))?
+            }
+            opened => opened?,
+        };
+        let size = disk.at("look at", place, |_| file.about())?.stamp.size;
+        Ok(self.open.insert(Open { key: key.clone(), file, size, written: size }))
+    }
+
+    /// Makes the hard links and sets the metadata, which writing has changed. Then it notes the new stamps in the index,
+    /// to be trusted until this time.
+    pub(crate) fn settle(&mut self, disk: &Disk, index: &mut Index, until: Option<i64>) -> Result<(), Error> {
+        self.open = None;
+        let mut keys = mem::take(&mut self.touched);
+        index.widen(&mut keys);
+        for key in &keys {
+            let Some(Item { shape: Shape::Link { first }, .. }) = index.item(key) else { continue };
+            disk.go_on()?;
+            if let Some(file) = disk.about(key.with(first).place())?.filter(|file| file.kind == Kind::File) {
+                let is_it = |about: &About| about.kind == Kind::File && about.stamp.inode == file.stamp.inode;
+                ensure(disk, key, New::HardLink { existing: first }, is_it)?;
+            }
+        }
+        // A file's first name comes before its others, whose stamps are then the final ones too.
+        for key in &keys {
+            let Some(item) = index.item(key) else { continue };
+            disk.go_on()?;
+            if let Some(about) = described(item) {
+                disk.at("set the metadata of", key.place(), |files| {
+                    files.describe(key.place(), &about, &item.attributes)
+                })?;
+            }
+            let seen = disk.about(key.place())?.map(|about| Seen { stamp: about.stamp, until });
+            index.see(key, seen.unwrap_or_default());
+        }
+        Ok(())
+    }
+}
+
+fn described(item: &Item) -> Option<About> {
+    let kind = match item.shape {
+        Shape::Directory => Kind::Directory,
+        Shape::File { .. } => Kind::File,
+        Shape::Symlink { .. } => Kind::Symlink,
+        Shape::Fifo => Kind::Fifo,
+        Shape::Link { .. } => return None,
+    };
+    let stamp = Stamp { size: item.size().unwrap_or(0), modified: item.modified, ..Stamp::default() };
+    Some(About { kind, stamp, born: 0, mode: item.mode, user: item.user, group: item.group, links: 1 })
+}

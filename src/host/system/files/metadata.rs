@@ -1,0 +1,127 @@
+//! Reads and sets the metadata of an inode for which there is a descriptor.
+
+use std::{
+    ffi::CStr,
+    io,
+    os::fd::{AsFd, AsRawFd as _, OwnedFd},
+};
+
+use postroad_copier::files::{About, Attributes, Kind, Stamp};
+use rustix::{
+    fs::{
+        self as unix, AtFlags, CWD, FileType, Gid, Mode, Statx, StatxAttributes, StatxFlags, StatxTimestamp, Timespec,
+        Timestamps, UTIME_OMIT, Uid, XattrFlags,
+    },
+    io::Errno,
+};
+
+const SECOND: i64 = 1_000_000_000;
+/// The longest value of an attribute and the longest list of their names that Linux allows.
+const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
+/// Each host's policy gives this label, and the engine sets it anew for each container.
+const LABEL: &[u8] = b"security.selinux";
+
+/// A path that leads to the descriptor's own inode, and no further if that is a symbolic link.
+pub(super) fn in_proc(found: &OwnedFd) -> String {
+    format!("/proc/self/fd/{}", found.as_raw_fd())
+}
+
+/// The empty name stands for the descriptor itself.
+pub(super) fn stat(at: impl AsFd, name: &CStr) -> rustix::io::Result<Statx> {
+    let flags = AtFlags::EMPTY_PATH | AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT;
+    unix::statx(at, name, flags, StatxFlags::BASIC_STATS | StatxFlags::BTIME)
+}
+
+pub(super) const fn nanoseconds(seconds: i64, nanoseconds: i64) -> i64 {
+    seconds.saturating_mul(SECOND).saturating_add(nanoseconds)
+}
+
+pub(super) fn about(stat: &Statx) -> About {
+    let time = |time: StatxTimestamp| nanoseconds(time.tv_sec, time.tv_nsec.into());
+    let kind = match FileType::from_raw_mode(stat.stx_mode.into()) {
+        FileType::Directory => Kind::Directory,
+        FileType::RegularFile => Kind::File,
+        FileType::Symlink => Kind::Symlink,
+        FileType::Fifo => Kind::Fifo,
+        FileType::Socket => Kind::Socket,
+        FileType::CharacterDevice | FileType::BlockDevice | FileType::Unknown => Kind::Device,
+    };
+    let (modified, changed) = (time(stat.stx_mtime), time(stat.stx_ctime));
+    About {
+        kind,
+        stamp: Stamp { inode: stat.stx_ino, size: stat.stx_size, modified, changed },
+        born: if stat.stx_mask & StatxFlags::BTIME.bits() == 0 { 0 } else { time(stat.stx_btime) },
+        mode: u32::from(stat.stx_mode) & 0o7777,
+        user: stat.stx_uid,
+        group: stat.stx_gid,
+        links: stat.stx_nlink,
+    }
+}
+
+/// A subvolume of btrfs counts as a mount, since it numbers its inodes anew.
+pub(super) fn about_child(parent: &Statx, child: &Statx) -> About {
+    let about = about(child);
+    let is_elsewhere = (child.stx_dev_major, child.stx_dev_minor) != (parent.stx_dev_major, parent.stx_dev_minor);
+    let is_mount =
+        child.stx_attributes.contains(StatxAttributes::MOUNT_ROOT) || (about.kind == Kind::Directory && is_elsewhere);
+    if is_mount { About { kind: Kind::Mount, ..about } } else { about }
+}
+
+fn attribute_names(path: &str) -> io::Result<Vec<Vec<u8>>> {
+    // Few files have any, and asking for the size needs no buffer.
+    match unix::listxattr(path, &mut [0_u8; 0][..]) {
+        Ok(0) | Err(Errno::OPNOTSUPP) => return Ok(Vec::new()),
+        Ok(_) => {}
+        Err(error) => return Err(error.into()),
+    }
+    let mut list = vec![0; ATTRIBUTE_BYTES_MAX];
+    let length = unix::listxattr(path, &mut list[..])?;
+    let names = list[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty() && *name != LABEL);
+    Ok(names.map(<[u8]>::to_vec).collect())
+}
+
+pub(super) fn attributes(found: &OwnedFd) -> io::Result<Attributes> {
+    let (path, mut attributes) = (in_proc(found), Attributes::new());
+    for name in attribute_names(&path)? {
+        let mut value = vec![0; ATTRIBUTE_BYTES_MAX];
+        match unix::getxattr(&path, &name[..], &mut value[..]) {
+            Ok(length) => attributes.push((name, value[..length].to_vec())),
+            Err(Errno::NODATA) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    attributes.sort_unstable();
+    Ok(attributes)
+}
+
+/// A new owner clears setuid and capabilities, and an access list changes the mode. Hence this order.
+pub(super) fn describe(found: &OwnedFd, wanted: &About, attributes: &Attributes) -> io::Result<()> {
+    let (path, present) = (in_proc(found), about(&stat(found, c"")?));
+    if present.kind != wanted.kind {
+        return Err(io::Error::new(io::ErrorKind::NotFound, "it is another kind of file"));
+    }
+    if (present.user, present.group) != (wanted.user, wanted.group) {
+        let (user, group) = (Uid::from_raw(wanted.user), Gid::from_raw(wanted.group));
+        unix::chownat(found, c"", Some(user), Some(group), AtFlags::EMPTY_PATH)?;
+    }
+    let (has_mode, names) = (present.kind != Kind::Symlink, attribute_names(&path)?);
+    if has_mode && present.mode & 0o200 == 0 && !(names.is_empty() && attributes.is_empty()) {
+        // A node that is not root may change attributes only where it may write.
+        unix::chmod(&path, Mode::from_raw_mode(present.mode | 0o200))?;
+    }
+    for name in names.iter().filter(|name| !attributes.iter().any(|(wanted, _)| wanted == *name)) {
+        unix::removexattr(&path, &name[..])?;
+    }
+    for (name, value) in attributes.iter().filter(|(name, _)| name != LABEL) {
+        unix::setxattr(&path, &name[..], value, XattrFlags::empty())?;
+    }
+    if has_mode {
+        unix::chmod(&path, Mode::from_raw_mode(wanted.mode))?;
+    }
+    let modified = wanted.stamp.modified;
+    let times = Timestamps {
+        last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
+        last_modification: Timespec { tv_sec: modified.div_euclid(SECOND), tv_nsec: modified.rem_euclid(SECOND) },
+    };
+    Ok(unix::utimensat(CWD, &path, &times, AtFlags::empty())?)
+}

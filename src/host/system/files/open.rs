@@ -1,0 +1,66 @@
+//! An open regular file.
+
+use std::{fs, io, os::unix::fs::FileExt as _};
+
+use postroad_copier::files::{About, File};
+use rustix::{
+    fs::{FallocateFlags, SeekFrom, fallocate, seek},
+    io::Errno,
+};
+
+use super::metadata::{about, stat};
+
+/// A shorter hole frees no page.
+const PAGE: u64 = 4096;
+
+pub(super) struct OpenFile(pub(super) fs::File);
+
+impl File for OpenFile {
+    fn about(&self) -> io::Result<About> {
+        Ok(about(&stat(&self.0, c"")?))
+    }
+
+    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        let mut filled = 0;
+        while filled < buffer.len() {
+            match self.0.read_at(&mut buffer[filled..], offset + filled as u64) {
+                Ok(0) => break,
+                Ok(read) => filled += read,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(filled)
+    }
+
+    fn next_data(&self, offset: u64) -> io::Result<Option<u64>> {
+        match seek(&self.0, SeekFrom::Data(offset)) {
+            Err(Errno::NXIO) => Ok(None),
+            found => Ok(Some(found?)),
+        }
+    }
+
+    fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.0.write_all_at(bytes, offset)
+    }
+
+    fn punch_hole(&self, offset: u64, length: u64) -> io::Result<()> {
+        if length >= PAGE {
+            match fallocate(&self.0, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, length) {
+                Err(Errno::OPNOTSUPP) => {}
+                punched => return Ok(punched?),
+            }
+        }
+        let end = offset.saturating_add(length).min(self.0.metadata()?.len());
+        let zeros = [0; PAGE as usize];
+        (offset..end).step_by(zeros.len()).try_for_each(|at| self.write_at(at, &zeros[..PAGE.min(end - at) as usize]))
+    }
+
+    fn set_size(&self, size: u64) -> io::Result<()> {
+        self.0.set_len(size)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.0.sync_data()
+    }
+}
