@@ -136,9 +136,9 @@ pub(super) fn settle(
     }
     let node = home(draft, before, has_data);
     let original = before.and_then(|before| before.status.as_ref()?.original.as_ref());
-    // In an original's place the ports are published anyway.
+    // In an original's place the ports are published anyway, but with its data it may come to run elsewhere.
     let is_adopted = draft.original.is_some() || original.is_some_and(|it| Some(&it.node) == node.as_ref());
-    if node.is_none() || is_adopted && draft.spec.on.len() == 1 || too_old.is_some() {
+    if node.is_none() || is_adopted && !has_data || too_old.is_some() {
         spec.host_uses.remove(&HostUse::Ports);
     }
     if let (Some(node), Some(definition)) = (&node, described.as_ref().and_then(|it| it.definition.as_ref()))
