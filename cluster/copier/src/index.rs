@@ -37,9 +37,9 @@ impl Hashes {
 
     fn cut(&mut self, size: u64) {
         let last = size / BLOCK;
-        let is_split = !size.is_multiple_of(BLOCK) && self.get(last) != HOLE;
         self.rest.split_off(&last);
-        self.set(last, if is_split { UNKNOWN } else { HOLE });
+        // Even a hole is sent again, since the spool forgets what it had of this block.
+        self.set(last, if size.is_multiple_of(BLOCK) { HOLE } else { UNKNOWN });
     }
 
     pub(crate) fn within(&self, numbers: Range<u64>) -> impl Iterator<Item = (u64, Hash)> {

@@ -1,1 +1,385 @@
+//! The copier on real directories, without a cluster.
 
+mod bed;
+mod hostile;
+mod random;
+
+use std::{
+    ffi::OsStr,
+    fs, io,
+    os::unix::{
+        ffi::OsStrExt as _,
+        fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, lchown, symlink},
+        net::UnixListener,
+    },
+    path::Path,
+    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use postroad_copier::{
+    Ending, Error, Generation, Role, Sending, check_roots, estimate,
+    files::{New, Place, Root},
+};
+use postroad_host::system::files::SystemThreads;
+use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rustix::fs::{XattrFlags, removexattr, setxattr};
+
+use self::bed::{Bed, Host, TestClock, WORKLOAD, tick};
+
+const BLOCK: u64 = 64 << 10;
+
+fn noise(seed: u64, blocks: u64) -> Vec<u8> {
+    let mut bytes = vec![0; (blocks * BLOCK) as usize];
+    StdRng::seed_from_u64(seed).fill_bytes(&mut bytes);
+    bytes
+}
+
+fn overwrite(path: &Path, offset: u64, bytes: &[u8]) {
+    fs::OpenOptions::new().write(true).open(path).unwrap().write_all_at(bytes, offset).unwrap();
+}
+
+fn moving(bed: &Bed) -> Sending {
+    Sending { ending: Ending::Move { id: 3, stopped: Box::pin(async { Ok(()) }) }, ..bed.sending() }
+}
+
+/// The calls that a host makes from now on, as `open data/file` or `write own/record`.
+fn calls(host: &Host) -> Arc<Mutex<Vec<String>>> {
+    let calls = Arc::new(Mutex::new(Vec::new()));
+    let noted = calls.clone();
+    host.watched.hook(move |call, place| {
+        let root = if place.root == Root::Own { "own" } else { "data" };
+        noted.lock().unwrap().push(format!("{call} {root}/{}", place.path.escape_ascii()));
+        Ok(())
+    });
+    calls
+}
+
+#[tokio::test]
+async fn a_copy_keeps_all_metadata_and_any_name() {
+    let mut bed = Bed::new(&[("data/closed/file", b"1"), ("data/first", b"22"), ("data/empty", b"")]).await;
+    let data = bed.owner.path("data");
+    for name in [&b"-rf\n\x1b[0m *"[..], b"\xff\xfe", &[b'n'; 255]] {
+        fs::write(data.join(OsStr::from_bytes(name)), name).unwrap();
+    }
+    fs::hard_link(data.join("first"), data.join("second")).unwrap();
+    fs::hard_link(data.join("first"), data.join("third")).unwrap();
+    symlink("/nowhere/at/all", data.join("link")).unwrap();
+    bed.owner.files.make(Place { root: Root::Data(0), path: b"fifo" }, New::Fifo).unwrap();
+    let _socket = UnixListener::bind(data.join("socket")).unwrap();
+    let sparse = fs::File::create(data.join("sparse")).unwrap();
+    sparse.write_all_at(b"middle", 5 << 20).unwrap();
+    sparse.set_len(9 << 20).unwrap();
+    sparse.set_modified(std::time::UNIX_EPOCH - Duration::new(5, 123)).unwrap();
+    if rustix::process::geteuid().is_root() {
+        for name in ["", "first", "link", "fifo"] {
+            lchown(data.join(name), Some(1234), Some(4321)).unwrap();
+        }
+    }
+    let has_attributes = setxattr(data.join("first"), "user.one", b"\0\x01", XattrFlags::empty()).is_ok();
+    let mode = |name, mode| fs::set_permissions(data.join(name), fs::Permissions::from_mode(mode)).unwrap();
+    mode("first", 0o6555);
+    mode("closed", 0o1555);
+    let copy = bed.copy().await;
+    assert_eq!((copy.files, copy.bytes), (11, (9 << 20) + 3 + 10 + 2 + 255));
+    assert!(fs::metadata(bed.standby.path("data/sparse")).unwrap().blocks() * 512 <= BLOCK);
+    assert!(!bed.standby.path("data/socket").exists());
+
+    mode("first", 0o755);
+    if has_attributes {
+        removexattr(data.join("first"), "user.one").unwrap();
+        setxattr(&data, "user.two", b"2", XattrFlags::empty()).unwrap();
+    }
+    fs::remove_file(data.join("first")).unwrap();
+    fs::remove_file(data.join("link")).unwrap();
+    symlink("elsewhere", data.join("link")).unwrap();
+    sparse.write_all_at(&[0; 6], 5 << 20).unwrap();
+    mode("closed", 0o755);
+    bed.owner.write("data/closed/more", "3");
+    bed.copy().await;
+    assert_eq!(fs::metadata(bed.standby.path("data/sparse")).unwrap().blocks(), 0);
+}
+
+#[tokio::test]
+async fn a_later_copy_sends_each_changed_block_once_and_nothing_for_a_new_name() {
+    let mut bed = Bed::new(&[("data/old/large", &noise(1, 80))]).await;
+    (0..300).for_each(|number| bed.owner.write(&format!("data/many/{number}"), "x"));
+    bed.copy().await;
+
+    let (large, pauses, mut seed) = (bed.owner.path("data/old/large"), bed.pauses.clone(), 1);
+    overwrite(&large, 0, b"changed");
+    bed.owner.watched.hook(move |_, place| {
+        if place.root != Root::Own && !pauses.is_frozen.load(Relaxed) {
+            seed += 1;
+            tick();
+            overwrite(&large, 0, &noise(seed, 1));
+        }
+        Ok(())
+    });
+    let sent = bed.try_copy(bed.sending()).await.0.unwrap().copy.unwrap().sent;
+    assert!((BLOCK..BLOCK + 1000).contains(&sent), "{sent}");
+    bed.owner.watched.unhook();
+    bed.copy().await;
+
+    fs::rename(bed.owner.path("data/old"), bed.owner.path("data/new")).unwrap();
+    let sent = bed.copy().await.sent;
+    assert!(sent < 3000, "{sent}");
+}
+
+#[tokio::test]
+async fn unchanged_files_are_walked_once_and_neither_read_nor_frozen() {
+    let mut bed = Bed::new(&[("data/file", b"1")]).await;
+    let first = bed.copy().await;
+    let (freezes, calls) = (bed.pauses.count.load(Relaxed), [calls(&bed.owner), calls(&bed.standby)]);
+    let second = bed.copy().await;
+    assert!(second.generation > first.generation && second.taken > first.taken && second.sent < 200);
+    assert_eq!(bed.pauses.count.load(Relaxed), freezes);
+    for calls in calls {
+        let mut calls = calls.lock().unwrap().clone();
+        calls.retain(|call| {
+            !["about", "open own", "write own/next", "write own/record"].iter().any(|it| call.starts_with(it))
+        });
+        assert_eq!(calls, ["list data/"]);
+    }
+}
+
+#[tokio::test]
+async fn stamps_that_are_young_or_from_before_a_jump_of_the_clock_are_not_trusted() {
+    let mut bed = Bed::new(&[("data/file", b"1")]).await;
+    let is_read = async |bed: &mut Bed, sending| {
+        let calls = calls(&bed.owner);
+        bed.copy_as(sending).await;
+        calls.lock().unwrap().contains(&"open data/file".to_owned())
+    };
+    bed.copy().await;
+    let sending = moving(&bed);
+    assert!(is_read(&mut bed, sending).await, "a move doubts the last hour");
+    bed.owner.watched.ahead.store(4000, Relaxed);
+    bed.copy().await;
+    let sending = moving(&bed);
+    assert!(!is_read(&mut bed, sending).await, "and no more");
+    bed.owner.watched.ahead.store(3990, Relaxed);
+    let sending = bed.sending();
+    assert!(is_read(&mut bed, sending).await, "the clock was set back");
+}
+
+#[tokio::test]
+async fn a_pause_that_is_broken_or_too_long_gives_no_generation() {
+    let mut bed = Bed::new(&[("data/file", b"1")]).await;
+    let first = bed.copy().await;
+    bed.owner.write("data/file", "2");
+    bed.pauses.is_broken.store(true, Relaxed);
+    assert_eq!(bed.try_copy(bed.sending()).await.0, Err(Error::Failed("a process ran".into())));
+    bed.pauses.is_broken.store(false, Relaxed);
+
+    let pauses = bed.pauses.clone();
+    bed.owner.watched.hook(move |_, _| {
+        // The disk answers only after the thaw.
+        while pauses.is_frozen.load(Relaxed) {
+            tick();
+        }
+        Ok(())
+    });
+    let (sent, _) = bed.try_copy(Sending { max_pause: Duration::from_millis(200), ..bed.sending() }).await;
+    assert!(matches!(sent, Err(Error::PauseTooShort(_))), "{sent:?}");
+    assert_eq!(bed.standby.stand_by(1).await.unwrap().copy, Some(first));
+    assert_eq!(fs::read(bed.standby.path("data/file")).unwrap(), b"1");
+}
+
+#[tokio::test]
+async fn no_disk_is_filled_and_a_full_owner_can_still_move() {
+    let mut bed = Bed::new(&[("data/file", &noise(1, 30))]).await;
+    bed.standby.watched.free.store(6_000_000, Relaxed);
+    assert!(matches!(bed.try_copy(bed.sending()).await.0, Err(Error::NoRoom(_))));
+    assert!(!bed.standby.path("data/file").exists());
+    bed.standby.watched.free.store(8_000_000, Relaxed);
+    let (first, before) = (bed.copy().await, bed.standby.picture());
+
+    // The journal would fit, but not together with what it adds.
+    bed.owner.write("data/more", noise(2, 30));
+    assert!(matches!(bed.try_copy(bed.sending()).await.0, Err(Error::NoRoom(_))));
+    assert_eq!((bed.standby.stand_by(1).await.unwrap().copy, bed.standby.picture()), (Some(first), before));
+    assert!(!bed.standby.path("own/blocks").exists());
+    bed.standby.watched.free.store(100_000_000, Relaxed);
+
+    bed.owner.watched.free.store(0, Relaxed);
+    let (file, mut seed) = (bed.owner.path("data/more"), 2);
+    *bed.pauses.on_freeze.lock().unwrap() = Some(Box::new(move || {
+        seed += 1;
+        fs::write(&file, noise(seed, 270)).unwrap();
+    }));
+    let (sent, _) = bed.try_copy(bed.sending()).await;
+    assert!(matches!(&sent, Err(Error::NoRoom(why)) if why.contains("copier's directory")), "{sent:?}");
+    *bed.pauses.on_freeze.lock().unwrap() = None;
+    bed.copy_as(moving(&bed)).await;
+}
+
+#[tokio::test]
+async fn a_first_copy_that_breaks_off_is_no_generation_and_is_resumed() {
+    let mut bed = Bed::new(&[("data/a", &noise(1, 40)), ("data/b", &noise(2, 2))]).await;
+    bed.standby.watched.hook(|call, place| {
+        if (call, place.path) == ("write", b"b") { Err(io::Error::other("broken")) } else { Ok(()) }
+    });
+    let (sent, _) = bed.try_copy(bed.sending()).await;
+    assert_eq!(sent, Err(Error::Failed("on the standby, cannot write \"b\" in data: broken".into())));
+    bed.standby.watched.unhook();
+    assert_eq!(bed.standby.stand_by(1).await.unwrap().copy, None);
+    assert!(bed.copy().await.sent < 3 * BLOCK);
+}
+
+#[tokio::test]
+async fn a_move_whose_answer_is_lost_ends_all_the_same_and_nothing_is_sent_back() {
+    let mut bed = Bed::new(&[("data/file", &noise(1, 10))]).await;
+    bed.copy().await;
+    for is_move in [false, true] {
+        overwrite(&bed.owner.path("data/file"), 0, &[u8::from(is_move)]);
+        let sending = if is_move { moving(&bed) } else { bed.sending() };
+        let is_done = |frame: &[u8]| frame[8..] == [1, 10];
+        let (sent, received) = Box::pin(bed.through(sending, |_, frame| !is_done(frame))).await;
+        let copy = received.unwrap().copy.unwrap();
+        assert!(sent.is_err() && copy.sent < 2 * BLOCK && copy.ends_move.is_some() == is_move);
+        if is_move {
+            bed.swap(copy.generation).await;
+        }
+    }
+    assert!(bed.copy().await.sent < 200);
+}
+
+#[tokio::test]
+async fn a_move_fails_if_something_still_writes() {
+    let mut bed = Bed::new(&[("data/file", b"1")]).await;
+    let file = bed.owner.path("data/file");
+    bed.owner.watched.hook(move |call, _| {
+        tick();
+        if call == "open" { fs::write(&file, "2") } else { Ok(()) }
+    });
+    let (sent, received) = bed.try_copy(moving(&bed)).await;
+    assert!(sent.unwrap_err().to_string().contains("something else") && received.is_err());
+}
+
+#[tokio::test]
+async fn a_copy_that_somebody_has_changed_is_never_taken_over_and_is_mended() {
+    let mut bed = Bed::new(&[("data/directory/file", b"1"), ("data/large", &noise(1, 5))]).await;
+    let spoils: [fn(&Host); 4] = [
+        |host| host.write("data/directory/file", "2"),
+        |host| host.write("data/stray/file", ""),
+        |host| fs::remove_dir_all(host.path("data/directory")).unwrap(),
+        |host| fs::remove_dir_all(host.path("data")).unwrap(),
+    ];
+    let mut copy = bed.copy().await;
+    for spoil in spoils {
+        spoil(&bed.standby);
+        let taken = bed.standby.site.take_over(&bed.standby.files, copy.generation, 2).await;
+        assert!(matches!(taken, Err(Error::Lost(_))), "{taken:?}");
+        assert_eq!(bed.standby.stand_by(1).await.unwrap().copy, None);
+        let has_large = bed.standby.path("data/large").exists();
+        copy = bed.copy().await;
+        assert_eq!(copy.sent < BLOCK, has_large);
+    }
+    bed.standby.site.take_over(&bed.standby.files, copy.generation, 2).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_thorough_copy_reads_everything_on_both_hosts() {
+    let mut bed = Bed::new(&[("data/file", b"1")]).await;
+    bed.copy().await;
+    let calls = [calls(&bed.owner), calls(&bed.standby)];
+    assert_eq!(bed.copy_as(Sending { is_thorough: true, ..bed.sending() }).await.differences, 0);
+    assert!(calls.iter().all(|calls| calls.lock().unwrap().contains(&"open data/file".to_owned())));
+}
+
+#[tokio::test]
+async fn roots_are_added_and_dropped_and_may_be_single_files() {
+    let mut bed = Bed::new(&[("data/file", b"1"), ("settings", b"2")]).await;
+    let without = bed.copy().await;
+    bed.owner.set_roots(&["settings", "data"]);
+    assert!(matches!(bed.try_copy(bed.sending()).await.0, Err(Error::Failed(_))));
+    bed.standby.set_roots(&["settings", "data"]);
+    assert_eq!(bed.standby.stand_by(1).await.unwrap().copy, Some(without));
+    assert!(matches!(bed.standby.site.take_over(&bed.standby.files, without.generation, 2).await, Err(Error::Lost(_))));
+    bed.copy().await;
+
+    bed.owner.write("saved", "by an editor");
+    fs::rename(bed.owner.path("saved"), bed.owner.path("settings")).unwrap();
+    bed.copy().await;
+
+    bed.owner.set_roots(&["settings"]);
+    bed.standby.set_roots(&["settings"]);
+    bed.copy().await;
+    bed.standby.set_roots(&["settings", "data"]);
+    assert!(matches!(bed.standby.stand_by(1).await, Err(Error::Occupied(_))));
+    bed.standby.site.discard(&bed.standby.files).await.unwrap();
+    assert_eq!(fs::read(bed.standby.path("settings")).unwrap(), b"");
+    assert_eq!(fs::read(bed.standby.path("data/file")).unwrap(), b"1");
+}
+
+#[tokio::test]
+async fn an_owner_with_an_empty_disk_sends_nothing() {
+    let mut bed = Bed::new(&[("data/file", b"1")]).await;
+    bed.copy().await;
+    check_roots(&bed.owner.files, &SystemThreads).await.unwrap();
+    fs::rename(bed.owner.path("data"), bed.owner.path("away")).unwrap();
+    for _ in 0..2 {
+        assert!(matches!(check_roots(&bed.owner.files, &SystemThreads).await, Err(Error::Lost(_))));
+        assert!(matches!(bed.owner.site.confirm(&bed.owner.files, 1).await, Err(Error::Lost(_))));
+        assert!(matches!(bed.owner.site.found(&bed.owner.files, WORKLOAD, 1).await, Err(Error::Lost(_))));
+        assert!(matches!(bed.try_copy(bed.sending()).await, (Err(Error::Lost(_)), Err(Error::Failed(_)))));
+        fs::create_dir_all(bed.owner.path("data")).unwrap();
+    }
+    assert!(bed.standby.path("data/file").exists());
+}
+
+#[tokio::test]
+async fn a_replaced_owner_keeps_its_files_until_they_are_discarded() {
+    let mut bed = Bed::new(&[("data/file", b"1")]).await;
+    let generation = bed.copy().await.generation;
+    bed.owner.write("data/late", "2");
+    let elsewhere = Sending { platform: "there".into(), ..bed.sending() };
+    assert!(matches!(bed.try_copy(elsewhere).await.0, Err(Error::Unsound(_))));
+    assert!(matches!(bed.try_copy(Sending { term: 2, ..bed.sending() }).await.0, Err(Error::Failed(_))));
+    bed.term = 2;
+    bed.standby.stand_by(3).await.unwrap();
+    assert_eq!(bed.try_copy(bed.sending()).await.0, Err(Error::Superseded(3)));
+    let (old, new) = (&mut bed.owner, &mut bed.standby);
+    let other = Generation { counter: 9, ..generation };
+    assert!(matches!(new.site.take_over(&new.files, other, 3).await, Err(Error::Lost(_))));
+    new.site.take_over(&new.files, generation, 3).await.unwrap();
+
+    assert!(matches!(old.site.discard(&old.files).await, Err(Error::Occupied(_))));
+    assert!(matches!(old.site.stand_by(&old.files, WORKLOAD, 3, Some(generation)).await, Err(Error::Occupied(_))));
+    assert!(matches!(old.site.stand_by(&old.files, WORKLOAD + 1, 1, None).await, Err(Error::Occupied(_))));
+    assert_eq!(old.site.step_down(&old.files, 3).await.unwrap().role, Role::Replaced);
+    assert_eq!(old.site.confirm(&old.files, 3).await, Err(Error::Superseded(3)));
+    assert!(matches!(old.stand_by(3).await, Err(Error::Occupied(_))) && old.path("data/late").exists());
+    assert_eq!(old.site.discard(&old.files).await.unwrap().unwrap().role, Role::Standby);
+    assert_eq!(fs::read_dir(old.path("data")).unwrap().count(), 0);
+    std::mem::swap(old, new);
+    bed.term = 3;
+    bed.copy().await;
+}
+
+#[tokio::test]
+async fn the_stored_record_keeps_its_format() {
+    let mut host = Host::new(&[]);
+    host.stand_by(5).await.unwrap();
+    let mut bytes = fs::read(host.path("own/record")).unwrap();
+    assert_eq!(bytes[20..], [1, 7, 5, 1, 0, 0, 0, 0, 0, 0, 0]);
+    bytes[22] = 4;
+    host.write("own/record", bytes);
+    assert!(matches!(host.site.record(&host.files).await, Err(Error::Lost(why)) if why.contains("damaged")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_estimate_counts_the_files_and_finds_the_busy_ones() {
+    let host = Host::new(&["data", "missing"]);
+    host.write("data/directory/quiet", "12345");
+    host.write("data/busy", "1");
+    let busy = host.path("data/busy");
+    host.watched.hook(move |call, _| {
+        assert_ne!(call, "write");
+        tick();
+        fs::write(&busy, "123")
+    });
+    let found = estimate(&host.files, &SystemThreads, &TestClock(tokio::time::Instant::now())).await.unwrap();
+    assert_eq!((found.roots, found.busy_bytes), (vec![(2, 8), (0, 0)], 3));
+}

@@ -68,10 +68,10 @@ pub(super) fn about_child(parent: &Statx, child: &Statx) -> About {
 }
 
 fn attribute_names(path: &str) -> io::Result<Vec<Vec<u8>>> {
-    // Few files have any, and asking for the size needs no buffer.
-    match unix::listxattr(path, &mut [0_u8; 0][..]) {
+    // Few files have any, and those need no large buffer.
+    match unix::listxattr(path, &mut [0_u8; 1][..]) {
         Ok(0) | Err(Errno::OPNOTSUPP) => return Ok(Vec::new()),
-        Ok(_) => {}
+        Ok(_) | Err(Errno::RANGE) => {}
         Err(error) => return Err(error.into()),
     }
     let mut list = vec![0; ATTRIBUTE_BYTES_MAX];

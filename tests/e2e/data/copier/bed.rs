@@ -1,0 +1,346 @@
+//! Two hosts on temporary directories, whose files a test can watch and break.
+
+use std::{
+    collections::BTreeMap,
+    fmt, fs, io,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use postroad_copier::{
+    Ending, Error, Record, Sending, Site,
+    files::{About, Attributes, File, Files, New, Place, Root, Space},
+    ports::{Freezer, Pending},
+};
+use postroad_core::time::{Clock, MonotonicTime, Timer, WallTime};
+use postroad_host::system::files::{SystemFiles, SystemThreads};
+use tempfile::TempDir;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _, duplex, split},
+    time::Instant,
+};
+
+pub(super) const WORKLOAD: u64 = 7;
+
+#[derive(Debug)]
+pub(super) struct TestClock(pub(super) Instant);
+
+impl Clock for TestClock {
+    fn now(&self) -> MonotonicTime {
+        MonotonicTime::ZERO.saturating_add(self.0.elapsed())
+    }
+
+    fn wall(&self) -> WallTime {
+        WallTime(1 << 40).after(self.0.elapsed())
+    }
+
+    fn sleep_until(&self, deadline: MonotonicTime) -> Timer {
+        Box::pin(tokio::time::sleep_until(self.0 + Duration::from_nanos(deadline.0)))
+    }
+}
+
+type Hook = Box<dyn FnMut(&str, Place<'_>) -> io::Result<()> + Send>;
+
+/// The real files, with a hook before each call.
+pub(super) struct Watched {
+    real: SystemFiles,
+    hook: Mutex<Hook>,
+    /// How many seconds its clock is ahead, so that no test waits for stamps to age.
+    pub(super) ahead: AtomicU64,
+    /// The free bytes of a disk of 100 MB, which only a journal or a spool takes.
+    pub(super) free: AtomicU64,
+}
+
+impl Watched {
+    pub(super) fn hook(&self, hook: impl FnMut(&str, Place<'_>) -> io::Result<()> + Send + 'static) {
+        *self.hook.lock().unwrap() = Box::new(hook);
+    }
+
+    pub(super) fn unhook(&self) {
+        self.hook(|_, _| Ok(()));
+    }
+
+    fn before(&self, call: &str, place: Place<'_>) -> io::Result<&SystemFiles> {
+        (self.hook.lock().unwrap())(call, place).map(|()| &self.real)
+    }
+}
+
+impl fmt::Debug for Watched {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.real.fmt(f)
+    }
+}
+
+impl Files for Watched {
+    fn roots(&self) -> &[String] {
+        self.real.roots()
+    }
+    fn now(&self) -> i64 {
+        self.real.now() + self.ahead.load(Relaxed).cast_signed() * 1_000_000_000
+    }
+    fn about(&self, place: Place<'_>) -> io::Result<Option<About>> {
+        self.before("about", place)?.about(place)
+    }
+    fn list(&self, place: Place<'_>) -> io::Result<Vec<(Vec<u8>, About)>> {
+        self.before("list", place)?.list(place)
+    }
+    fn link_target(&self, place: Place<'_>) -> io::Result<Vec<u8>> {
+        self.before("link_target", place)?.link_target(place)
+    }
+    fn attributes(&self, place: Place<'_>) -> io::Result<Attributes> {
+        self.before("attributes", place)?.attributes(place)
+    }
+    fn open(&self, place: Place<'_>) -> io::Result<Box<dyn File>> {
+        self.before("open", place)?.open(place)
+    }
+    fn open_to_write(&self, place: Place<'_>) -> io::Result<Box<dyn File>> {
+        self.before("write", place)?.open_to_write(place)
+    }
+    fn make(&self, place: Place<'_>, new: New<'_>) -> io::Result<()> {
+        self.before("write", place)?.make(place, new)
+    }
+    fn remove(&self, place: Place<'_>) -> io::Result<()> {
+        self.before("write", place)?.remove(place)
+    }
+    fn rename(&self, root: Root, from: &[u8], to: &[u8]) -> io::Result<()> {
+        self.before("write", Place { root, path: to })?.rename(root, from, to)
+    }
+    fn describe(&self, place: Place<'_>, about: &About, attributes: &Attributes) -> io::Result<()> {
+        self.before("write", place)?.describe(place, about, attributes)
+    }
+    // These would wait for what all other tests have written. The simulation cuts the power.
+    fn sync_directory(&self, _: Place<'_>) -> io::Result<()> {
+        Ok(())
+    }
+    fn sync(&self, _: Root) -> io::Result<()> {
+        Ok(())
+    }
+    fn space(&self, _: Root) -> io::Result<Space> {
+        let blocks = self.real.about(Place { root: Root::Own, path: b"blocks" })?.map_or(0, |about| about.stamp.size);
+        Ok(Space { device: 1, free: self.free.load(Relaxed).saturating_sub(blocks), total: 100_000_000 })
+    }
+}
+
+pub(super) struct Host {
+    pub(super) directory: TempDir,
+    pub(super) site: Site,
+    pub(super) watched: Arc<Watched>,
+    pub(super) files: Arc<dyn Files>,
+}
+
+impl Host {
+    pub(super) fn new(roots: &[&str]) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let watched = watched(directory.path(), roots);
+        let site = Site::new(Arc::new(SystemThreads), Arc::new(TestClock(Instant::now())));
+        Self { directory, site, files: watched.clone(), watched }
+    }
+
+    pub(super) fn set_roots(&mut self, roots: &[&str]) {
+        self.watched = watched(self.directory.path(), roots);
+        self.files = self.watched.clone();
+    }
+
+    pub(super) fn path(&self, path: &str) -> PathBuf {
+        self.directory.path().join(path)
+    }
+
+    pub(super) fn write(&self, path: &str, bytes: impl AsRef<[u8]>) {
+        fs::create_dir_all(self.path(path).parent().unwrap()).unwrap();
+        fs::write(self.path(path), bytes).unwrap();
+    }
+
+    pub(super) fn picture(&self) -> Picture {
+        picture(self.directory.path(), self.files.roots())
+    }
+
+    pub(super) async fn stand_by(&mut self, term: u64) -> Result<Record, Error> {
+        self.site.stand_by(&self.files, WORKLOAD, term, None).await
+    }
+}
+
+fn watched(directory: &Path, roots: &[&str]) -> Arc<Watched> {
+    let roots = roots.iter().map(|name| ((*name).to_owned(), directory.join(name))).collect();
+    let real = SystemFiles::new(Some(directory.join("own")), roots).unwrap();
+    Arc::new(Watched { real, hook: Mutex::new(Box::new(|_, _| Ok(()))), ahead: 10.into(), free: 100_000_000.into() })
+}
+
+/// All that a copy keeps, by path, found without the copier's port.
+pub(super) type Picture = BTreeMap<PathBuf, String>;
+
+pub(super) fn picture(directory: &Path, roots: &[String]) -> Picture {
+    let mut left: Vec<_> = roots.iter().map(PathBuf::from).collect();
+    let (mut picture, mut first_names) = (Picture::new(), BTreeMap::new());
+    while let Some(name) = left.pop() {
+        let path = directory.join(&name);
+        let Ok(about) = fs::symlink_metadata(&path) else { continue };
+        let content = match about.mode() >> 12 {
+            0o04 => {
+                left.extend(fs::read_dir(&path).unwrap().map(|entry| name.join(entry.unwrap().file_name())));
+                left.sort();
+                String::new()
+            }
+            0o10 => {
+                let mut hasher = std::hash::DefaultHasher::new();
+                std::hash::Hasher::write(&mut hasher, &fs::read(&path).unwrap());
+                let first = first_names.entry(about.ino()).or_insert_with(|| name.clone());
+                format!("{} bytes {:x}, also {}", about.len(), std::hash::Hasher::finish(&hasher), first.display())
+            }
+            0o12 => fs::read_link(&path).unwrap().display().to_string(),
+            0o14 => continue,
+            _ => String::new(),
+        };
+        let mut names = [0; 1024];
+        let length = rustix::fs::llistxattr(&path, &mut names[..]).unwrap_or(0);
+        let mut attributes = BTreeMap::new();
+        for name in names[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
+            let mut value = [0; 1024];
+            let length = rustix::fs::lgetxattr(&path, name, &mut value[..]).unwrap();
+            attributes.insert(name.escape_ascii().to_string(), value[..length].to_vec());
+        }
+        let (owner, time) = ((about.uid(), about.gid()), (about.mtime(), about.mtime_nsec()));
+        picture.insert(name, format!("{:o} {owner:?} {time:?} {attributes:?} {content}", about.mode()));
+    }
+    picture
+}
+
+/// Lets the kernel's clock tick. The clock of the copier is ahead, so it trusts stamps that it otherwise would not.
+pub(super) fn tick() {
+    let now = || rustix::time::clock_gettime(rustix::time::ClockId::RealtimeCoarse);
+    for _ in 0..2 {
+        let before = now();
+        while now() == before {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+}
+
+/// What a test's writer heeds.
+#[derive(Default)]
+pub(super) struct Pauses {
+    pub(super) is_frozen: AtomicBool,
+    pub(super) count: AtomicU64,
+    pub(super) is_broken: AtomicBool,
+    pub(super) on_freeze: Mutex<Option<Box<dyn FnMut() + Send>>>,
+}
+
+impl Freezer for Pauses {
+    fn freeze(&self, _: Duration) -> Pending<Result<(), String>> {
+        self.is_frozen.store(true, Relaxed);
+        self.count.fetch_add(1, Relaxed);
+        if let Some(on_freeze) = &mut *self.on_freeze.lock().unwrap() {
+            on_freeze();
+        }
+        Box::pin(async { Ok(()) })
+    }
+
+    fn thaw(&self) -> Pending<Result<Duration, String>> {
+        self.is_frozen.store(false, Relaxed);
+        let thawed =
+            if self.is_broken.load(Relaxed) { Err("a process ran".into()) } else { Ok(Duration::from_millis(1)) };
+        Box::pin(async { thawed })
+    }
+}
+
+pub(super) type Outcomes = (Result<Record, Error>, Result<Record, Error>);
+
+pub(super) struct Bed {
+    pub(super) owner: Host,
+    pub(super) standby: Host,
+    pub(super) term: u64,
+    pub(super) pauses: Arc<Pauses>,
+}
+
+impl Bed {
+    /// The owner has a directory `data` with these files.
+    pub(super) async fn new(files: &[(&str, &[u8])]) -> Self {
+        let (mut owner, mut standby) = (Host::new(&["data"]), Host::new(&["data"]));
+        fs::create_dir(owner.path("data")).unwrap();
+        for (path, bytes) in files {
+            owner.write(path, bytes);
+        }
+        owner.site.found(&owner.files, WORKLOAD, 1).await.unwrap();
+        standby.stand_by(1).await.unwrap();
+        Self { owner, standby, term: 1, pauses: Arc::default() }
+    }
+
+    pub(super) fn sending(&self) -> Sending {
+        Sending {
+            term: self.term,
+            platform: "here".into(),
+            freezer: self.pauses.clone(),
+            max_pause: Duration::from_secs(100),
+            is_thorough: false,
+            ending: Ending::Freeze,
+            progress: Arc::default(),
+        }
+    }
+
+    /// Every frame passes `forward`, which is told whether it is the owner's, and ends the connection by `false`.
+    pub(super) async fn through(&mut self, sending: Sending, forward: impl Fn(bool, &mut Vec<u8>) -> bool) -> Outcomes {
+        let ((mut owner, near), (far, mut standby)) = (duplex(1 << 16), duplex(1 << 16));
+        let ((from_owner, to_owner), (from_standby, to_standby)) = (split(near), split(far));
+        let carry = async |is_owners, mut from: tokio::io::ReadHalf<_>, mut to: tokio::io::WriteHalf<_>| {
+            let mut frame = vec![0; 8];
+            while from.read_exact(&mut frame).await.is_ok() {
+                let length = |at: usize| u32::from_le_bytes(frame[at..at + 4].try_into().unwrap()) as usize;
+                frame.resize(8 + length(0) + length(4), 0);
+                let is_read = from.read_exact(&mut frame[8..]).await.is_ok();
+                if !is_read || !forward(is_owners, &mut frame) || to.write_all(&frame).await.is_err() {
+                    break;
+                }
+                frame.resize(8, 0);
+            }
+            drop(to.shutdown().await);
+            drop(tokio::io::copy(&mut from, &mut tokio::io::sink()).await);
+        };
+        let (sent, received, (), ()) = tokio::join!(
+            async {
+                let sent = self.owner.site.send(&self.owner.files, &mut owner, sending).await;
+                drop(owner);
+                sent
+            },
+            async {
+                let received = self.standby.site.receive(&self.standby.files, &mut standby, "here").await;
+                drop(standby);
+                received
+            },
+            carry(true, from_owner, to_standby),
+            carry(false, from_standby, to_owner),
+        );
+        tick();
+        (sent, received)
+    }
+
+    pub(super) async fn try_copy(&mut self, sending: Sending) -> Outcomes {
+        Box::pin(self.through(sending, |_, _| true)).await
+    }
+
+    /// Makes a copy and checks it. Returns what the standby has recorded.
+    pub(super) async fn copy(&mut self) -> postroad_copier::Finished {
+        self.copy_as(self.sending()).await
+    }
+
+    pub(super) async fn copy_as(&mut self, sending: Sending) -> postroad_copier::Finished {
+        let (sent, received) = self.try_copy(sending).await;
+        let (sent, received) = (sent.unwrap().copy.unwrap(), received.unwrap().copy.unwrap());
+        assert_eq!(sent.generation, received.generation);
+        assert_eq!(self.owner.picture(), self.standby.picture());
+        received
+    }
+
+    /// The two hosts change their roles, as after a move that has ended with this copy.
+    pub(super) async fn swap(&mut self, generation: postroad_copier::Generation) {
+        std::mem::swap(&mut self.owner, &mut self.standby);
+        self.term += 1;
+        self.owner.site.take_over(&self.owner.files, generation, self.term).await.unwrap();
+        let record = self.standby.site.stand_by(&self.standby.files, WORKLOAD, self.term, Some(generation)).await;
+        assert_eq!(record.unwrap().copy.unwrap().generation, generation);
+        tick();
+    }
+}

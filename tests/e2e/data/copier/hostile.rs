@@ -1,0 +1,132 @@
+//! Peers that send what they like, and containers that leave links and FIFOs where files were.
+
+use std::{cell::Cell, fs, os::unix::fs::symlink, sync::atomic::Ordering::Relaxed, time::Duration};
+
+use postroad_copier::{
+    Error, Sending,
+    files::{Files as _, Kind, New, Place, Root},
+    refuse,
+};
+use postroad_host::system::files::SystemFiles;
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+use tokio::io::{AsyncWriteExt as _, duplex};
+
+use super::bed::{Bed, Host, picture};
+
+#[test]
+fn no_call_leaves_its_root_or_opens_anything_but_a_file() {
+    let host = Host::new(&[]);
+    host.write("outside/secret", "mine");
+    host.write("data/file", "");
+    symlink(host.path("outside"), host.path("data/directory")).unwrap();
+    symlink("../outside/secret", host.path("data/link")).unwrap();
+    symlink("outside/secret", host.path("single")).unwrap();
+    let roots = ["data", "single"].map(|name| (name.to_owned(), host.path(name)));
+    let files = SystemFiles::new(None, roots.to_vec()).unwrap();
+    let at = |path: &'static str| Place { root: Root::Data(0), path: path.as_bytes() };
+    files.make(at("fifo"), New::Fifo).unwrap();
+    let outside = || picture(host.directory.path(), &["outside".into()]);
+    let (before, file) = (outside(), files.about(at("file")).unwrap().unwrap());
+    let attributes = vec![(b"user.mark".to_vec(), vec![1])];
+
+    for path in ["directory/secret", "directory/new", "../outside/secret", "../outside/new"] {
+        assert!(!matches!(files.about(at(path)), Ok(Some(_))), "{path}");
+        assert!(files.open(at(path)).is_err() && files.open_to_write(at(path)).is_err(), "{path}");
+        assert!(files.make(at(path), New::Directory).is_err() && files.remove(at(path)).is_err(), "{path}");
+        assert!(files.describe(at(path), &file, &attributes).is_err() && files.attributes(at(path)).is_err(), "{path}");
+        assert!(files.make(at("stolen"), New::HardLink { existing: path.as_bytes() }).is_err(), "{path}");
+        assert!(files.rename(Root::Data(0), b"file", path.as_bytes()).is_err(), "{path}");
+    }
+    for place in [at("link"), at("directory"), at("fifo"), Place { root: Root::Data(1), path: b"" }] {
+        assert!(files.open(place).is_err() && files.open_to_write(place).is_err(), "{place:?}");
+        assert!(files.list(place).is_err() && files.describe(place, &file, &attributes).is_err(), "{place:?}");
+    }
+    let mut link = files.about(at("link")).unwrap().unwrap();
+    (link.mode, link.stamp.modified) = (0o777, 5);
+    files.describe(at("link"), &link, &Vec::new()).unwrap();
+    let link = files.about(at("link")).unwrap().unwrap();
+    assert_eq!((link.kind, link.stamp.modified), (Kind::Symlink, 5));
+    assert_eq!(outside(), before);
+    files.sync(Root::Data(0)).unwrap();
+    files.sync_directory(at("")).unwrap();
+    assert!(files.space(Root::Data(0)).unwrap().total > 0);
+}
+
+#[tokio::test]
+async fn a_path_that_leaves_the_data_is_refused() {
+    for (honest, hostile) in [("zz/victim", "../victim"), ("zz/victim", "ln/victim"), ("zz/victim", "zz/../../")] {
+        let mut bed = Bed::new(&[("data/zz/victim", b"evil")]).await;
+        symlink("..", bed.owner.path("data/ln")).unwrap();
+        bed.standby.write("victim", "good");
+        let rewrite = |_, frame: &mut Vec<u8>| {
+            while let Some(at) = frame.windows(honest.len()).position(|part| part == honest.as_bytes()) {
+                frame[at..at + honest.len()].copy_from_slice(hostile.as_bytes());
+            }
+            true
+        };
+        let (sent, received) = Box::pin(bed.through(bed.sending(), rewrite)).await;
+        assert!(sent.is_err() && received.unwrap_err().to_string().starts_with("the other host has sent"), "{hostile}");
+        assert_eq!(fs::read(bed.standby.path("victim")).unwrap(), b"good");
+    }
+}
+
+#[tokio::test]
+async fn a_frame_with_any_byte_changed_leaves_a_whole_generation() {
+    let mut bed = Bed::new(&[("data/directory/file", b"0")]).await;
+    bed.copy().await;
+    let mut random = StdRng::seed_from_u64(1);
+    for round in 0..60_u8 {
+        let before = bed.standby.picture();
+        bed.owner.write("data/directory/file", vec![round; usize::from(round % 7)]);
+        bed.owner.write(&format!("data/{}", round % 3), [round]);
+        let (left, at, byte) = (Cell::new(random.random_range(0..7)), random.random_range(0..300), random.random());
+        let spoil = |_, frame: &mut Vec<u8>| {
+            // The commit's numbers are the owner's word, and its counter could outbid all later ones.
+            if left.replace(left.get() - 1) == 0 && frame[9] != 9 {
+                let at = 8 + at % (frame.len() - 8);
+                frame[at] = byte;
+            }
+            true
+        };
+        let (owners, (_, received)) = (bed.owner.picture(), Box::pin(bed.through(bed.sending(), spoil)).await);
+        assert_eq!(&bed.standby.picture(), if received.is_ok() { &owners } else { &before }, "{round}: {received:?}");
+        assert_eq!(bed.owner.picture(), owners);
+    }
+    bed.copy().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_silent_or_boundless_peer_ends_the_copy_and_freezes_nothing() {
+    let mut bed = Bed::new(&[("data/file", b"1")]).await;
+    for (bytes, why) in
+        [(&[][..], "silent for 30 s"), (&[255; 8], "too long"), (&[1, 0, 0, 0, 0, 0, 0, 0, 9], "format 9")]
+    {
+        let (mut near, mut far) = duplex(1 << 16);
+        far.write_all(bytes).await.unwrap();
+        let sending = bed.sending();
+        let error = bed.owner.site.send(&bed.owner.files, &mut near, sending).await.unwrap_err();
+        assert!(error.to_string().contains(why), "{error}");
+    }
+    assert_eq!(bed.pauses.count.load(Relaxed), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_peer_that_is_busy_for_long_is_not_taken_for_silent() {
+    let mut bed = Bed::new(&[("data/file", b"1")]).await;
+    let stopped = Box::pin(async {
+        tokio::time::sleep(Duration::from_secs(300)).await;
+        Ok(())
+    });
+    let sending = Sending { ending: postroad_copier::Ending::Move { id: 1, stopped }, ..bed.sending() };
+    bed.copy_as(sending).await;
+}
+
+#[tokio::test]
+async fn a_refusal_stays_one_line_and_is_no_loss_of_this_host() {
+    let mut bed = Bed::new(&[]).await;
+    let (mut near, mut far) = duplex(1 << 16);
+    refuse(&mut far, &Error::Lost(format!("gone\n\x1b[2J{}", "!".repeat(1000)))).await;
+    let sending = bed.sending();
+    let error = bed.owner.site.send(&bed.owner.files, &mut near, sending).await.unwrap_err();
+    assert_eq!(error, Error::Failed(format!("gone  [2J{}", "!".repeat(491))));
+}
