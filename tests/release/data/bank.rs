@@ -32,10 +32,8 @@ pub(super) const SECOND: usize = 2;
 /// In the order in which a round is committed.
 pub(super) const STORES: [&str; 6] = ["postgres", "mariadb", "sqlite", "redis", "mapped", "unsynced"];
 
-/// The copier's files in its directory: the owner's spool, the standby's journal, and the journal once it is complete.
-pub(super) const SPOOL: &str = "spool";
+/// The file that a standby has from the end of a copy until that is applied.
 pub(super) const JOURNAL: &str = "journal";
-pub(super) const COMPLETE: &str = "complete";
 
 /// The programs are this machine's, so that no image of a gigabyte has to be made. Redis has its image's anonymous volume.
 const PROJECT: &str = "name: bank
@@ -242,7 +240,7 @@ impl Bank {
     #[track_caller]
     pub(super) fn check_standby(&self, host: usize) -> Found {
         let taken = self.bed.hosts.path("taken");
-        let is_applied = || !self.copier(host).join(COMPLETE).exists();
+        let is_applied = || !self.copier(host).join(JOURNAL).exists();
         self.bed.eventually("the standby's files stand still", || {
             let _ = fs::remove_dir_all(&taken);
             fs::create_dir(&taken).unwrap();

@@ -8,7 +8,7 @@ use std::{
 };
 
 use super::{
-    bank::{Bank, COMPLETE, FIRST, JOURNAL, SECOND, SPOOL, STORES, generation},
+    bank::{Bank, FIRST, JOURNAL, SECOND, STORES, generation},
     disk,
 };
 use crate::support::{engines::node_name, hosts::PATIENCE, turn};
@@ -24,9 +24,11 @@ enum Step {
     /// The standby receives blocks while the replica runs.
     Receiving,
     Frozen,
-    /// The owner has blocks in its spool, and the replica runs again.
-    Spooled,
-    /// The standby has marked its journal as complete.
+    /// The replica runs again, and the owner sends its spool.
+    Thawed,
+    /// The standby has written its journal.
+    Journaled,
+    /// The standby has recorded that its journal is complete.
     Applying,
     /// The status shows the new generation.
     Acknowledged,
@@ -49,15 +51,19 @@ fn is_frozen(group: &Path) -> bool {
 fn await_steps(bank: &Bank, (owner, standby): (usize, usize), steps: &[Step], begin: impl FnOnce()) -> bool {
     let (before, starts) = (generation(&bank.status()["data"]), bank.starts().len());
     let groups = bank.bed.engine(owner).inside("/sys/fs/cgroup");
-    let (spool, journal) = (bank.copier(owner).join(SPOOL), bank.copier(standby).join(JOURNAL));
-    let (complete, log) = (bank.copier(standby).join(COMPLETE), bank.bed.hosts.path("bank/writes"));
-    let has_bytes = |path: &Path| fs::metadata(path).is_ok_and(|file| file.len() > 0);
+    let [blocks, journal, record] = ["blocks", JOURNAL, "record"].map(|name| bank.copier(standby).join(name));
+    let log = bank.bed.hosts.path("bank/writes");
+    let written = |path: &Path| fs::metadata(path).and_then(|file| file.modified()).ok();
     let holds = |step: Step| match step {
-        Step::Receiving => has_bytes(&journal),
-        // The first freeze of a copy is over at once, and fills no spool.
-        Step::Frozen => has_bytes(&spool) && is_frozen(&groups),
-        Step::Spooled => has_bytes(&spool) && !is_frozen(&groups),
-        Step::Applying => complete.exists(),
+        Step::Receiving => fs::metadata(&blocks).is_ok_and(|file| file.len() > 0) && !journal.exists(),
+        // The other freezes of a copy are over at once.
+        Step::Frozen => (0..5).all(|_| {
+            sleep(Duration::from_millis(4));
+            is_frozen(&groups)
+        }),
+        Step::Thawed => !is_frozen(&groups),
+        Step::Journaled => journal.exists(),
+        Step::Applying => written(&journal).is_some_and(|journal| written(&record) > Some(journal)),
         Step::Acknowledged => generation(&bank.status()["data"]) > before,
         Step::Stopping => fs::read_to_string(&log).unwrap().ends_with("\"stopped\"\n"),
         Step::Committed => bank.status()["data"]["owner"] == node_name(standby),
@@ -93,15 +99,26 @@ fn cut_copies(victim: usize) {
     let Some(mut bank) = Bank::adopt(FLAGS) else { return };
     let mut has_lost_writes = false;
     bank.next_copy();
-    for step in [Step::Receiving, Step::Frozen, Step::Spooled, Step::Applying, Step::Acknowledged] {
-        let mut round = bank.check_standby(SECOND).whole();
-        let mut known = generation(&bank.status()["data"]);
+    let cases: [&[Step]; 6] = [
+        &[Step::Frozen],
+        &[Step::Frozen, Step::Thawed],
+        &[Step::Receiving],
+        &[Step::Journaled],
+        &[Step::Applying],
+        &[Step::Acknowledged],
+    ];
+    for steps in cases {
+        let step = steps[steps.len() - 1];
+        // A copy must survive once it is recorded.
+        let is_recorded = matches!(step, Step::Applying | Step::Acknowledged);
+        let round = bank.check_standby(SECOND).whole() + u64::from(is_recorded);
         if step == Step::Acknowledged {
-            round += 1;
+            // The status may still lack the copy that was checked.
+            bank.next_copy();
         }
-        assert!(await_steps(&bank, (FIRST, SECOND), &[step], || ()));
+        assert!(await_steps(&bank, (FIRST, SECOND), steps, || ()));
         disk::cut_power(&mut bank.bed, victim);
-        known = known.max(generation(&bank.status()["data"]));
+        let known = generation(&bank.status()["data"]);
         if victim == SECOND {
             bank.goes_on();
             // Without a cable, no later copy can hide what the cut has done.
@@ -134,7 +151,7 @@ fn cut_moves(is_owner_cut: bool) {
     let cases: [&[Step]; 6] = [
         &[Step::Receiving],
         &[Step::Stopping],
-        &[Step::Stopping, Step::Spooled],
+        &[Step::Stopping, Step::Journaled],
         &[Step::Stopping, Step::Applying],
         &[Step::Committed],
         &[Step::Started],
