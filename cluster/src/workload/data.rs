@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use postroad_core::time::WallTime;
 use serde::{Deserialize, Serialize};
 
-use super::record::ProgramSpec;
+use super::{container::original::Original, spec::ProgramSpec};
 use crate::id::{NodeId, Version};
 
 pub mod custodian;
@@ -56,8 +56,11 @@ pub struct Generation {
 /// What the cluster has agreed on. It begins when a workload with data first names two nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ownership {
+    /// The entry that last changed this.
+    pub revision: u64,
     pub owner: NodeId,
-    /// It grows with each change of owner, and with each promotion that has come as far as the standby.
+    /// It grows with each change of owner, and with each promotion that has come as far as the standby. It is the
+    /// number of that entry, so that not even a restored cluster uses one twice.
     pub term: u64,
     /// The term in which this node has become the owner.
     pub since: u64,
@@ -67,6 +70,8 @@ pub struct Ownership {
     pub is_recorded: bool,
     /// The node that would be promoted. It may have no copy yet.
     pub standby: Option<NodeId>,
+    /// Since when that node is the standby.
+    pub standby_since: WallTime,
     /// A node that gets copies too, and replaces the standby once it has one.
     pub next_standby: Option<NodeId>,
     /// Former owners whose data stays until it is discarded, each with the time of the promotion.
@@ -78,6 +83,8 @@ pub struct Ownership {
     pub outcome: Option<ChangeOutcome>,
     /// Set by a restore: the hosts may know a later owner than the backup does.
     pub is_doubted: bool,
+    /// The revisions with data that was no longer in use, and so stayed behind, when the owner changed.
+    pub stale_revisions: BTreeSet<u32>,
 }
 
 /// Which files an owner begins with.
@@ -152,6 +159,8 @@ pub struct DataView {
     pub roots: Vec<DataRoot>,
     /// What runs on the data, which says whose it is.
     pub program: ProgramSpec,
+    /// What the workload has adopted. Its clones have the original's host name on every owner.
+    pub original: Option<Original>,
     pub copy_every: Duration,
     pub max_pause: Duration,
 }
@@ -168,6 +177,8 @@ pub struct DataReport {
     /// The copy that an owner is sending.
     pub sending: Option<SendingReport>,
     pub trouble: Option<DataTrouble>,
+    /// Whether the host is to discard its data, and has done so.
+    pub is_discarded: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -37,6 +37,7 @@ fn view(change: impl FnOnce(&mut Ownership)) -> DataView {
         ownership,
         roots: vec![DataRoot::Path("/srv/data".to_owned())],
         program: ProgramSpec::default(),
+        original: None,
         copy_every: EVERY,
         max_pause: Duration::from_secs(1),
     }
@@ -297,6 +298,9 @@ fn failed_copies_wait_longer_each_time_and_never_stop_the_owner() {
         host.wait()
     });
     assert!(waits.is_sorted() && waits[0] >= Duration::from_secs(15) && waits[11] <= EVERY, "{waits:?}");
+    host.fail(TroubleKind::Superseded);
+    assert_eq!((host.may_start(), host.trouble()), (true, Some((TroubleKind::Unsound, None))));
+    host.wait();
     host.done(Some(with_copy(OWNER, host.turn.wall, None)));
     assert_eq!(host.trouble(), None);
 }
