@@ -284,7 +284,8 @@ impl SimData {
             let mut truth = self.truth();
             let mut twin = Truth::new(truth.rng.random());
             let machine = truth.machine(host);
-            twin.machines.insert(host, Machine::new(machine.disk.clone(), machine.clock.clone()));
+            let fresh = Machine::new(machine.disk.clone(), machine.clock.clone());
+            twin.machines.insert(host, Machine { boots: machine.boots, ..fresh });
             (twin.workload, twin.roots) = (truth.workload.clone(), truth.roots.clone());
             Self(Arc::new(Mutex::new(twin)))
         };

@@ -60,7 +60,7 @@ impl SimFiles {
     /// A call that changes something.
     fn write<T>(&self, root: Root, call: impl FnOnce(&mut Disk, &str) -> io::Result<T>) -> io::Result<T> {
         let done = self.call(root, call);
-        self.host.note_write(root, done.as_ref().err().map(io::Error::kind));
+        self.host.note_write(root, done.is_ok());
         done
     }
 

@@ -1,11 +1,6 @@
 //! The data of a host as one run of its node reaches it, and the freezes of its keepers.
 
-use std::{
-    future::ready,
-    io::{self, ErrorKind},
-    sync::Arc,
-    time::Duration,
-};
+use std::{future::ready, io, sync::Arc, time::Duration};
 
 use postroad_actors::ports::data::{DataHost, DataPurpose, OpenData, WantedData};
 use postroad_cluster::{id::Name, workload::data::DataRoot};
@@ -18,12 +13,7 @@ use postroad_core::time::Clock as _;
 use rand::RngExt as _;
 use tokio::time::{Instant, sleep};
 
-use super::{
-    SimData,
-    disk::Disk,
-    files::SimFiles,
-    truth::{Freeze, stamp_time},
-};
+use super::{SimData, disk::Disk, files::SimFiles, truth::Freeze};
 use crate::{clock::SimClock, network::Host};
 
 /// What the name of the copier's own directory begins with.
@@ -74,7 +64,7 @@ impl SimDataHost {
     }
 
     pub(super) fn stamp_time(&self) -> i64 {
-        stamp_time(&self.clock)
+        self.data.truth().machine(self.host).disk.now
     }
 
     pub(super) fn call<T>(&self, call: impl FnOnce(&mut Disk) -> io::Result<T>) -> io::Result<T> {
@@ -86,17 +76,15 @@ impl SimDataHost {
         if machine.run == self.run { call(&mut machine.disk) } else { Err(io::Error::other("the process has ended")) }
     }
 
-    pub(super) fn note_write(&self, root: Root, error: Option<ErrorKind>) {
+    pub(super) fn note_write(&self, root: Root, is_done: bool) {
         let mut truth = self.data.truth();
         let machine = truth.machine(self.host);
         if machine.program.is_none() {
             return;
         }
-        if root != Root::Own && error.is_none() {
+        if root != Root::Own && is_done {
             truth.find("data-kept", format!("the copier has written to the live data on {:?}", self.host));
-        } else if error.is_none() && machine.disk.free() == 0
-            || error == Some(ErrorKind::StorageFull) && !machine.was_full
-        {
+        } else if !machine.was_full && machine.disk.free() == 0 {
             truth.find("data-room", format!("the copier has filled the owner's disk on {:?}", self.host));
         }
     }

@@ -21,6 +21,10 @@ use crate::{clock::SimClock, network::Host};
 /// The kernel's clock for stamps advances only once in a tick of its timer.
 const TICK_MS: u64 = 10;
 
+/// A real host's monotonic clock begins anew at a boot, which shifts it against the stamps. A simulated one runs on, so
+/// the stamps move by this much instead.
+const BOOT_MS: u64 = 5_000;
+
 #[derive(Debug)]
 pub(super) struct Truth {
     pub(super) rng: StdRng,
@@ -50,6 +54,7 @@ pub(super) struct Machine {
     pub(super) clock: SimClock,
     /// Grows whenever the node's process ends.
     pub(super) run: u64,
+    pub(super) boots: u64,
     pub(super) program: Option<Program>,
     pub(super) is_stopping: bool,
     pub(super) freeze: Option<Freeze>,
@@ -78,14 +83,10 @@ pub struct Start {
     pub loss: Option<String>,
 }
 
-pub(super) fn stamp_time(clock: &SimClock) -> i64 {
-    (clock.wall().0 / TICK_MS * TICK_MS * 1_000_000).cast_signed()
-}
-
 impl Machine {
     pub(super) fn new(disk: Disk, clock: SimClock) -> Self {
         let (program, freeze, cut_at) = (None, None, None);
-        Self { disk, clock, run: 0, program, is_stopping: false, freeze, was_full: false, calls: 0, cut_at }
+        Self { disk, clock, run: 0, boots: 0, program, is_stopping: false, freeze, was_full: false, calls: 0, cut_at }
     }
 }
 
@@ -115,7 +116,8 @@ impl Truth {
 
     pub(super) fn parts(&mut self, host: Host) -> (&mut Machine, &mut StdRng) {
         let machine = self.machines.get_mut(&host).expect("each host of a world has a disk");
-        machine.disk.now = stamp_time(&machine.clock);
+        machine.disk.now =
+            ((machine.clock.wall().0 + machine.boots * BOOT_MS) / TICK_MS * TICK_MS * 1_000_000).cast_signed();
         (machine, &mut self.rng)
     }
 
@@ -247,7 +249,7 @@ impl Truth {
         self.check_kept();
         let before = self.image(host);
         let (machine, rng) = self.parts(host);
-        (machine.run, machine.cut_at) = (machine.run + 1, None);
+        (machine.run, machine.boots, machine.cut_at) = (machine.run + 1, machine.boots + 1, None);
         machine.disk.cut_power(rng);
         let image = self.image(host);
         self.kept.entry(host).and_modify(|kept| kept.clone_from(&image));

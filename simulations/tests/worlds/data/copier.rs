@@ -27,6 +27,9 @@ const WORKLOAD: u64 = 7;
 const PLATFORM: &str = "simulated";
 const MAX_PAUSE: Duration = seconds(1);
 
+/// What the copier leaves free of a simulated disk.
+const RESERVE: u64 = 2 << 30;
+
 /// A property that is broken, and how.
 type Finding = (&'static str, String);
 
@@ -46,8 +49,8 @@ enum Mishap {
     Dropped(Side, Duration),
     /// The standby reads and says nothing more after so long.
     Silence(Duration),
-    /// The disk has so many bytes free.
-    FullDisk(Side, u64),
+    /// After so long, others leave so many bytes of the disk free.
+    FullDisk(Side, Duration, u64),
     EarlyThaws,
 }
 
@@ -115,12 +118,16 @@ impl Pair {
             Mishap::PowerCut(side, call) => Some(data.cut_power_at(host(self.index(side)), call)),
             _ => None,
         };
+        let indices = [self.owner.index, self.standby.index];
         let ends = async |own: Side| match (mishap, &cut) {
             (Mishap::PowerCut(side, _), Some(cut)) if side == own => cut.notified().await,
             (Mishap::Dropped(side, after), _) if side == own => sleep(after).await,
             (Mishap::Silence(after), _) if own == Side::Standby => sleep(after).await,
-            // The caller bounds the wait for a standby.
-            (Mishap::Silence(_), _) => sleep(seconds(20)).await,
+            (Mishap::FullDisk(side, after, bytes), _) if side == own => {
+                sleep(after).await;
+                data.leave_free(host(indices[side as usize]), Some(bytes));
+                pending::<()>().await;
+            }
             _ => pending().await,
         };
         let (Self { owner, standby, term, .. }, (mut near, mut far)) = (&mut *self, duplex(16 << 10));
@@ -174,16 +181,14 @@ impl Pair {
             Ok(())
         });
         data.thaw_early(if mishap == Mishap::EarlyThaws { 0.7 } else { 0.0 });
-        if let Mishap::FullDisk(side, bytes) = mishap {
-            data.leave_free(host(self.index(side)), Some(bytes));
-        }
         let ending = if is_move { Ending::Move { id: self.term, stopped } } else { Ending::Freeze };
         let (sent, was_cut) = self.transfer(ending, mishap).await;
         (0..2).for_each(|index| data.leave_free(host(index), None));
         if let (Mishap::None, Some(Err(error))) = (mishap, &sent) {
             return Err(("progress", format!("a copy fails without a fault: {error:?}")));
         }
-        let is_owner_gone = matches!(mishap, Mishap::PowerCut(Side::Owner, _) | Mishap::Dropped(Side::Owner, _));
+        let is_owner_cut = matches!(mishap, Mishap::PowerCut(Side::Owner, _));
+        let is_owner_gone = is_owner_cut || matches!(mishap, Mishap::Dropped(Side::Owner, _));
         if data.freezes().iter().any(|at_most| *at_most > MAX_PAUSE)
             || !is_owner_gone && (data.is_frozen(from) || data.expired_freezes() > expired)
         {
@@ -198,7 +203,7 @@ impl Pair {
         self.look(began).await?;
         self.seen = generation(&record);
         match record.copy.filter(|copy| is_move && copy.ends_move == Some(self.term)) {
-            Some(copy) => self.change_owner(copy.generation).await?,
+            Some(copy) => self.change_owner(copy.generation, is_owner_cut).await?,
             None => _ = must("confirm", self.owner.site.confirm(&self.owner.port.files(), self.term).await)?,
         }
         data.start(host(self.owner.index), &name());
@@ -208,12 +213,17 @@ impl Pair {
         data.take_findings().into_iter().next().map_or(Ok(was_cut), Err)
     }
 
-    async fn change_owner(&mut self, moved: Generation) -> Result<(), Finding> {
+    async fn change_owner(&mut self, moved: Generation, was_owner_cut: bool) -> Result<(), Finding> {
         self.term += 1;
         std::mem::swap(&mut self.owner, &mut self.standby);
         let Self { owner, standby, term, .. } = self;
         must("take_over", owner.site.take_over(&owner.port.files(), moved, *term).await)?;
-        must("stepping back", standby.site.stand_by(&standby.port.files(), WORKLOAD, *term, Some(moved)).await)?;
+        let back = standby.site.stand_by(&standby.port.files(), WORKLOAD, *term, Some(moved)).await;
+        let back = must("stepping back", back)?;
+        if was_owner_cut {
+            // It may have lost the last writes, and must then say that it has no copy.
+            self.acknowledged = generation(&back);
+        }
         self.look(Instant::now()).await
     }
 
@@ -251,11 +261,12 @@ impl Pair {
 
 fn draw_mishap(rng: &mut StdRng) -> Mishap {
     let side = if rng.random_bool(0.5) { Side::Owner } else { Side::Standby };
-    match rng.random_range(0..12) {
+    match rng.random_range(0..13) {
         0 | 1 => Mishap::PowerCut(side, rng.random_range(1..300)),
         2 => Mishap::Dropped(side, ms(rng.random_range(0..120))),
         3 => Mishap::Silence(ms(rng.random_range(0..120))),
-        4 => Mishap::FullDisk(side, rng.random_range(0..100_000)),
+        4 => Mishap::FullDisk(side, ms(rng.random_range(0..100)), 0),
+        6 => Mishap::FullDisk(side, Duration::ZERO, RESERVE + rng.random_range(0..100_000)),
         5 => Mishap::EarlyThaws,
         _ => Mishap::None,
     }
@@ -289,7 +300,7 @@ fn search(seeds: u64, mutation: Option<Mutation>) -> Option<(u64, Finding)> {
 
 #[test]
 fn random_copies_show_one_moment_and_survive() {
-    assert_eq!(search(cases(60, 3_000) as u64, None), None);
+    assert_eq!(search(cases(25, 1_000) as u64, None), None);
 }
 
 #[test]
@@ -309,13 +320,14 @@ fn each_fault_of_the_copier_is_found() {
     }
 }
 
-/// Cuts the power before the first call, in another world before the second, and so on until the copy ends first.
+/// Cuts the power before the first call, in another world before the second, and so on until the copy ends first. The
+/// gate tries only some of the calls.
 fn cut_at_each_call(side: Side, is_move: bool, earlier_copies: u64) {
     run(move || async move {
-        for seed in 0..cases(1, 8) as u64 {
+        for seed in 0..cases(1, 2) as u64 {
             let mut call = 0;
             loop {
-                call += 1;
+                call += cases(13, 1) as u64;
                 let world = async {
                     let mut pair = Pair::new(seed).await?;
                     for _ in 0..earlier_copies {

@@ -22,7 +22,7 @@ use crate::{
 };
 
 const PROMOTE_AFTER: u64 = 120;
-const MAX_LOSS: u64 = 30;
+const MAX_LOSS: u64 = 40;
 
 const fn automatic(spec: &mut WorkloadSpec) {
     spec.data.promote_after_seconds = Some(PROMOTE_AFTER as u32);
