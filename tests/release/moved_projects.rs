@@ -69,6 +69,7 @@ fn assert_marks(bed: &Bed, host: usize, words: &str) {
     let script = "for it in files place cache bound; do echo $(cat /$it/mark); done; cat /motd; wget -qO- db";
     assert_eq!(inside(bed, host, "web", script), format!("{}hello\ndb:1", format!("{words}\n").repeat(4)));
     assert_eq!(inside(bed, host, "db", "echo $(cat /db/*)"), words, "the image has not filled the volume again");
+    assert_eq!(bed.engine(host).run("docker ps --format {{.Ports}} | grep -c :8080"), "1");
 }
 
 fn await_copy(bed: &Bed, owner: &str) -> Value {
@@ -108,7 +109,6 @@ fn an_adopted_project_moves_with_all_its_data_and_comes_back() {
 
     say(&bed, "move shop fra-1").done();
     assert_marks(&bed, HOME, "one two");
-    assert_eq!(home.run("docker ps --format {{.Ports}} | grep -c :8080"), "1");
     mark(&bed, HOME, "three");
     say(&bed, "disable shop --on fra-1 --yes").done();
     bed.eventually("the original runs", || home.running() == ["shop-db-1", "shop-web-1"]);

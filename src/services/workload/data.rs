@@ -200,15 +200,15 @@ impl SystemData {
         Ok(format!("{ARCH} with the user {user} and the group {group}"))
     }
 
-    async fn files(&self, own: PathBuf, all: Vec<Found>) -> Result<Arc<dyn Files>, Error> {
+    async fn files(&self, own: Option<PathBuf>, all: Vec<Found>) -> Result<Arc<dyn Files>, Error> {
         let empty = self.own(EMPTY);
         on_disk(move || {
-            make_directory(&own, 0o700)?;
+            own.iter().try_for_each(|own| make_directory(own, 0o700))?;
             if all.iter().any(|found| found.path == empty) {
                 make_directory(&empty, 0o700)?;
             }
             let roots = all.into_iter().map(|found| (name(&found.root), found.path)).collect();
-            Ok(Arc::new(SystemFiles::new(own, roots)) as Arc<dyn Files>)
+            Ok(Arc::new(SystemFiles::new(own, roots)?) as Arc<dyn Files>)
         })
         .await
     }
@@ -239,7 +239,7 @@ impl SystemData {
             let above: Vec<PathBuf> = all.iter().filter_map(|found| found.path.parent().map(Path::to_owned)).collect();
             on_disk(move || above.iter().try_for_each(|path| make_directory(path, 0o755))).await?;
         }
-        Ok(OpenData { files: self.files(self.own(workload.as_str()), all).await?, platform })
+        Ok(OpenData { files: self.files(Some(self.own(workload.as_str())), all).await?, platform })
     }
 
     async fn measure_now(&self, Measure { workload, roots, original }: Measure) -> Result<Measured, Error> {
@@ -257,7 +257,7 @@ impl SystemData {
             fit.extend((is_there && found.refusal.is_none()).then_some(found));
         }
         let clock = BootClock::start().map_err(|error| Error::Failed(format!("could not start a clock: {error}")))?;
-        match estimate(&self.files(self.node.clone(), fit).await?, &*self.threads(), &clock).await {
+        match estimate(&self.files(None, fit).await?, &*self.threads(), &clock).await {
             Ok(found) => {
                 let fit = measured.roots.iter_mut().filter(|root| root.is_there && root.refusal.is_none());
                 fit.zip(found.roots).for_each(|(root, figures)| (root.files, root.bytes) = figures);
@@ -279,7 +279,7 @@ impl SystemData {
             let entry = entry?;
             let Some(workload) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
             // A look leaves an empty directory.
-            if fs::read_dir(entry.path())?.next().is_some() {
+            if entry.path().join("record").try_exists()? {
                 workloads.push(workload);
             }
         }
