@@ -2,6 +2,7 @@
 
 use postroad_api::{endpoint, types::WorkloadDataOrder};
 use postroad_cluster::{
+    capability::ClusterInfo as _,
     id::Name,
     refusal::{Refusal, code},
     state::ClusterState,
