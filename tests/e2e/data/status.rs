@@ -74,7 +74,7 @@ fn workload(state: &str, change: &Value) -> WorkloadStatus {
     let mut data = json!({ "owner": "a", "standby": "b", "copy": { "age_seconds": 200 }, "copy_every_seconds": 60 });
     data.as_object_mut().unwrap().extend(change.as_object().unwrap().clone());
     let status = json!({
-        "name": "shop", "state": state, "copies": [], "wanted": 1, "failover": "slow", "data": data,
+        "name": "shop", "state": state, "copies": [], "wanted": 1, "failover": "calm", "data": data,
         "candidates": [{ "node": "a" }, { "node": "b", "is_pending": true }], "voters": [{ "relay": "c" }],
     });
     serde_json::from_value(status).unwrap()
