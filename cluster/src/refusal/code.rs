@@ -471,8 +471,7 @@ codes! {
 const FORMER: [(&str, Code); 2] = [("CONTROL_NOT_LEADER", NO_LEADER), ("CONTROL_OUTCOME_UNKNOWN", OUTCOME_UNKNOWN)];
 
 impl Code {
-    /// The code that a peer has sent, or [`OTHER`] if this release does not know it: what counts or keeps codes must
-    /// stay bounded, whatever peers send.
+    /// The code that a peer has sent, or [`OTHER`] for an unknown one, so that what counts or keeps codes stays bounded.
     #[must_use]
     pub fn from_word(word: &str) -> Self {
         let known = Self::ALL.iter().copied().find(|code| code.as_str() == word);

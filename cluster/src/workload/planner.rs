@@ -49,6 +49,7 @@ mod preparation;
 mod restart_steps;
 mod rollout_steps;
 mod room;
+mod seen_data;
 mod spares;
 mod trials;
 mod voter_changes;
@@ -86,7 +87,7 @@ pub struct Planner {
     /// What this leader has seen of each workload whose data has an owner.
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
-    pub data: BTreeMap<Name, data::SeenData>,
+    pub data: BTreeMap<Name, seen_data::SeenData>,
     /// What is taken of each host. It follows from the rest, and lasts for one round of planning.
     #[doc(hidden)]
     #[serde(skip)]

@@ -8,18 +8,14 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_core::{collect::Collect, time::MonotonicTime};
-use serde::{Deserialize, Serialize};
 
-use super::Planner;
+use super::{Planner, seen_data::SeenData};
 use crate::{
-    id::{Name, NodeId, Version},
+    id::{Name, NodeId},
     printable::shortened,
     workload::{
         change::{Change, DataStep},
-        data::{
-            ChangeCause, ChangeStep, CopyReport, DataReport, DataRole, DataTrouble, Ownership, SendingReport,
-            TroubleKind,
-        },
+        data::{ChangeCause, ChangeStep, CopyReport, DataReport, DataRole, DataTrouble, Ownership, TroubleKind},
         lease::Terms,
         limits::{DATA_RETRY_AFTER, DATA_RETRY_AFTER_MAX, END_BYTES_MAX, REPORT_LASTS, REPORT_PAUSE},
         record::WorkloadRecord,
@@ -29,25 +25,6 @@ use crate::{
 mod doubt;
 mod moves;
 mod promotions;
-
-/// What the leader has seen of a workload's data.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SeenData {
-    /// The term in which the owner that this is about has begun.
-    since: u64,
-    /// The last moment at which the owner may have shown a sign of life.
-    alive: MonotonicTime,
-    /// The last moment at which its replica may have written.
-    wrote: MonotonicTime,
-    /// The change that is under way, and how far its copy has come.
-    progress: Option<(Version, ChangeStep, Option<SendingReport>)>,
-    /// When that has changed last.
-    progressed: MonotonicTime,
-    /// The last change that has failed, and since when this leader knows that.
-    failed: Option<(Version, MonotonicTime)>,
-    /// How many have failed with this owner.
-    failures: u32,
-}
 
 /// One workload with an owner, at one moment.
 #[derive(Clone, Copy)]

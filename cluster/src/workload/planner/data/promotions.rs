@@ -166,7 +166,6 @@ impl Owned<'_> {
             Some(Objection::LaterOwner(later)) => return Some(given_up(later, "has owned the data in a later term")),
             Some(Objection::NoCopy) => return Some(given_up(to, "has no whole copy")),
             Some(Objection::Silent) if self.is_silent(to) => return Some(given_up(to, "does not answer")),
-            Some(Objection::Silent | Objection::OwnerAnswers) => {}
             None if !is_informed => {}
             None if change.step == ChangeStep::Closing && !self.has_ended() => {}
             None if change.step == ChangeStep::Closing && ownership.accepts_files_of(to) => {
@@ -182,7 +181,7 @@ impl Owned<'_> {
                 let (origin, age_seconds) = (Origin::Promoted(copy.generation), copy.age_seconds);
                 return Some(DataStep::Committed { origin, age_seconds });
             }
-            None => {}
+            Some(Objection::Silent | Objection::OwnerAnswers) | None => {}
         }
         let is_closing = change.step == ChangeStep::Closing && self.report(to).is_some();
         let may_outlast = is_closing && (!self.record.has_lease() || self.record.unconfirmed().is_some());
