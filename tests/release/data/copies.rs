@@ -75,7 +75,7 @@ async fn copy_without_freeze(bank: &Bank) -> Result<Found, postroad_copier::Erro
     };
     let (live, copy) = (bank.directories(FIRST), directory("copy"));
     let site = |own: PathBuf, roots: Vec<(String, PathBuf)>| {
-        let files: Arc<dyn Files> = Arc::new(SystemFiles::new(own, roots));
+        let files: Arc<dyn Files> = Arc::new(SystemFiles::new(Some(own), roots).unwrap());
         (Site::new(Arc::new(SystemThreads), Arc::new(BootClock::start().unwrap())), files)
     };
     let targets = live.keys().map(|store| (store.clone(), copy.join(store))).collect();
