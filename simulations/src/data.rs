@@ -226,6 +226,19 @@ impl SimData {
         disk.room = bytes.map_or(disk.room, |bytes| disk.room - disk.free() + bytes);
     }
 
+    /// The program writes a file of this size anew.
+    pub fn rewrite(&self, host: Host, bytes: usize) {
+        let mut truth = self.truth();
+        let (root, first) = (truth.roots[0].clone(), truth.rng.random::<u64>());
+        let disk = &mut truth.machine(host).disk;
+        let file = disk.find(&root, b"bulk").or_else(|_| disk.create(&root, b"bulk", Kind::File, b""));
+        let content = &mut disk.modify(file.expect("the root is there")).content;
+        for offset in (0..bytes as u64).step_by(content::PAGE as usize) {
+            content.write(offset, &(first ^ offset).to_le_bytes());
+        }
+        truth.note_moment(host);
+    }
+
     /// The operator has asked that this host's data be deleted.
     pub fn allow_discard(&self, host: Host) {
         self.truth().discardable.insert(host);

@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use postroad_actors::{control::status::leader_facts, problem::ProblemAges};
 use postroad_cluster::{
     command::Action,
     id::{Name, NodeId},
@@ -186,7 +187,8 @@ pub fn ownership(world: &World) -> Option<Ownership> {
 #[must_use]
 pub fn reports(world: &World) -> BTreeMap<usize, DataReport> {
     let leader = world.leader().and_then(|leader| world.hosts[leader].node.as_ref());
-    let all = leader.and_then(|node| node.control().fleet_reports()).unwrap_or_default();
+    let all = leader.and_then(|node| leader_facts(node.control(), &ProblemAges::default()));
+    let all = all.map(|facts| facts.reports).unwrap_or_default();
     let own =
         all.iter().filter_map(|(node, it)| Some((world.index_of(*node)?, it.workloads.data.get(&name())?.clone())));
     own.collect()

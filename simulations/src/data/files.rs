@@ -9,6 +9,7 @@ use std::{
 use postroad_copier::files::{About, Attributes, File, Files, Kind, New, Place, Root, Space};
 
 use super::{
+    content::PAGE,
     disk::{Disk, Id, TOTAL_BYTES},
     host::SimDataHost,
 };
@@ -59,9 +60,11 @@ impl SimFiles {
 
     /// A call that changes something.
     fn write<T>(&self, root: Root, call: impl FnOnce(&mut Disk, &str) -> io::Result<T>) -> io::Result<T> {
-        let done = self.call(root, call);
-        self.host.note_write(root, done.is_ok());
-        done
+        let done = self.call(root, call)?;
+        if root != Root::Own {
+            self.host.note_harm("data-kept", "written to the live data");
+        }
+        Ok(done)
     }
 
     fn file(&self, disk: &Disk, root: Root, id: Id, is_writable: bool) -> Box<dyn File> {
@@ -194,12 +197,19 @@ impl File for SimFile {
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.write(|disk| {
+        let mut has_filled = false;
+        let written = self.write(|disk| {
             // What fits is written, and then the call fails.
             let fits = disk.free().min(bytes.len() as u64) as usize;
             disk.modify(self.id).content.write(offset, &bytes[..fits]);
+            // A record has one page, which no host can do without.
+            has_filled = fits > 0 && disk.free() == 0 && disk.inode(self.id).body.content.size > PAGE;
             if fits < bytes.len() { Err(ErrorKind::StorageFull.into()) } else { Ok(()) }
-        })
+        });
+        if has_filled {
+            self.files.host.note_harm("data-room", "filled the disk");
+        }
+        written
     }
 
     fn punch_hole(&self, offset: u64, length: u64) -> io::Result<()> {

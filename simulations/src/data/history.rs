@@ -22,7 +22,7 @@ struct Entry {
     kind: Kind,
     content: Content,
     details: Details,
-    /// The first other name of the same file.
+    /// The first other name of the same regular file. A copy makes each name of a symbolic link or FIFO anew.
     same_as: Option<Vec<u8>>,
 }
 
@@ -48,7 +48,7 @@ impl Image {
                 let inode = disk.inode(id);
                 let mode = if inode.kind == Kind::Symlink { 0 } else { inode.body.details.mode };
                 let details = Details { mode, changed: 0, ..inode.body.details.clone() };
-                let same_as = names.get(&id).cloned();
+                let same_as = names.get(&id).filter(|_| inode.kind == Kind::File).cloned();
                 names.entry(id).or_insert_with(|| path.clone());
                 image.insert(
                     (index, path),

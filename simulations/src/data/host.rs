@@ -6,7 +6,7 @@ use postroad_actors::ports::data::{DataHost, DataPurpose, OpenData, WantedData};
 use postroad_cluster::{id::Name, workload::data::DataRoot};
 use postroad_copier::{
     Error,
-    files::{Files, Kind, Root},
+    files::{Files, Kind},
     ports::{Freezer, Pending, Threads},
 };
 use postroad_core::time::Clock as _;
@@ -76,16 +76,11 @@ impl SimDataHost {
         if machine.run == self.run { call(&mut machine.disk) } else { Err(io::Error::other("the process has ended")) }
     }
 
-    pub(super) fn note_write(&self, root: Root, is_done: bool) {
+    /// Notes what the copier must not have done, if the program runs there.
+    pub(super) fn note_harm(&self, check: &'static str, what: &str) {
         let mut truth = self.data.truth();
-        let machine = truth.machine(self.host);
-        if machine.program.is_none() {
-            return;
-        }
-        if root != Root::Own && is_done {
-            truth.find("data-kept", format!("the copier has written to the live data on {:?}", self.host));
-        } else if !machine.was_full && machine.disk.free() == 0 {
-            truth.find("data-room", format!("the copier has filled the owner's disk on {:?}", self.host));
+        if truth.machine(self.host).program.is_some() {
+            truth.find(check, format!("the copier has {what} on {:?}", self.host));
         }
     }
 }

@@ -58,8 +58,6 @@ pub(super) struct Machine {
     pub(super) program: Option<Program>,
     pub(super) is_stopping: bool,
     pub(super) freeze: Option<Freeze>,
-    /// Whether the disk had no room before the copier's latest call.
-    pub(super) was_full: bool,
     pub(super) calls: u64,
     /// The call before which the power fails.
     pub(super) cut_at: Option<(u64, Arc<Notify>)>,
@@ -86,7 +84,7 @@ pub struct Start {
 impl Machine {
     pub(super) fn new(disk: Disk, clock: SimClock) -> Self {
         let (program, freeze, cut_at) = (None, None, None);
-        Self { disk, clock, run: 0, boots: 0, program, is_stopping: false, freeze, was_full: false, calls: 0, cut_at }
+        Self { disk, clock, run: 0, boots: 0, program, is_stopping: false, freeze, calls: 0, cut_at }
     }
 }
 
@@ -187,7 +185,6 @@ impl Truth {
         if machine.program.is_none() {
             return;
         }
-        machine.was_full = machine.disk.free() == 0;
         if let Some(Freeze { calls_left: Some(left), .. }) = &mut machine.freeze {
             match left.checked_sub(1) {
                 Some(fewer) => *left = fewer,

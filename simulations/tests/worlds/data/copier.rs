@@ -7,11 +7,15 @@ use std::{
 };
 
 use postroad_cluster::workload::data::DataRoot;
-use postroad_copier::{Ending, Error, Generation, Record, Sending, Site};
+use postroad_copier::{
+    Ending, Error, Generation, Record, Sending, Site,
+    ports::{Freezer, Pending},
+};
 use postroad_simulations::{
     clock::{SimClock, Skew},
     data::{Harm, SimData, SimDataHost},
     mutation::{self, Mutation},
+    network::Host,
     owners::name,
     world::host,
 };
@@ -70,6 +74,28 @@ struct Pair {
     acknowledged: Option<Generation>,
     /// What its disk had at the last look.
     seen: Option<Generation>,
+    /// How much the program writes just before each freeze.
+    busy_bytes: usize,
+}
+
+struct Busy {
+    data: SimData,
+    host: Host,
+    port: SimDataHost,
+    bytes: usize,
+}
+
+impl Freezer for Busy {
+    fn freeze(&self, at_most: Duration) -> Pending<Result<(), String>> {
+        if self.bytes > 0 {
+            self.data.rewrite(self.host, self.bytes);
+        }
+        self.port.freeze(at_most)
+    }
+
+    fn thaw(&self) -> Pending<Result<Duration, String>> {
+        self.port.thaw()
+    }
 }
 
 fn must<T>(what: &str, result: Result<T, Error>) -> Result<T, Finding> {
@@ -101,7 +127,7 @@ impl Pair {
         must("found", owner.site.found(&owner.port.files(), WORKLOAD, 1).await)?;
         must("stand_by", standby.site.stand_by(&standby.port.files(), WORKLOAD, 1, None).await)?;
         data.start(host(0), &name());
-        Ok(Self { data, clocks, owner, standby, term: 1, acknowledged: None, seen: None })
+        Ok(Self { data, clocks, owner, standby, term: 1, acknowledged: None, seen: None, busy_bytes: 0 })
     }
 
     const fn index(&self, side: Side) -> usize {
@@ -130,11 +156,16 @@ impl Pair {
             }
             _ => pending().await,
         };
-        let (Self { owner, standby, term, .. }, (mut near, mut far)) = (&mut *self, duplex(16 << 10));
+        let (Self { owner, standby, term, busy_bytes, .. }, (mut near, mut far)) = (&mut *self, duplex(16 << 10));
         let sending = Sending {
             term: *term,
             platform: PLATFORM.to_owned(),
-            freezer: Arc::new(owner.port.clone()),
+            freezer: Arc::new(Busy {
+                data: data.clone(),
+                host: host(owner.index),
+                port: owner.port.clone(),
+                bytes: *busy_bytes,
+            }),
             max_pause: MAX_PAUSE,
             is_thorough: false,
             ending,
@@ -382,5 +413,19 @@ fn a_standby_whose_copy_was_touched_does_not_take_over() {
             let taken = pair.standby.site.take_over(&pair.standby.port.files(), pair.acknowledged.unwrap(), 2).await;
             assert!(taken.is_err(), "{harm:?}: {taken:?}");
         }
+    });
+}
+
+/// So much changes that the spool does not fit into its memory.
+#[test]
+fn the_spool_does_not_fill_the_owners_disk() {
+    run(|| async {
+        let mut pair = Pair::new(2).await.unwrap();
+        pair.busy_bytes = 20 << 20;
+        pair.attempt(false, Mishap::None).await.unwrap();
+        let before = pair.acknowledged;
+        pair.attempt(false, Mishap::FullDisk(Side::Owner, Duration::ZERO, 1 << 20)).await.unwrap();
+        assert_eq!(pair.acknowledged, before, "the spool has needed no disk");
+        pair.attempt(false, Mishap::None).await.unwrap();
     });
 }

@@ -1,5 +1,6 @@
 //! A move loses nothing, and one that fails leaves the workload where it was.
 
+use postroad_actors::{control::status::leader_facts, problem::ProblemAges};
 use postroad_cluster::{
     control::wire::control::{ControlRequest, ControlResponse},
     id::Role,
@@ -199,11 +200,14 @@ fn what_a_third_node_reports_changes_no_owner() {
         for (term, role) in [(ownership.term, DataRole::Standby), (later, DataRole::Owner { since: later })] {
             for _ in 0..20 {
                 let [leader, liar] = [AMS, C].map(|index| shop.world.hosts[index].node.as_ref().unwrap().control());
-                let mut report = leader.fleet_reports().unwrap().remove(&shop.id(C)).unwrap();
+                let mut report =
+                    leader_facts(leader, &ProblemAges::default()).unwrap().reports.remove(&shop.id(C)).unwrap();
                 let lie = DataReport { added, term, role: Some(role), copy, ..DataReport::default() };
                 report.workloads.data.insert(name(), lie);
-                let request =
-                    ControlRequest::AnnouncedReport { release: leader.announced()[&shop.id(C)].clone(), report };
+                let request = ControlRequest::AnnouncedReport {
+                    release: leader.announced()[&shop.id(C)].release.clone(),
+                    report,
+                };
                 let connection = liar.connections().into_values().next().unwrap();
                 let answer = connection.call_at(liar.level(), &request, CALL_TIMEOUT).await.unwrap();
                 assert!(matches!(answer, ControlResponse::Done), "{answer:?}");
