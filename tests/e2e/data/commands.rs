@@ -17,6 +17,7 @@ const WRITER: &str = "#!/bin/sh\nwhile :; do date >>/srv/data/log; sleep 0.2; do
 fn prints(hosts: &Hosts, line: &str, parts: &[&str]) {
     let output = hosts.command(0, &line.split_whitespace().collect::<Vec<_>>()).output().unwrap();
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    println!("$ postroad {line}\n{text}");
     assert!(output.status.success(), "{line}: {text}");
     let mut rest = text.as_str();
     for part in parts {

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use postroad_api::{
     Failure, Output, endpoint,
-    status::workload::{DataCause, DataStep, WorkloadStatus},
+    status::workload::{DataCause, DataStep, OutcomeStatus, SendingStatus, WorkloadStatus},
     types::{Workload, WorkloadDataOrder, WorkloadOrder},
 };
 use postroad_client::plan::{
@@ -121,7 +121,7 @@ fn conclude(context: &Context, followed: Followed, before: Option<&WorkloadStatu
     let can_run = view.workload.status.as_ref().is_some_and(WorkloadStatus::is_wanted)
         && (outcome == Outcome::Done || !data.is_unreachable(&data.owner) && data.loss().is_none());
     let mut lines: Vec<String> =
-        ended.iter().filter(|_| outcome == Outcome::Failed).map(|ended| ended.summary()).collect();
+        ended.iter().filter(|_| outcome == Outcome::Failed).map(OutcomeStatus::summary).collect();
     let mut output = if can_run {
         wait(context, name, before, Goal::On(&data.owner))?
     } else {
@@ -149,7 +149,7 @@ struct Printer {
 impl Printer {
     fn print(&mut self, workload: &Workload, aim: Aim<'_>) {
         let (Some(data), name) = (data::status(workload), &workload.name) else { return };
-        let (owner, (Aim::To(entry, _) | Aim::Off(entry, _))) = (&data.owner, aim);
+        let (owner, Aim::To(entry, _) | Aim::Off(entry, _)) = (&data.owner, aim);
         let step = match &data.change {
             Some(change) => match (change.cause, change.step) {
                 (DataCause::Move | DataCause::Drain, DataStep::Copying) => {
@@ -174,7 +174,8 @@ impl Printer {
         if let Some(sending) = sending.filter(|_| self.output.is_terminal()) {
             self.output.progress(sending.read_bytes as f64 / sending.total_bytes as f64, &sending.progress());
         } else if self.printed.elapsed() >= LINE_EVERY {
-            self.output.line(format!("  {}", sending.map_or_else(|| change.waits_for.clone(), |it| it.progress())));
+            self.output
+                .line(format!("  {}", sending.map_or_else(|| change.waits_for.clone(), SendingStatus::progress)));
             self.printed = Instant::now();
         }
     }
