@@ -153,7 +153,7 @@ impl ApiState {
             }
             Task::Storage(StorageTask::Measure(wanted)) => {
                 let no_host = || {
-                    Failure::refused("STORAGE_FAILED", "it runs no workloads")
+                    Failure::failed("STORAGE_FAILED", "it runs no workloads")
                         .hint("Set run under [workload] in its postroad.toml, and restart the node")
                 };
                 let measuring = workloads.data_host().ok_or_else(no_host)?.measure(wanted);

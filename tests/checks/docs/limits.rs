@@ -11,9 +11,10 @@ const LIST: &str = "tests/checks/docs/limits.txt";
 const LEFT_OUT: &str = "Left out";
 
 /// Each family of constants by its name in the list, with the beginning of the paths of its files.
-const FAMILIES: [(&str, &str); 11] = [
+const FAMILIES: [(&str, &str); 12] = [
     ("cluster", "cluster/src/limits"),
     ("core", "cluster/core/src/limits"),
+    ("copier", "cluster/copier/src/limits"),
     ("alert", "cluster/src/alert/limits"),
     ("balancer", "cluster/src/balancer/limits"),
     ("certificate", "cluster/src/certificate/limits"),

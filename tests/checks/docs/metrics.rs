@@ -179,6 +179,7 @@ fn of_node() -> String {
         leadership: Some(Leadership { is_leader: true, term: 1 }),
         replicas: [(name(), ReplicaCounts { running: 1, healthy: 1, wanted: 1 })].into(),
         revisions: [(name(), (1, Some(RolloutState::Done)))].into(),
+        copies: [(name(), from(json!({})))].into(),
         ..Summary::default()
     };
     summary.text() + &metrics::text(&stats, &[actor], &servers, &workloads, &mut Totals::default())

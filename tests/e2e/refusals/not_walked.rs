@@ -323,7 +323,7 @@ pub(crate) const NOT_WALKED: &[(&str, &[&str])] = &[
         &["AVAILABILITY_HAS_MOUNTS"],
     ),
     (
-        "only_one_replica_on_one_node_may_have_data_devices_or_shared_pids in \
+        "only_one_replica_on_named_nodes_may_have_data_devices_or_shared_pids in \
          cluster/src/workload/planner/tests/rollout/containers/rules.rs",
         &["AVAILABILITY_HAS_DEVICES", "AVAILABILITY_SHARED_PID_NAMESPACE"],
     ),
