@@ -83,7 +83,9 @@ impl Index {
     pub(crate) fn load(disk: &Disk) -> Result<Self, Error> {
         let mut index = Self::default();
         let epoch = stored::read_operations(disk, INDEX, &mut |operations| {
-            operations.iter().for_each(|operation| index.apply(operation));
+            for operation in &operations {
+                index.apply(operation);
+            }
             Ok(())
         })?;
         Ok(epoch.map_or_else(Self::default, |epoch| Self { epoch, is_changed: false, ..index }))
@@ -147,7 +149,9 @@ impl Index {
                 self.entries.insert(key.clone(), Box::new(entry));
             }
             (Operation::Blocks(_, blocks), Some(entry)) => {
-                blocks.iter().for_each(|block| entry.hashes.set(block.number, block.hash));
+                for block in blocks {
+                    entry.hashes.set(block.number, block.hash);
+                }
             }
             (Operation::Cut(..) | Operation::Blocks(..), _) => {}
         }

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     files::{Attributes, Place, Root, Stamp},
     limits::{
-        ATTRIBUTES_BYTES_MAX, BATCH_BYTES, BATCH_HEAD_BYTES, BLOCK_WEIGHT, ENTRY_WEIGHT, FILE_BYTES_MAX,
-        NAME_BYTES_MAX, PATH_BYTES_MAX,
+        ATTRIBUTES_BYTES_MAX, BATCH_BYTES, BATCH_HEAD_BYTES, BLOCK_WEIGHT, BODY_BYTES_MAX, ENTRY_WEIGHT,
+        FILE_BYTES_MAX, NAME_BYTES_MAX, PATH_BYTES_MAX,
     },
 };
 
@@ -257,7 +257,7 @@ impl Batches {
         if !bytes.is_empty() {
             (block.offset, block.length) = (self.open.bytes.len() as u64, bytes.len() as u32);
             if self.open.bytes.is_empty() {
-                self.open.bytes.reserve_exact(crate::limits::BODY_BYTES_MAX);
+                self.open.bytes.reserve_exact(BODY_BYTES_MAX);
             }
             self.open.bytes.extend_from_slice(bytes);
         }

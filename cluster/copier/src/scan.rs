@@ -273,7 +273,9 @@ impl Reader<'_> {
             }
             number += 1;
         }
-        old.keys().for_each(|number| self.batches.push_block(key, Block::bare(*number, HOLE), &[]));
+        for number in old.keys() {
+            self.batches.push_block(key, Block::bare(*number, HOLE), &[]);
+        }
         Ok(differs || !old.is_empty())
     }
 }

@@ -296,7 +296,9 @@ async fn load(work: &Work<'_>) -> Result<Option<State>, Error> {
 async fn recover(work: &Work<'_>) -> Result<Option<State>, Error> {
     match load(work).await? {
         Some(mut state) if state.is_applying && !work.roots().is_empty() => {
-            work.run(move |disk| journal::apply(disk, &mut state, false).map(|()| Some(state))).await
+            let applied = work.run(move |disk| journal::apply(disk, &mut state, false).map(|()| Some(state))).await;
+            let advise = |why: &str| format!("the last copy is not yet applied: {why}. If that lasts, discard it");
+            applied.map_err(|error| error.reworded(advise))
         }
         state => Ok(state),
     }

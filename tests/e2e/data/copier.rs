@@ -131,6 +131,7 @@ async fn unchanged_files_are_walked_once_and_neither_read_nor_frozen() {
     let mut bed = Bed::new(&[("data/file", b"1")]).await;
     let first = bed.copy().await;
     let (freezes, calls) = (bed.pauses.count.load(Relaxed), [calls(&bed.owner), calls(&bed.standby)]);
+    let began = std::time::Instant::now();
     let second = bed.copy().await;
     assert!(second.generation > first.generation && second.taken > first.taken && second.sent < 200);
     assert_eq!(bed.pauses.count.load(Relaxed), freezes);
@@ -139,6 +140,10 @@ async fn unchanged_files_are_walked_once_and_neither_read_nor_frozen() {
         calls.retain(|call| {
             !["about", "open own", "write own/next", "write own/record"].iter().any(|it| call.starts_with(it))
         });
+        // An owner that has waited long for the standby walks again.
+        if began.elapsed() > Duration::from_secs(2) {
+            calls.dedup();
+        }
         assert_eq!(calls, ["list data/"]);
     }
 }
@@ -280,12 +285,29 @@ async fn a_copy_that_somebody_has_changed_is_never_taken_over_and_is_mended() {
 }
 
 #[tokio::test]
-async fn a_thorough_copy_reads_everything_on_both_hosts() {
-    let mut bed = Bed::new(&[("data/file", b"1")]).await;
+async fn a_thorough_copy_finds_what_has_changed_without_its_stamp_on_either_host() {
+    let mut bed = Bed::new(&[("data/file", &noise(1, 3))]).await;
     bed.copy().await;
-    let calls = [calls(&bed.owner), calls(&bed.standby)];
-    assert_eq!(bed.copy_as(Sending { is_thorough: true, ..bed.sending() }).await.differences, 0);
-    assert!(calls.iter().all(|calls| calls.lock().unwrap().contains(&"open data/file".to_owned())));
+    let thorough = |bed: &Bed| Sending { is_thorough: true, ..bed.sending() };
+    assert_eq!(bed.copy_as(thorough(&bed)).await.differences, 0);
+    bed.standby.watched.is_rotten.store(true, Relaxed);
+    let copy = bed.copy_as(thorough(&bed)).await;
+    assert_eq!((copy.differences, copy.sent / BLOCK), (1, 1));
+    bed.standby.watched.is_rotten.store(false, Relaxed);
+    assert_eq!(bed.copy().await.differences, 1, "the count stands until the next thorough copy");
+    bed.owner.watched.is_rotten.store(true, Relaxed);
+    let copy = bed.try_copy(thorough(&bed)).await.1.unwrap().copy.unwrap();
+    assert_eq!((copy.differences, copy.sent / BLOCK), (1, 1));
+}
+
+#[tokio::test]
+async fn a_damaged_block_of_the_standby_is_not_used_for_another_file() {
+    let mut bed = Bed::new(&[("data/file", &noise(1, 3))]).await;
+    bed.copy().await;
+    bed.standby.watched.is_rotten.store(true, Relaxed);
+    fs::rename(bed.owner.path("data/file"), bed.owner.path("data/renamed")).unwrap();
+    assert!(bed.try_copy(bed.sending()).await.0.unwrap_err().to_string().contains("damaged"));
+    assert_eq!(bed.copy().await.sent / BLOCK, 1);
 }
 
 #[tokio::test]

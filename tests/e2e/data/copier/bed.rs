@@ -54,6 +54,8 @@ pub(super) struct Watched {
     pub(super) ahead: AtomicU64,
     /// The free bytes of a disk of 100 MB, which only a journal or a spool takes.
     pub(super) free: AtomicU64,
+    /// Whether its data reads with a wrong first byte, while no stamp changes.
+    pub(super) is_rotten: AtomicBool,
 }
 
 impl Watched {
@@ -96,7 +98,8 @@ impl Files for Watched {
         self.before("attributes", place)?.attributes(place)
     }
     fn open(&self, place: Place<'_>) -> io::Result<Box<dyn File>> {
-        self.before("open", place)?.open(place)
+        let file = self.before("open", place)?.open(place)?;
+        Ok(if self.is_rotten.load(Relaxed) && place.root != Root::Own { Box::new(Rotten(file)) } else { file })
     }
     fn open_to_write(&self, place: Place<'_>) -> io::Result<Box<dyn File>> {
         self.before("write", place)?.open_to_write(place)
@@ -123,6 +126,31 @@ impl Files for Watched {
     fn space(&self, _: Root) -> io::Result<Space> {
         let blocks = self.real.about(Place { root: Root::Own, path: b"blocks" })?.map_or(0, |about| about.stamp.size);
         Ok(Space { device: 1, free: self.free.load(Relaxed).saturating_sub(blocks), total: 100_000_000 })
+    }
+}
+
+struct Rotten(Box<dyn File>);
+
+impl File for Rotten {
+    fn about(&self) -> io::Result<About> {
+        self.0.about()
+    }
+    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.0.read_at(offset, buffer)?;
+        buffer[0] ^= u8::from(offset == 0);
+        Ok(length)
+    }
+    fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.0.write_at(offset, bytes)
+    }
+    fn punch_hole(&self, offset: u64, length: u64) -> io::Result<()> {
+        self.0.punch_hole(offset, length)
+    }
+    fn set_size(&self, size: u64) -> io::Result<()> {
+        self.0.set_size(size)
+    }
+    fn sync_data(&self) -> io::Result<()> {
+        self.0.sync_data()
     }
 }
 
@@ -167,7 +195,13 @@ impl Host {
 fn watched(directory: &Path, roots: &[&str]) -> Arc<Watched> {
     let roots = roots.iter().map(|name| ((*name).to_owned(), directory.join(name))).collect();
     let real = SystemFiles::new(Some(directory.join("own")), roots).unwrap();
-    Arc::new(Watched { real, hook: Mutex::new(Box::new(|_, _| Ok(()))), ahead: 10.into(), free: 100_000_000.into() })
+    Arc::new(Watched {
+        real,
+        hook: Mutex::new(Box::new(|_, _| Ok(()))),
+        ahead: 10.into(),
+        free: 100_000_000.into(),
+        is_rotten: false.into(),
+    })
 }
 
 /// All that a copy keeps, by path, found without the copier's port.

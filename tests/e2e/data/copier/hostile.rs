@@ -114,7 +114,7 @@ async fn a_silent_or_boundless_peer_ends_the_copy_and_freezes_nothing() {
 async fn a_peer_that_is_busy_for_long_is_not_taken_for_silent() {
     let mut bed = Bed::new(&[("data/file", b"1")]).await;
     let stopped = Box::pin(async {
-        tokio::time::sleep(Duration::from_secs(300)).await;
+        tokio::time::sleep(Duration::from_mins(5)).await;
         Ok(())
     });
     let sending = Sending { ending: postroad_copier::Ending::Move { id: 1, stopped }, ..bed.sending() };
