@@ -99,9 +99,10 @@ impl Writer {
             Operation::Put(key, item, _) => match &item.shape {
                 Shape::File { size } => self.open(disk, key)?.resize(disk, *size),
                 Shape::Directory => ensure(disk, key, New::Directory, |about| about.kind == Kind::Directory),
-                Shape::Fifo => ensure(disk, key, New::Fifo, |about| about.kind == Kind::Fifo),
+                // A former owner may have two names for one of these, and a copy gives each name metadata of its own.
+                Shape::Fifo => ensure(disk, key, New::Fifo, |about| about.kind == Kind::Fifo && about.links == 1),
                 Shape::Symlink { target } => {
-                    ensure(disk, key, New::Symlink { target }, |about| about.kind == Kind::Symlink)
+                    ensure(disk, key, New::Symlink { target }, |about| about.kind == Kind::Symlink && about.links == 1)
                 }
                 Shape::Link { .. } => Ok(()),
             },
