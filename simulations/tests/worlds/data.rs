@@ -83,7 +83,11 @@ impl Shop {
         let mut spec = owners::spec(&shop.world, &[A, B, C], false);
         edit(&mut spec);
         owners::add(&shop.world, spec).await.unwrap();
+        // The first copy may be made before the first write.
+        shop.until("it runs", 30, |shop| shop.runs_on(A)).await;
+        shop.stays("it writes", 3, |shop| shop.runs_on(A)).await;
         shop.settles(A, B).await;
+        shop.stays("it writes what no copy has", 2, |shop| shop.runs_on(A)).await;
         shop
     }
 

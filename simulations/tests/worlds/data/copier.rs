@@ -331,7 +331,7 @@ fn search(seeds: u64, mutation: Option<Mutation>) -> Option<(u64, Finding)> {
 
 #[test]
 fn random_copies_show_one_moment_and_survive() {
-    assert_eq!(search(cases(25, 1_000) as u64, None), None);
+    assert_eq!(search(cases(40, 1_000) as u64, None), None);
 }
 
 #[test]

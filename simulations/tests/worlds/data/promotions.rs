@@ -73,10 +73,11 @@ fn the_old_owner_returns_as_a_new_host_with_an_empty_disk() {
     });
 }
 
-/// It must not send what it has either, since that would empty the standby.
+/// It must not send what it has either, since that would empty the standby. A root that is only emptied is not
+/// among the cases: no host can tell that from the deletions of the workload, which are copied.
 #[test]
 fn an_owner_that_has_lost_its_data_does_not_start_and_the_standby_can_be_promoted() {
-    for harm in [Harm::DiskReplaced, Harm::RootRemoved, Harm::RootReplaced, Harm::RootEmptied] {
+    for harm in [Harm::DiskReplaced, Harm::RootRemoved, Harm::RootReplaced] {
         run(move || async move {
             println!("{harm:?}");
             let mut shop = Shop::new(5_203).await;

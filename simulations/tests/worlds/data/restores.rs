@@ -35,7 +35,7 @@ fn after_a_restore_from_before_a_promotion_the_old_owner_does_not_start() {
         shop.world.start(B).await.unwrap();
         shop.settles(B, C).await;
         shop.steps_down(A).await;
-        assert_eq!((shop.losses(), shop.world.data.image(host(A))), (1, kept));
+        assert_eq!((shop.losses(), shop.world.data.image(host(A)).difference(&kept)), (1, String::new()));
     });
 }
 
