@@ -1,7 +1,5 @@
 //! `postroad workload check`: which failures a workload would survive, and what prevents it from surviving more.
 
-use std::time::Duration;
-
 use postroad_api::{
     status::workload::{WorkloadState, WorkloadStatus},
     types::{Obstacle, Workload},
@@ -174,13 +172,8 @@ fn lease_promises(workload: &Workload) -> Vec<String> {
     let has_spare = workload.status.as_ref().is_none_or(|status| status.spares().next().is_some());
     vec![
         if let Some(data) = data::status(workload) {
-            let (owner, every) = (&data.owner, format::duration(Duration::from_secs(data.copy_every_seconds)));
             let by = data.promote_after_seconds.map_or_else(|| "by you".to_owned(), |after| format!("after {after} s"));
-            format!(
-                "if {owner} dies, it waits until that node is back or its standby is promoted {by}, which loses what is \
-                 newer than the copy; one is made every {every}, and {}",
-                data.copy_summary()
-            )
+            format!("if {} dies, it waits for that node, or until its standby is promoted {by}", data.owner)
         } else if has_spare {
             // Candidates look each second, and the promises to the dead node have to end first.
             let seconds = terms.duration.as_secs() + 1;

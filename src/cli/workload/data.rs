@@ -110,9 +110,12 @@ pub(super) fn describe(name: &Name, data: &DataStatus, style: Style, line: &mut 
     }
     if let Some(copy) = &data.copy {
         let age = format!("{} old", copy.age());
-        let age = if data.is_stale { style.bad(format!("{age}, which is stale")) } else { age };
+        let age = if data.is_stale { style.bad(format!("{age} and stale")) } else { age };
         let (taken, files) = (time_of_day(copy.taken), plural(copy.files, "file"));
-        line("copy", format!("{age}, of {taken}: {} in {files}, {} sent", bytes(copy.bytes), bytes(copy.sent_bytes)));
+        line(
+            "copy",
+            format!("{age}, taken at {taken}: {} in {files}, {} sent", bytes(copy.bytes), bytes(copy.sent_bytes)),
+        );
         line("pause", format!("{} ms for that copy", copy.pause_ms));
         if copy.differences > 0 {
             let files = plural(copy.differences, "file");
@@ -121,7 +124,7 @@ pub(super) fn describe(name: &Name, data: &DataStatus, style: Style, line: &mut 
     } else if data.standby.is_some() {
         line("copy", style.warning(data.copy_summary()));
     }
-    if let Some(sending) = &data.sending {
+    if let Some(sending) = data.sending.as_ref().filter(|sending| data.change.is_none() && sending.total_bytes > 0) {
         line("sending", format!("to {}: {}", sending.to, sending.progress()));
     }
     if let Some(change) = &data.change {

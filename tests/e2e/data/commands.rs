@@ -48,7 +48,7 @@ fn a_workload_gets_a_standby_and_moves_by_the_commands_that_are_suggested() {
     let steps = ["workload app runs on par-1", "par-1 owns the data, and fra-1 stands by", "move app fra-1"];
     prints(hosts, "workload move app par-1", &steps);
     hosts.until(0, "workload data app", |data| data["owner"] == "par-1" && data["copy"].is_object());
-    prints(hosts, "workload show app", &["owner     par-1", "standby   fra-1", " old, of ", "pause  "]);
+    prints(hosts, "workload show app", &["owner     par-1", "standby   fra-1", " old, taken at ", "pause  "]);
     hosts.say(0, "workload promote app --yes").failed(3, "DATA_OWNER_ANSWERS");
     hosts.say(0, "workload data app --discard par-1 --yes").failed(3, "DATA_IN_THE_WAY");
     hosts.say(0, "workload disable app --on fra-1 --yes").failed(3, "DATA_IN_THE_WAY");

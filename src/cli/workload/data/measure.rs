@@ -67,10 +67,11 @@ impl Subject<'_> {
         }
         let (pause, limit) = (measured.pause_ms.max(1), spec.data.max_pause().as_millis() as u64);
         if found.is_empty() {
-            let (busy, limit) = (bytes(measured.busy_bytes), seconds(limit));
+            let busy = bytes(measured.busy_bytes);
+            let pause = if pause < 1_000 { format!("{pause} ms") } else { format!("{} s", seconds(pause / 100 * 100)) };
             report.promises.push(format!(
-                "a copy would pause it for about {} s, with {busy} of files being written; the limit is {limit} s",
-                seconds(pause)
+                "a copy would pause it for about {pause}, with {busy} of files being written; the limit is {} s",
+                seconds(limit)
             ));
         }
         if found.is_empty() && pause > limit {
@@ -123,6 +124,9 @@ pub(in crate::cli::workload) fn check(client: &Client, workload: &Workload, repo
         ));
     }
     if data.promotable().is_none() || data.is_stale {
-        report.found.push(finding("AVAILABILITY_NO_SPARE", data.copy_summary(), look()));
+        let message = format!("there is no recent copy to promote: {}", data.copy_summary());
+        report.found.push(finding("AVAILABILITY_NO_SPARE", message, look()));
+    } else {
+        report.promises.push(data.copy_summary());
     }
 }
