@@ -53,7 +53,7 @@ volumes: { postgres: , mariadb: , mapped: }
 pub(super) struct Bank {
     pub(super) bed: Bed,
     /// Where [`FIRST`] has the directory of each store.
-    sources: BTreeMap<String, String>,
+    pub(super) sources: BTreeMap<String, String>,
 }
 
 /// The round of each store, or what is wrong with it.
@@ -112,13 +112,18 @@ pub(super) fn stamps(directories: &[PathBuf]) -> String {
 impl Bank {
     /// Starts the project with Compose on [`FIRST`], and adopts it with these further flags.
     pub(super) fn adopt(flags: &str) -> Option<Self> {
+        Self::adopt_on(disk::setup(), flags)
+    }
+
+    /// The same on hosts with other disks.
+    pub(super) fn adopt_on(setup: Setup, flags: &str) -> Option<Self> {
         programs::find(&["losetup", "mariadbd", "mkfs.ext4", "pg_amcheck", "redis-check-aof"]).and(compose_tool())?;
         let modules = Command::new("/usr/bin/python3").args(["-c", "import psycopg2, pymysql, redis"]).output();
         if !modules.is_ok_and(|output| output.status.success()) {
             skip("python3-psycopg2, python3-pymysql or python3-redis is not on this machine");
             return None;
         }
-        let mut bed = Bed::with(&[Setup::default(), disk::setup(), disk::setup()])?;
+        let mut bed = Bed::with(&[Setup::default(), setup.clone(), setup])?;
         bed.start_fleet();
         bed.load(&image());
         bed.load(&image().renamed("redis:1").set("Volumes", json!({ "/data/redis": {} })));
@@ -138,7 +143,7 @@ impl Bank {
         let bank = Self { bed, sources };
         bank.goes_on();
         // Neither Docker nor a server syncs the directory of a new volume.
-        bank.bed.engine(FIRST).run("sync -f work");
+        bank.bed.engine(FIRST).run("sync -f /srv");
         let mount = format!("--mount {}=host", log.display());
         bank.say(&format!("adopt bank --on fra-1 --on par-1 {mount} --prove-after 1 --yes {flags}")).done();
         Some(bank)

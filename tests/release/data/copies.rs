@@ -1,6 +1,12 @@
 //! Copies and moves without an accident, and the same copier without a freeze.
 
-use std::{collections::BTreeSet, env, fs, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    env, fs,
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 
 use postroad::system::{
     clock::BootClock,
@@ -13,7 +19,10 @@ use postroad_copier::{
 };
 
 use super::bank::{Bank, FIRST, Found, SECOND, STORES};
-use crate::support::{engines::node_name, turn};
+use crate::support::{
+    engines::{engine::Setup, node_name},
+    turn,
+};
 
 /// A busy machine needs the long pause.
 const FLAGS: &str = "--copy-every 1 --max-pause 10";
@@ -26,6 +35,11 @@ fn rounds() -> usize {
 fn each_copy_of_five_stores_is_intact_and_shows_one_moment() {
     let _turn = turn::shared();
     let Some(bank) = Bank::adopt(FLAGS) else { return };
+    bank.until("there is a copy", |data| {
+        let mut troubles = data["troubles"].as_array().unwrap().iter();
+        assert!(troubles.all(|it| it["kind"] != "unsound"), "the original is taken for a stranger: {data}");
+        data["copy"].is_object()
+    });
     let (mut last, mut checked) = (0, 0);
     while checked < rounds() {
         let copy = bank.next_copy()["copy"].take();
@@ -66,6 +80,15 @@ impl Freezer for NoFreeze {
     }
 }
 
+/// The copier resolves its roots, and so cannot reach them through the host's own mounts.
+fn live_directories(bank: &Bank) -> BTreeMap<String, PathBuf> {
+    let outside = |source: &str| match source.strip_prefix("/srv/") {
+        Some(rest) => bank.bed.engine(FIRST).path("srv").join(rest),
+        None => source.into(),
+    };
+    bank.sources.iter().map(|(store, source)| (store.clone(), outside(source))).collect()
+}
+
 /// Has the real copier copy the live data while the programs run on, and checks the result.
 async fn copy_without_freeze(bank: &Bank) -> Result<Found, postroad_copier::Error> {
     let place = tempfile::tempdir().unwrap();
@@ -73,7 +96,7 @@ async fn copy_without_freeze(bank: &Bank) -> Result<Found, postroad_copier::Erro
         fs::create_dir(place.path().join(name)).unwrap();
         place.path().join(name)
     };
-    let (live, copy) = (bank.directories(FIRST), directory("copy"));
+    let (live, copy) = (live_directories(bank), directory("copy"));
     let site = |own: PathBuf, roots: Vec<(String, PathBuf)>| {
         let files: Arc<dyn Files> = Arc::new(SystemFiles::new(Some(own), roots).unwrap());
         (Site::new(Arc::new(SystemThreads), Arc::new(BootClock::start().unwrap())), files)
@@ -102,7 +125,8 @@ async fn copy_without_freeze(bank: &Bank) -> Result<Found, postroad_copier::Erro
 #[tokio::test]
 async fn copies_without_a_freeze_fail_the_same_checks() {
     let _turn = turn::shared();
-    let Some(bank) = Bank::adopt("--copy-every 3600 --max-pause 10") else { return };
+    let setup = Setup { at_boot: Some("mkdir -p srv; mount --bind srv /srv"), ..Setup::default() };
+    let Some(bank) = Bank::adopt_on(setup, "--copy-every 3600 --max-pause 10") else { return };
     let (mut damaged, mut torn) = (BTreeSet::new(), 0);
     for _ in 0..rounds() {
         match copy_without_freeze(&bank).await {
