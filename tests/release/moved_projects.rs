@@ -88,11 +88,17 @@ fn an_adopted_project_moves_with_all_its_data_and_comes_back() {
     let host_name = inside(&bed, HOME, "db", "hostname");
     // A trial must leave this empty, or the first copy would find it occupied.
     away.run("docker volume create shop_bound");
+    away.load(&Image::web("squatter:1", "here"));
+    away.run("docker run --detach --pull never --name squatter --publish 8080:80 squatter:1");
 
-    say(&bed, "adopt shop --on fra-1 --on par-1 --prove-after 1 --yes").done();
-    say(&bed, "set shop --copy-every 2 --max-pause 10").done();
+    say(&bed, "adopt shop --on fra-1 --prove-after 1 --yes").done();
+    say(&bed, "set shop --on fra-1 --on par-1 --copy-every 2 --max-pause 10").done();
     await_copy(&bed, "fra-1");
+    let refused = say(&bed, "move shop par-1");
+    assert!(refused.exit != 0 && refused.text.contains("could not publish 0.0.0.0:8080"), "{}", refused.text);
     assert_eq!(home.running(), ["shop-db-1", "shop-web-1"], "the original was paused, and runs on");
+    away.run("docker rm --force squatter");
+    bed.eventually("the standby is prepared", || !say(&bed, "show shop").text.contains("could not publish"));
     away.run("docker volume prune --force; ! docker volume rm shop_cache");
     let labels = away.api("GET", "/volumes/shop_cache", &Value::Null).1["Labels"].clone();
     assert_eq!(labels, json!({ "com.docker.compose.project": "shop", "com.docker.compose.volume": "cache" }));

@@ -12,6 +12,7 @@ mod clone;
 pub(super) mod contents;
 pub mod create;
 pub mod original;
+pub(super) mod ports;
 mod request;
 pub(super) mod setup;
 mod subnets;

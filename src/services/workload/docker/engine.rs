@@ -40,6 +40,7 @@ use super::{
     definition::{
         create::{Setup, create},
         original::describe,
+        ports,
     },
     events::Events,
     exec,
@@ -225,8 +226,11 @@ impl Shared {
     }
 
     async fn prepare(&self, plan: &ContainerPlan, peers: Option<&dyn ImagePeers>) -> Result<(), EngineError> {
+        // Before a pull, during which this host may become the owner.
+        let has_ports = ports::check(plan).await;
         self.hold_volumes(&plan.workload, &plan.program, !plan.data.is_standby).await?;
         let ingredients = self.ingredients(plan, peers).await?;
+        has_ports?;
         let described = json!([plan.workload, plan.program, ingredients.1.version]).to_string();
         let definition = plan.definition.as_ref().map_or(&[][..], |definition| &definition.0);
         let digest = postroad_trust::sha256(&[described.as_bytes(), definition]);

@@ -83,7 +83,7 @@ pub(super) fn container(cloned: &Cloned, setup: &Setup<'_>, image_user: &str) ->
 
 /// A fixed address is kept only in the original's place, so that no two containers share it.
 pub(super) fn endpoint(cloned: &Cloned, setup: &Setup<'_>, network: &str, aliases: &[String]) -> Value {
-    match cloned.addresses.get(network).filter(|_| setup.publishes()) {
+    match cloned.addresses.get(network).filter(|_| setup.plan.has_original && setup.publishes()) {
         Some(address) => json!({ "Aliases": aliases, "IPAMConfig": address }),
         None => json!({ "Aliases": aliases }),
     }

@@ -41,6 +41,15 @@ pub struct Setup<'a> {
     pub info: &'a EngineInfo,
 }
 
+/// Whether the definition's ports are published (AV-4). The two slots of a deployment could not share one. Those of an
+/// adopted container follow its data, and a project has recorded whether they do.
+pub(super) fn publishes(plan: &ContainerPlan) -> bool {
+    let (kind, containers) = (plan.program.workload_kind(), plan.program.containers.as_ref());
+    let is_recorded = containers.is_some_and(|containers| containers.host_uses.contains(&HostUse::Ports));
+    let follows_data = plan.data.original.is_some() && !kind.has_services();
+    (plan.has_original || is_recorded || follows_data) && !kind.updates_in_second_slot()
+}
+
 impl Setup<'_> {
     /// The definition, unless it asks for something that no replica may have. A plain image has an empty one.
     pub(crate) fn contents(&self) -> Result<Contents, EngineError> {
@@ -72,10 +81,8 @@ impl Setup<'_> {
         self.plan.program.containers.as_ref().is_some_and(|containers| containers.host_uses.contains(&used))
     }
 
-    /// Whether the definition's ports are published (AV-4). The two slots of a deployment could not share one.
     pub(crate) fn publishes(&self) -> bool {
-        (self.plan.has_original || self.may_use(HostUse::Ports))
-            && !self.plan.program.workload_kind().updates_in_second_slot()
+        publishes(self.plan)
     }
 
     /// The host name of a service that has data and sets none. Docker keeps a container, and so its name, through crashes
