@@ -311,7 +311,8 @@ fn failed_copies_wait_longer_each_time_and_never_stop_the_owner() {
         assert_eq!((host.may_start(), host.trouble()), (true, Some((TroubleKind::NoRoom, None))));
         host.wait()
     });
-    assert!(waits.is_sorted() && waits[0] >= Duration::from_secs(15) && waits[11] <= EVERY, "{waits:?}");
+    assert!(waits[..4].is_sorted() && waits[0] >= Duration::from_secs(15), "{waits:?}");
+    assert!(waits[4..].iter().all(|wait| (EVERY / 2..=EVERY).contains(wait)), "{waits:?}");
     host.fail(TroubleKind::Superseded);
     assert_eq!((host.may_start(), host.trouble()), (true, Some((TroubleKind::Unsound, None))));
     host.wait();

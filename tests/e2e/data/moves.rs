@@ -24,6 +24,13 @@ while :; do
 done
 ";
 
+/// Ends when /srv/go is there.
+const MIGRATION: &str = "#!/bin/sh
+touch /srv/data/begun
+until [ -e /srv/go ]; do sleep 0.1; done
+touch /srv/data/ended
+";
+
 fn numbers(fleet: &DataHosts, host: usize, directory: &str) -> Vec<usize> {
     let text = fs::read_to_string(fleet.data(host).with_file_name(directory).join("log")).unwrap_or_default();
     text.lines().filter_map(|line| line.parse().ok()).collect()
@@ -68,10 +75,22 @@ fn a_move_keeps_every_write_and_a_cancelled_one_leaves_the_workload_where_it_was
     assert_eq!(data(&fleet, |data| data["change"].is_null())["owner"], "fra-1");
     assert!(numbers(&fleet, PAR, "written").is_empty());
 
-    for (name, host) in [("par-1", PAR), ("fra-1", FRA)] {
-        fleet.hosts().say(0, &format!("workload move app {name}")).done();
-        await_writes(&fleet, host);
-    }
+    // A one-off is frozen for copies. A move waits for it, and outlasts a reload of the other node.
+    let migrate = fleet.program("migrate", MIGRATION);
+    let migrating = fleet.hosts().begin(0, &format!("workload run app -- {migrate}"));
+    fleet.bed.eventually("a copy is made beside the one-off", || fleet.data(PAR).join("begun").exists());
+    let moving = fleet.hosts().begin(0, "workload move app par-1");
+    data(&fleet, |data| data["change"]["step"] == "copying");
+    fleet.hosts().say(PAR, "node reload").done();
+    fs::write(fleet.data(FRA).with_file_name("go"), "").unwrap();
+    assert_eq!(migrating.end().exit, 0);
+    moving.end().done();
+    assert!(fleet.data(PAR).join("ended").exists());
+    await_writes(&fleet, PAR);
+
+    fleet.hosts().say(PAR, "node reload").done();
+    fleet.hosts().say(0, "workload move app fra-1").done();
+    await_writes(&fleet, FRA);
     // A write that was lost, or two replicas at once, would have used a number twice.
     let mut written = [numbers(&fleet, FRA, "written"), numbers(&fleet, PAR, "written")].concat();
     let (count, kept) = (written.len(), numbers(&fleet, FRA, "data"));
@@ -116,4 +135,12 @@ fn a_promoted_standby_goes_on_from_its_copy_and_the_old_owner_keeps_its_data_unt
     data(&fleet, |data| data["standby"] == "fra-1" && data["copy"].is_object());
     fleet.bed.eventually("it gets the new owner's data", || numbers(&fleet, FRA, "data").len() > left.0.len());
     assert_eq!(numbers(&fleet, FRA, "written"), left.1);
+
+    // An owner that returns with an empty directory neither starts nor empties its standby.
+    fleet.kill(PAR);
+    fleet.wipe(PAR);
+    fleet.create_data(PAR);
+    fleet.revive(PAR);
+    data(&fleet, |data| data["troubles"][0]["kind"] == "lost");
+    assert!(numbers(&fleet, PAR, "data").is_empty() && numbers(&fleet, FRA, "data").len() > left.0.len());
 }

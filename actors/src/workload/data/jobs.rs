@@ -188,6 +188,7 @@ impl Worker {
         writers: &Writers,
         ending: Ending,
     ) -> Result<Record, Error> {
+        writers.kept().await.map_err(Error::Failed)?;
         let _turn = self.workloads.copy_turns[usize::from(for_move.is_some())].acquire().await;
         let OpenData { files, platform } = self.open(view, DataPurpose::Send).await?;
         let mut stream = self.workloads.replicas.peers.open_copy(view.added, to).await.map_err(Error::Failed)?;

@@ -10,12 +10,15 @@ use std::{
     time::Duration,
 };
 
-use postroad_cluster::{id::Name, workload::container::original::OriginalOrder};
+use postroad_cluster::{
+    id::Name,
+    workload::container::original::{OriginalOrder, OriginalState},
+};
 use postroad_copier::ports::{Freezer, Pending};
 use postroad_runtime::locks::lock;
 
 use crate::{
-    ports::{driver::ContainerHandle, replica::ReplicaHandle},
+    ports::{replica::ReplicaHandle, sleep},
     workload::{
         Workloads,
         replicas::{Custody, Purpose},
@@ -25,6 +28,10 @@ use crate::{
 type Keepers = Vec<Arc<dyn ReplicaHandle>>;
 
 const ALL: [Purpose; 3] = [Purpose::Run, Purpose::BeforeRollout, Purpose::Found];
+
+/// How long a copy waits for the takeover of an original, and how often it looks.
+const TAKEOVER_WAIT: Duration = Duration::from_secs(30);
+const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The writers as one job sees them.
 #[derive(Clone)]
@@ -58,8 +65,10 @@ impl Shared {
         let mut keepers: Keepers = workloads.replicas.both(workload).into_iter().map(|it| it.handle).collect();
         keepers.retain(|it| it.ended().as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         let order = workloads.node.snapshot().and_then(|it| Some(it.content.workloads.originals.get(workload)?.order));
-        let is_held = keepers.iter().any(|it| it.containers().is_some_and(ContainerHandle::is_original));
-        if order.is_some_and(|order| order != OriginalOrder::Keep) && !is_held {
+        let is_held = || {
+            workloads.replicas.findings().originals.get(workload).is_some_and(|it| it.state == OriginalState::Running)
+        };
+        if !order.is_none_or(|order| order == OriginalOrder::Keep || order == OriginalOrder::TakeOver && is_held()) {
             return Err("the workload's original is not in Postroad's hands, and may be writing".to_owned());
         }
         keepers.extend(workloads.replicas.one_offs(workload, &ALL));
@@ -133,6 +142,16 @@ impl Writers {
             frozen: Mutex::default(),
             is_holding: AtomicBool::default(),
         }))
+    }
+
+    /// Completes when each has a keeper. Until then the host takes an original for somebody else's container.
+    pub(super) async fn kept(&self) -> Result<(), String> {
+        let node = &self.0.workloads.node;
+        let until = node.now().saturating_add(TAKEOVER_WAIT);
+        while self.0.keepers().is_err() && node.now() < until {
+            sleep(&*node.clock, LOOK_INTERVAL).await;
+        }
+        self.0.keepers().map(drop)
     }
 
     pub(super) async fn one_offs_ended(&self) {
