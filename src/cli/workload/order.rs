@@ -81,7 +81,12 @@ pub(super) fn remove(context: &Context, name: &Name, yes: bool, force: bool) -> 
     confirm(yes, &what)?;
     let warnings = if force { stop_first(context, name)? } else { Vec::new() };
     let request = endpoint::WORKLOAD_REMOVE.request(name).query("vouched", if force { "1" } else { "0" });
-    let (workload, mut output) = context.call(request)?;
+    let (mut workload, mut output) = context.call(request)?;
+    // A new workload begins with the files of its first node, which must not be an older copy.
+    let owner = plan::data::status(&workload).and_then(|data| workload.spec.on.iter().position(|it| *it == data.owner));
+    if let Some(place) = owner {
+        workload.spec.on[..=place].rotate_right(1);
+    }
     let is_defined = workload.spec.containers.as_ref().is_some_and(|containers| containers.definition.is_some());
     let data: String = data::remains(&workload).iter().flat_map(|line| ["\n", line]).collect();
     let rest = match workload.status.and_then(|status| status.original) {

@@ -67,7 +67,9 @@ fn a_workload_gets_a_standby_and_moves_by_the_commands_that_are_suggested() {
     prints(hosts, "node drain par-1", &["workload app runs on fra-1", "par-1 is drained"]);
     hosts.say(0, "node resume par-1").done();
     hosts.say(0, "workload stop app").done();
-    prints(hosts, "workload remove app --yes", &["Its data stays on fra-1: /srv/data", "copied to par-1 stays"]);
+    prints(hosts, "workload move app par-1", &["workload app has stopped", "par-1 owns the data"]);
+    let places = ["Its data stays on par-1: /srv/data", "copied to fra-1 stays", "--on par-1 --on fra-1"];
+    prints(hosts, "workload remove app --yes", &places);
 }
 
 #[test]
