@@ -26,6 +26,7 @@ use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use rustix::fs::{XattrFlags, removexattr, setxattr};
 
 use self::bed::{Bed, Host, TestClock, WORKLOAD, tick};
+use crate::support::turn;
 
 const BLOCK: u64 = 64 << 10;
 
@@ -57,6 +58,7 @@ fn calls(host: &Host) -> Arc<Mutex<Vec<String>>> {
 
 #[tokio::test]
 async fn a_copy_keeps_all_metadata_and_any_name() {
+    let _turn = turn::shared();
     let mut bed = Bed::new(&[("data/closed/file", b"1"), ("data/first", b"22"), ("data/empty", b"")]).await;
     let data = bed.owner.path("data");
     for name in [&b"-rf\n\x1b[0m *"[..], b"\xff\xfe", &[b'n'; 255]] {
@@ -102,6 +104,7 @@ async fn a_copy_keeps_all_metadata_and_any_name() {
 
 #[tokio::test]
 async fn a_later_copy_sends_each_changed_block_once_and_nothing_for_a_new_name() {
+    let _turn = turn::shared();
     let mut bed = Bed::new(&[("data/old/large", &noise(1, 80))]).await;
     (0..300).for_each(|number| bed.owner.write(&format!("data/many/{number}"), "x"));
     bed.copy().await;
@@ -128,6 +131,7 @@ async fn a_later_copy_sends_each_changed_block_once_and_nothing_for_a_new_name()
 
 #[tokio::test]
 async fn unchanged_files_are_walked_once_and_neither_read_nor_frozen() {
+    let _turn = turn::shared();
     let mut bed = Bed::new(&[("data/file", b"1")]).await;
     let first = bed.copy().await;
     let (freezes, calls) = (bed.pauses.count.load(Relaxed), [calls(&bed.owner), calls(&bed.standby)]);
@@ -150,6 +154,7 @@ async fn unchanged_files_are_walked_once_and_neither_read_nor_frozen() {
 
 #[tokio::test]
 async fn stamps_that_are_young_or_from_before_a_jump_of_the_clock_are_not_trusted() {
+    let _turn = turn::shared();
     let mut bed = Bed::new(&[("data/file", b"1")]).await;
     let is_read = async |bed: &mut Bed, sending| {
         let calls = calls(&bed.owner);
@@ -170,6 +175,7 @@ async fn stamps_that_are_young_or_from_before_a_jump_of_the_clock_are_not_truste
 
 #[tokio::test]
 async fn a_pause_that_is_broken_or_too_long_gives_no_generation() {
+    let _turn = turn::shared();
     let mut bed = Bed::new(&[("data/file", b"1")]).await;
     let first = bed.copy().await;
     bed.owner.write("data/file", "2");
@@ -193,6 +199,7 @@ async fn a_pause_that_is_broken_or_too_long_gives_no_generation() {
 
 #[tokio::test]
 async fn no_disk_is_filled_and_a_full_owner_can_still_move() {
+    let _turn = turn::shared();
     let mut bed = Bed::new(&[("data/file", &noise(1, 30))]).await;
     bed.standby.watched.free.store(6_000_000, Relaxed);
     assert!(matches!(bed.try_copy(bed.sending()).await.0, Err(Error::NoRoom(_))));
@@ -221,6 +228,7 @@ async fn no_disk_is_filled_and_a_full_owner_can_still_move() {
 
 #[tokio::test]
 async fn a_first_copy_that_breaks_off_is_no_generation_and_is_resumed() {
+    let _turn = turn::shared();
     let mut bed = Bed::new(&[("data/a", &noise(1, 40)), ("data/b", &noise(2, 2))]).await;
     bed.standby.watched.hook(|call, place| {
         if (call, place.path) == ("write", b"b") { Err(io::Error::other("broken")) } else { Ok(()) }
@@ -234,6 +242,7 @@ async fn a_first_copy_that_breaks_off_is_no_generation_and_is_resumed() {
 
 #[tokio::test]
 async fn a_move_whose_answer_is_lost_ends_all_the_same_and_nothing_is_sent_back() {
+    let _turn = turn::shared();
     let mut bed = Bed::new(&[("data/file", &noise(1, 10))]).await;
     bed.copy().await;
     for is_move in [false, true] {
@@ -252,6 +261,7 @@ async fn a_move_whose_answer_is_lost_ends_all_the_same_and_nothing_is_sent_back(
 
 #[tokio::test]
 async fn a_move_fails_if_something_still_writes() {
+    let _turn = turn::shared();
     let mut bed = Bed::new(&[("data/file", b"1")]).await;
     let file = bed.owner.path("data/file");
     bed.owner.watched.hook(move |call, _| {
@@ -264,6 +274,7 @@ async fn a_move_fails_if_something_still_writes() {
 
 #[tokio::test]
 async fn a_copy_that_somebody_has_changed_is_never_taken_over_and_is_mended() {
+    let _turn = turn::shared();
     let mut bed = Bed::new(&[("data/directory/file", b"1"), ("data/large", &noise(1, 5))]).await;
     let spoils: [fn(&Host); 4] = [
         |host| host.write("data/directory/file", "2"),
@@ -286,6 +297,7 @@ async fn a_copy_that_somebody_has_changed_is_never_taken_over_and_is_mended() {
 
 #[tokio::test]
 async fn a_thorough_copy_finds_what_has_changed_without_its_stamp_on_either_host() {
+    let _turn = turn::shared();
     let mut bed = Bed::new(&[("data/file", &noise(1, 3))]).await;
     bed.copy().await;
     let thorough = |bed: &Bed| Sending { is_thorough: true, ..bed.sending() };
@@ -302,6 +314,7 @@ async fn a_thorough_copy_finds_what_has_changed_without_its_stamp_on_either_host
 
 #[tokio::test]
 async fn a_damaged_block_of_the_standby_is_not_used_for_another_file() {
+    let _turn = turn::shared();
     let mut bed = Bed::new(&[("data/file", &noise(1, 3))]).await;
     bed.copy().await;
     bed.standby.watched.is_rotten.store(true, Relaxed);
@@ -312,6 +325,7 @@ async fn a_damaged_block_of_the_standby_is_not_used_for_another_file() {
 
 #[tokio::test]
 async fn roots_are_added_and_dropped_and_may_be_single_files() {
+    let _turn = turn::shared();
     let mut bed = Bed::new(&[("data/file", b"1"), ("settings", b"2")]).await;
     let without = bed.copy().await;
     bed.owner.set_roots(&["settings", "data"]);
@@ -337,6 +351,7 @@ async fn roots_are_added_and_dropped_and_may_be_single_files() {
 
 #[tokio::test]
 async fn an_owner_with_an_empty_disk_sends_nothing() {
+    let _turn = turn::shared();
     let mut bed = Bed::new(&[("data/file", b"1")]).await;
     bed.copy().await;
     check_roots(&bed.owner.files, &SystemThreads).await.unwrap();
@@ -353,6 +368,7 @@ async fn an_owner_with_an_empty_disk_sends_nothing() {
 
 #[tokio::test]
 async fn a_replaced_owner_keeps_its_files_until_they_are_discarded() {
+    let _turn = turn::shared();
     let mut bed = Bed::new(&[("data/file", b"1")]).await;
     let generation = bed.copy().await.generation;
     bed.owner.write("data/late", "2");
@@ -382,6 +398,7 @@ async fn a_replaced_owner_keeps_its_files_until_they_are_discarded() {
 
 #[tokio::test]
 async fn the_stored_record_keeps_its_format() {
+    let _turn = turn::shared();
     let mut host = Host::new(&[]);
     host.stand_by(5).await.unwrap();
     let mut bytes = fs::read(host.path("own/record")).unwrap();
@@ -393,6 +410,7 @@ async fn the_stored_record_keeps_its_format() {
 
 #[tokio::test(start_paused = true)]
 async fn an_estimate_counts_the_files_and_finds_the_busy_ones() {
+    let _turn = turn::shared();
     let host = Host::new(&["data", "missing"]);
     host.write("data/directory/quiet", "12345");
     host.write("data/busy", "1");

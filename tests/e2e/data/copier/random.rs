@@ -11,6 +11,7 @@ use postroad_copier::{Ending, Sending, files::Root};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use super::bed::{Bed, Picture, picture, tick};
+use crate::support::turn;
 
 /// One change among few names, so that they collide. Most fail, which is as good.
 fn change(random: &mut StdRng, data: &Path) -> io::Result<()> {
@@ -91,6 +92,7 @@ async fn world(seed: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn each_generation_is_the_owners_files_at_one_moment() {
+    let _turn = turn::shared();
     for seed in 0..3 {
         world(seed).await;
     }
