@@ -43,6 +43,8 @@ pub enum DataPurpose {
     Send,
     /// The same. Missing volumes are made, and the directories above missing paths.
     Receive,
+    /// What a container or another workload uses is refused.
+    Discard,
 }
 
 #[derive(Clone, Debug)]

@@ -222,7 +222,7 @@ impl SystemData {
             let running = self.check_users(&workload, &mut all, &[], needs_engine).await?;
             refuse(&all)?;
             platform = self.platform(&program).await?;
-            if let Some(container) = running.filter(|_| purpose == DataPurpose::Receive) {
+            if let Some(container) = running.filter(|_| purpose != DataPurpose::Send) {
                 return Err(Error::Failed(format!("the container {container} still runs on this host's copy")));
             }
         }

@@ -127,7 +127,7 @@ impl Worker {
     }
 
     async fn call(&self, site: &mut Site, job: Job, view: Option<&DataView>) -> Result<Option<Record>, Error> {
-        use DataPurpose::{Look, Receive};
+        use DataPurpose::{Discard, Look, Receive};
         let record = match (job, view) {
             (Job::Found { since }, Some(view)) => {
                 site.found(&self.open(view, Look).await?.files, view.added.0, since).await
@@ -140,7 +140,7 @@ impl Worker {
                 site.stand_by(&self.open(view, Receive).await?.files, view.added.0, term, moved.map(of_copier)).await
             }
             (Job::StepDown { term }, _) => site.step_down(&self.open_record().await?.files, term).await,
-            (Job::Discard, Some(view)) => return site.discard(&self.open(view, Look).await?.files).await,
+            (Job::Discard, Some(view)) => return site.discard(&self.open(view, Discard).await?.files).await,
             (Job::Receive { .. }, Some(view)) => self.receive(site, view).await,
             (Job::Read | Job::Send(_), _) | (_, None) => return site.record(&self.open_record().await?.files).await,
         };

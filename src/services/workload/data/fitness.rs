@@ -9,8 +9,10 @@ use postroad_cluster::{id::Name, workload::container::mount::MountKind};
 
 use crate::workload::docker::mounts::{storage, unmounted};
 
-/// The file systems whose files only this kernel changes, and which keep owners and stamps through a reboot.
-const LOCAL: [&str; 8] = ["bcachefs", "btrfs", "ext2", "ext3", "ext4", "f2fs", "xfs", "zfs"];
+/// The file systems whose files only this kernel changes, which keep owners and stamps through a reboot, and on which a
+/// store through `mmap` stamps a file that was synced. ZFS has its own cache: its `syncfs` may pass over mapped pages, and
+/// some of its releases report holes where there is data.
+const LOCAL: [&str; 5] = ["btrfs", "ext2", "ext3", "ext4", "xfs"];
 
 /// What belongs to the host, with all that is above it; and that of which every part does.
 const SYSTEM: &str = "/etc/fstab /etc/group /etc/hostname /etc/hosts /etc/localtime /etc/machine-id /etc/passwd \
@@ -52,7 +54,7 @@ pub(super) fn of_place(path: &Path, node: &Path, workload: &Name) -> Option<Stri
 }
 
 pub(super) fn elsewhere(what: &str) -> String {
-    format!("is on {what}, of which no sound copy can be made. Move it to a local ext4, XFS, btrfs or ZFS; {PROVIDE}")
+    format!("is on {what}, of which no sound copy can be made. Move it to a local ext4, XFS or btrfs; {PROVIDE}")
 }
 
 pub(super) fn of_file_system(path: &Path) -> io::Result<Option<String>> {
