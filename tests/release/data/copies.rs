@@ -15,6 +15,7 @@ use postroad::system::{
 use postroad_copier::{
     Ending, Sending, Site,
     files::Files,
+    mutation::{CopyFault, plant},
     ports::{Freezer, Pending},
 };
 
@@ -127,6 +128,8 @@ async fn copies_without_a_freeze_fail_the_same_checks() {
     let _turn = turn::shared();
     let setup = Setup { at_boot: Some("mkdir -p srv; mount --bind srv /srv"), ..Setup::default() };
     let Some(bank) = Bank::adopt_on(setup, "--copy-every 3600 --max-pause 10") else { return };
+    // The copier would otherwise give up when a file vanishes in its last pass.
+    plant(Some(CopyFault::NoFreeze));
     let (mut damaged, mut torn) = (BTreeSet::new(), 0);
     for _ in 0..rounds() {
         match copy_without_freeze(&bank).await {

@@ -40,10 +40,11 @@ enum Step {
     Started,
 }
 
+/// Whether processes are frozen there. The empty cgroups of a stopped original are frozen for good.
 fn is_frozen(group: &Path) -> bool {
     let inner = fs::read_dir(group).into_iter().flatten().flatten();
     let mut groups = inner.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-    fs::read_to_string(group.join("cgroup.freeze")).is_ok_and(|value| value.trim() == "1")
+    fs::read_to_string(group.join("cgroup.events")).is_ok_and(|events| events == "populated 1\nfrozen 1\n")
         || groups.any(|entry| is_frozen(&entry.path()))
 }
 
