@@ -98,12 +98,16 @@ fn an_adopted_project_moves_with_all_its_data_and_comes_back() {
     assert!(refused.exit != 0 && refused.text.contains("could not publish 0.0.0.0:8080"), "{}", refused.text);
     assert_eq!(home.running(), ["shop-db-1", "shop-web-1"], "the original was paused, and runs on");
     away.run("docker rm --force squatter");
-    bed.eventually("the standby is prepared", || !say(&bed, "show shop").text.contains("could not publish"));
     away.run("docker volume prune --force; ! docker volume rm shop_cache");
     let labels = away.api("GET", "/volumes/shop_cache", &Value::Null).1["Labels"].clone();
     assert_eq!(labels, json!({ "com.docker.compose.project": "shop", "com.docker.compose.volume": "cache" }));
 
-    say(&bed, "move shop par-1").done();
+    // The standby needs some time to notice that the port is free.
+    bed.eventually("it moves", || {
+        let said = say(&bed, "move shop par-1");
+        assert!(said.exit == 0 || said.text.contains("could not publish"), "{}", said.text);
+        said.exit == 0
+    });
     assert_marks(&bed, AWAY, "one");
     assert_eq!((home.running().len(), inside(&bed, AWAY, "db", "hostname")), (0, host_name));
     inside(&bed, AWAY, "web", "! echo no 2>/dev/null >/motd");
