@@ -50,7 +50,10 @@ pub(super) fn run(report: &mut Report, divisor: usize, has_pause: bool, has_gap:
     pair.say(&format!("add app --run {program} --data-in {DATA} --on fra-1 {port} {SETTINGS}"));
     let create = format!("{PROGRAMS}/psql {CLIENT} -c 'create table probes ()'");
     pair.fleet.bed.eventually("PostgreSQL answers", || pair.fleet.bed.engine(0).try_run(&create).is_ok());
-    pair.shell(0, &format!("{PROGRAMS}/pgbench {CLIENT} --initialize --init-steps dtGvp --scale {}", SCALE / divisor));
+    pair.shell(
+        0,
+        &format!("{PROGRAMS}/pgbench {CLIENT} --initialize --init-steps dtGvp --scale {} postgres", SCALE / divisor),
+    );
     pair.shell(0, &format!("{PROGRAMS}/psql {CLIENT} -c checkpoint"));
     let size = pair.copy_after(|| pair.say("set app --on par-1 --detach"))["bytes"].as_f64().unwrap() / MB;
     println!("\nPostgreSQL has {size:.0} MB with its write-ahead log.");
@@ -64,7 +67,7 @@ pub(super) fn run(report: &mut Report, divisor: usize, has_pause: bool, has_gap:
 
 /// Starts `pgbench` at full speed. It writes the latency of each transaction to a file whose name begins with `log`.
 fn load(pair: &Pair, seconds: usize, log: &str) -> Child {
-    let flags = format!("{CLIENT} --no-vacuum --client {CLIENTS} --time {seconds} --log --log-prefix {log}");
+    let flags = format!("{CLIENT} --no-vacuum --client {CLIENTS} --time {seconds} --log --log-prefix {log} postgres");
     let mut command = pair.fleet.bed.engine(0).command(format!("{PROGRAMS}/pgbench"));
     command.args(flags.split(' ')).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
