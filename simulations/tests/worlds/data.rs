@@ -247,6 +247,12 @@ impl Shop {
         }
     }
 
+    /// The same during a change. If the leader is gone, the other control nodes show that only after an election.
+    async fn interrupt(&mut self, index: usize, outage: Outage) {
+        self.begin_outage(index, outage);
+        self.stays("time passes", 5, |_| true).await;
+    }
+
     async fn end_outage(&mut self, index: usize, outage: Outage) {
         match outage {
             Outage::Crash => self.world.start(index).await.unwrap(),

@@ -152,7 +152,7 @@ fn survives(victim: Victim) {
                 shop.begin_move(B).await;
                 shop.reach(moment).await;
                 let index = [A, B, shop.world.leader().unwrap()][victim as usize];
-                shop.begin_outage(index, outage);
+                shop.interrupt(index, outage).await;
                 // Unless the host that owns the data is the one that is away, it runs again without that.
                 let is_over = |shop: &Shop| {
                     shop.step().is_none()

@@ -185,7 +185,7 @@ fn survives(victim: Option<usize>) {
                 shop.catch("the step comes", 60, |shop| shop.step() == step).await;
                 let index = victim.or_else(|| shop.world.leader()).unwrap();
                 if index != A {
-                    shop.begin_outage(index, outage);
+                    shop.interrupt(index, outage).await;
                     shop.failure().await;
                     shop.end_outage(index, outage).await;
                 }
