@@ -139,6 +139,15 @@ impl Changes {
         Ok(())
     }
 
+    /// Has a file that would be changed made anew instead, and says whether it is such a one. All its blocks must follow.
+    pub(crate) fn renew(&mut self, key: &Key) -> bool {
+        self.by_key.get_mut(key).is_some_and(|change| !std::mem::replace(&mut change.is_removed, true))
+    }
+
+    pub(crate) fn has_block(&self, key: &Key, number: u64) -> bool {
+        self.by_key.get(key).is_some_and(|change| change.blocks.contains_key(&number))
+    }
+
     /// Takes the operations out. Their blocks stay in the store. Each name occurs once, and what is cut or removed is
     /// written whole afterwards, so they give the same files however much of them was applied before.
     pub(crate) fn take(&mut self) -> Vec<Batch> {

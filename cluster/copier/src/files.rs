@@ -115,6 +115,11 @@ pub trait Files: Send + Sync + fmt::Debug + 'static {
     /// Sets the owner, the mode and the time of modification, and replaces the attributes.
     fn describe(&self, place: Place<'_>, about: &About, attributes: &Attributes) -> io::Result<()>;
 
+    /// Fails if a root's file system cannot hold a file with this size, owner and attributes. It changes nothing there.
+    fn try_describe(&self, _root: Root, _about: &About, _attributes: &Attributes) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Puts the names in a directory on the disk.
     fn sync_directory(&self, place: Place<'_>) -> io::Result<()>;
 

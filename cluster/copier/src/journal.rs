@@ -6,9 +6,9 @@ use crate::{
     index::Index,
     mutation::{CopyFault, is_planted},
     record::State,
-    roots,
+    roots::{self, Identity},
     stored::{self, BLOCKS, JOURNAL, NEXT, Output, Part},
-    work::Disk,
+    work::{Disk, top},
     writer::Writer,
 };
 
@@ -34,6 +34,10 @@ pub(crate) fn apply(disk: &Disk, state: &mut State, is_fresh: bool) -> Result<()
     state.digests.retain(|name, _| names.contains(name));
     let mut is_whole = true;
     for (root, name) in names.iter().enumerate() {
+        // The journal may have been making a single file anew.
+        if state.roots.get(name) == Some(&Identity::File) && disk.about(top(root))?.is_none() {
+            roots::claim(disk, root, true)?;
+        }
         is_whole &= !state.digests.contains_key(name) || roots::is_recorded(disk, &state.roots, root)?;
     }
     if is_whole {

@@ -1,18 +1,18 @@
 //! The standby's side of a copy.
 
-use std::{mem, task::Poll};
+use std::{collections::BTreeSet, mem, task::Poll};
 
 use postroad_core::{collect::StableSort as _, time::MonotonicTime};
 
 use crate::{
     changes::Changes,
     error::Error,
-    files::Root,
+    files::{Attributes, Root},
     index::Index,
     journal,
     limits::{BLOCK, ENTRY_ROOM, INDEX_WEIGHT_MAX, WRITE_BACK_BYTES},
     mutation::{CopyFault, is_planted},
-    operation::{Batch, Block, HOLE, Hash, Key, Operation, hash, trimmed},
+    operation::{Batch, Block, HOLE, Hash, Item, Key, Operation, Seen, hash, trimmed},
     ports::Pending,
     record::{Finished, State},
     room::{self, Room},
@@ -22,7 +22,7 @@ use crate::{
     walk::{Motion, Walk, too_large},
     wire::{Accept, Commit, Frame, Offer, Wire, out_of_turn},
     work::{Disk, Shared, Work},
-    writer::Writer,
+    writer::{Writer, described},
 };
 
 pub(crate) async fn receive(
@@ -38,7 +38,7 @@ pub(crate) async fn receive(
     let index = mem::take(&mut *index.lock());
     let (is_first, lists) = (state.record.copy.is_none(), digests != offer.digests);
     let intake = Shared::new(Intake::new(index, is_first, work.roots().len()));
-    let listing = work.on(&intake, move |intake, disk| intake.begin(disk, lists)).await?;
+    let (lists, listing) = work.on(&intake, move |intake, disk| intake.begin(disk, lists)).await?;
     let accepted = work.clock.now();
     wire.send(Frame::Accept(Accept { is_first, lists, differences: surprises })).await?;
     if lists {
@@ -208,20 +208,26 @@ struct Intake {
     growth: Vec<u64>,
     /// The memory that the index and the operations so far may take.
     weight: u64,
+    /// The roots, owners, sizes in bits and attributes that were found to fit.
+    tried: BTreeSet<(usize, u32, u32, u32, Attributes)>,
 }
 
 impl Intake {
     fn new(index: Index, is_first: bool, roots: usize) -> Self {
         let (writer, journal, growth) = (is_first.then(Writer::default), Changes::default(), vec![0; roots]);
-        Self { index, writer, journal, sources: None, room: Room::default(), growth, weight: 0 }
+        Self { index, writer, journal, sources: None, room: Room::default(), growth, weight: 0, tried: BTreeSet::new() }
     }
 
-    /// Returns the listing.
-    fn begin(&mut self, disk: &Disk, lists: bool) -> Result<Vec<Batch>, Error> {
+    /// Returns whether the owner needs a listing, and that.
+    fn begin(&mut self, disk: &Disk, mut lists: bool) -> Result<(bool, Vec<Batch>), Error> {
         self.weight = self.index.weight();
         if self.writer.is_some() {
             // After a power cut, the stamps would not tell which of the writes to come have reached the disk.
             self.index.forget_stored(disk)?;
+            for key in Walk::all(disk, Motion::Still)?.shared() {
+                self.apply(disk, &Operation::Remove(key), &[], 0)?;
+                lists = true;
+            }
         } else {
             // The journal will be applied to the stored index.
             self.index.store_if_room(disk)?;
@@ -236,7 +242,7 @@ impl Intake {
                 Ok(())
             })?;
         }
-        Ok(listing)
+        Ok((lists, listing))
     }
 
     fn expect(&self, disk: &Disk, sizes: &[u64]) -> Result<(), Error> {
@@ -261,10 +267,45 @@ impl Intake {
                 Operation::Blocks(key, blocks) => {
                     blocks.iter().try_for_each(|block| self.take_block(disk, key, block, &batch.bytes))?;
                 }
-                Operation::Put(key, item, _) if self.index.item(key).is_none() => {
-                    self.apply(disk, operation, &[], ENTRY_ROOM + item.bytes() as u64)?;
+                Operation::Put(key, item, _) => {
+                    self.try_item(disk, key, item)?;
+                    let entry = if self.index.item(key).is_none() { ENTRY_ROOM } else { 0 };
+                    self.apply(disk, operation, &[], entry + item.bytes() as u64)?;
                 }
                 _ => self.apply(disk, operation, &[], 0)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// What fails only when the journal is applied would leave neither generation.
+    fn try_item(&mut self, disk: &Disk, key: &Key, item: &Item) -> Result<(), Error> {
+        let Some(about) = described(item) else { return Ok(()) };
+        let bits = u64::BITS - about.stamp.size.leading_zeros();
+        if !self.tried.insert((key.root, item.user, item.group, bits, item.attributes.clone())) {
+            return Ok(());
+        }
+        disk.files.try_describe(Root::Data(key.root), &about, &item.attributes).map_err(|error| {
+            let name = disk.name(key.place());
+            Error::Unsound(format!("cannot store the owner, size or extended attributes of {name}: {error}"))
+        })
+    }
+
+    /// Has the journal replace a file that it would change, since that has names which are not the copier's.
+    fn unshare(&mut self, disk: &Disk, key: &Key) -> Result<(), Error> {
+        let Some(entry) = self.index.entries.get(key).filter(|entry| entry.item.size().is_some()) else {
+            return Ok(());
+        };
+        if !self.journal.renew(key) {
+            return Ok(());
+        }
+        let (item, blocks): (_, Vec<_>) = (Box::new(entry.item.clone()), entry.hashes.all().collect());
+        self.growth[key.root] += item.size().unwrap_or(0).min(blocks.len() as u64 * BLOCK);
+        self.journal.add(disk, &Operation::Put(key.clone(), item, Seen::default()), &[])?;
+        for (number, hash) in blocks {
+            if !self.journal.has_block(key, number) {
+                disk.go_on()?;
+                self.take_block(disk, key, &Block::bare(number, hash), &[])?;
             }
         }
         Ok(())
@@ -325,9 +366,12 @@ impl Intake {
             self.check_room(disk)?;
             self.index.store(disk)?;
         } else if !self.journal.is_empty() || commit.finished.ends_move.is_some() {
-            if Walk::all(disk, Motion::Still)?.fingerprint() != fingerprint {
+            let walk = Walk::all(disk, Motion::Still)?;
+            if walk.fingerprint() != fingerprint {
                 return Err(Error::Failed("something else writes to the files".into()));
             }
+            walk.shared().iter().try_for_each(|key| self.unshare(disk, key))?;
+            drop(walk);
             self.check_room(disk)?;
             (self.index, self.sources) = (Index::default(), None);
             journal::write(disk, mem::take(&mut self.journal))?;

@@ -144,6 +144,10 @@ pub(crate) fn empty(disk: &Disk, known: &Identities) -> Result<(), Error> {
         }
         let place = top(root);
         if known.get(name) == Some(&Identity::File) {
+            // Its other names keep their content.
+            if disk.about(place)?.is_some_and(|about| about.links > 1) {
+                disk.at("remove", place, |files| files.remove(place))?;
+            }
             disk.at("empty", place, |files| files.open_to_write(place)?.set_size(0))?;
         } else {
             for (name, _) in disk.at("list", place, |files| files.list(place))? {

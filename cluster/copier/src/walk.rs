@@ -111,6 +111,17 @@ impl Walk {
         Ok(Self { found, roots, now })
     }
 
+    /// The names of the files that also have a name outside their root, as in a backup made of hard links.
+    pub(crate) fn shared(&self) -> Vec<Key> {
+        let linked = self.found.iter().filter(|one| one.about.kind == Kind::File && one.about.links > 1);
+        let inode = |one: &Found| (one.key.root, one.about.stamp.inode);
+        let mut names = BTreeMap::<_, u32>::new();
+        for one in linked.clone() {
+            *names.entry(inode(one)).or_default() += 1;
+        }
+        linked.filter(|one| names[&inode(one)] < one.about.links).map(|one| one.key.clone()).collect()
+    }
+
     /// A hash of all stamps, which tells whether anything has changed between two walks.
     pub(crate) fn fingerprint(&self) -> Hash {
         let mut hasher = blake3::Hasher::new();

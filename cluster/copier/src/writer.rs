@@ -160,7 +160,7 @@ impl Writer {
     }
 }
 
-fn described(item: &Item) -> Option<About> {
+pub(crate) fn described(item: &Item) -> Option<About> {
     let kind = match item.shape {
         Shape::Directory => Kind::Directory,
         Shape::File { .. } => Kind::File,

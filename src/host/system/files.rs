@@ -262,6 +262,18 @@ impl Files for SystemFiles {
         metadata::describe(&self.find(place)?, about, attributes)
     }
 
+    fn try_describe(&self, root: Root, about: &About, attributes: &Attributes) -> io::Result<()> {
+        let place = Place { root, path: b"" };
+        let is_directory = self.about(place)?.is_some_and(|root| root.kind == Kind::Directory);
+        let directory = if is_directory { self.find(place)? } else { self.parent(place)?.0 };
+        let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
+        match unix::openat(directory, c".", flags, Mode::RUSR | Mode::WUSR) {
+            // A node that is not root has nowhere to try it then.
+            Err(Errno::ACCESS) => Ok(()),
+            scratch => metadata::try_describe(&scratch?, about, attributes),
+        }
+    }
+
     fn sync_directory(&self, place: Place<'_>) -> io::Result<()> {
         Ok(unix::fsync(self.open_to_sync(place)?)?)
     }

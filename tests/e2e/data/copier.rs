@@ -90,6 +90,9 @@ async fn a_copy_keeps_all_metadata_and_any_name() {
     mode("first", 0o755);
     if has_attributes {
         removexattr(data.join("first"), "user.one").unwrap();
+        // A default access list of owner, group and others, which only a directory can have.
+        let list = [2, 0x7_0001, u32::MAX, 0x5_0004, u32::MAX, 0x5_0020, u32::MAX].map(u32::to_le_bytes);
+        setxattr(&data, "system.posix_acl_default", list.as_flattened(), XattrFlags::empty()).unwrap();
         setxattr(&data, "user.two", b"2", XattrFlags::empty()).unwrap();
     }
     fs::remove_file(data.join("first")).unwrap();
@@ -422,4 +425,49 @@ async fn an_estimate_counts_the_files_and_finds_the_busy_ones() {
     });
     let found = estimate(&host.files, &SystemThreads, &TestClock(tokio::time::Instant::now())).await.unwrap();
     assert_eq!((found.roots, found.busy_bytes), (vec![(2, 8), (0, 0)], 3));
+}
+
+#[tokio::test]
+async fn metadata_that_the_standby_cannot_store_is_refused_before_its_copy_is_touched() {
+    let _turn = turn::shared();
+    let mut bed = Bed::new(&[("data/file", b"1")]).await;
+    let (first, before) = (bed.copy().await, bed.standby.picture());
+    bed.owner.write("data/file", "2");
+    // No file system has this namespace.
+    bed.owner.watched.attributes.lock().unwrap().push((b"unknown.name".to_vec(), vec![1]));
+    let (sent, _) = bed.try_copy(bed.sending()).await;
+    assert!(matches!(sent, Err(Error::Unsound(_))), "{sent:?}");
+    assert_eq!((bed.standby.stand_by(1).await.unwrap().copy, bed.standby.picture()), (Some(first), before));
+    bed.standby.site.take_over(&bed.standby.files, first.generation, 2).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_file_that_has_a_name_outside_the_data_is_replaced_and_never_written() {
+    let _turn = turn::shared();
+    for is_first in [false, true] {
+        let mut bed = Bed::new(&[("data/a", &noise(1, 3)), ("data/mode", b"1"), ("single", b"1")]).await;
+        fs::hard_link(bed.owner.path("data/a"), bed.owner.path("data/b")).unwrap();
+        bed.owner.set_roots(&["data", "single"]);
+        bed.standby.set_roots(&["data", "single"]);
+        // Without its commit, a first copy leaves files but no generation.
+        let is_commit = |frame: &[u8]| frame[9] == 9;
+        let (sent, _) = Box::pin(bed.through(bed.sending(), |_, frame| !(is_first && is_commit(frame)))).await;
+        assert_eq!(sent.is_err(), is_first);
+        fs::create_dir(bed.standby.path("backup")).unwrap();
+        for (number, name) in ["data/a", "data/mode", "single"].into_iter().enumerate() {
+            fs::hard_link(bed.standby.path(name), bed.standby.path(&format!("backup/{number}"))).unwrap();
+        }
+        let directory = bed.standby.directory.path().to_owned();
+        let backup = || bed::picture(&directory, &["backup".into()]);
+        let before = backup();
+        overwrite(&bed.owner.path("data/a"), BLOCK, b"changed");
+        fs::set_permissions(bed.owner.path("data/mode"), fs::Permissions::from_mode(0o700)).unwrap();
+        bed.owner.write("single", "2");
+        assert!(bed.copy().await.sent < 2 * BLOCK || is_first);
+        assert_eq!(backup(), before);
+
+        fs::hard_link(bed.standby.path("single"), bed.standby.path("kept")).unwrap();
+        bed.standby.site.discard(&bed.standby.files).await.unwrap();
+        assert_eq!(fs::read(bed.standby.path("kept")).unwrap(), b"2");
+    }
 }

@@ -18,8 +18,11 @@ use rustix::{
 const SECOND: i64 = 1_000_000_000;
 /// The longest value of an attribute and the longest list of their names that Linux allows.
 const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
-/// Each host's policy gives this label, and the engine sets it anew for each container.
-const LABEL: &[u8] = b"security.selinux";
+
+/// These belong to a host: its policy and its engine give the label, and only btrfs knows its own properties.
+fn is_local(name: &[u8]) -> bool {
+    name == b"security.selinux" || name.starts_with(b"btrfs.")
+}
 
 /// A path that leads to the descriptor's own inode, and no further if that is a symbolic link.
 pub(super) fn in_proc(found: &OwnedFd) -> String {
@@ -76,7 +79,7 @@ fn attribute_names(path: &str) -> io::Result<Vec<Vec<u8>>> {
     }
     let mut list = vec![0; ATTRIBUTE_BYTES_MAX];
     let length = unix::listxattr(path, &mut list[..])?;
-    let names = list[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty() && *name != LABEL);
+    let names = list[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty() && !is_local(name));
     Ok(names.map(<[u8]>::to_vec).collect())
 }
 
@@ -94,6 +97,22 @@ pub(super) fn attributes(found: &OwnedFd) -> io::Result<Attributes> {
     Ok(attributes)
 }
 
+/// Gives a file without a name what a file of any kind is to have.
+pub(super) fn try_describe(scratch: &OwnedFd, wanted: &About, attributes: &Attributes) -> io::Result<()> {
+    let mut attributes = attributes.clone();
+    for (name, value) in &mut attributes {
+        if name == b"system.posix_acl_default" && wanted.kind == Kind::Directory {
+            // Only a directory takes this list. It is checked as the other list, and then holds its room by another name.
+            unix::fsetxattr(scratch, c"system.posix_acl_access", value, XattrFlags::empty())?;
+            *name = b"user.acl".to_vec();
+        } else if name.starts_with(b"user.") && !matches!(wanted.kind, Kind::File | Kind::Directory) {
+            return Err(Errno::PERM.into());
+        }
+    }
+    unix::ftruncate(scratch, wanted.stamp.size)?;
+    describe(scratch, &About { kind: Kind::File, ..*wanted }, &attributes)
+}
+
 /// A new owner clears setuid and capabilities, and an access list changes the mode. Hence this order.
 pub(super) fn describe(found: &OwnedFd, wanted: &About, attributes: &Attributes) -> io::Result<()> {
     let (path, present) = (in_proc(found), about(&stat(found, c"")?));
@@ -109,10 +128,12 @@ pub(super) fn describe(found: &OwnedFd, wanted: &About, attributes: &Attributes)
         // A node that is not root may change attributes only where it may write.
         unix::chmod(&path, Mode::from_raw_mode(present.mode | 0o200))?;
     }
-    for name in names.iter().filter(|name| !attributes.iter().any(|(wanted, _)| wanted == *name)) {
+    // An old value must not take the room of a new one.
+    let old = if names.is_empty() { Attributes::new() } else { self::attributes(found)? };
+    for (name, _) in old.iter().filter(|old| !attributes.contains(old)) {
         unix::removexattr(&path, &name[..])?;
     }
-    for (name, value) in attributes.iter().filter(|(name, _)| name != LABEL) {
+    for (name, value) in attributes.iter().filter(|(name, _)| !is_local(name)) {
         unix::setxattr(&path, &name[..], value, XattrFlags::empty())?;
     }
     if has_mode {

@@ -56,6 +56,8 @@ pub(super) struct Watched {
     pub(super) free: AtomicU64,
     /// Whether its data reads with a wrong first byte, while no stamp changes.
     pub(super) is_rotten: AtomicBool,
+    /// What every file seems to have besides its own.
+    pub(super) attributes: Mutex<Attributes>,
 }
 
 impl Watched {
@@ -95,7 +97,7 @@ impl Files for Watched {
         self.before("link_target", place)?.link_target(place)
     }
     fn attributes(&self, place: Place<'_>) -> io::Result<Attributes> {
-        self.before("attributes", place)?.attributes(place)
+        Ok([self.before("attributes", place)?.attributes(place)?, self.attributes.lock().unwrap().clone()].concat())
     }
     fn open(&self, place: Place<'_>) -> io::Result<Box<dyn File>> {
         let file = self.before("open", place)?.open(place)?;
@@ -115,6 +117,9 @@ impl Files for Watched {
     }
     fn describe(&self, place: Place<'_>, about: &About, attributes: &Attributes) -> io::Result<()> {
         self.before("write", place)?.describe(place, about, attributes)
+    }
+    fn try_describe(&self, root: Root, about: &About, attributes: &Attributes) -> io::Result<()> {
+        self.real.try_describe(root, about, attributes)
     }
     // These would wait for what all other tests have written. The simulation cuts the power.
     fn sync_directory(&self, _: Place<'_>) -> io::Result<()> {
@@ -201,6 +206,7 @@ fn watched(directory: &Path, roots: &[&str]) -> Arc<Watched> {
         ahead: 10.into(),
         free: 100_000_000.into(),
         is_rotten: false.into(),
+        attributes: Mutex::default(),
     })
 }
 
