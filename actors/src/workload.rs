@@ -60,7 +60,7 @@ use postroad_cluster::{
         lease::keeper::Order,
         limits::STOP_GRACE,
         planner::{Event as PlannerEvent, Planner},
-        preparer::Preparer,
+        preparer::{Event as PreparerEvent, Preparer},
         view::{ClosedIngress, PlacementReport, PlacementView, ReplicaReport, ReplicaUsage, VoteReport, WorkloadItem},
         wire::{LeaseRequest, LeaseRequestKind, LeaseResponse},
     },
@@ -228,7 +228,7 @@ impl Workloads {
     /// The data of workloads on this host.
     #[doc(hidden)]
     pub fn data_host(&self) -> Option<Arc<dyn crate::ports::data::DataHost>> {
-        self.replicas.data_host()
+        self.replicas.data()
     }
 
     /// Runs a command in this node's replica: by default in the container that has the workload's port.
@@ -342,6 +342,14 @@ impl Component for Workloads {
         let revision =
             |snapshot: &ActiveSnapshot, name| Some(snapshot.content.workloads.workloads.get(name)?.lease.revision);
         let mut leases = after.content.workloads.workloads.keys();
+        if let (Some(before), Some(preparer)) = (before, addresses::preparer(&self.node.registry)) {
+            // A move or a promotion must not go by an old look, nor wait for the next try after a refusal.
+            let known = |workload| before.content.workloads.data.get(workload).map(|data| data.revision);
+            let all = after.content.workloads.data.iter();
+            for (workload, _) in all.filter(|(workload, data)| known(*workload) != Some(data.revision)) {
+                let _ = preparer.send(PreparerEvent::ReplicaChanged { workload: workload.clone() });
+            }
+        }
         // A restored leader waits for what each host has recorded of its data.
         let has_changed = |before: &ActiveSnapshot| {
             before.content.workloads.data != after.content.workloads.data

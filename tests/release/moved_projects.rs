@@ -102,12 +102,7 @@ fn an_adopted_project_moves_with_all_its_data_and_comes_back() {
     let labels = away.api("GET", "/volumes/shop_cache", &Value::Null).1["Labels"].clone();
     assert_eq!(labels, json!({ "com.docker.compose.project": "shop", "com.docker.compose.volume": "cache" }));
 
-    // The standby needs some time to notice that the port is free.
-    bed.eventually("it moves", || {
-        let said = say(&bed, "move shop par-1");
-        assert!(said.exit == 0 || said.text.contains("could not publish"), "{}", said.text);
-        said.exit == 0
-    });
+    say(&bed, "move shop par-1").done();
     assert_marks(&bed, AWAY, "one");
     assert_eq!((home.running().len(), inside(&bed, AWAY, "db", "hostname")), (0, host_name));
     inside(&bed, AWAY, "web", "! echo no 2>/dev/null >/motd");
@@ -168,4 +163,19 @@ fn data_that_cannot_be_copied_soundly_is_refused_with_the_reason() {
     bed.hosts.until(0, "workload data blog", |data| data["troubles"].to_string().contains("the container reader"));
     home.run("docker rm --force reader");
     bed.hosts.until(0, "workload data blog", |data| data["copy"].is_object());
+
+    // Nothing is discarded under a container that uses it.
+    let away = bed.engine(AWAY);
+    away.load(&Image::web("rescuer:1", "here"));
+    away.run("docker run --detach --pull never --name rescuer -v blog_.db:/a rescuer:1");
+    let discard = bed.hosts.begin(0, "workload data blog --discard par-1 --yes");
+    bed.hosts.until(0, "workload data blog", |data| {
+        let is_own = |trouble: &Value| trouble["node"] == "par-1" && trouble.to_string().contains("container rescuer");
+        data["discarding"] == json!(["par-1"]) && data["troubles"].as_array().unwrap().iter().any(is_own)
+    });
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    assert_eq!(away.run("docker exec rescuer cat /a/seed"), "image");
+    away.run("docker rm --force rescuer");
+    discard.end();
+    bed.hosts.until(0, "workload data blog", |data| data["discarding"] == json!([]));
 }

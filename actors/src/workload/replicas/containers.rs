@@ -25,7 +25,6 @@ use super::{Replicas, running::wanted};
 use crate::{
     addresses,
     ports::{
-        data::DataHost,
         driver::{ContainerDriver, ContainerSetup, Preparation},
         engine::DataSetup,
         links::PeerStream,
@@ -37,10 +36,6 @@ impl Replicas {
     /// The driver of containers, if this host has an engine.
     pub(in crate::workload) fn driver(&self) -> Option<Arc<dyn ContainerDriver>> {
         self.runner.as_ref()?.containers()
-    }
-
-    pub(in crate::workload) fn data_host(&self) -> Option<Arc<dyn DataHost>> {
-        self.runner.as_ref()?.data()
     }
 
     pub(in crate::workload) fn findings(&self) -> Arc<Findings> {

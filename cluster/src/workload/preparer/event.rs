@@ -116,7 +116,7 @@ pub enum Event {
     Changed { duties: Box<Duties> },
     /// A container has started or stopped, or the engine has come or gone.
     EngineChanged,
-    /// A replica that consists of containers is starting, or nothing is left of it.
+    /// A replica that consists of containers is starting, nothing is left of it, or its data is changing hands.
     ReplicaChanged { workload: Name },
     /// A job has ended.
     Ended { job: Job, outcome: Outcome },

@@ -10,7 +10,7 @@ use crate::{
     workload::{
         change::DataStep,
         data::{ChangeCause, ChangeStep, CopyReport, Origin, OwnerChange, SendingReport},
-        limits::{CLOSED_STALLS_AFTER, MOVE_STALLS_AFTER, STOP_TIMEOUT_SECONDS},
+        limits::{CLOSED_STALLS_AFTER, MOVE_STALLS_AFTER, REPORT_LASTS, STOP_TIMEOUT_SECONDS},
     },
 };
 
@@ -80,7 +80,9 @@ impl Owned<'_> {
         let (record, is_copying) = (self.record, change.step == ChangeStep::Copying);
         let images = self.planner.images(self.now, self.name, record, record.history.active());
         let obstacle = self.planner.reports.get(&to).and_then(|heard| heard.report.obstacle(&record.spec.program));
-        if let Some(why) = obstacle.or_else(|| images.failure(to).filter(|_| record.is_wanted())) {
+        // The node tries again when it hears of the move, and its operator may have mended the cause.
+        let has_tried = record.is_wanted() && self.stalled_for() >= REPORT_LASTS;
+        if let Some(why) = obstacle.or_else(|| images.failure(to).filter(|_| has_tried)) {
             return Some(given_up(to, &format!("cannot start the workload: {why}")));
         }
         let is_sent = is_copying && self.sending(change.id).is_some_and(|it| it.awaits_stop && it.to == to);
