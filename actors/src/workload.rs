@@ -95,6 +95,10 @@ use crate::{
     routed_link::LinkCarrier,
 };
 
+/// How many ordinary copies a host sends at once, and how many moves. Each keeps a disk and a core busy, which lengthens
+/// the others' pauses, but one first copy must not hold up all others for hours.
+const COPIES_AT_ONCE: usize = 2;
+
 /// What the actors of workloads share.
 pub struct Workloads {
     node: Arc<NodeContext>,
@@ -163,7 +167,7 @@ impl Workloads {
             report_soon,
             round: Mutex::default(),
             has_skipped: AtomicBool::default(),
-            copy_turns: [data::COPIES_AT_ONCE; 2].map(Semaphore::new),
+            copy_turns: [COPIES_AT_ONCE; 2].map(Semaphore::new),
             is_reloading: AtomicBool::default(),
         };
         workloads.take_notes();

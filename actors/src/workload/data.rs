@@ -35,10 +35,6 @@ use crate::ports::data::DataHost;
 
 type Me = Handle<Custodian>;
 
-/// How many ordinary copies a host sends at once, and how many moves. Each keeps a disk and a core busy, which lengthens
-/// the others' pauses, but one first copy must not hold up all others for hours.
-pub(super) const COPIES_AT_ONCE: usize = 2;
-
 /// Carries out the effects of a custodian.
 pub(super) struct CustodianHandler {
     worker: Worker,

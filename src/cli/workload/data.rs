@@ -55,7 +55,9 @@ fn lack_of_standby(workload: &Workload) -> (String, String) {
         }
         None => (
             format!("{name} has no data"),
-            format!("If its program keeps some, name the directory: postroad workload set {name} --data-in DIR"),
+            format!(
+                "If its program keeps some, name the directory: postroad workload set {name} --data-in /srv/{name}"
+            ),
         ),
     }
 }

@@ -363,7 +363,7 @@ pub(crate) const ORDER: &[Order] = &[
     },
     Order {
         source: "src/api/",
-        layers: &["failure format output query spelling status", "compat envelope page request types", "endpoint"],
+        layers: &["format", "failure output query spelling status", "compat envelope page request types", "endpoint"],
         why: "an endpoint names the types that it carries",
     },
     Order {

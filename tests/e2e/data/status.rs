@@ -86,6 +86,7 @@ fn trouble(node: &str, kind: &str) -> Value {
 
 #[test]
 fn a_workload_that_waits_for_its_data_says_why_and_what_to_do() {
+    let _turn = turn::shared();
     let change = |cause, step| json!({ "cause": cause, "step": step, "to": "b", "waits_for": "x" });
     let outcome = |ended: u64| json!({ "cause": "move", "step": "stopping", "to": "a", "ended": ended });
     let automatic = |loss: u32| json!({ "unreachable": ["a"], "promote_after_seconds": 120, "max_loss_seconds": loss });
@@ -117,6 +118,7 @@ fn a_workload_that_waits_for_its_data_says_why_and_what_to_do() {
 
 #[test]
 fn a_stale_copy_has_its_latest_reason_and_a_next_step() {
+    let _turn = turn::shared();
     for (mut data, message, hint) in [
         (json!({}), "every 1 min, but the copy on b is 3 min old", "workload data shop"),
         (json!({ "troubles": trouble("a", "pause-too-short") }), "a says: so it says", "set shop --max-pause"),
@@ -134,6 +136,7 @@ fn a_stale_copy_has_its_latest_reason_and_a_next_step() {
 
 #[test]
 fn a_replaced_owner_becomes_the_standby_by_a_discard() {
+    let _turn = turn::shared();
     assert_eq!(workload("running", &json!({})).way_to_standby(), None);
     let replaced = workload("running", &json!({ "standby": null, "copy": null, "replaced": [{ "node": "b" }] }));
     assert!(replaced.way_to_standby().unwrap().contains("postroad workload data shop --discard b"));

@@ -95,7 +95,7 @@ impl Data<'_> {
     fn copy(&self) -> Option<CopyStatus> {
         let (input, standby) = (self.view.input, self.ownership.standby?);
         let sent = self.report(self.ownership.owner).and_then(|report| report.copy);
-        let (witness, copy) = if input.reports.contains_key(&standby) {
+        let (reporter, copy) = if input.reports.contains_key(&standby) {
             let is_spoiled = |it: &DataTrouble| matches!(it.kind, TroubleKind::Lost | TroubleKind::Occupied);
             let report = self.report(standby).filter(|it| !it.trouble.as_ref().is_some_and(is_spoiled))?;
             (standby, report.copy.filter(|_| report.role == Some(DataRole::Standby))?)
@@ -104,7 +104,7 @@ impl Data<'_> {
         };
         // The owner has measured the pause, and compared the hashes.
         let measured = sent.filter(|sent| sent.generation == copy.generation).unwrap_or(copy);
-        let heard = input.heard.get(&witness).copied().unwrap_or(input.now);
+        let heard = input.heard.get(&reporter).copied().unwrap_or(input.now);
         let taken = heard.before(Duration::from_secs(copy.age_seconds.min(u32::MAX.into())));
         Some(CopyStatus {
             term: copy.generation.term,

@@ -162,7 +162,7 @@ impl WorkloadStatus {
             _ if data.is_doubted => ("; nothing is sent while its owner is in doubt after a restore".to_owned(), look),
             (_, Some(trouble), _) => {
                 let hint = if trouble.kind == DataFault::PauseTooShort {
-                    format!("Allow a longer pause: postroad workload set {name} --max-pause SECONDS")
+                    format!("Allow a longer pause: postroad workload set {name} --max-pause 2")
                 } else {
                     format!("Mend that, and the next copy follows by itself; see them: postroad workload data {name}")
                 };

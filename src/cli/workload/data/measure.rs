@@ -77,8 +77,8 @@ impl Subject<'_> {
         if found.is_empty() && pause > limit {
             let message = "the pause is over the limit, so copies may never succeed; a move still works".to_owned();
             let hint = format!(
-                "Give a large, busy database its own replication, behind a database balancer: postroad balancer add \
-                 --help. Or, if requests may wait that long, set --max-pause {}",
+                "Give a large, busy database its own replication, behind a database balancer: postroad balancer \
+                 add. Or, if requests may wait that long, set --max-pause {}",
                 pause.div_ceil(1_000) + 1
             );
             found.push(finding("AVAILABILITY_LONG_PAUSE", message, hint));
