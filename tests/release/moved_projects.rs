@@ -161,7 +161,10 @@ fn data_that_cannot_be_copied_soundly_is_refused_with_the_reason() {
     home.run("docker run --detach --pull never --name reader -v blog_.db:/a:ro web:1");
     say(&bed, "set blog --mode strict --on fra-1 --on par-1 --copy-every 1").done();
     bed.hosts.until(0, "workload data blog", |data| data["troubles"].to_string().contains("the container reader"));
+    say(&bed, "set blog --copy-every 300").done();
+    assert_eq!(say(&bed, "data blog").done()["is_stale"], true);
     home.run("docker rm --force reader");
+    say(&bed, "set blog --copy-every 1").done();
     bed.hosts.until(0, "workload data blog", |data| data["copy"].is_object());
 
     // Nothing is discarded under a container that uses it.

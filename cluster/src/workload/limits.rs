@@ -343,3 +343,7 @@ pub const DATA_RETRY_AFTER: Duration = Duration::from_mins(1);
 /// The longest such wait, so that a drain goes on within the hour after a repair.
 #[doc(hidden)]
 pub const DATA_RETRY_AFTER_MAX: Duration = Duration::from_hours(1);
+
+/// The longest reason for a trouble with data. It names a path, a cause and a next step.
+#[doc(hidden)]
+pub const DATA_REASON_BYTES_MAX: usize = 400;

@@ -179,7 +179,7 @@ fn a_host_makes_its_record_fit_the_view_or_says_why_it_cannot() {
     let earlier = Recorded { added: Version(1), ..OWNER };
     let stand_by = |term, moved| Ok(Some(Job::StandBy { term, moved }));
     let take_over = Ok(Some(Job::TakeOver { of: LAST, since: 20 }));
-    let cases = [
+    let cases = vec![
         ("a first owner", A, first.clone(), None, Ok(Some(Job::Found { since: 10 }))),
         ("an owner after a restart", A, plain.clone(), Some(OWNER), Ok(Some(Job::Confirm { term: 10 }))),
         ("a promotion was given up", A, view(|it| it.term = 20), Some(OWNER), Ok(Some(Job::Confirm { term: 20 }))),
@@ -208,6 +208,18 @@ fn a_host_makes_its_record_fit_the_view_or_says_why_it_cannot() {
         assert_eq!(host.trouble().map_or(Ok(host.job), |(kind, _)| Err(kind)), expected, "{case}");
         assert!(!host.may_start() && host.timer.is_none(), "{case}");
     }
+}
+
+#[test]
+fn a_new_root_is_copied_at_once_and_ends_a_copy_that_lacks_it() {
+    let (mut host, mut more) = (Host::owner(), view(|_| {}));
+    more.roots.push(DataRoot::Volume("uploads".to_owned()));
+    host.see(more.clone());
+    assert_eq!(host.job, Some(Job::Confirm { term: 10 }));
+    host.done(host.record);
+    assert_eq!(host.job, Some(send(B, None)));
+    more.roots.push(DataRoot::Volume("videos".to_owned()));
+    assert!(host.see(more).contains(&Effect::Cancel));
 }
 
 #[test]

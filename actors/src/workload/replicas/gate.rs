@@ -7,13 +7,13 @@ use std::{
 
 use postroad_cluster::{
     id::{Name, Version},
-    limits::REASON_BYTES_MAX,
     printable::shortened,
     workload::{
         data::{
             DataView, TroubleKind,
             custodian::{Event, Standing},
         },
+        limits::DATA_REASON_BYTES_MAX,
         view::WorkloadView,
     },
 };
@@ -114,7 +114,7 @@ pub(crate) fn trouble(error: &Error) -> (TroubleKind, String) {
         Error::PauseTooShort(_) => TroubleKind::PauseTooShort,
         Error::Failed(_) => TroubleKind::Failed,
     };
-    (kind, shortened(&error.to_string(), REASON_BYTES_MAX))
+    (kind, shortened(&error.to_string(), DATA_REASON_BYTES_MAX))
 }
 
 impl Replicas {

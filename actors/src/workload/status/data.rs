@@ -8,13 +8,13 @@ use postroad_api::status::workload::{
 };
 use postroad_cluster::{
     id::{Name, NodeId},
-    limits::REASON_BYTES_MAX,
     printable::shortened,
     workload::{
         data::{
             ChangeCause, ChangeOutcome, ChangeStep, DataReport, DataRole, DataTrouble, OwnerChange, Ownership,
             TroubleKind,
         },
+        limits::DATA_REASON_BYTES_MAX,
         record::WorkloadRecord,
     },
 };
@@ -55,19 +55,25 @@ impl Data<'_> {
         let replaced = ownership.replaced.iter();
         let nodes = self.nodes();
         let silent = nodes.iter().filter(|node| !input.reports.contains_key(node));
+        let troubles: Vec<TroubleStatus> = nodes.iter().filter_map(|node| self.trouble(*node)).collect();
+        // Nobody should believe for three intervals in a first copy that was refused.
+        let is_refused = copy.is_none()
+            && troubles
+                .iter()
+                .any(|it| matches!(it.kind, DataFault::Unsound | DataFault::Occupied | DataFault::NoRoom));
         DataStatus {
             owner: input.name(ownership.owner),
             term: ownership.term,
             standby: ownership.standby.map(|node| input.name(node)),
             next_standby: ownership.next_standby.map(|node| input.name(node)),
             copy,
-            is_stale: expects_copies && without_copy > spec.copy_every() * STALE_INTERVALS,
+            is_stale: expects_copies && (is_refused || without_copy > spec.copy_every() * STALE_INTERVALS),
             sending: self.sending(),
             change: ownership.change.map(|change| self.change(&change, workload)),
             outcome: ownership.outcome.as_ref().map(|outcome| self.outcome(outcome)),
             replaced: replaced.map(|(node, since)| ReplacedStatus { node: input.name(*node), since: *since }).collect(),
             discarding: ownership.discarding.iter().map(|node| input.name(*node)).collect(),
-            troubles: nodes.iter().filter_map(|node| self.trouble(*node)).collect(),
+            troubles,
             unreachable: silent.map(|node| input.name(*node)).collect(),
             is_doubted: ownership.is_doubted,
             copy_every_seconds: spec.copy_every().as_secs(),
@@ -141,7 +147,7 @@ impl Data<'_> {
             TroubleKind::PauseTooShort => DataFault::PauseTooShort,
             TroubleKind::Failed => DataFault::Failed,
         };
-        let reason = shortened(&trouble.reason, REASON_BYTES_MAX);
+        let reason = shortened(&trouble.reason, DATA_REASON_BYTES_MAX);
         Some(TroubleStatus { node: self.view.input.name(node), kind, reason })
     }
 
@@ -197,7 +203,7 @@ impl Data<'_> {
             to: self.view.input.name(change.to),
             began: change.began,
             ended: outcome.ended,
-            failure: outcome.failure.as_deref().map(|failure| shortened(failure, REASON_BYTES_MAX)),
+            failure: outcome.failure.as_deref().map(|failure| shortened(failure, DATA_REASON_BYTES_MAX)),
         }
     }
 }

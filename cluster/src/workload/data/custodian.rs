@@ -70,6 +70,11 @@ fn step(ownership: &Ownership) -> Option<ChangeStep> {
     ownership.change.map(|change| change.step)
 }
 
+/// Whether the data has a root that a copy of these would lack. Such a copy cannot be promoted.
+fn has_more(view: &DataView, roots: &[DataRoot]) -> bool {
+    view.roots.iter().any(|root| !roots.contains(root))
+}
+
 impl Custodian {
     #[must_use]
     pub fn new(me: NodeId) -> Self {
@@ -194,7 +199,11 @@ impl Custodian {
             Job::Send(transfer) => {
                 let Some(ownership) = self.view.as_ref().map(|view| &view.ownership) else { return false };
                 let fits = match ownership.change {
-                    None => transfer.for_move.is_none() && receivers(ownership).any(|node| node == transfer.to),
+                    None => {
+                        transfer.for_move.is_none()
+                            && receivers(ownership).any(|node| node == transfer.to)
+                            && self.view.as_ref().is_some_and(|view| !has_more(view, &running.roots))
+                    }
                     Some(change) if transfer.for_move != Some(change.id) => false,
                     // A session that has begun anew would copy everything while the replica is stopped.
                     Some(change) => change.step == ChangeStep::Copying || running.awaits_stop,
@@ -262,7 +271,7 @@ impl Custodian {
         if let Some(view) = view.as_deref().filter(|view| self.view.as_deref() != Some(*view)) {
             // An operator may have mended what has failed.
             self.failed.iter_mut().for_each(|failed| failed.retry_at = now);
-            self.schedule.changed(view);
+            self.schedule.changed(view, self.view.as_ref().is_some_and(|known| has_more(view, &known.roots)));
         }
         self.standing.is_discarded &= view.as_ref().is_some_and(|view| view.ownership.discarding.contains(&self.me));
         self.view = view;

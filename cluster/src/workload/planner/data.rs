@@ -17,7 +17,7 @@ use crate::{
         change::{Change, DataStep},
         data::{ChangeCause, ChangeStep, CopyReport, DataReport, DataRole, DataTrouble, Ownership, TroubleKind},
         lease::Terms,
-        limits::{DATA_RETRY_AFTER, DATA_RETRY_AFTER_MAX, END_BYTES_MAX, REPORT_LASTS, REPORT_PAUSE},
+        limits::{DATA_REASON_BYTES_MAX, DATA_RETRY_AFTER, DATA_RETRY_AFTER_MAX, REPORT_LASTS, REPORT_PAUSE},
         record::WorkloadRecord,
     },
 };
@@ -139,9 +139,11 @@ impl<'a> Owned<'a> {
         self.seen().map_or(Duration::ZERO, |seen| self.now.duration_since(seen.progressed))
     }
 
-    /// Whether the last failed change is so long ago that the leader may begin one by itself.
-    fn may_try(self) -> bool {
-        let Some(SeenData { failed: Some((_, at)), failures, .. }) = self.seen().copied() else { return true };
+    /// Whether the leader may begin a change by itself. It waits only after a failure of the same kind: neither an
+    /// operator's cancel nor a drain that finds no room may hold up a promotion.
+    fn may_try(self, cause: ChangeCause) -> bool {
+        let seen = self.seen().filter(|_| self.ownership.outcome.as_ref().is_some_and(|it| it.change.cause == cause));
+        let Some(&SeenData { failed: Some((_, at)), failures, .. }) = seen else { return true };
         let wait = DATA_RETRY_AFTER.saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1)));
         self.now.duration_since(at) >= wait.min(DATA_RETRY_AFTER_MAX)
     }
@@ -177,7 +179,9 @@ impl<'a> Owned<'a> {
         if progress != seen.progress || waits {
             (seen.progress, seen.progressed) = (progress, now);
         }
-        let failed = ownership.outcome.as_ref().filter(|it| it.failure.is_some()).map(|it| it.change.id);
+        let failed = ownership.outcome.as_ref().filter(|it| it.failure.is_some()).map(|it| it.change);
+        let failed = failed.filter(|it| matches!(it.cause, ChangeCause::Drain | ChangeCause::AutomaticPromotion));
+        let failed = failed.map(|change| change.id);
         if let Some(id) = failed.filter(|id| seen.failed.is_none_or(|(known, _)| known != *id)) {
             (seen.failed, seen.failures) = (Some((id, now)), seen.failures.saturating_add(1));
         }
@@ -201,8 +205,11 @@ impl<'a> Owned<'a> {
         }
         let is_done = |node: &NodeId| self.report(*node).is_some_and(|it| it.is_discarded && it.copy.is_none());
         let discarded = ownership.discarding.iter().copied().find(is_done).map(DataStep::Discarded);
-        let may_begin = self.may_try() && self.record.adoption_under_way().is_none();
-        let begun = || may_begin.then(|| self.drain().or_else(|| self.automatic_promotion())).flatten();
+        let may_begin = |cause| self.may_try(cause) && self.record.adoption_under_way().is_none();
+        let begun = || {
+            let drain = self.drain().filter(|_| may_begin(ChangeCause::Drain));
+            drain.or_else(|| self.automatic_promotion().filter(|_| may_begin(ChangeCause::AutomaticPromotion)))
+        };
         discarded.or_else(begun).or_else(|| self.receivers())
     }
 
@@ -234,5 +241,5 @@ impl<'a> Owned<'a> {
 
 /// Ends a change because of a node. What that node has said is part of the reason.
 fn given_up(node: NodeId, reason: &str) -> DataStep {
-    DataStep::GivenUp { node, reason: shortened(reason, 2 * END_BYTES_MAX) }
+    DataStep::GivenUp { node, reason: shortened(reason, DATA_REASON_BYTES_MAX) }
 }

@@ -105,6 +105,17 @@ fn orders_during_a_move_wait_for_it_or_go_along() {
 }
 
 #[test]
+fn a_cancelled_move_does_not_delay_a_drain() {
+    let mut bench = Bench::running(process(&[A, B]));
+    bench.host(A).fault = Some(Fault::Stuck);
+    bench.order(MoveTo(B)).unwrap();
+    bench.data(DataOrder::Cancel).unwrap();
+    bench.run(2);
+    bench.drain(A, true);
+    bench.until(5, |it| it.step().is_some());
+}
+
+#[test]
 fn a_drain_waits_for_a_place_and_tries_less_and_less_often() {
     let obstacle = |bench: &Bench| bench.asked().drain_obstacle(&shop(), &|node| node.to_string()).unwrap();
     let mut bench = Bench::running(process(&[A, B]));

@@ -20,7 +20,7 @@ pub struct DataStatus {
     pub next_standby: Option<String>,
     /// The standby's copy. Nothing if it has none, or if no reachable node knows of one.
     pub copy: Option<CopyStatus>,
-    /// Whether the standby has been without a new copy for three intervals.
+    /// Whether the standby has been without a new copy for three intervals, or its first one is refused.
     pub is_stale: bool,
     /// The copy that is under way.
     pub sending: Option<SendingStatus>,

@@ -66,9 +66,11 @@ const fn day(added: Version, time: WallTime) -> u64 {
 }
 
 impl Schedule {
-    pub(super) fn changed(&mut self, view: &DataView) {
+    pub(super) fn changed(&mut self, view: &DataView, has_new_root: bool) {
         self.receivers.retain(|node, _| receivers(&view.ownership).any(|receiver| receiver == *node));
-        self.receivers.values_mut().for_each(|receiver| receiver.retry_at = MonotonicTime::ZERO);
+        for receiver in self.receivers.values_mut() {
+            (receiver.last, receiver.retry_at) = (receiver.last.filter(|_| !has_new_root), MonotonicTime::ZERO);
+        }
         self.moving.take_if(|moving| view.ownership.change.is_none_or(|change| change.id != moving.id));
     }
 

@@ -166,8 +166,7 @@ impl Owned<'_> {
             Some(Objection::LaterOwner(later)) => return Some(given_up(later, "has owned the data in a later term")),
             Some(Objection::NoCopy) => return Some(given_up(to, "has no whole copy")),
             Some(Objection::Silent) if self.is_silent(to) => return Some(given_up(to, "does not answer")),
-            None if !is_informed => {}
-            None if change.step == ChangeStep::Closing && !self.has_ended() => {}
+            None if !is_informed || change.step == ChangeStep::Closing && !self.has_ended() => {}
             None if change.step == ChangeStep::Closing && ownership.accepts_files_of(to) => {
                 return Some(DataStep::Committed { origin: Origin::Own, age_seconds: 0 });
             }
