@@ -165,7 +165,11 @@ impl DataCheck {
             seen.copy = before;
             return;
         }
-        match world.data.moment_of(&image) {
+        // A promoted owner may send before its first start, and the copy that it has got is then the present.
+        let mut unstarted = self.owners.iter().filter(|(since, _)| Some(**since) > self.started_in);
+        let is_present = unstarted
+            .any(|(_, (_, origin))| matches!(origin, Origin::Promoted(of) if self.copies.get(of) == Some(&image)));
+        match world.data.moment_of(&image).map(|moment| if is_present { Instant::now() } else { moment }) {
             Ok(moment) => {
                 let (age, said) = (moment.elapsed(), world.hosts[index].clock.wall().since(taken));
                 if age > said + AGE_SLACK && !self.has_wrong_clocks {
