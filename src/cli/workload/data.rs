@@ -30,7 +30,7 @@ use postroad_host::output::{
 };
 use serde_json::json;
 
-use crate::cli::{Context, confirm_by, read};
+use crate::cli::{Context, confirm_by, read, segment};
 
 fn mounts(spec: &WorkloadSpec, kind: MountKind) -> impl Iterator<Item = &Mount> {
     spec.containers.iter().flat_map(|containers| &containers.mounts).filter(move |mount| mount.kind == kind)
@@ -137,6 +137,12 @@ pub(super) fn describe(name: &Name, data: &DataStatus, style: Style, line: &mut 
     }
     for trouble in &data.troubles {
         line("trouble", style.warning(format!("{}: {}", trouble.node, trouble.reason)));
+        if trouble.kind == DataFault::Lost && trouble.node == data.owner {
+            line(
+                "next",
+                "If its disk is not mounted, mount it. The workload then starts, and loses nothing".to_owned(),
+            );
+        }
         if trouble.kind == DataFault::PauseTooShort {
             line("next", format!("See the pause that it needs: postroad workload check {name}"));
         }
@@ -187,6 +193,7 @@ pub(super) fn remains(workload: &Workload) -> Vec<String> {
         let former = data.replaced.iter().map(|old| &old.node);
         lines.extend(former.map(|node| format!("The data of the former owner {node} stays there, in the same places")));
     }
+    lines.push("When you no longer need it, delete it on each host, with docker volume rm or rm".to_owned());
     lines
 }
 
@@ -194,6 +201,8 @@ pub(super) fn discard(context: &Context, name: &Name, node: &str, yes: bool) -> 
     let client = context.client()?;
     let before: Workload = read(&present::settled_workload(&client, name)?)?;
     let (data, places) = (required(&before)?, places(&before.spec));
+    // The question must not call a mistyped name a standby.
+    client.send(endpoint::NODE_SHOW.request(segment(node)?))?;
     let whose = match data.replaced.iter().find(|old| old.node == node) {
         Some(_) => "It was the owner, so what was written there after its last copy exists nowhere else",
         None => "That is its copy",

@@ -50,6 +50,7 @@ fn a_workload_gets_a_standby_and_moves_by_the_commands_that_are_suggested() {
     hosts.until(0, "workload data app", |data| data["owner"] == "par-1" && data["copy"].is_object());
     prints(hosts, "workload show app", &["owner     par-1", "standby   fra-1", " old, taken at ", "pause  "]);
     hosts.say(0, "workload promote app --yes").failed(3, "DATA_OWNER_ANSWERS");
+    assert_eq!(hosts.say(0, "workload data app --discard par1").json["error"]["code"], "NODE_UNKNOWN");
     hosts.say(0, "workload data app --discard par-1 --yes").failed(3, "DATA_IN_THE_WAY");
     hosts.say(0, "workload disable app --on fra-1 --yes").failed(3, "DATA_IN_THE_WAY");
 

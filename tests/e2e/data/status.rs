@@ -98,7 +98,11 @@ fn a_workload_that_waits_for_its_data_says_why_and_what_to_do() {
         (json!({ "unreachable": ["a", "b"], "copy": null }), false, "its standby b is unreachable, so bring a back"),
         (automatic(900), false, "is promoted after 2 min of silence"),
         (automatic(60), false, by_hand),
-        (json!({ "troubles": trouble("a", "lost") }), false, "go on from that copy: postroad workload promote shop;"),
+        (
+            json!({ "troubles": trouble("a", "lost") }),
+            false,
+            "its disk again; or go on from that copy: postroad workload promote shop;",
+        ),
         (json!({ "troubles": trouble("a", "lost"), "copy": null }), false, "postroad workload promote shop a"),
         (json!({ "is_doubted": true, "unreachable": ["b"] }), false, "unreachable: b; if those are lost"),
         (json!({ "change": change("move", "stopping") }), true, "it moves to b with its data: x"),

@@ -138,7 +138,9 @@ impl WorkloadStatus {
         let accept =
             format!("put the right files on {owner}, and accept them: postroad workload promote {name} {owner}");
         let hint = match data.promotable() {
-            Some(_) => format!("Go on from that copy: postroad workload promote {name}; or {accept}"),
+            Some(_) => {
+                format!("Mount its disk again; or go on from that copy: postroad workload promote {name}; or {accept}")
+            }
             None => format!("Mount its disk again; or {accept}"),
         };
         Some((message, hint))
