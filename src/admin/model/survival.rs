@@ -38,6 +38,10 @@ pub fn weakness(workload: &WorkloadStatus) -> Option<String> {
             None if workload.spares().next().is_none() => return Some("no other node can take over".to_owned()),
             _ => {}
         }
+        let standby = workload.data.as_ref().and_then(|data| data.standby.as_ref());
+        if let Some(unfit) = workload.candidates.iter().find(|it| Some(&it.node) == standby && it.obstacle.is_some()) {
+            return Some(format!("{} could not start it yet", unfit.node));
+        }
         let lacks_votes = !workload.voters.is_empty() && workload.voting() <= workload.majority();
         if lacks_votes || workload.lacks_majority_for_takeover() {
             return Some("no spare vote for a takeover".to_owned());
