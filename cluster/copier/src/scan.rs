@@ -43,7 +43,7 @@ pub(crate) struct Rules {
 /// A file or a part of one that must be read.
 #[derive(Clone)]
 pub(crate) struct Task {
-    pub(crate) found: Found,
+    pub(crate) found: Arc<Found>,
     /// The numbers of its blocks. All but the last `JOB_BYTES` were holes.
     blocks: Range<u64>,
     is_last: bool,
@@ -124,7 +124,13 @@ impl Survey {
             let parts = found.unless_gone(disk, rules.motion, parts(disk, &found))?.unwrap_or_default();
             let (count, until) = (parts.len(), (rules.trusts)(stamp, walk.now));
             for (at, blocks) in parts.into_iter().enumerate() {
-                tasks.push_back(Task { found: found.clone(), blocks, is_last: at + 1 == count, was_trusted, until });
+                tasks.push_back(Task {
+                    found: Arc::clone(&found),
+                    blocks,
+                    is_last: at + 1 == count,
+                    was_trusted,
+                    until,
+                });
             }
         }
         Ok(Self { losses, tasks, motion: rules.motion, is_unchanged })

@@ -1,6 +1,6 @@
 //! Reads the stamps of all files.
 
-use std::{collections::BTreeMap, io, ops::Range};
+use std::{collections::BTreeMap, io, ops::Range, sync::Arc};
 
 use postroad_core::collect::StableSort as _;
 
@@ -58,8 +58,9 @@ impl Found {
 }
 
 pub(crate) struct Walk {
-    /// Sorted by key. A root that is missing has no entry.
-    pub(crate) found: Vec<Found>,
+    /// Sorted by key. A root that is missing has no entry. Each is allocated by itself and passes on to its tasks, so the
+    /// index grows into the memory of those that are done.
+    pub(crate) found: Vec<Arc<Found>>,
     pub(crate) roots: Range<usize>,
     /// The time of stamps before the first was read.
     pub(crate) now: i64,
@@ -78,7 +79,7 @@ impl Walk {
         let now = disk.files.now();
         let mut found = Vec::new();
         for key in roots.clone().map(Key::top) {
-            found.extend(disk.about(key.place())?.map(|about| Found { key, about, first: None }));
+            found.extend(disk.about(key.place())?.map(|about| Arc::new(Found { key, about, first: None })));
         }
         let (mut next, mut weight) = (0, 0);
         while let Some(one) = found.get(next) {
@@ -99,14 +100,15 @@ impl Walk {
             let listed = one.unless_gone(disk, motion, disk.files.list(one.key.place()))?;
             let parent = one.key.clone();
             let children = listed.into_iter().flatten().filter(|(_, about)| about.kind != Kind::Socket);
-            found.extend(children.map(|(name, about)| Found { key: parent.child(&name), about, first: None }));
+            found
+                .extend(children.map(|(name, about)| Arc::new(Found { key: parent.child(&name), about, first: None })));
         }
         found.stable_sort_by(|one, other| one.key.cmp(&other.key));
         let mut firsts = BTreeMap::new();
         for one in found.iter_mut().filter(|one| one.about.kind == Kind::File && one.about.links > 1) {
             let inode = (one.key.root, one.about.stamp.inode, one.about.born);
             let first = firsts.entry(inode).or_insert_with(|| one.key.path.clone());
-            one.first = (*first != one.key.path).then(|| first.clone());
+            Arc::make_mut(one).first = (*first != one.key.path).then(|| first.clone());
         }
         Ok(Self { found, roots, now })
     }
@@ -125,7 +127,7 @@ impl Walk {
     /// A hash of all stamps, which tells whether anything has changed between two walks.
     pub(crate) fn fingerprint(&self) -> Hash {
         let mut hasher = blake3::Hasher::new();
-        for Found { key, about: About { stamp, .. }, .. } in &self.found {
+        for Found { key, about: About { stamp, .. }, .. } in self.found.iter().map(Arc::as_ref) {
             let times = [stamp.modified, stamp.changed].map(i64::cast_unsigned);
             let numbers = [key.path.len() as u64, stamp.inode, stamp.size, times[0], times[1]];
             hasher.update(numbers.map(u64::to_le_bytes).as_flattened()).update(&key.path);
