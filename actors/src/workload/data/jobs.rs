@@ -31,6 +31,10 @@ use crate::{
 /// How long each try of a move waits for one-offs before it has the replica stopped, which would break them off.
 const ONE_OFFS_WAIT: Duration = Duration::from_mins(1);
 
+/// A standby applies all changes since its last copy while the replica of a move is stopped. So with more data than it
+/// writes in a second, the move begins with an ordinary copy.
+const COPIED_BEFORE_MOVE_BYTES: u64 = 256 << 20;
+
 #[derive(Clone)]
 pub(super) struct Worker {
     pub(super) workloads: Arc<Workloads>,
@@ -82,6 +86,13 @@ impl Worker {
             let site = site.get_or_insert_with(|| Site::new(self.host.threads(), workloads.node.clock.clone()));
             match (job, view) {
                 (Job::Send(transfer), Some(view)) => {
+                    let last = custody.state().standing.record.and_then(|record| record.copy);
+                    if transfer.for_move.is_some()
+                        && last.is_some_and(|last| last.report.bytes > COPIED_BEFORE_MOVE_BYTES)
+                        && let Err(error) = self.send(site, view, transfer, &writers, Ending::Freeze).await
+                    {
+                        tracing::info!(%workload, reason = trouble(&error).1, "the move goes on without a copy before it");
+                    }
                     let ending = Self::ending(transfer, &writers, may_finish, back.clone());
                     self.send(site, view, transfer, &writers, ending).await.map(Some)
                 }
