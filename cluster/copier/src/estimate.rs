@@ -41,7 +41,7 @@ pub async fn estimate(files: &Arc<dyn Files>, threads: &dyn Threads, clock: &dyn
     let before = TimedWalk::of(&work, 0..count, Motion::Running).await?.walk;
     let written_back = work.run(move |disk| {
         let is_recent = |one: &&Found| one.size().is_some() && one.about.stamp.changed > before.now - WRITE_BACK;
-        let mut recent: Vec<_> = before.found.iter().filter(is_recent).collect();
+        let mut recent: Vec<_> = before.found.iter().map(Arc::as_ref).filter(is_recent).collect();
         recent.stable_sort_by_key(|one| std::cmp::Reverse(one.size()));
         for one in recent.into_iter().take(SINGLE_SYNCS_MAX) {
             one.unless_gone(disk, Motion::Running, disk.files.open(one.key.place()).and_then(|file| file.sync_data()))?;
