@@ -16,7 +16,7 @@ use postroad_copier::{
     Ending, Sending, Site,
     files::Files,
     mutation::{CopyFault, plant},
-    ports::{Freezer, Pending},
+    ports::{Freezer, Pending, Threads},
 };
 
 use super::bank::{Bank, FIRST, Found, SECOND, STORES};
@@ -81,6 +81,19 @@ impl Freezer for NoFreeze {
     }
 }
 
+/// Reads these small stores as slowly as large ones are read, so that checkpoints fall into a pass.
+#[derive(Debug)]
+struct SlowThreads;
+
+impl Threads for SlowThreads {
+    fn run(&self, work: Box<dyn FnOnce() + Send>) -> Pending<()> {
+        SystemThreads.run(Box::new(move || {
+            std::thread::sleep(Duration::from_millis(100));
+            work();
+        }))
+    }
+}
+
 /// The copier resolves its roots, and so cannot reach them through the host's own mounts.
 fn live_directories(bank: &Bank) -> BTreeMap<String, PathBuf> {
     let outside = |source: &str| match source.strip_prefix("/srv/") {
@@ -98,13 +111,13 @@ async fn copy_without_freeze(bank: &Bank) -> Result<Found, postroad_copier::Erro
         place.path().join(name)
     };
     let (live, copy) = (live_directories(bank), directory("copy"));
-    let site = |own: PathBuf, roots: Vec<(String, PathBuf)>| {
+    let site = |own: PathBuf, roots: Vec<(String, PathBuf)>, threads: Arc<dyn Threads>| {
         let files: Arc<dyn Files> = Arc::new(SystemFiles::new(Some(own), roots).unwrap());
-        (Site::new(Arc::new(SystemThreads), Arc::new(BootClock::start().unwrap())), files)
+        (Site::new(threads, Arc::new(BootClock::start().unwrap())), files)
     };
     let targets = live.keys().map(|store| (store.clone(), copy.join(store))).collect();
-    let (mut standby, copied) = site(directory("standby"), targets);
-    let (mut owner, own) = site(directory("owner"), live.into_iter().collect());
+    let (mut standby, copied) = site(directory("standby"), targets, Arc::new(SystemThreads));
+    let (mut owner, own) = site(directory("owner"), live.into_iter().collect(), Arc::new(SlowThreads));
     owner.found(&own, 1, 1).await.unwrap();
     standby.stand_by(&copied, 1, 1, None).await.unwrap();
     let sending = Sending {
@@ -140,7 +153,9 @@ async fn copies_without_a_freeze_fail_the_same_checks() {
             }
             Err(error) => println!("the copier has given up: {error}"),
         }
+        if torn > 0 && !damaged.is_empty() {
+            return;
+        }
     }
-    println!("{torn} of {} copies have failed; these stores were damaged: {damaged:?}", rounds());
-    assert!(torn > 0 && !damaged.is_empty());
+    panic!("{torn} of {} copies show no single moment, and no store has failed its own check", rounds());
 }
