@@ -247,6 +247,8 @@ impl ApiState {
     /// Refuses to move a replica that runs to a node that could not run it.
     async fn check_candidate(&self, name: &Name, node: &str) -> Result<(), Failure> {
         let status = self.workload_status(name).await;
+        // A move of data has the node try again, so its last refusal may be outdated. The leader gives the reason if not.
+        let status = status.filter(|status| status.data.as_ref().is_none_or(|data| data.is_unreachable(node)));
         let known = status.and_then(|status| status.candidates.into_iter().find(|candidate| candidate.node == node));
         // The rules refuse a drained one, and say how that ends. A move waits for a node that is getting images.
         match known
