@@ -171,7 +171,8 @@ mod tests {
         let twice = file("copies = 3\nreplicas = 2\n").unwrap_err();
         assert!(twice.contains("workload.copies is the old name of workload.replicas"), "{twice}");
         let example = SCHEMA.example();
-        assert!(SCHEMA.aliases.iter().all(|(old, present)| !example.contains(old) && example.contains(present)));
+        let has_key = |key: &str| example.contains(&format!("{key} ="));
+        assert!(SCHEMA.aliases.iter().all(|(old, present)| !has_key(old) && has_key(present)));
     }
 
     #[test]
