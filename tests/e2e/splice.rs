@@ -67,6 +67,22 @@ async fn soon<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(PATIENCE, future).await.expect("it never came")
 }
 
+/// Closes a socket once its end of file is acknowledged. A linger time would not do: the close returns at once while a
+/// child that another test has just forked shares the socket.
+async fn close_when_acknowledged(socket: TcpStream) {
+    const FIN_WAIT2: &str = "05";
+    let [own, peer] =
+        [socket.local_addr(), socket.peer_addr()].map(|it| format!("0100007F:{:04X}", it.unwrap().port()));
+    socket.shutdown(Shutdown::Write).unwrap();
+    let line = format!("{own} {peer} {FIN_WAIT2}");
+    soon(async {
+        while !std::fs::read_to_string("/proc/thread-self/net/tcp").unwrap().contains(&line) {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    })
+    .await;
+}
+
 fn read_exact(mut socket: &TcpStream, count: usize) -> Vec<u8> {
     let mut bytes = vec![0; count];
     socket.read_exact(&mut bytes).unwrap();
@@ -205,10 +221,8 @@ async fn a_side_that_has_ended_is_delivered_whole_after_it_is_gone() {
         let Path { client, node, spliced } = Path::usual().await;
         let (mut sender, mut reader) = if side == Side::Client { (client, node) } else { (node, client) };
         let sent: Vec<u8> = (0..=250).cycle().take(BYTES).collect();
-        // With a linger time, the close returns when the end of file is acknowledged.
-        SockRef::from(&sender).set_linger(Some(PATIENCE)).unwrap();
         sender.write_all(&sent).unwrap();
-        drop(sender);
+        close_when_acknowledged(sender).await;
         // The sender's host resets the connection for this byte, as it would for a keepalive.
         reader.write_all(b".").unwrap();
         tokio::time::sleep(Duration::from_millis(200)).await;

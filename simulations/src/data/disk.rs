@@ -293,7 +293,9 @@ impl Disk {
         let is_own = |it: &Naming| it.from.iter().chain(&it.to).any(|slot| slot.0 == TOP && slot.1 == root.as_bytes());
         let (own, others): (Vec<_>, Vec<_>) = std::mem::take(&mut self.unsynced).into_iter().partition(is_own);
         self.unsynced = others;
-        own.into_iter().for_each(|naming| self.save(naming));
+        for naming in own {
+            self.save(naming);
+        }
         self.sync_names(all);
         self.forget_unused();
     }

@@ -9,7 +9,7 @@ use postroad_client::{
     options::workload::command_line,
     plan::{self, goal::Goal, outcome::Outcome, present},
 };
-use postroad_cluster::{id::Name, printable::printable, refusal::code};
+use postroad_cluster::id::Name;
 
 use super::{
     data,
@@ -22,7 +22,7 @@ use crate::cli::{Context, confirm, read};
 pub(super) fn move_to(context: &Context, name: &Name, to: &str, detach: bool) -> Result<Output, Failure> {
     let (before, answer) = present::workload(&context.client()?, name)?;
     let wanted = WorkloadOrder::Move { to: to.to_owned() };
-    let moved = if plan::data::status(&before).is_some() {
+    if plan::data::status(&before).is_some() {
         data::follow::move_to(context, answer, to, detach)
     } else if detach {
         let human = format!("The move continues. See how far it is: postroad workload show {name}");
@@ -30,15 +30,7 @@ pub(super) fn move_to(context: &Context, name: &Name, to: &str, detach: bool) ->
         accepted.map(|answer| Outcome::Detached.mark(Output { human, ..answer }))
     } else {
         order(context, name, &wanted)
-    };
-    moved.map_err(|failure| {
-        if failure.code != code::AVAILABILITY_NODE_NOT_LISTED.as_str() {
-            return failure;
-        }
-        let hint =
-            format!("List it first: postroad workload set {name} --on {to} && postroad workload move {name} {to}");
-        failure.hint(printable(&hint))
-    })
+    }
 }
 
 pub(super) fn order(context: &Context, name: &Name, order: &WorkloadOrder) -> Result<Output, Failure> {

@@ -42,7 +42,7 @@ fn a_workload_gets_a_standby_and_moves_by_the_commands_that_are_suggested() {
 
     let refused = hosts.say(0, "workload move app par-1");
     let hint = refused.json["error"]["hint"].as_str().unwrap();
-    assert!(hint.ends_with("postroad workload set app --on par-1 && postroad workload move app par-1"), "{hint}");
+    assert!(hint.ends_with("postroad workload set app --on par-1"), "{hint}");
     let undo = "To undo: postroad workload set app --off par-1 --failover fast";
     prints(hosts, "workload set app --on par-1", &["fra-1 owns its data. par-1 stands by", "no failover", undo]);
     let steps = ["workload app runs on par-1", "par-1 owns the data, and fra-1 stands by", "move app fra-1"];

@@ -35,14 +35,14 @@ pub(in crate::cli::workload) fn move_to(
     let name = &before.name;
     let data = data::status(&before);
     // A command that is repeated follows the move of the first.
-    let (entry, answer) = match data.and_then(|data| data.change.as_ref()).filter(|change| change.to == to) {
-        Some(change) => (change.id, answer),
-        None => {
+    let (entry, answer) =
+        if let Some(change) = data.and_then(|data| data.change.as_ref()).filter(|change| change.to == to) {
+            (change.id, answer)
+        } else {
             let order = WorkloadOrder::Move { to: to.to_owned() };
             let (accepted, answer) = context.call(endpoint::WORKLOAD_ORDER.with(name, &order))?;
             (accepted.entry.unwrap_or(accepted.as_of), answer)
-        }
-    };
+        };
     if detach {
         return Ok(Outcome::Detached.mark(Output { human: continues(name, "The move continues"), ..answer }));
     }

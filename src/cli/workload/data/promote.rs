@@ -32,7 +32,9 @@ pub(in crate::cli::workload) fn promote(
     let to = node.or(data.standby.as_deref()).ok_or_else(|| no_copy(name, data, format!("{name} has no standby")))?;
     let (facts, loss) = consequences(&before, data, to)?;
     let progress = ProgressOutput::new(context.style, context.global.json);
-    facts.iter().for_each(|line| progress.line(line));
+    for line in &facts {
+        progress.line(line);
+    }
     confirm_by(name.as_str(), yes, &loss)?;
     if yes {
         progress.line(&loss);
