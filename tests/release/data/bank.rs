@@ -1,4 +1,4 @@
-//! A Compose project with PostgreSQL, MariaDB, SQLite, Redis and mapped files under writes. `bank.py` is its program.
+//! A Compose project with four databases and mapped files under writes. `bank.py` is its program.
 
 use std::{
     collections::BTreeMap,

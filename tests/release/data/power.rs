@@ -165,7 +165,7 @@ fn cut_moves(is_owner_cut: bool) {
             let (owner, standby) = bank.hosts();
             let line = format!("move bank {} --detach", node_name(standby));
             let begin = || {
-                bank.bed.eventually("the move begins", || bank.bed.hosts.say(0, &format!("workload {line}")).exit == 0)
+                bank.bed.eventually("the move begins", || bank.bed.hosts.say(0, &format!("workload {line}")).exit == 0);
             };
             await_steps(&bank, (owner, standby), steps, begin).then_some((owner, standby))
         });
