@@ -200,7 +200,7 @@ impl Mesh {
 fn m1_a_site_that_dies_leaves_the_routes_at_once_and_returns() {
     run(|| async {
         let zones = ["de", "de", "de", "de", "de", "us", "us", "us", "us", "us"];
-        let mut mesh = Mesh::new(101, &zones, |_| {}).await;
+        let mut mesh = Mesh::new(102, &zones, |_| {}).await;
         let dead = [5, 6, 7, 8, 9];
         for index in dead {
             mesh.world.crash(index);

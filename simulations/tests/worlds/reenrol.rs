@@ -50,6 +50,8 @@ fn a_reinstalled_relay_keeps_its_place() {
         fleet.world.reenrol(fra, twice(&invitation)).await.unwrap();
         assert_eq!(fleet.world.reenrol(other, invitation).await.unwrap_err().code(), "TOKEN_USED");
         fleet.start(fra).await;
+        // Until the others have missed the old relay, their paths through it still look settled.
+        sleep(seconds(10)).await;
         fleet.settled().await;
         let (old, new) = (&before.nodes[&id], &state(&fleet.world).nodes[&id]);
         assert_eq!((fleet.id(fra), &new.advertised, new.ready), (id, &old.advertised, true));
