@@ -88,6 +88,9 @@ fn a_move_keeps_every_write_and_a_cancelled_one_leaves_the_workload_where_it_was
     assert!(fleet.data(PAR).join("ended").exists());
     await_writes(&fleet, PAR);
 
+    // With this much data, the way back begins with an ordinary copy.
+    fs::File::create(fleet.data(PAR).join("sparse")).unwrap().set_len(300 << 20).unwrap();
+    data(&fleet, |data| data["copy"]["bytes"].as_u64() > Some(300 << 20));
     fleet.hosts().say(PAR, "node reload").done();
     fleet.hosts().say(0, "workload move app fra-1").done();
     await_writes(&fleet, FRA);
