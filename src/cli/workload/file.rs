@@ -171,8 +171,10 @@ mod tests {
         let twice = file("copies = 3\nreplicas = 2\n").unwrap_err();
         assert!(twice.contains("workload.copies is the old name of workload.replicas"), "{twice}");
         let example = SCHEMA.example();
-        let has_key = |key: &str| example.contains(&format!("{key} ="));
-        assert!(SCHEMA.aliases.iter().all(|(old, present)| !has_key(old) && has_key(present)));
+        for (old, present) in SCHEMA.aliases {
+            let is_used = |word| example.contains(&format!("#{word} =")) || example.contains(&format!("\"{word}\""));
+            assert!(!is_used(old) && is_used(present), "{old} and {present}");
+        }
     }
 
     #[test]
