@@ -1,7 +1,7 @@
 //! Compares the cost and speed of the fabric with other tools for the same purpose, in one run on one machine.
 //!
 //! `cargo bench --bench fabric` measures everything; `cargo bench --bench fabric -- bulk exchange` only the named steps
-//! of `bulk`, `exchange`, `connections`, `idle`, `scale`, `stall`, `moves`, `lanes`, `tcp`, which repeats the last three in a
+//! of `bulk`, `exchange`, `connections`, `idle`, `web`, `distance`, `scale`, `overload`, `stall`, `moves`, `lanes`, `tcp`, which repeats the last three in a
 //! network without UDP, and `upgrade`; with `quick` each step is short. Results are the CPU seconds of each tool's processes and ratios to
 //! HAProxy's in the same round: elapsed time depends on what else runs on the machine.
 
@@ -12,6 +12,8 @@ mod applications;
 mod archives;
 #[path = "fabric/cluster.rs"]
 mod cluster;
+#[path = "fabric/distance.rs"]
+mod distance;
 #[path = "fabric/gaps.rs"]
 mod gaps;
 #[path = "fabric/lanes.rs"]
@@ -25,6 +27,8 @@ mod moves;
 #[allow(dead_code, reason = "tests share it")]
 #[path = "../support/networks.rs"]
 mod networks;
+#[path = "fabric/overload.rs"]
+mod overload;
 #[path = "fabric/rest.rs"]
 mod rest;
 #[path = "fabric/rounds.rs"]
@@ -32,6 +36,8 @@ mod rounds;
 #[allow(dead_code, reason = "the tests need the rest")]
 #[path = "../support/skip.rs"]
 mod skip;
+#[path = "fabric/ssh.rs"]
+mod ssh;
 #[path = "fabric/stall.rs"]
 mod stall;
 #[path = "fabric/steps.rs"]
@@ -44,6 +50,10 @@ mod tools;
 mod upgrade;
 #[path = "fabric/usage.rs"]
 mod usage;
+#[path = "fabric/wan.rs"]
+mod wan;
+#[path = "fabric/web.rs"]
+mod web;
 
 use std::{net::SocketAddr, process::ExitCode, sync::Arc};
 
@@ -67,7 +77,7 @@ fn main() -> ExitCode {
         let Ok((runtime, _)) = begin_at(&address) else { return ExitCode::FAILURE };
         runtime.block_on(std::future::pending::<()>());
     }
-    let steps = [&COMPARISONS[..], &FAILOVERS, &["scale", "tcp", "upgrade"]].concat();
+    let steps = [&COMPARISONS[..], &FAILOVERS, &["web", "distance", "scale", "overload", "tcp", "upgrade"]].concat();
     support::arguments::run(&steps, |chosen, is_quick| run(chosen, if is_quick { Size::QUICK } else { Size::FULL }))
 }
 
@@ -78,6 +88,15 @@ fn run(chosen: &[&str], size: Size) -> Result<(), String> {
     }
     if chosen.contains(&"idle") {
         report = in_namespace(report, move |_, report| at_rest(size, |rest| rest.nodes(report)))?;
+    }
+    if chosen.contains(&"web") {
+        report = in_namespace(report, move |_, report| web::measure(&runtime()?, size, report))?;
+    }
+    if chosen.contains(&"distance") {
+        distance::measure(size, &mut report)?;
+    }
+    if chosen.contains(&"overload") {
+        report = in_namespace(report, move |_, report| at_rest(size, |rest| overload::measure(rest, report)))?;
     }
     if chosen.contains(&"scale") {
         report = in_namespace(report, move |_, report| at_rest(size, |rest| rest.fleets(report)))?;
@@ -154,7 +173,7 @@ fn compare(chosen: &[&str], size: Size, report: &mut Report) -> Result<(), Strin
     let directory = tempfile::tempdir().map_err(|error| format!("no directory: {error}"))?;
     let mut tools = vec![tools::raw(target)];
     // HAProxy last: the nearer to Postroad in each round, the less the machine has drifted.
-    let starters: [Starter; 5] = [tools::stunnel, tools::rathole, tools::iroh, tools::ssh, tools::haproxy];
+    let starters: [Starter; 5] = [tools::stunnel, tools::rathole, tools::iroh, ssh::forward, tools::haproxy];
     for start in starters {
         tools.extend(start(directory.path(), target)?);
     }

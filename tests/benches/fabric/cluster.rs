@@ -1,10 +1,11 @@
-//! A cluster of real nodes that grows while it runs. It needs a network namespace of its own: every node has its own
-//! loopback address there, by which the firewall counts what the node sends.
+//! A cluster of real nodes that grows while it runs, all at one priority. It needs a network namespace of its own: every
+//! node has its own loopback address there, by which the firewall counts what the node sends. Or each node has a distant host.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
     path::PathBuf,
     process::Command,
+    sync::atomic::{AtomicU16, Ordering},
     thread,
     time::{Duration, Instant},
 };
@@ -13,7 +14,7 @@ use postroad::demo::fleet::write_private;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::{support::process::Process, tools::said};
+use crate::{networks::Networks, support::process::Process, tools::said, wan};
 
 const POSTROAD: &str = env!("CARGO_BIN_EXE_postroad");
 
@@ -25,13 +26,9 @@ const LINK_PORT: u16 = 10_000;
 /// How long a node may take to answer after its start, and a new link to carry a connection.
 const READY_WITHIN: Duration = Duration::from_mins(1);
 
-/// The niceness of nodes that are no relays. In a real fleet a relay has a machine of its own. Here it would get the
-/// same share of the processor as each of the hundreds of nodes that it serves, and starve whenever they are all busy.
-const NODE_NICENESS: &str = "12";
-
 /// A node, by the order in which it joined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Node(usize);
+pub(crate) struct Node(pub(crate) usize);
 
 impl Node {
     /// The only control node, which has a relay too.
@@ -44,33 +41,32 @@ impl Node {
     fn name(self) -> String {
         format!("n{}", self.0)
     }
-
-    fn relay_address(self) -> String {
-        format!("{}:{RELAY_PORT}", self.address())
-    }
 }
 
 pub(crate) struct Cluster {
     processes: Vec<Process>,
     fingerprint: String,
-    links: u16,
+    links: AtomicU16,
+    /// The hosts of distant nodes, one for each.
+    distant: Option<Networks>,
     directory: TempDir,
 }
 
 impl Cluster {
     /// Starts the control node.
-    pub(crate) fn found() -> Result<Self, String> {
+    pub(crate) fn found(distant: Option<Networks>) -> Result<Self, String> {
         let directory = tempfile::tempdir().map_err(|error| format!("no directory: {error}"))?;
-        let mut cluster = Self { processes: Vec::new(), fingerprint: String::new(), links: 0, directory };
+        let mut cluster =
+            Self { processes: Vec::new(), fingerprint: String::new(), links: AtomicU16::new(0), distant, directory };
         let [authority, passphrase] = ["authority", "passphrase"].map(|name| cluster.directory.path().join(name));
         write_private(&passphrase, "a cluster for one benchmark").map_err(|failure| said(&failure))?;
         let first = Node::LEADER;
         cluster.configure(first, true)?;
         let mut init = cluster.command(first);
-        init.args(["init", "bench", "--name", &first.name(), "--advertise", &first.relay_address()]);
+        init.args(["init", "bench", "--name", &first.name(), "--advertise", &cluster.relay_address(first)]);
         let created = answer(init.arg("--authority").arg(authority).arg("--passphrase-file").arg(passphrase))?;
         cluster.fingerprint = text(&created, "fingerprint")?;
-        cluster.start(first, true)?;
+        cluster.processes.push(cluster.start(first)?);
         until("the control node leads", || cluster.token("node").map(drop))?;
         Ok(cluster)
     }
@@ -84,11 +80,11 @@ impl Cluster {
     }
 
     /// Adds a link to `target`, and returns the address at which `from` accepts its connections.
-    pub(crate) fn link(&mut self, from: Node, to: Node, target: SocketAddr) -> Result<SocketAddr, String> {
-        self.links += 1;
-        let listen = SocketAddr::from((from.address(), LINK_PORT + self.links));
+    pub(crate) fn link(&self, from: Node, to: Node, target: SocketAddr) -> Result<SocketAddr, String> {
+        let number = self.links.fetch_add(1, Ordering::Relaxed) + 1;
+        let listen = SocketAddr::from((from.address(), LINK_PORT + number));
         let (from, to) = (format!("{}={listen}", from.name()), format!("{}={target}", to.name()));
-        let name = format!("l{}", self.links);
+        let name = format!("l{number}");
         answer(self.command(Node::LEADER).args(["link", "add", &name, "--from", &from, "--to", &to]))?;
         Ok(listen)
     }
@@ -110,14 +106,37 @@ impl Cluster {
         self.processes[node.0].kill();
     }
 
+    /// The node that joins next.
+    pub(crate) const fn next(&self) -> Node {
+        Node(self.processes.len())
+    }
+
+    /// Takes the process of the next node, which has joined.
+    pub(crate) fn adopt(&mut self, process: Process) -> Node {
+        let node = self.next();
+        self.processes.push(process);
+        node
+    }
+
     fn add(&mut self, role: &str) -> Result<Node, String> {
-        let node = Node(self.processes.len());
+        Ok(self.adopt(self.join(self.next(), role)?))
+    }
+
+    /// Has a node join with a token of its own, and starts it.
+    pub(crate) fn join(&self, node: Node, role: &str) -> Result<Process, String> {
         self.configure(node, role == "relay")?;
         let mut join = self.command(node);
-        join.args(["join", "--name", &node.name(), "--seed", &Node::LEADER.relay_address()]);
+        join.args(["join", "--name", &node.name(), "--seed", &self.relay_address(Node::LEADER)]);
         answer(join.args(["--fingerprint", &self.fingerprint]).env("POSTROAD_JOIN_TOKEN", self.token(role)?))?;
-        self.start(node, role == "relay")?;
-        Ok(node)
+        self.start(node)
+    }
+
+    fn address(&self, node: Node) -> Ipv4Addr {
+        if self.distant.is_some() { wan::address(node.0) } else { node.address() }
+    }
+
+    fn relay_address(&self, node: Node) -> String {
+        format!("{}:{RELAY_PORT}", self.address(node))
     }
 
     fn token(&self, role: &str) -> Result<String, String> {
@@ -125,8 +144,9 @@ impl Cluster {
     }
 
     fn configure(&self, node: Node, is_relay: bool) -> Result<(), String> {
-        let (name, relay) = (node.name(), node.relay_address());
-        let mut lines = vec![format!("node.name = \"{name}\""), format!("listen.outbound = \"{}:0\"", node.address())];
+        let (name, relay) = (node.name(), self.relay_address(node));
+        let outbound = format!("listen.outbound = \"{}:0\"", self.address(node));
+        let mut lines = vec![format!("node.name = \"{name}\""), outbound];
         lines.push(format!("console.listen = \"{}:9440\"", node.address()));
         if is_relay {
             lines.extend(["listen.relay", "relay.advertised"].map(|key| format!("{key} = \"{relay}\"")));
@@ -135,17 +155,12 @@ impl Cluster {
         write_private(&self.file(node, "toml"), &lines.join("\n")).map_err(|failure| said(&failure))
     }
 
-    fn start(&mut self, node: Node, is_relay: bool) -> Result<(), String> {
-        let mut command = Command::new("nice");
-        command.args(["-n", if is_relay { "0" } else { NODE_NICENESS }, POSTROAD]);
-        command.args(self.command(node).get_args()).arg("node");
-        let started = Process::start(&node.name(), &mut command, &self.file(node, "log"))?;
-        self.processes.push(started);
-        Ok(())
+    fn start(&self, node: Node) -> Result<Process, String> {
+        Process::start(&node.name(), self.command(node).arg("node"), &self.file(node, "log"))
     }
 
     fn command(&self, node: Node) -> Command {
-        let mut command = Command::new(POSTROAD);
+        let mut command = self.distant.map_or_else(|| Command::new(POSTROAD), |hosts| hosts.command(node.0, POSTROAD));
         command.arg("--config").arg(self.file(node, "toml")).arg("--data").arg(self.file(node, "data"));
         command
     }

@@ -30,6 +30,8 @@ const PROBE: u8 = b'P';
 const BULK: u8 = b'B';
 /// Receives blocks for ever, each of which begins with its number.
 pub(crate) const ENDLESS: u8 = b'D';
+/// Receives as many bytes as the second half of its hello says.
+const DOWNLOAD: u8 = b'G';
 /// Messages that are echoed.
 const ECHO: u8 = b'E';
 
@@ -72,6 +74,10 @@ async fn answer(mut stream: TcpStream) -> io::Result<()> {
             }
             Ok(())
         }
+        DOWNLOAD => {
+            let bytes = hello.last_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
+            send(&mut stream, bytes).await
+        }
         ECHO => {
             let mut message = [0; MESSAGE_BYTES];
             loop {
@@ -84,12 +90,48 @@ async fn answer(mut stream: TcpStream) -> io::Result<()> {
 }
 
 pub(crate) async fn connect(to: SocketAddr, kind: u8) -> io::Result<TcpStream> {
+    connect_with(to, kind, 0).await
+}
+
+async fn connect_with(to: SocketAddr, kind: u8, number: u64) -> io::Result<TcpStream> {
     let mut stream = TcpStream::connect(to).await?;
     stream.set_nodelay(true)?;
     let mut hello = [0; HELLO_BYTES];
     hello[0] = kind;
+    hello[HELLO_BYTES / 2..].copy_from_slice(&number.to_be_bytes());
     stream.write_all(&hello).await?;
     Ok(stream)
+}
+
+async fn send(stream: &mut TcpStream, bytes: u64) -> io::Result<()> {
+    let block: Vec<u8> = (0..BLOCK_BYTES).map(|place| (place * 31) as u8).collect();
+    let mut left = bytes;
+    while left > 0 {
+        let piece = left.min(BLOCK_BYTES as u64) as usize;
+        stream.write_all(&block[..piece]).await?;
+        left -= piece as u64;
+    }
+    Ok(())
+}
+
+/// Reads exactly so many bytes, and keeps none.
+pub(crate) async fn receive(stream: &mut TcpStream, bytes: u64, buffer: &mut [u8]) -> io::Result<()> {
+    let mut left = bytes;
+    while left > 0 {
+        let room = left.min(buffer.len() as u64) as usize;
+        match stream.read(&mut buffer[..room]).await? {
+            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+            count => left -= count as u64,
+        }
+    }
+    Ok(())
+}
+
+/// Asks for so many bytes over a new connection, and returns how long it took until the last of them.
+pub(crate) async fn download(to: SocketAddr, bytes: u64) -> io::Result<Duration> {
+    let (mut buffer, began) = (vec![0; 4 * BLOCK_BYTES], Instant::now());
+    receive(&mut connect_with(to, DOWNLOAD, bytes).await?, bytes, &mut buffer).await?;
+    Ok(began.elapsed())
 }
 
 /// One connection with one echoed byte.
@@ -103,13 +145,7 @@ pub(crate) async fn probe(to: SocketAddr) -> io::Result<()> {
 /// Sends this many bytes over one connection, and waits until the other end has all of them.
 pub(crate) async fn bulk(to: SocketAddr, bytes: u64) -> io::Result<()> {
     let mut stream = connect(to, BULK).await?;
-    let block: Vec<u8> = (0..BLOCK_BYTES).map(|place| (place * 31) as u8).collect();
-    let mut left = bytes;
-    while left > 0 {
-        let piece = left.min(BLOCK_BYTES as u64) as usize;
-        stream.write_all(&block[..piece]).await?;
-        left -= piece as u64;
-    }
+    send(&mut stream, bytes).await?;
     stream.shutdown().await?;
     let mut count = [0; 8];
     stream.read_exact(&mut count).await?;
@@ -235,8 +271,7 @@ pub(crate) async fn idle(to: SocketAddr, count: usize) -> io::Result<Vec<TcpStre
 }
 
 /// Exchanges one message over each of these connections at once, and returns how long the slowest took.
-pub(crate) async fn use_each(open: Vec<TcpStream>) -> io::Result<Duration> {
+pub(crate) async fn use_each(open: &mut [TcpStream]) -> io::Result<Duration> {
     let began = Instant::now();
-    let tasks: JoinSet<_> = open.into_iter().map(|mut stream| async move { turn(&mut stream).await }).collect();
-    tasks.join_all().await.into_iter().collect::<io::Result<()>>().map(|()| began.elapsed())
+    futures_util::future::try_join_all(open.iter_mut().map(turn)).await.map(|_| began.elapsed())
 }

@@ -12,13 +12,13 @@ use tokio::{net::TcpStream, runtime::Runtime};
 
 use crate::{
     cluster::{Cluster, Node, until},
-    load,
+    load, ssh,
     steps::{Size, connections_max},
     support::{
         figures::median,
         report::{Report, Table},
     },
-    tools::{self, Tool},
+    tools::Tool,
     usage::{self, Group, HEADINGS},
 };
 
@@ -47,7 +47,7 @@ pub(crate) struct Rest<'a> {
 impl Rest<'_> {
     /// Nodes without links, with one, and with many, beside three relays.
     pub(crate) fn nodes(&self, report: &mut Report) -> Result<(), String> {
-        let mut cluster = Cluster::found()?;
+        let mut cluster = Cluster::found(None)?;
         let relays = [cluster.add_relay()?, cluster.add_relay()?];
         let [alone, consumer, target, hub] = [(); 4].map(|()| cluster.add_node());
         let (alone, consumer, target, hub) = (alone?, consumer?, target?, hub?);
@@ -74,7 +74,9 @@ impl Rest<'_> {
             rows.into_iter().map(|(name, group, goal)| ((name, goal), group)).unzip();
         thread::sleep(SETTLE);
         let (usages, _) = usage::watch(&groups, &[], self.size.rest)?;
-        self.runtime.block_on(load::use_each(open)).map_err(|error| format!("an idle connection broke: {error}"))?;
+        self.runtime
+            .block_on(load::use_each(&mut open))
+            .map_err(|error| format!("an idle connection broke: {error}"))?;
 
         let (mut table, mut json) = (Table::new(HEADINGS), Vec::new());
         for ((name, _), usage) in named.iter().zip(&usages) {
@@ -95,7 +97,7 @@ impl Rest<'_> {
     /// One fleet that grows. Each node has a link to the node before it, so all but the first and last have two.
     pub(crate) fn fleets(&self, report: &mut Report) -> Result<(), String> {
         connections_max();
-        let mut cluster = Cluster::found()?;
+        let mut cluster = Cluster::found(None)?;
         let (mut relays, mut nodes) = (Vec::<Node>::new(), Vec::<Node>::new());
         let (mut open, mut json) = (Vec::new(), Vec::new());
         for &(node_count, relay_count) in self.size.fleets {
@@ -146,7 +148,7 @@ impl Rest<'_> {
         let killed = relays.len().div_ceil(3);
         relays.iter().take(killed).for_each(|relay| cluster.kill(*relay));
         let flows = open.len();
-        let longest = self.runtime.block_on(load::use_each(open));
+        let longest = self.runtime.block_on(load::use_each(&mut open));
         let longest = longest.map_err(|error| format!("a flow did not outlive its relay: {error}"))?.as_secs_f64();
         let mut table = Table::new(["flows", "relays killed", "until all have answered, s"]);
         table.row([flows.to_string(), killed.to_string(), format!("{longest:.2}")]);
@@ -156,7 +158,7 @@ impl Rest<'_> {
     }
 
     /// Opens connections through a link as soon as it carries them.
-    fn connect(&self, link: SocketAddr, count: usize) -> Result<Vec<TcpStream>, String> {
+    pub(crate) fn connect(&self, link: SocketAddr, count: usize) -> Result<Vec<TcpStream>, String> {
         let attempt = || self.runtime.block_on(load::idle(link, count)).map_err(|error| error.to_string());
         until("a new link carries connections", attempt)
     }
@@ -166,7 +168,7 @@ impl Rest<'_> {
         let start = |number: usize| {
             let own = directory.join(number.to_string());
             let made = std::fs::create_dir(&own).map_err(|error| format!("no directory: {error}"));
-            made.and_then(|()| tools::ssh(&own, self.target)).transpose()
+            made.and_then(|()| ssh::forward(&own, self.target)).transpose()
         };
         (0..count).map_while(start).collect()
     }

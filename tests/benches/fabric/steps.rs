@@ -23,9 +23,9 @@ pub(crate) struct Size {
     /// Bytes of a transfer.
     bytes: u64,
     /// How often each case is measured; the median counts.
-    rounds: u32,
+    pub(crate) rounds: u32,
     /// How long exchanges and connections are measured in a round.
-    duration: Duration,
+    pub(crate) duration: Duration,
     /// Idle connections.
     idle: usize,
     /// Kills of a relay.
@@ -69,10 +69,10 @@ impl Size {
 const IDLE_BATCHES: usize = 4;
 
 /// After this time the round trips are normal again after the first transfer, so that flows get their usual relays.
-const REST: Duration = Duration::from_secs(3);
+pub(crate) const REST: Duration = Duration::from_secs(3);
 
 /// How many connections are opened in parallel.
-const AT_A_TIME: usize = 8;
+pub(crate) const AT_A_TIME: usize = 8;
 
 /// Into how many flows Postroad's transfer is also split, one after the other. The smallest get no lane.
 const SPLITS: [u64; 4] = [25, 125, 500, 1_000];

@@ -30,14 +30,14 @@ const HAPROXY_LOADED: &str = "Loading success";
 pub(crate) const STUNNEL: &str = "stunnel pair";
 
 const RATHOLE: &str = "rathole TLS";
-const SSH: &str = "ssh -L";
+pub(crate) const SSH: &str = "ssh -L";
 const IROH: &str = "iroh (dumbpipe)";
 
 /// Tools that encrypt from node to node, as Postroad does, and that it must outperform.
 pub(crate) const TO_BE_AHEAD_OF: [&str; 3] = [RATHOLE, SSH, IROH];
 
 /// How long a tool may take until it carries connections.
-const START_WITHIN: Duration = Duration::from_secs(10);
+pub(crate) const START_WITHIN: Duration = Duration::from_secs(10);
 
 /// How long iroh may take to detect that its relays are unreachable, at each end.
 const IROH_WITHIN: Duration = Duration::from_secs(30);
@@ -71,6 +71,11 @@ impl Tool {
     /// The cluster behind it, if it has one.
     pub(crate) const fn fleet(&mut self) -> Option<&mut Fleet> {
         self.fleet.as_mut()
+    }
+
+    /// The same tool, whose first process is replaced by stopping it and running this command.
+    pub(crate) fn restarted_by(self, command: Command, log: PathBuf) -> Self {
+        Self { replacement: Some(Replacement::Restart(Box::new(command), log)), ..self }
     }
 
     /// The processes that [`Tool::replace`] is to replace.
@@ -118,7 +123,7 @@ pub(crate) fn said(failure: &Failure) -> String {
     format!("{} {}", failure.message, failure.hint.as_deref().unwrap_or_default())
 }
 
-fn loopback(port: u16) -> SocketAddr {
+pub(crate) fn loopback(port: u16) -> SocketAddr {
     ([127, 0, 0, 1], port).into()
 }
 
@@ -157,13 +162,18 @@ pub(crate) async fn postroad(target: SocketAddr) -> Result<Tool, String> {
         ("relay", pids(&|name| !ends.contains(&name))),
         ("target", pids(&|name| name == TARGET)),
     ];
-    let verifies = "both nodes' certificates, the grant of each connection";
     let address = loopback(fleet.link_port);
-    Ok(Tool { name: POSTROAD, verifies, address, parts, processes: Vec::new(), fleet: Some(fleet), replacement: None })
+    Ok(Tool { fleet: Some(fleet), ..link(address, parts) })
+}
+
+/// A link of a cluster that somebody else runs.
+pub(crate) fn link(address: SocketAddr, parts: Vec<(&'static str, Vec<u32>)>) -> Tool {
+    let verifies = "both nodes' certificates, the grant of each connection";
+    Tool { name: POSTROAD, verifies, address, parts, processes: Vec::new(), fleet: None, replacement: None }
 }
 
 /// A tool of other processes, which `start` returns with their roles.
-fn started(
+pub(crate) fn started(
     name: &'static str,
     verifies: &'static str,
     address: SocketAddr,
@@ -174,7 +184,7 @@ fn started(
     Tool { name, verifies, address, parts, processes, fleet: None, replacement: None }
 }
 
-fn write(path: &Path, text: &str) -> Result<(), String> {
+pub(crate) fn write(path: &Path, text: &str) -> Result<(), String> {
     fs::write(path, text).map_err(|error| format!("cannot write {}: {error}", path.display()))
 }
 
@@ -284,46 +294,6 @@ pub(crate) fn rathole(directory: &Path, target: SocketAddr) -> Result<Option<Too
     let far_end = start(&far_file, "--client", "rathole-client.log")?;
     near_end.listens(near, START_WITHIN)?;
     Ok(Some(started(name, verifies, near, vec![("consumer", near_end), ("target", far_end)])))
-}
-
-/// OpenSSH: a separate server with its own keys, and a client that forwards a port.
-pub(crate) fn ssh(directory: &Path, target: SocketAddr) -> Result<Option<Tool>, String> {
-    let (Some(server), Some(client), Some(keygen)) = (program("sshd")?, program("ssh")?, program("ssh-keygen")?) else {
-        return Ok(None);
-    };
-    let found = ports(2)?;
-    let (door, near) = (loopback(found[0]), loopback(found[1]));
-    let file = |name: &str| directory.join(format!("ssh-{name}"));
-    for key in ["host", "user"] {
-        let made = Command::new(&keygen).args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(file(key)).status();
-        if !made.is_ok_and(|status| status.success()) {
-            return Err("ssh-keygen made no key".to_owned());
-        }
-    }
-    let read = |name: &str| fs::read_to_string(file(name)).map_err(|error| format!("no key: {error}"));
-    write(&file("known"), &format!("[127.0.0.1]:{} {}", door.port(), read("host.pub")?))?;
-    let config = format!(
-        "ListenAddress {door}\nHostKey {}\nAuthorizedKeysFile {}\nStrictModes no\nUsePAM no\nPidFile none\n\
-         PasswordAuthentication no\nPermitRootLogin prohibit-password\n",
-        file("host").display(),
-        file("user.pub").display(),
-    );
-    write(&file("config"), &config)?;
-    // As root, sshd needs the empty directory that its service creates at each start.
-    let _ = fs::create_dir_all("/run/sshd");
-    let mut far_end =
-        Process::start("sshd", Command::new(server).args(["-D", "-e", "-f"]).arg(file("config")), &file("server.log"))?;
-    far_end.listens(door, START_WITHIN)?;
-    let mut command = Command::new(client);
-    command.args(["-N", "-F", "none", "-c", "aes128-gcm@openssh.com", "-o", "ExitOnForwardFailure=yes", "-i"]);
-    command.arg(file("user")).args(["-o", &format!("UserKnownHostsFile={}", file("known").display())]);
-    command.args(["-o", "ServerAliveInterval=15"]);
-    command.args(["-L", &format!("{near}:{target}"), "-p", &door.port().to_string(), "127.0.0.1"]);
-    let mut near_end = Process::start("ssh", &mut command, &file("client.log"))?;
-    near_end.listens(near, START_WITHIN)?;
-    let verifies = "the host's key and the user's, once";
-    let tool = started(SSH, verifies, near, vec![("consumer", near_end), ("target", far_end)]);
-    Ok(Some(Tool { replacement: Some(Replacement::Restart(Box::new(command), file("client.log"))), ..tool }))
 }
 
 /// iroh's pipe for TCP: it tries iroh's own relays first, and continues without them.

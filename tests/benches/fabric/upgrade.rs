@@ -78,7 +78,7 @@ pub(crate) fn measure(runtime: &Runtime, size: Size, report: &mut Report) -> Res
     let [usual, many] = size.upgraded.map(|flows| flows.min(room));
     let mut rows = runtime.block_on(postroad(directory.path(), target, usual, many))?;
     let others: [(&str, Starter); 2] =
-        [("ssh -L, restarted", tools::ssh), ("haproxy, reloaded", tools::haproxy_master)];
+        [("ssh -L, restarted", crate::ssh::forward), ("haproxy, reloaded", tools::haproxy_master)];
     for (name, start) in others {
         let Some(mut tool) = start(directory.path(), target)? else { continue };
         let (address, old) = (tool.address, tool.workers());

@@ -1,0 +1,137 @@
+//! Whether overload ends by itself: a whole fleet joins within a minute, and then one of its relays dies.
+
+use std::{
+    sync::OnceLock,
+    thread,
+    time::{Duration, Instant},
+};
+
+use serde_json::json;
+use tokio::net::TcpStream;
+
+use crate::{
+    cluster::{Cluster, Node},
+    load,
+    rest::Rest,
+    steps::connections_max,
+    support::{
+        cost,
+        figures::quantile,
+        process::Process,
+        report::{Report, Table},
+    },
+};
+
+/// The pause between the beginnings of two joins: 200 begin within a minute.
+const JOIN_EVERY: Duration = Duration::from_millis(300);
+
+/// A fleet is at rest once it takes no more than so many cores for [`QUIET`] and loses no session. That is the goal for 200 nodes.
+const REST_CORES: f64 = 1.0;
+
+const QUIET: Duration = Duration::from_secs(10);
+
+/// A fleet that is not at rest by then has collapsed.
+const GIVE_UP_AFTER: Duration = Duration::from_mins(3);
+
+/// What a node logs when it loses a relay.
+const SESSION_CLOSED: &str = "session closed";
+
+pub(crate) fn measure(rest: &Rest<'_>, report: &mut Report) -> Result<(), String> {
+    let &(count, relay_count) = rest.size.fleets.last().ok_or("no fleet is planned")?;
+    connections_max();
+    let mut cluster = Cluster::found(None)?;
+    let relays = (1..relay_count).map(|_| cluster.add_relay()).collect::<Result<Vec<Node>, String>>()?;
+    eprintln!("{count} nodes join …");
+    let began = Instant::now();
+    let (mut open, mut seconds) = (Vec::new(), Vec::new());
+    for (process, flow, took) in join_all(rest, &cluster, count)? {
+        cluster.adopt(process);
+        open.extend(flow);
+        seconds.push(took.as_secs_f64());
+    }
+    let (all_joined, slowest) = (began.elapsed().as_secs_f64(), quantile(&seconds, 1.0));
+    eprintln!("all have joined after {all_joined:.0} s, the slowest within {slowest:.1} s");
+    let after_joins = until_rest(&cluster, Instant::now())?;
+    let closed_by_joins = sessions_closed(&cluster);
+
+    eprintln!("a relay dies …");
+    cluster.kill(relays[0]);
+    let killed = Instant::now();
+    let answered = rest.runtime.block_on(load::use_each(&mut open));
+    let answered = answered.map_err(|error| format!("a flow did not outlive its relay: {error}"))?.as_secs_f64();
+    let after_death = until_rest(&cluster, killed)?;
+    rest.runtime.block_on(load::use_each(&mut open)).map_err(|error| format!("a flow broke later: {error}"))?;
+    // Every other node had a session with the dead relay.
+    let closed_by_death = (sessions_closed(&cluster) - closed_by_joins).saturating_sub(count + relay_count - 1);
+
+    let mut table = Table::new(["", "until all flows answer, s", "until rest, s", "sessions lost with live relays"]);
+    let rows = [
+        (format!("{count} nodes join"), all_joined, all_joined + after_joins, closed_by_joins),
+        (format!("one of {relay_count} relays dies"), answered, after_death, closed_by_death),
+    ];
+    let mut json = Vec::new();
+    for (event, answered, rest, closed) in rows {
+        json.push(json!({ "event": event, "flows_seconds": answered, "rest_seconds": rest, "sessions_lost": closed }));
+        table.row([event, format!("{answered:.1}"), format!("{rest:.0}"), closed.to_string()]);
+    }
+    report.part("overload", "A fleet at one priority", &table, json!(json));
+    println!("  the slowest node took {slowest:.1} s from its token to its first answer");
+    report.goal("until the fleet rests after a relay's death", after_death, 60.0, " s");
+    Ok(())
+}
+
+/// Has so many nodes join, none of which waits for the others to finish. Each gets a link to the one before it, and a flow
+/// there. Returns their processes and flows, and how long each took.
+fn join_all(
+    rest: &Rest<'_>,
+    cluster: &Cluster,
+    count: usize,
+) -> Result<Vec<(Process, Vec<TcpStream>, Duration)>, String> {
+    let (began, first) = (Instant::now(), cluster.next().0);
+    let joined: Vec<OnceLock<()>> = (0..count).map(|_| OnceLock::new()).collect();
+    let join = |place: usize| {
+        let (node, began) = (Node(first + place), Instant::now());
+        let process = cluster.join(node, "node");
+        joined[place].get_or_init(|| ());
+        let (process, mut flow) = (process?, Vec::new());
+        if let Some(before) = place.checked_sub(1) {
+            joined[before].wait();
+            let connected = rest.connect(cluster.link(node, Node(first + before), rest.target)?, 1);
+            flow = connected.map_err(|reason| format!("{reason}; its log:\n{}", process.said()))?;
+        }
+        Ok((process, flow, began.elapsed()))
+    };
+    let (done, failed): (Vec<_>, Vec<Result<_, String>>) = thread::scope(|scope| {
+        let start = |place: usize| {
+            thread::sleep((began + JOIN_EVERY * place as u32).saturating_duration_since(Instant::now()));
+            scope.spawn(move || join(place))
+        };
+        let threads: Vec<_> = (0..count).map(start).collect();
+        threads.into_iter().map(|thread| thread.join().expect("a join does not panic")).partition(Result::is_ok)
+    });
+    match failed.first() {
+        Some(Err(first)) => Err(format!("{} of {count} nodes have failed. The first: {first}", failed.len())),
+        _ => done.into_iter().collect(),
+    }
+}
+
+/// Waits until the fleet has been quiet, and returns how many seconds after `since` that began.
+fn until_rest(cluster: &Cluster, since: Instant) -> Result<f64, String> {
+    let look = || (Instant::now(), cost::exact_cpu_seconds(&cluster.pids()), sessions_closed(cluster));
+    let (mut began, mut cpu, mut closed) = look();
+    while began.duration_since(since) < GIVE_UP_AFTER {
+        thread::sleep(QUIET);
+        let now = look();
+        let cores = (now.1 - cpu) / now.0.duration_since(began).as_secs_f64();
+        eprintln!("  {cores:.2} cores, {} sessions closed", now.2 - closed);
+        if cores <= REST_CORES && now.2 == closed {
+            return Ok(began.duration_since(since).as_secs_f64());
+        }
+        (began, cpu, closed) = now;
+    }
+    Err(format!("the fleet is not at rest after {} s", GIVE_UP_AFTER.as_secs()))
+}
+
+fn sessions_closed(cluster: &Cluster) -> usize {
+    (0..cluster.next().0).map(|node| cluster.log(Node(node)).matches(SESSION_CLOSED).count()).sum()
+}

@@ -1,0 +1,157 @@
+//! The cost of answers of the sizes that web traffic has, from nginx.
+
+use std::{
+    fs, io,
+    net::SocketAddr,
+    os::unix::fs::PermissionsExt as _,
+    path::Path,
+    process::Command,
+    time::{Duration, Instant},
+};
+
+use serde_json::json;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+    runtime::Runtime,
+    task::JoinSet,
+};
+
+use crate::{
+    cluster::{Cluster, Node, until},
+    load,
+    rounds::{self, Case, Work, in_turn, ratios},
+    ssh,
+    steps::{AT_A_TIME, REST, Size},
+    support::{
+        figures::median,
+        process::{Process, ports, program},
+        report::{Report, Table},
+    },
+    tools::{self, START_WITHIN, loopback, write},
+};
+
+/// A file that is requested again and again.
+#[derive(Clone, Copy)]
+struct Requests {
+    name: &'static str,
+    bytes: usize,
+    keeps_connections: bool,
+}
+
+const LOADS: [Requests; 3] = [
+    Requests { name: "1 MB on a new connection", bytes: 1 << 20, keeps_connections: false },
+    Requests { name: "100 kB on a new connection", bytes: 100 << 10, keeps_connections: false },
+    Requests { name: "100 kB on a kept connection", bytes: 100 << 10, keeps_connections: true },
+];
+
+pub(crate) fn measure(runtime: &Runtime, size: Size, report: &mut Report) -> Result<(), String> {
+    let directory = tempfile::tempdir().map_err(|error| format!("no directory: {error}"))?;
+    let Some((_nginx, target)) = nginx(directory.path())? else { return Ok(()) };
+    let Some(ssh) = ssh::forward(directory.path(), target)? else { return Ok(()) };
+    let mut cluster = Cluster::found(None)?;
+    let relays = [Node::LEADER, cluster.add_relay()?, cluster.add_relay()?].map(|relay| cluster.pid(relay));
+    let (consumer, server) = (cluster.add_node()?, cluster.add_node()?);
+    let parts = vec![
+        ("consumer", vec![cluster.pid(consumer)]),
+        ("relay", relays.into()),
+        ("target", vec![cluster.pid(server)]),
+    ];
+    let link = tools::link(cluster.link(consumer, server, target)?, parts);
+    for tool in [&ssh, &link] {
+        let warm_up = || runtime.block_on(LOADS[0].send(tool.address, Duration::from_millis(200)));
+        until("a tool carries requests", || warm_up().map_err(|error| error.to_string()))?;
+    }
+    std::thread::sleep(REST);
+
+    let mut table = Table::new(["from nginx, 8 at a time", "", "a second", "CPU µs", "of which"]);
+    let (mut json, mut goals) = (Vec::new(), Vec::new());
+    for requests in LOADS {
+        let cases = [&ssh, &link].map(|tool| {
+            let load = move || {
+                let began = Instant::now();
+                let count = runtime.block_on(requests.send(tool.address, size.duration))? as f64;
+                Ok(Work { units: count / 1e6, figures: vec![count / began.elapsed().as_secs_f64()] })
+            };
+            Case { name: tool.name.to_owned(), tool, load: Box::new(load) }
+        });
+        let both = in_turn(&cases, size.rounds.max(3))?;
+        for series in &both {
+            let (rate, cpu, parts) = (series.figure(0), series.cpu(), series.cpu_by_part());
+            let (load, tool) = (requests.name.to_owned(), series.name.clone());
+            json.push(json!({ "load": load, "tool": tool, "per_second": rate, "cpu_us": cpu, "parts": parts.json() }));
+            table.row([load, tool, format!("{rate:.0}"), format!("{:.0}", median(&cpu)), parts.text(0)]);
+        }
+        goals.push((requests.name, ratios(&both[1].cpu(), &both[0].cpu())));
+    }
+    report.part("web", "Answers of a web server", &table, json!(json));
+    for (name, ratios) in goals {
+        rounds::goal(report, &format!("CPU for {name}, as a multiple of that of ssh -L"), &ratios, 1.0);
+    }
+    println!();
+    Ok(())
+}
+
+/// Serves a file of each size, under its number of bytes. Nothing if it is not installed.
+fn nginx(directory: &Path) -> Result<Option<(Process, SocketAddr)>, String> {
+    let Some(found) = program("nginx")? else { return Ok(None) };
+    // Its worker is another user.
+    fs::set_permissions(directory, fs::Permissions::from_mode(0o755)).map_err(|error| error.to_string())?;
+    for Requests { bytes, .. } in LOADS {
+        write(&directory.join(bytes.to_string()), &"x".repeat(bytes))?;
+    }
+    let (address, root, config) = (loopback(ports(1)?[0]), directory.display(), directory.join("nginx.conf"));
+    let text = format!(
+        "daemon off; pid {root}/nginx.pid; events {{ }}\nhttp {{ access_log off; sendfile on; tcp_nopush on;\n\
+         server {{ listen {address}; root {root}; }} }}\n"
+    );
+    write(&config, &text)?;
+    let mut command = Command::new(found);
+    let mut server = Process::start("nginx", command.args(["-e", "stderr", "-c"]).arg(config), &directory.join("log"))?;
+    server.listens(address, START_WITHIN)?;
+    Ok(Some((server, address)))
+}
+
+impl Requests {
+    /// Sends requests for so long, and returns their number.
+    async fn send(self, to: SocketAddr, duration: Duration) -> io::Result<u64> {
+        let client = || async move {
+            let (began, mut count, mut kept) = (Instant::now(), 0, None);
+            let mut buffer = vec![0; 4 * load::BLOCK_BYTES];
+            while began.elapsed() < duration {
+                let mut stream = match kept.take() {
+                    Some(stream) => stream,
+                    None => TcpStream::connect(to).await?,
+                };
+                kept = self.get(&mut stream, &mut buffer).await?.then_some(stream);
+                count += 1;
+            }
+            Ok(count)
+        };
+        (0..AT_A_TIME).map(|_| client()).collect::<JoinSet<io::Result<u64>>>().join_all().await.into_iter().sum()
+    }
+
+    /// Reads one answer, and returns whether its connection takes another request.
+    async fn get(self, stream: &mut TcpStream, buffer: &mut [u8]) -> io::Result<bool> {
+        let connection = if self.keeps_connections { "keep-alive" } else { "close" };
+        let request = format!("GET /{} HTTP/1.1\r\nHost: localhost\r\nConnection: {connection}\r\n\r\n", self.bytes);
+        stream.write_all(request.as_bytes()).await?;
+        let mut filled = 0;
+        loop {
+            match stream.read(&mut buffer[filled..]).await? {
+                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                count => filled += count,
+            }
+            let mut headers = [httparse::EMPTY_HEADER; 16];
+            let mut answer = httparse::Response::new(&mut headers);
+            if let httparse::Status::Complete(length) = answer.parse(&buffer[..filled]).map_err(io::Error::other)? {
+                if answer.code != Some(200) {
+                    return Err(io::Error::other(format!("nginx answers with {:?}", answer.code)));
+                }
+                let is_kept = answer.headers.iter().any(|header| header.value == b"keep-alive");
+                load::receive(stream, (length + self.bytes - filled) as u64, buffer).await?;
+                return Ok(is_kept);
+            }
+        }
+    }
+}
