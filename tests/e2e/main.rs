@@ -105,6 +105,7 @@ mod services;
 mod spares;
 mod splice;
 mod supervisor;
+mod trunks;
 mod udp_blocked;
 mod update;
 mod version;

@@ -38,6 +38,7 @@ mod balancer_pgbouncer;
 mod bed;
 mod before_rollout;
 mod behind;
+mod busy_hosts;
 mod certificates;
 mod clients;
 mod commands;

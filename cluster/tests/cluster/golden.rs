@@ -65,6 +65,7 @@ use postroad_cluster::{
             detach::{AttachFrame, DetachFrame, DetachMessage},
             flow::{
                 CertifiedFrame, CircuitCloseFrame, LaneFrame, LinkTestFrame, LinkTestKind, OpenFrame, RequestsFrame,
+                TrunkFrame,
             },
             session::{NodeRequest, NodeResponse, RelayRequest, RelayResponse},
         },
@@ -1164,6 +1165,7 @@ fn sessions_and_flows(golden: &mut Golden) {
     golden.check("flow.lane", &LaneFrame { flow: 9, relay: NodeId(300), token: LaneToken(7) });
     golden.check("flow.link_test", &LinkTestFrame { open, kind: LinkTestKind::Sink });
     golden.check("flow.circuit_close", &CircuitCloseFrame);
+    golden.check_since(Level(3), "flow.trunk", &TrunkFrame);
     golden.check("flow.detach", &DetachFrame);
     for (name, message) in [
         ("flow.detach.holding", DetachMessage::Holding { opened_below: 9 }),

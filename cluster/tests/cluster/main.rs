@@ -4,5 +4,7 @@ mod custodian;
 mod data;
 mod golden;
 mod health;
+mod overload;
 mod shapes;
+mod trunk;
 mod update;

@@ -35,7 +35,7 @@ use postroad_cluster::{
         revocation::RevocationList,
         wire::{
             detach::{AttachFrame, DetachFrame, DetachMessage},
-            flow::{CertifiedFrame, CircuitCloseFrame, LaneFrame, LinkTestFrame, RequestsFrame},
+            flow::{CertifiedFrame, CircuitCloseFrame, LaneFrame, LinkTestFrame, RequestsFrame, TrunkFrame},
             session::{NodeRequest, NodeResponse, RelayRequest, RelayResponse},
         },
     },
@@ -93,6 +93,7 @@ impl<'de> Deserialize<'de> for Shapes {
             ControlRequest, ControlResponse, DirectoryRequest, DirectoryResponse, JoinRequest, JoinResponse,
             NodeRequest, NodeResponse, RelayRequest, RelayResponse, Grant, RevocationList, FlowRecord,
             AttachFrame, CertifiedFrame, CircuitCloseFrame, DetachFrame, DetachMessage, LaneFrame, LinkTestFrame, RequestsFrame,
+            TrunkFrame,
             BalancerRecord, BalancerView, BalancerReport, Memory, Predecessor,
             AlertRecords, AlertView, AlertReport,
             CertificateRecords, CertificateView, CertificateReport,

@@ -7,7 +7,10 @@ use std::{
     time::Duration,
 };
 
-use postroad_cluster::relays::lane::{Message, receiver, sender};
+use postroad_cluster::relays::lane::{
+    Message, receiver, sender,
+    trunk::{Notice, Piece},
+};
 use postroad_core::time::MonotonicTime;
 use postroad_transport::{
     lane::record::{HEADER_BYTES, LaneKey, RecordReader},
@@ -34,6 +37,7 @@ pub(crate) fn run(bytes: &[u8]) {
     greeting(bytes, usize::from(*piece) + 1);
     records(bytes, usize::from(*piece) + 1);
     messages(bytes);
+    pieces_and_notices(bytes);
 }
 
 fn greeting(bytes: &[u8], piece: usize) {
@@ -79,5 +83,17 @@ fn messages(bytes: &[u8]) {
         assert_eq!(message.encode(), *bytes);
         let _ = sender.on(now, sender::Event::Message(message), &mut Vec::new());
         let _ = receiver.on(now, receiver::Event::Message(message), &mut Vec::new());
+    }
+}
+
+/// What the ends of a trunk tell each other has one encoding.
+fn pieces_and_notices(bytes: &[u8]) {
+    for head in bytes.as_chunks::<{ Piece::BYTES }>().0 {
+        assert_eq!(Piece::decode(head).encode(), *head);
+    }
+    for encoded in bytes.as_chunks::<{ Notice::BYTES }>().0 {
+        if let Ok(notice) = Notice::decode(encoded) {
+            assert_eq!(notice.encode(), *encoded);
+        }
     }
 }

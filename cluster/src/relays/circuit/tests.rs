@@ -1,5 +1,7 @@
 //! Two ends of a circuit over relays that die, return, drain and slow down, as tables and as properties.
 
+mod grace;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;

@@ -1,5 +1,7 @@
 //! Tables of events and effects, and properties over any order of events.
 
+mod grace;
+
 use core::time::Duration;
 
 use proptest::prelude::*;

@@ -1,0 +1,59 @@
+//! A circuit whose ends run late.
+
+use core::time::Duration;
+
+use super::{A, B, World, ms};
+
+fn set_grace(world: &mut World, grace: Duration) {
+    for end in &mut world.ends {
+        end.circuit.set_grace(grace);
+    }
+}
+
+#[test]
+fn a_late_end_leaves_a_dead_relay_only_after_the_timeout_and_the_grace() {
+    for grace_ms in [100, 400, 2_000] {
+        let mut world = World::new(&[(7, 1), (8, 1), (9, 1)]);
+        world.ends[A].sends = true;
+        world.run(ms(2_200));
+        set_grace(&mut world, ms(grace_ms));
+        world.kill(7);
+        world.run(ms(grace_ms + 40));
+        assert_eq!((world.on(A), world.on(B), world.moves(A)), (7, 7, 0), "{grace_ms} ms");
+        world.run(ms(100));
+        assert_ne!(world.on(A), 7, "{grace_ms} ms");
+        assert_eq!((world.on(B), world.moves(A)), (world.on(A), 1), "{grace_ms} ms");
+    }
+}
+
+#[test]
+fn a_relay_that_is_slower_by_less_than_the_grace_is_kept() {
+    for (grace, is_kept) in [(Duration::ZERO, false), (ms(400), true)] {
+        let mut world = World::new(&[(7, 1), (8, 1)]);
+        world.ends[A].sends = true;
+        world.run(ms(2_200));
+        set_grace(&mut world, grace);
+        world.relay(7).delay = [ms(150); 2];
+        world.run(ms(5_000));
+        assert_eq!(world.moves(A) == 0, is_kept, "{grace:?}");
+    }
+}
+
+#[test]
+fn a_late_end_puts_its_rounds_off_and_makes_them_up_afterwards() {
+    let probes = |world: &mut World| {
+        world.ends[A].probes.clear();
+        world.run(ms(30_000));
+        world.ends[A].probes.len()
+    };
+    let [mut punctual, mut late] = [(); 2].map(|()| World::new(&[(7, 1), (8, 1)]));
+    punctual.run(ms(2_200));
+    late.run(ms(2_200));
+    let usual = probes(&mut punctual);
+    assert!(usual > 0);
+    set_grace(&mut late, ms(200));
+    assert_eq!(probes(&mut late), 0);
+    set_grace(&mut late, Duration::ZERO);
+    assert_eq!(probes(&mut late), usual);
+    assert_eq!(probes(&mut late), 0, "then it rests");
+}
