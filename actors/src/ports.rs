@@ -49,6 +49,7 @@ pub mod links;
 pub mod one_off;
 pub mod original;
 mod output;
+mod patience;
 pub mod probe;
 pub mod release;
 pub mod replica;
@@ -173,6 +174,7 @@ pub struct FlooredClock {
     host_ahead_ms: AtomicI64,
     /// The same for this clock.
     own_ahead_ms: AtomicI64,
+    pub(crate) patience: Arc<patience::Patience>,
 }
 
 impl fmt::Debug for FlooredClock {
@@ -187,6 +189,7 @@ impl FlooredClock {
         let floor = Mutex::new(TimeFloor::load(store)?);
         let clock = Arc::clone(&ports.clock);
         Ok(Self {
+            patience: patience::Patience::new(Arc::clone(&clock)),
             inner: clock,
             boot_id: ports.boot_id,
             floor,
@@ -271,6 +274,18 @@ impl Clock for FlooredClock {
 
     fn sleep_until(&self, deadline: MonotonicTime) -> Timer {
         self.inner.sleep_until(deadline)
+    }
+
+    fn grace(&self) -> Duration {
+        self.patience.grace()
+    }
+
+    fn note_wakeup(&self, late: Duration) {
+        self.patience.note_wakeup(late);
+    }
+
+    fn timeout(&self, wait: Duration) -> Timer {
+        self.patience.timeout(wait)
     }
 }
 

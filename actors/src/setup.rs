@@ -2,11 +2,12 @@
 
 mod founding;
 
-use std::{fmt, net::SocketAddr, sync::Arc};
+use std::{convert::Infallible, fmt, net::SocketAddr, sync::Arc};
 
 use postroad_cluster::{
     command::{Action, Enrolment, IssuerRecord},
     id::Name,
+    limits::JOIN_SEED_TIMEOUT,
     refusal::{Kind, Refusal, code},
 };
 use postroad_core::time::Entropy;
@@ -14,6 +15,7 @@ use postroad_raft::ConsensusError;
 use postroad_store::{Databases, NodeStore, StoreError};
 use postroad_transport::{
     join::{JoinClaim, JoinError, JoinOptions, join_reading},
+    network::race::race,
     node_socket::NodeSocket,
 };
 use postroad_trust::{ControlKeys, Fingerprint, JoinSecret, SigningKey, TrustError};
@@ -24,7 +26,7 @@ pub use self::founding::{Initialized, init};
 use crate::{
     control::{certificate, client, service::ControlService},
     identity::{IdentityError, IssuingKeys, NodeIdentity},
-    ports::{FlooredClock, NodeSettings, Ports},
+    ports::{FlooredClock, NodeSettings, Ports, sleep},
 };
 
 /// Why a node was not set up.
@@ -169,6 +171,17 @@ pub async fn join_cluster(
     enrol(ports, settings, databases, invitation).await
 }
 
+/// Gives the last seed longer if it is only busy. Its kernel then accepts a connection, however far behind its process is.
+async fn wait_for_busy_seed(ports: &Ports, clock: Arc<FlooredClock>, seeds: Vec<Vec<SocketAddr>>) -> Infallible {
+    // Shortly before that seed is given up. Until then, TCP may take over from blocked UDP in its usual time.
+    sleep(&*clock, (JOIN_SEED_TIMEOUT * seeds.len() as u32).saturating_sub(JOIN_SEED_TIMEOUT / 8)).await;
+    let addresses = seeds.last().map_or(&[][..], Vec::as_slice);
+    if race(addresses, |pause| sleep(&*clock, pause), |address| ports.network.tcp_connect(address)).await.is_ok() {
+        clock.patience.assume_late();
+    }
+    std::future::pending().await
+}
+
 /// The same for a directory whose identity, if it has one, is of no use.
 pub(crate) async fn enrol(
     ports: &Ports,
@@ -181,13 +194,15 @@ pub(crate) async fn enrol(
     let udp = ports.network.udp_bind(settings.outbound).map_err(SetupError::Socket)?;
     let Ports { network, entropy, .. } = ports;
     let (socket, _events) = NodeSocket::with_tcp(udp, Arc::clone(network), clock.clone(), Arc::clone(entropy));
-    let joined = join_reading(
+    let seeds = resolve(ports, &invitation.seeds).await?;
+    let patience = wait_for_busy_seed(ports, Arc::clone(&clock), seeds.clone());
+    let joining = join_reading(
         settings.release.level,
         JoinOptions {
             socket,
             clock,
             entropy: Arc::clone(&ports.entropy),
-            seeds: resolve(ports, &invitation.seeds).await?,
+            seeds,
             fingerprint: invitation.fingerprint,
             cluster: None,
             claim: JoinClaim::Token {
@@ -200,8 +215,12 @@ pub(crate) async fn enrol(
                 },
             },
         },
-    )
-    .await?;
+    );
+    let joined = tokio::select! {
+        biased;
+        joined = joining => joined?,
+        never = patience => match never {},
+    };
     let identity = NodeIdentity::new(
         joined.cluster,
         joined.node,

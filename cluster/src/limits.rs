@@ -9,6 +9,7 @@
 //! - `flow`: flows: how they open, what they hold, and how they are measured
 //! - `handover`: how flows detach for a reload, and attach again
 //! - `lane`: lanes: which flows get one, what they hold, and when they are given up
+//! - `overload`: when a node counts as late, how much longer it then waits, and how often it retries
 //! - `raft`: the Raft group
 //! - `recovery`: backups, restores and re-enrolment
 //! - `relay`: what a relay serves and forwards
@@ -26,6 +27,7 @@ mod fleet;
 mod flow;
 mod handover;
 mod lane;
+mod overload;
 mod raft;
 mod recovery;
 mod relay;
@@ -35,6 +37,8 @@ mod spread;
 mod store;
 mod trust;
 
+#[doc(hidden)]
+pub use self::overload::*;
 pub use self::{
     archive::*, circuit::*, connection::*, console::*, fleet::*, flow::*, handover::*, lane::*, raft::*, recovery::*,
     relay::*, session::*, splice::*, spread::*, store::*, trust::*,

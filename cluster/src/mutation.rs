@@ -6,6 +6,7 @@ use std::cell::Cell;
 thread_local! {
     static CAPACITY_IGNORED: Cell<bool> = const { Cell::new(false) };
     static GOODBYES_UNGUARDED: Cell<bool> = const { Cell::new(false) };
+    static LATENESS_IGNORED: Cell<bool> = const { Cell::new(false) };
     static LOST_DATA_FORGOTTEN: Cell<bool> = const { Cell::new(false) };
     static ORDER_FAULT: Cell<Option<OrderFault>> = const { Cell::new(None) };
     static POSITIONS_IGNORED: Cell<bool> = const { Cell::new(false) };
@@ -91,6 +92,16 @@ pub fn forget_lost_data(on: bool) {
 
 pub(crate) fn forgets_lost_data() -> bool {
     LOST_DATA_FORGOTTEN.get()
+}
+
+/// Makes a node that runs late give its peers no longer than usual.
+#[doc(hidden)]
+pub fn ignore_lateness(on: bool) {
+    LATENESS_IGNORED.set(on);
+}
+
+pub(crate) fn ignores_lateness() -> bool {
+    LATENESS_IGNORED.get()
 }
 
 /// A defect in how a leader treats the order of a certificate that another node has begun.

@@ -9,6 +9,8 @@ pub mod drain;
 pub mod grant;
 pub mod handover;
 pub mod lane;
+#[doc(hidden)]
+pub mod lateness;
 pub mod link;
 pub mod peer;
 pub mod peer_links;
@@ -16,6 +18,8 @@ pub mod ranking;
 #[doc(hidden)]
 pub mod reach;
 pub mod rebalance;
+#[doc(hidden)]
+pub mod retries;
 pub mod revocation;
 pub mod round_trip;
 pub mod service;

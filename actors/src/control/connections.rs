@@ -25,12 +25,12 @@ use postroad_core::{
     context::{ContextGuard, TraceContext},
     level::Level,
     limits::MESSAGE_BYTES_MAX,
-    time::MonotonicTime,
+    time::{Clock as _, MonotonicTime},
     trace::TraceId,
 };
 use postroad_runtime::{actor::EffectHandler, handle::Handle, locks::lock};
 use postroad_transport::{
-    connection::{CloseCode, Connection},
+    connection::{CallError, CallFailure, CloseCode, Connection},
     endpoint::{ExpectedPeer, transport},
     tls::Protocol,
 };
@@ -68,7 +68,9 @@ impl ControlHandler {
         let late = Event::DialFailed { node, reason, removed: false };
         let work = async move {
             let expect = ExpectedPeer { node: Some(node), role: Role::Control };
-            match dial::dial(&context.node, &address, Protocol::Control, expect, transport::control()).await {
+            let is_late = !context.node.clock.grace().is_zero();
+            let transport = if is_late { transport::patient_control() } else { transport::control() };
+            match dial::dial(&context.node, &address, Protocol::Control, expect, transport).await {
                 Ok(connection) => Event::Connected { node, connection: context.node.connections.add(connection) },
                 Err(error) => {
                     if let Some(found) = error.other_node() {
@@ -97,6 +99,7 @@ impl ControlHandler {
                 reason = report(&context, &connection) => reason,
                 reason = show(&context, &connection) => reason,
             };
+            tracing::info!(control = %node, reason, "connection to a control node closed");
             context.connection_down(node);
             context.node.connections.remove(number);
             // A request may fail a moment before the reason for it is known.
@@ -185,6 +188,8 @@ async fn fetch(context: &Arc<ControlContext>, connection: &Connection) -> String
                 sleep(&*context.node.clock, CALL_TIMEOUT).await;
             }
             Ok(_) => return "the control node gave an unexpected answer".to_owned(),
+            // A busy control node answers too late. Whether it works at all shows in the reports.
+            Err(CallError { failure: CallFailure::TimedOut(_), .. }) => {}
             Err(error) => return error.to_string(),
         }
     }
@@ -298,7 +303,8 @@ impl EffectHandler<ControlConnections> for ControlHandler {
             Effect::Use { node, connection } => self.begin(node, connection, me),
             Effect::Close { connection, .. } => self.close(connection, "not needed any more"),
             Effect::RetryAfter { node, after_ms } => {
-                me.set_timer_after(Duration::from_millis(after_ms), node.0, Event::Retry { node });
+                let wait = self.context.node.clock.patience.retry_after(Duration::from_millis(after_ms));
+                me.set_timer_after(wait, node.0, Event::Retry { node });
                 self.search(me);
             }
             Effect::Removed => self.context.note_removal(),

@@ -10,9 +10,9 @@ use postroad_cluster::{
     report::FleetReport,
     snapshot::NodeSnapshot,
 };
-use postroad_core::{codec, level::Level};
+use postroad_core::{codec, level::Level, time::Clock as _};
 use postroad_runtime::locks::lock;
-use postroad_transport::connection::{CallError, Connection};
+use postroad_transport::connection::{CallError, CallFailure, Connection};
 
 use super::ControlContext;
 use crate::{context::STOPPING_REASON, ports::sleep};
@@ -55,6 +55,7 @@ pub(super) async fn report(context: &ControlContext, connection: &Connection) ->
                     *lock(&node.connections.confirmed_report) = Some(now);
                 }
                 Ok(false) => {}
+                Err(error) if is_only_late(context, &error) => encoder.reset(),
                 Err(error) => return error.to_string(),
             }
             propose(context, connection, reporter.proposals()).await;
@@ -64,6 +65,12 @@ pub(super) async fn report(context: &ControlContext, connection: &Connection) ->
         let look_again = urgency.or(watched.map(|_| REPORT_INTERVAL_PENDING));
         wait = look_again.unwrap_or(Duration::MAX).min(due.duration_since(node.now()));
     }
+}
+
+/// Whether a request has only timed out on a node that runs late. Its connection is kept then: a new one would cost the
+/// control node a handshake, and QUIC ends one whose other end is dead.
+fn is_only_late(context: &ControlContext, error: &CallError) -> bool {
+    matches!(error.failure, CallFailure::TimedOut(_)) && !context.node.clock.grace().is_zero()
 }
 
 /// How soon the next report should follow, if the leader is waiting for what this one says: that a draining relay still

@@ -31,6 +31,7 @@ use postroad_transport::{
 };
 use tokio::sync::Notify;
 
+pub(crate) use self::circuit::Trunk;
 pub use self::circuit::{Circuit, StreamGuard};
 use super::{RelaysContext, pairs::Pairs};
 

@@ -41,6 +41,7 @@ mod refusal_log;
 mod routed;
 mod stream;
 pub mod target;
+mod trunk;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -394,7 +394,14 @@ impl EffectHandler<Peer> for PeerHandler {
                 if let Some(circuit) = timer.circuit() {
                     self.timers.entry(circuit).or_default().insert(timer);
                 }
-                me.set_timer_after(Duration::from_millis(after_ms), timer_key(timer), Event::Timer(timer));
+                let wait = Duration::from_millis(after_ms);
+                let wait = match timer {
+                    Timer::Spread | Timer::Dial(_) | Timer::Channel(..) => {
+                        self.context.node.clock.patience.retry_after(wait)
+                    }
+                    Timer::Stranded(_) | Timer::Surplus(_) => wait,
+                };
+                me.set_timer_after(wait, timer_key(timer), Event::Timer(timer));
             }
         }
     }

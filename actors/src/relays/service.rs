@@ -15,7 +15,7 @@ use postroad_cluster::{
     },
     snapshot::ActiveSnapshot,
 };
-use postroad_core::{behavior::ReplyId, context};
+use postroad_core::{behavior::ReplyId, context, time::Clock as _};
 use postroad_runtime::{
     actor::EffectHandler,
     handle::{AskError, Handle, SendError},
@@ -49,11 +49,13 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(TUNNEL_TIMEOUT.as_secs() +
 pub(crate) struct RelayHandler {
     context: Arc<RelaysContext>,
     switch: Arc<Switch>,
+    /// What the service knows of the node's grace.
+    grace: Duration,
 }
 
 impl RelayHandler {
     pub(crate) const fn new(context: Arc<RelaysContext>, switch: Arc<Switch>) -> Self {
-        Self { context, switch }
+        Self { context, switch, grace: Duration::ZERO }
     }
 
     fn ask(&self, number: u64, ask: u64, request: RelayRequest, me: &Me) {
@@ -272,6 +274,10 @@ impl EffectHandler<Relay> for RelayHandler {
                 let _ = me.send(Event::GrantVerified { waiting, grant: grants::verify(&self.context, &grant) });
             }
             Effect::StartTimer { timer: timer @ Timer::Sweep, after_ms } => {
+                let grace = self.context.node.clock.grace();
+                if grace != self.grace && me.send(Event::Grace { ms: grace.as_millis() as u64 }).is_ok() {
+                    self.grace = grace;
+                }
                 me.set_timer_after(Duration::from_millis(after_ms), 0, Event::Timer(timer));
             }
         }

@@ -1,17 +1,17 @@
 //! The actor of a session with one relay: dials, greets, registers, pings, and answers the relay's requests.
 
+mod pings;
 mod registrations;
 
 use std::{sync::Arc, time::Duration};
 
 use postroad_cluster::{
     id::{NodeId, Role},
-    limits::{ADMISSION_BATCH_MAX, CALL_TIMEOUT, DIAL_TIMEOUT, PEER_BUSY_PAUSE},
+    limits::{ADMISSION_BATCH_MAX, CALL_TIMEOUT, DIAL_TIMEOUT, PEER_BUSY_PAUSE, SESSION_PING_INTERVAL},
     refusal::{Refusal, code},
     relays::{
         drain::DrainNotice,
         peer,
-        round_trip::RoundTripWatch,
         session::{Effect, Event, Session, Timer, pace},
         wire::session::{NodeRequest, NodeResponse, RelayRequest, RelayResponse},
     },
@@ -27,7 +27,7 @@ use postroad_transport::{
     tls::Protocol,
 };
 
-use self::registrations::Registrations;
+use self::{pings::Pings, registrations::Registrations};
 use crate::{
     addresses,
     context::NodeContext,
@@ -57,18 +57,13 @@ pub(crate) struct SessionHandler {
     relay: NodeId,
     open: Vec<u64>,
     registrations: Registrations,
-    round_trips: RoundTripWatch,
+    pings: Pings,
 }
 
 impl SessionHandler {
     pub(crate) fn new(context: Arc<RelaysContext>, relay: NodeId) -> Self {
-        Self {
-            context,
-            relay,
-            open: Vec::new(),
-            registrations: Registrations::default(),
-            round_trips: RoundTripWatch::default(),
-        }
+        let pings = Pings::new(context.node.now(), Duration::ZERO);
+        Self { context, relay, open: Vec::new(), registrations: Registrations::default(), pings }
     }
 
     fn dial(&self, address: String, me: &Me) {
@@ -162,7 +157,7 @@ impl SessionHandler {
         });
     }
 
-    fn ping(&self, number: u64, ping: NodeRequest, me: &Me) {
+    fn ping(&mut self, number: u64, ping: NodeRequest, me: &Me) {
         let Some(connection) = self.context.node.connections.get(number) else { return };
         let ping = match ping {
             // A relay of an earlier release keeps the session alive by its own pings.
@@ -171,8 +166,9 @@ impl SessionHandler {
         };
         let clock = Arc::clone(&self.context.node.clock);
         let begin = clock.now();
+        let wait = self.pings.send(&*clock);
         let work = async move {
-            match connection.call::<NodeRequest, NodeResponse>(&ping, CALL_TIMEOUT).await {
+            match connection.call::<NodeRequest, NodeResponse>(&ping, wait).await {
                 Ok(_) => {
                     let round_trip_us = clock.now().duration_since(begin).as_micros() as u64;
                     Event::Pong { connection: number, round_trip_us }
@@ -184,7 +180,12 @@ impl SessionHandler {
                 },
             }
         };
-        me.spawn_for_event(CALL_TIMEOUT, Event::Silent { connection: number }, work);
+        me.spawn_for_event(wait, Event::Silent { connection: number }, work);
+    }
+
+    fn ping_after(&mut self, wait: Duration, me: &Me) {
+        let at = self.pings.plan(&self.context.node, self.relay, wait);
+        me.set_timer(at, timer_key(Timer::Ping), Event::Timer(Timer::Ping));
     }
 
     fn up(&mut self, number: u64) {
@@ -195,7 +196,7 @@ impl SessionHandler {
         }
         tracing::info!(relay = %self.relay, %address, "session established");
         let distance = connection.quinn().rtt();
-        self.round_trips = RoundTripWatch::new(distance);
+        self.pings.begin(self.context.node.now(), distance);
         let session = RelaySession { connection, address, round_trip_us: None, distance, leases: Arc::default() };
         self.context.session_up(self.relay, session);
         for peer in addresses::peers(&self.context.node.registry) {
@@ -342,17 +343,23 @@ impl EffectHandler<Session> for SessionHandler {
             Effect::Applied { version } => self.context.relay_applied(self.relay, version),
             Effect::Goodbye { connection, session } => self.tell(connection, NodeRequest::Goodbye { session }, me),
             Effect::Close { connection, reason } => self.close(connection, &reason),
-            Effect::StartTimer { timer: timer @ Timer::Ping, after_ms } => {
-                let at = pace::next_ping(me.now(), Duration::from_millis(after_ms), self.context.node.me, self.relay);
-                me.set_timer(at, timer_key(timer), Event::Timer(timer));
+            Effect::StartTimer { timer: Timer::Ping, after_ms } => self.ping_after(Duration::from_millis(after_ms), me),
+            Effect::StartTimer { timer: timer @ Timer::Register, after_ms } => {
+                let wait = self.context.node.clock.patience.retry_after(Duration::from_millis(after_ms));
+                me.set_timer_after(wait, timer_key(timer), Event::Timer(timer));
             }
+            // A redial waits for no other retry, since leases are renewed over sessions.
             Effect::StartTimer { timer, after_ms } => {
                 me.set_timer_after(Duration::from_millis(after_ms), timer_key(timer), Event::Timer(timer));
             }
             Effect::Up { connection } => self.up(connection),
             Effect::Down { reason } => self.down(&reason),
             Effect::Measured { round_trip_us } => {
-                let has_changed = self.round_trips.note(Duration::from_micros(round_trip_us));
+                let has_changed =
+                    self.pings.answered(&self.context.node, self.relay, Duration::from_micros(round_trip_us));
+                if self.pings.is_put_off() {
+                    self.ping_after(SESSION_PING_INTERVAL, me);
+                }
                 if self.context.session_round_trip(self.relay, round_trip_us, has_changed) {
                     self.context.circuits.recheck();
                 }

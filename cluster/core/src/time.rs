@@ -71,6 +71,22 @@ pub trait Clock: Send + Sync + fmt::Debug + 'static {
     fn wall(&self) -> WallTime;
     /// Completes at `deadline`, at once if that has passed.
     fn sleep_until(&self, deadline: MonotonicTime) -> Timer;
+
+    /// How much longer than usual others get to answer, because this process runs late. No lease may count on it.
+    #[doc(hidden)]
+    fn grace(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    /// Takes how late one of its timers has woken a task, for the grace.
+    #[doc(hidden)]
+    fn note_wakeup(&self, _late: Duration) {}
+
+    /// Completes when an answer that is due within `wait` has stayed away: after that time and the grace.
+    #[doc(hidden)]
+    fn timeout(&self, wait: Duration) -> Timer {
+        self.sleep_until(self.now().saturating_add(wait))
+    }
 }
 
 /// The entropy port: the only source of randomness. A real one asks the system, a simulated one a seeded generator.

@@ -203,3 +203,15 @@ pub const CIRCUIT_KEEPALIVE_ACCEPTING: Duration = Duration::from_secs(11);
 
 /// A circuit's idle timeout beyond the wait of its flows.
 pub const CIRCUIT_IDLE_EXTRA: Duration = Duration::from_secs(30);
+
+/// A circuit does not slow down while it loses less than this part of its bytes and no queue builds up: 2 %, as in BBR.
+#[doc(hidden)]
+pub const RANDOM_LOSS_DIVISOR: u64 = 50;
+
+/// So much may be lost at once however small the window is: four packets.
+#[doc(hidden)]
+pub const RANDOM_LOSS_BYTES_MIN: u64 = 4 * CIRCUIT_PACKET_BYTES as u64;
+
+/// A round trip shows a queue once it has grown by a quarter, and by this much. Less is the noise of busy hosts.
+#[doc(hidden)]
+pub const RANDOM_LOSS_QUEUE_MIN: Duration = Duration::from_millis(3);

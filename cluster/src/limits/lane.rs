@@ -93,3 +93,33 @@ pub const LANES_PER_NODE_MAX: usize = 2 * LANES_BYTES_MAX / LANE_WINDOW_BYTES_MI
 
 /// The most lanes of one relay. Each takes two file descriptors.
 pub const RELAY_LANES_MAX: usize = 4_096;
+
+/// Beside a trunk, a flow gets a lane of its own once it has sent this many times [`LANE_AFTER_BYTES`] and received nothing
+/// meanwhile. Opening the lane then costs little, and the transfer holds up no other flow's answers.
+#[doc(hidden)]
+pub const LANE_AFTER_BYTES_BESIDE_TRUNK_FACTOR: u64 = 8;
+
+/// A read is large enough for a trunk from this part of [`LANE_AFTER_BYTES`] on: 16 KiB. Smaller messages cost no more on the
+/// circuit, where a lost packet delays no other flow.
+#[doc(hidden)]
+pub const TRUNK_PIECE_DIVISOR: u64 = 64;
+
+/// The pieces of one flow that may wait for its application. With more, the flow goes on on its stream.
+#[doc(hidden)]
+pub const TRUNK_FLOW_WINDOW_BYTES: u64 = 2 << 20;
+
+/// What a piece takes of that window beyond its bytes, so that tiny pieces take no more memory than large ones.
+#[doc(hidden)]
+pub const TRUNK_PIECE_WEIGHT_BYTES: u64 = 128;
+
+/// What may wait for a trunk's lane before flows read no more: one record.
+#[doc(hidden)]
+pub const TRUNK_QUEUE_BYTES: u64 = LANE_RECORD_BYTES_MAX as u64;
+
+/// What one read takes while a circuit has a trunk: half a record, and a whole answer of 100 kB.
+#[doc(hidden)]
+pub const TRUNK_READ_BYTES: usize = 124 << 10;
+
+/// Small messages wait in a queue once their round trip has grown by this part of it, and by [`super::RANDOM_LOSS_QUEUE_MIN`].
+#[doc(hidden)]
+pub const MESSAGE_QUEUE_DIVISOR: u32 = 10;

@@ -27,8 +27,8 @@ use self::{channel::Channel, failure_detector::FailureDetector};
 use crate::{
     id::{Generation, NodeId},
     limits::{
-        CIRCUIT_TICK, DUPLICATE_SEND_MAX, PATH_PROBE_INTERVAL, PATH_PROBE_MISSES_MAX, PATH_PROBE_ROUNDS_AFTER_CHANGE,
-        PATH_PROBES_AWAITED_MAX,
+        DUPLICATE_SEND_MAX, OVERLOADED_GRACE, PATH_PROBE_INTERVAL, PATH_PROBE_MISSES_MAX,
+        PATH_PROBE_ROUNDS_AFTER_CHANGE, PATH_PROBES_AWAITED_MAX,
     },
 };
 
@@ -67,6 +67,9 @@ pub struct Circuit {
     traffic: u64,
     /// Whether the size of packets could explain a silence.
     has_large_packets: bool,
+    /// How much longer than usual answers may take.
+    #[serde(skip)]
+    grace: Duration,
 }
 
 impl Circuit {
@@ -92,6 +95,15 @@ impl Circuit {
             rounds_left: 0,
             traffic: 0,
             has_large_packets: false,
+            grace: Duration::ZERO,
+        }
+    }
+
+    /// Gives answers so much longer, because the node runs late. The circuit then also ticks and probes less.
+    #[doc(hidden)]
+    pub fn set_grace(&mut self, grace: Duration) {
+        if std::mem::replace(&mut self.grace, grace) != grace {
+            self.channels.values_mut().for_each(|channel| channel.grace = grace);
         }
     }
 
@@ -136,9 +148,14 @@ impl Circuit {
         self.channels.get(&relay).is_some_and(Channel::candidate)
     }
 
-    /// Whether the next round leaves out the channels that are not in doubt.
+    /// Whether the next round leaves out the channels that are not in doubt. An overloaded node puts its rounds off: they would
+    /// measure its own queues.
     const fn rests(&self) -> bool {
-        self.rounds_left == 0 && self.connected && !self.has_no_relay()
+        (self.rounds_left == 0 || self.is_overloaded()) && self.connected && !self.has_no_relay()
+    }
+
+    const fn is_overloaded(&self) -> bool {
+        self.grace.as_nanos() >= OVERLOADED_GRACE.as_nanos()
     }
 
     /// When the next round of probes is due.
@@ -172,7 +189,7 @@ impl Circuit {
         let double = self.duplicate.as_ref().map_or(MonotonicTime::NEVER, |double| double.until);
         // Without a relay there is nothing to choose: only probes can end that, and they have their own times.
         let tick = if self.failure_detector.in_flight && !self.has_no_relay {
-            now.saturating_add(CIRCUIT_TICK)
+            now.saturating_add(self.tick_interval())
         } else {
             MonotonicTime::NEVER
         };
@@ -229,7 +246,7 @@ impl Circuit {
         effects: &mut Vec<Effect>,
     ) {
         // A channel that is opened again has new tokens: what the old one proved no longer counts.
-        self.channels.insert(relay, Channel::new(now, shares));
+        self.channels.insert(relay, Channel::new(now, shares).with_grace(self.grace));
         self.rounds_left = PATH_PROBE_ROUNDS_AFTER_CHANGE;
         if self.path.relay.is_none() && !self.connected {
             self.take(now, relay, MoveReason::First, effects);
@@ -401,10 +418,10 @@ impl Circuit {
         let rests = self.rests();
         let round = (self.round_due() <= now).then(|| {
             self.round += 1;
-            self.rounds_left = self.rounds_left.saturating_sub(1);
+            self.rounds_left = self.rounds_left.saturating_sub(u8::from(!self.is_overloaded()));
             // A fixed interval, but no catching up after a suspension.
-            self.round_at =
-                self.round_at.saturating_add(PATH_PROBE_INTERVAL).max(now.saturating_add(PATH_PROBE_INTERVAL / 2));
+            let soonest = now.saturating_add(PATH_PROBE_INTERVAL / 2 + self.grace);
+            self.round_at = self.round_at.saturating_add(PATH_PROBE_INTERVAL).max(soonest);
             self.round
         });
         let stranded = self.has_no_relay();

@@ -16,16 +16,22 @@
 //! Only the flow's own stream ends a flow. So a relay can delay a lane or cut it, and shorten nothing.
 //!
 //! - [`sender`], [`receiver`]: the two ends; `queue_limit`: how much may be under way on a slow path
+//! - `courtesy`: how a lane makes room for small messages
 //! - [`pairing`]: how a relay joins them
 //! - [`table`]: the lanes of a node: their memory and their relays
+//! - `trunk`: a lane that the flows of a circuit share
 //!
 //! The transport drives these behaviors itself: there is an event for each record.
 
+#[doc(hidden)]
+pub mod courtesy;
 pub mod pairing;
 mod queue_limit;
 pub mod receiver;
 pub mod sender;
 pub mod table;
+#[doc(hidden)]
+pub mod trunk;
 
 use core::time::Duration;
 

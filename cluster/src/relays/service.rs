@@ -121,6 +121,9 @@ pub struct Relay {
     /// When the sessions have ended that did so lately, and have no successor.
     #[serde(default, with = "Since::<3>")]
     ended: Shared<BTreeMap<NodeId, MonotonicTime>>,
+    /// How much longer than usual a node may be silent.
+    #[serde(default, with = "Since::<3>")]
+    grace: Duration,
     /// The nodes whose session has ended in this turn.
     #[serde(skip)]
     ending: Vec<NodeId>,
@@ -220,6 +223,7 @@ impl Behavior for Relay {
             Event::GrantVerified { waiting, grant } => self.checked(turn, waiting, grant, effects),
             Event::Timer(Timer::Sweep) => self.sweep(turn, effects),
             Event::Resources { resources, is_alone } => self.shedding.measured(turn.now, resources, is_alone),
+            Event::Grace { ms } => self.grace = Duration::from_millis(ms),
         }
         self.note_ends(turn.now);
         self.sweep_in_time(turn.now, effects);

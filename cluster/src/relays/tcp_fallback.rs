@@ -35,6 +35,7 @@ pub struct TcpFallback {
     /// When UDP has worked again last.
     returned: Option<MonotonicTime>,
     probe_interval: Duration,
+    grace: Duration,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,6 +106,12 @@ pub enum Effect {
 }
 
 impl TcpFallback {
+    /// Gives answers so much longer, because the node runs late.
+    #[doc(hidden)]
+    pub const fn set_grace(&mut self, grace: Duration) {
+        self.grace = grace;
+    }
+
     /// Whether a packet travels over TCP now.
     #[must_use]
     pub const fn uses_tcp(&self, is_of_channel: bool) -> bool {
@@ -180,7 +187,7 @@ impl TcpFallback {
 
     /// Does what is due.
     fn follow(&mut self, now: MonotonicTime) -> Option<Effect> {
-        let silence = now.duration_since(self.unanswered.unwrap_or(now));
+        let silence = now.duration_since(self.unanswered.unwrap_or(now)).saturating_sub(self.grace);
         match self.phase {
             Phase::Udp if self.is_used && silence >= UDP_SILENCE_MAX && now >= self.connects_from => {
                 Some(self.connect())
@@ -266,7 +273,7 @@ impl TcpFallback {
             (self.phase, self.unanswered) = (Phase::Tcp { probes_at: now }, None);
             return Effect::Repeat;
         }
-        self.phase = Phase::Comparing { until: now.saturating_add(UDP_PROBE_TIMEOUT) };
+        self.phase = Phase::Comparing { until: now.saturating_add(UDP_PROBE_TIMEOUT + self.grace) };
         Effect::Probe
     }
 

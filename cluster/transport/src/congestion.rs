@@ -1,5 +1,5 @@
 //! Congestion control of a circuit: Cubic that starts over at each move, and treats a long queue as congestion but not the
-//! losses of a dead relay; and the feedback by which the circuit's socket knows what is in flight.
+//! losses of a dead relay or a lossy path; and the feedback by which the circuit's socket knows what is in flight.
 //!
 //! quinn sends no acknowledgement while it has data for which the window has no room. After a move the data in flight,
 //! which the resend buffer sends again, exceeds the new window: with data in both directions each end would wait for
@@ -12,6 +12,7 @@
 //! so the socket trusts the feedback only if frames that must be acknowledged were counted as well.
 
 mod queue_delay;
+mod random_loss;
 
 use std::{
     any::Any,
@@ -19,16 +20,20 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
-    time::Instant,
+    time::{Duration, Instant},
 };
 
-use postroad_cluster::limits::{
-    CIRCUIT_FIRST_WINDOW_BYTES, CIRCUIT_UNACKNOWLEDGED_PACKETS_MAX, CIRCUIT_WINDOW_OVERSHOOT_MAX,
+use postroad_cluster::{
+    limits::{
+        CIRCUIT_FIRST_WINDOW_BYTES, CIRCUIT_UNACKNOWLEDGED_PACKETS_MAX, CIRCUIT_WINDOW_OVERSHOOT_MAX,
+        MESSAGE_QUEUE_DIVISOR, RANDOM_LOSS_QUEUE_MIN,
+    },
+    relays::lane::courtesy::Messages,
 };
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, Cubic, CubicConfig};
 use quinn_proto::RttEstimator;
 
-use self::queue_delay::QueueDelay;
+use self::{queue_delay::QueueDelay, random_loss::RandomLoss};
 
 /// No packet yet.
 const NONE: u64 = u64::MAX;
@@ -48,6 +53,9 @@ pub struct CongestionFeedback {
     /// How often packets arrived from the peer, and how often at quinn's last request for the window.
     received: AtomicU64,
     received_when_asked: AtomicU64,
+    /// Small packets that were acknowledged, and those of them that have waited in a queue.
+    messages: AtomicU64,
+    messages_delayed: AtomicU64,
 }
 
 impl Default for CongestionFeedback {
@@ -64,6 +72,8 @@ impl Default for CongestionFeedback {
             moves: AtomicU64::new(0),
             received: AtomicU64::new(0),
             received_when_asked: AtomicU64::new(0),
+            messages: AtomicU64::new(0),
+            messages_delayed: AtomicU64::new(0),
         }
     }
 }
@@ -102,6 +112,17 @@ impl CongestionFeedback {
     /// Packets have arrived from the peer.
     pub fn record_received(&self) {
         self.received.fetch_add(1, Ordering::AcqRel);
+    }
+
+    pub(crate) fn messages(&self) -> Messages {
+        Messages { all: self.messages.load(Ordering::Relaxed), delayed: self.messages_delayed.load(Ordering::Relaxed) }
+    }
+
+    fn on_message(&self, round_trip: Duration, base: Duration) {
+        self.messages.fetch_add(1, Ordering::Relaxed);
+        if round_trip.saturating_sub(base) > (base / MESSAGE_QUEUE_DIVISOR).max(RANDOM_LOSS_QUEUE_MIN) {
+            self.messages_delayed.fetch_add(1, Ordering::Relaxed);
+        }
     }
 
     fn clear(&self) {
@@ -164,6 +185,7 @@ impl ControllerFactory for CircuitControllerFactory {
             feedback: Arc::clone(&self.feedback),
             moved: None,
             queue_delay: QueueDelay::new(),
+            random_loss: RandomLoss::new(),
             mtu: current_mtu,
             in_flight: 0,
             answered: 0,
@@ -182,6 +204,7 @@ struct CircuitController {
     /// When the last move was noticed: at the latest when the first packet after it was built.
     moved: Option<Instant>,
     queue_delay: QueueDelay,
+    random_loss: RandomLoss,
     mtu: u16,
     /// Bytes in flight, and what was sent since the last acknowledgements though it need not be acknowledged.
     in_flight: u64,
@@ -197,7 +220,7 @@ impl CircuitController {
         if moves != self.seen_moves {
             self.seen_moves = moves;
             self.moved = Some(now);
-            self.queue_delay = QueueDelay::new();
+            (self.queue_delay, self.random_loss) = (QueueDelay::new(), RandomLoss::new());
             self.beyond = CIRCUIT_WINDOW_OVERSHOOT_MAX;
             self.cubic = Cubic::new(Arc::clone(&self.config), now, self.mtu);
         }
@@ -240,6 +263,10 @@ impl Controller for CircuitController {
         self.feedback.acknowledged.fetch_add(1, Ordering::AcqRel);
         if !self.is_from_before_move(sent) {
             self.check_delay(now, sent);
+            self.random_loss.acknowledged(bytes, self.cubic.window(), (rtt.get(), self.queue_delay.base()));
+            if bytes < u64::from(self.mtu / 2) {
+                self.feedback.on_message(rtt.get(), self.queue_delay.base());
+            }
         }
         self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
     }
@@ -257,7 +284,9 @@ impl Controller for CircuitController {
         self.notice_move(now);
         self.feedback.on_lost(lost_bytes);
         self.in_flight = self.in_flight.saturating_sub(lost_bytes);
-        if !self.is_from_before_move(sent) {
+        // Without lost bytes, a router has marked a packet.
+        let may_be_random = !is_persistent_congestion && lost_bytes > 0;
+        if !self.is_from_before_move(sent) && !(may_be_random && self.random_loss.excuses(lost_bytes)) {
             self.cubic.on_congestion_event(now, sent, is_persistent_congestion, lost_bytes);
         }
     }
@@ -296,8 +325,6 @@ impl Controller for CircuitController {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     fn controller() -> (Arc<CongestionFeedback>, Box<dyn Controller>, Instant) {
@@ -353,7 +380,7 @@ mod tests {
         let (feedback, mut controller, start) = controller();
         let at = |ms| start + Duration::from_millis(ms);
         let first = controller.window();
-        controller.on_congestion_event(at(10), at(5), false, 1_200);
+        controller.on_congestion_event(at(10), at(5), false, 12_000);
         let halved = controller.window();
         assert!(halved < first);
         feedback.moved();
@@ -361,7 +388,7 @@ mod tests {
         assert_eq!(controller.window(), first);
         controller.on_congestion_event(at(30), at(15), false, 50_000);
         assert_eq!(controller.window(), first, "sent before the move");
-        controller.on_congestion_event(at(40), at(25), false, 1_200);
+        controller.on_congestion_event(at(40), at(25), false, 12_000);
         assert!(controller.window() < first, "sent after the move");
     }
 

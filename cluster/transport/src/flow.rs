@@ -8,28 +8,31 @@
 //! file or a reset follows, however slow the reader is.
 //!
 //! - `counters`: what a flow has carried; `early`: its first bytes; `end`: how it ends; `last_words`: when a reset does
+//! - `route`: which way its bytes take; `downstream`: how the other end joins them
 //! - `tether`: how a handover takes a flow off its stream; `local_end`: the application's side meanwhile
 
 mod counters;
+mod downstream;
 mod early;
 mod end;
 mod last_words;
 mod local_end;
+mod route;
 mod tether;
 
 use std::{
     cell::Cell,
     future::poll_fn,
-    io::{self, IoSlice},
+    io,
     pin::{Pin, pin},
     sync::Arc,
     task::Poll,
 };
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use postroad_cluster::{
-    limits::{FLOW_CHUNKS, FLOW_COPY_BYTES, FLOW_READ_BYTES},
-    relays::{lane::sender::Burst, wire::flow::ResetCode},
+    limits::{FLOW_COPY_BYTES, FLOW_READ_BYTES},
+    relays::wire::flow::ResetCode,
 };
 use quinn::{RecvStream, SendStream, StoppedError, VarInt};
 use tokio::task::yield_now;
@@ -42,11 +45,14 @@ pub use self::{
     tether::Tether,
 };
 use self::{
+    downstream::downstream,
+    end::tcp_reset,
     last_words::LastWords,
     local_end::{Sink, Source},
+    route::Route,
 };
 use crate::{
-    lane::{Lane, LaneQueue, LaneSource, OpeningLane, Receiving, Sending},
+    lane::{Lane, LaneSource, OpeningLane, Sending, trunk::FlowPieces},
     network::{TcpRead as _, TcpStream, TcpWrite as _},
 };
 
@@ -159,13 +165,13 @@ pub fn pump_tethered<'a>(
                     if !first.is_empty() {
                         send.write_chunk(first).await?;
                     }
-                    upstream(&mut source, send, counters, lanes).await
+                    upstream(&mut source, send, (counters, &tether.pieces), lanes).await
                 };
                 let Err(end) = sent.await else { return Ok(None) };
                 upstream_failed(end, send, tether).map(Some)
             });
             let down = pin!(async {
-                let Err(end) = downstream(recv, sink, counters, lanes).await else { return Ok(None) };
+                let Err(end) = downstream(recv, sink, (counters, &tether.pieces), lanes).await else { return Ok(None) };
                 downstream_failed(end, recv, sink, tether).map(Some)
             });
             tokio::try_join!(biased; up, down)
@@ -223,10 +229,6 @@ fn downstream_failed(end: FlowEnd, recv: &mut RecvStream, sink: &Sink, tether: &
     Ok(end)
 }
 
-fn tcp_reset(error: &io::Error) -> FlowEnd {
-    FlowEnd::TcpReset(error.kind())
-}
-
 /// The other end takes no more of the stream.
 fn stopped_by(code: Option<VarInt>) -> FlowEnd {
     code.map_or(FlowEnd::Finished, |code| FlowEnd::PeerReset(code.into_inner()))
@@ -236,10 +238,10 @@ fn stopped_by(code: Option<VarInt>) -> FlowEnd {
 async fn upstream(
     read: &mut Source,
     send: &mut SendStream,
-    counters: &FlowCounters,
+    flow @ (counters, _): (&FlowCounters, &FlowPieces),
     lanes: Option<&dyn LaneSource>,
 ) -> Result<(), FlowEnd> {
-    let Some(mut lane) = on_stream(read, send, counters, lanes, None).await? else { return Ok(()) };
+    let Some(mut lane) = on_stream(read, send, flow, lanes, None).await? else { return Ok(()) };
     let Some(source) = lanes else { return Ok(()) };
     // Few flows get this far, so none of the others has room for it.
     Box::pin(async move {
@@ -247,7 +249,7 @@ async fn upstream(
             let mut sending = Sending::new(lane, counters.sent_bytes(), source.after_bytes());
             let end = sending.carry(read, |bytes| counters.note_sent(bytes)).await?;
             // The flow goes on while the rest of the lane arrives, so that a planned end leaves no gap.
-            let next = on_stream(read, send, counters, lanes, end.needs_successor().then(|| source.open()));
+            let next = on_stream(read, send, flow, lanes, end.needs_successor().then(|| source.open()));
             let ((), Some(next)) = tokio::try_join!(async { Ok(sending.finish().await?) }, next)? else {
                 return Ok(());
             };
@@ -257,16 +259,16 @@ async fn upstream(
     .await
 }
 
-/// Sends on the flow's own stream: to its end, or until it has a lane.
+/// Sends on the flow's own stream and its circuit's trunk: to its end, or until it has a lane.
 async fn on_stream(
     read: &mut Source,
     send: &mut SendStream,
-    counters: &FlowCounters,
+    (counters, pieces): (&FlowCounters, &FlowPieces),
     lanes: Option<&dyn LaneSource>,
     mut opening: Option<OpeningLane>,
 ) -> Result<Option<Box<Lane>>, FlowEnd> {
     let mut stopped = pin!(send.stopped());
-    let mut burst = Burst::default();
+    let mut route = Route::new(counters, pieces, lanes);
     loop {
         tokio::select! {
             biased;
@@ -276,32 +278,30 @@ async fn on_stream(
                     return Ok(Some(lane));
                 }
                 opening = None;
-                burst.pause(counters.last_activity());
+                route.pause();
             }
             readable = poll_fn(|context| read.poll_readable(context)) => readable.map_err(|error| tcp_reset(&error))?,
         }
         // The flow has a buffer only as long as there is something to read.
         let mut buffer = SPARE_BUFFER.take();
         while !opening.as_ref().is_some_and(OpeningLane::is_finished) {
-            buffer.reserve_exact(FLOW_READ_BYTES);
+            buffer.reserve_exact(route.read_bytes());
             let count = match read.try_read_behind(&mut buffer) {
                 Ok(0) => {
                     SPARE_BUFFER.set(buffer);
                     drop(opening);
-                    return finish(send, stopped).await.map(|()| None);
+                    return finish(send, &mut route, stopped).await.map(|()| None);
                 }
                 Ok(count) => count,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => return Err(tcp_reset(&error)),
             };
-            send.write_chunk(take(&mut buffer)).await?;
+            let is_on_stream = route.send(send, take(&mut buffer)).await?;
             counters.note_sent(count);
-            if let Some(lanes) = lanes.filter(|_| opening.is_none())
-                && burst.add(counters.last_activity(), count) >= lanes.after_bytes()
-            {
-                opening = Some(lanes.open());
+            if opening.is_none() && route.earns_lane(count) {
+                opening = lanes.map(LaneSource::open);
             }
-            if count == FLOW_READ_BYTES {
+            if is_on_stream && count >= FLOW_READ_BYTES {
                 // It fills a send by itself; a second read would leave a remainder.
                 yield_now().await;
             }
@@ -313,12 +313,23 @@ async fn on_stream(
 /// Says that nothing more comes, and waits until the other end has everything.
 async fn finish(
     send: &mut SendStream,
-    stopped: Pin<&mut impl Future<Output = Result<Option<VarInt>, StoppedError>>>,
+    route: &mut Route<'_>,
+    mut stopped: Pin<&mut impl Future<Output = Result<Option<VarInt>, StoppedError>>>,
 ) -> Result<(), FlowEnd> {
-    // An error means that the peer has stopped the stream, which `stopped` reports with its reason.
-    let _ = send.finish();
-    match stopped.await? {
-        Some(code) => Err(FlowEnd::PeerReset(code.into_inner())),
+    let has_sent_end = route.send_end(send);
+    let code = tokio::select! {
+        biased;
+        code = &mut stopped => code,
+        () = route.settle() => {
+            // An error means that the peer has stopped the stream, which `stopped` reports with its reason.
+            let _ = send.finish();
+            stopped.await
+        }
+    };
+    match code?.map(VarInt::into_inner) {
+        // quinn's code for a stream that its reader has dropped.
+        Some(0) if has_sent_end => Ok(()),
+        Some(code) => Err(FlowEnd::PeerReset(code)),
         None => Ok(()),
     }
 }
@@ -331,85 +342,4 @@ fn take(buffer: &mut Vec<u8>) -> Bytes {
     let copy = Bytes::copy_from_slice(buffer);
     buffer.clear();
     copy
-}
-
-/// From the circuit and its lanes into the TCP connection.
-async fn downstream(
-    recv: &mut RecvStream,
-    write: &mut Sink,
-    counters: &FlowCounters,
-    lanes: Option<&dyn LaneSource>,
-) -> Result<(), FlowEnd> {
-    let mut queue = LaneQueue::default();
-    loop {
-        let offset = counters.received_bytes();
-        // An idle flow waits with no more than this.
-        let first = tokio::select! {
-            biased;
-            first = recv.read_chunk(usize::MAX, true) => first?,
-            lane = poll_fn(|context| lanes.map_or(Poll::Pending, |it| queue.poll_at(context, it.slot(), offset))) => {
-                Receiving::new(lane, offset).carry(write, |bytes| counters.note_received(bytes)).await?;
-                continue;
-            }
-            // While there is nothing to write, a reset would go unnoticed.
-            () = poll_fn(|context| write.poll_closed(context)) => {
-                return Err(FlowEnd::TcpReset(io::ErrorKind::ConnectionReset));
-            }
-        };
-        let Some(first) = first else {
-            return poll_fn(|context| write.poll_shutdown(context)).await.map_err(|error| tcp_reset(&error));
-        };
-        // A small message is one chunk, and needs no list.
-        let Some(second) = at_once(recv.read_chunk(usize::MAX, true)).await.transpose()?.flatten() else {
-            write_all(write, &mut [first.bytes], counters).await?;
-            continue;
-        };
-        let mut chunks = vec![Bytes::new(); FLOW_CHUNKS];
-        (chunks[0], chunks[1]) = (first.bytes, second.bytes);
-        let more = at_once(recv.read_chunks(&mut chunks[2..])).await;
-        let count = 2 + more.transpose()?.flatten().unwrap_or(0);
-        write_all(write, &mut chunks[..count], counters).await?;
-    }
-}
-
-/// The result of a future that is ready at its first poll.
-async fn at_once<T>(future: impl Future<Output = T>) -> Option<T> {
-    let mut future = pin!(future);
-    poll_fn(|context| match future.as_mut().poll(context) {
-        Poll::Ready(value) => Poll::Ready(Some(value)),
-        Poll::Pending => Poll::Ready(None),
-    })
-    .await
-}
-
-/// Writes every chunk, as many as possible in one call.
-async fn write_all(write: &mut Sink, chunks: &mut [Bytes], counters: &FlowCounters) -> Result<(), FlowEnd> {
-    let mut first = 0;
-    loop {
-        while chunks.get(first).is_some_and(Bytes::is_empty) {
-            first += 1;
-        }
-        if first == chunks.len() {
-            return Ok(());
-        }
-        let written = poll_fn(|context| {
-            let mut slices = [IoSlice::new(&[]); FLOW_CHUNKS];
-            let unwritten = &chunks[first..];
-            for (slice, chunk) in slices.iter_mut().zip(unwritten) {
-                *slice = IoSlice::new(chunk);
-            }
-            write.poll_write(context, &slices[..unwritten.len()])
-        });
-        let written = written.await;
-        let mut written = written.map_err(|error| tcp_reset(&error))?;
-        if written == 0 {
-            return Err(FlowEnd::TcpReset(io::ErrorKind::WriteZero));
-        }
-        counters.note_received(written);
-        for chunk in &mut chunks[first..] {
-            let part = written.min(chunk.len());
-            chunk.advance(part);
-            written -= part;
-        }
-    }
 }

@@ -4,12 +4,17 @@
 //! - `ring`: records that the sender keeps until they have arrived
 //! - `parts`: what both ends are made of
 //! - `sending`, `receiving`: the two ends
+//! - `trunk`: a lane that the flows of a circuit share
 
 mod parts;
 mod receiving;
 pub mod record;
 mod ring;
 mod sending;
+#[doc(hidden)]
+pub mod trunk;
+
+use std::sync::Arc;
 
 use tokio::task::JoinHandle;
 
@@ -34,4 +39,16 @@ pub trait LaneSource: Send + Sync {
     fn open(&self) -> OpeningLane;
     /// Where those arrive that the other end opens.
     fn slot(&self) -> &LaneSlot;
+
+    /// The trunk for a large read of so many bytes, if the flow's circuit has one.
+    #[doc(hidden)]
+    fn trunk(&self, _bytes: usize) -> Option<Arc<trunk::Outbox>> {
+        None
+    }
+
+    /// Whether the flow can use a trunk, or soon can.
+    #[doc(hidden)]
+    fn has_trunk(&self) -> bool {
+        false
+    }
 }

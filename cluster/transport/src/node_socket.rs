@@ -29,13 +29,16 @@ use std::{
 };
 
 use postroad_cluster::{
-    id::{ChannelToken, NodeId},
+    id::{ChannelToken, CircuitId, NodeId},
     limits::{
         CIRCUIT_CHANNELS_MAX, CIRCUIT_EVENTS, CIRCUIT_IDLE_EXTRA, CIRCUIT_PACKET_BYTES, CIRCUIT_ROUND_TRIP_UNKNOWN,
         CIRCUIT_SEND_WINDOW_BYTES, CIRCUIT_UNACKNOWLEDGED_PACKETS_MAX, CIRCUITS_MAX, FLOW_WINDOW_BYTES,
         RECEIVE_PAYLOADS, SESSION_PING_INTERVAL, SESSIONS_MAX, TUNNELS_WAITING_MAX,
     },
-    relays::circuit::{Circuit, Event, MoveReason},
+    relays::{
+        circuit::{Circuit, Event, MoveReason},
+        lane::courtesy::Messages,
+    },
 };
 use postroad_core::time::{Clock, Entropy, MonotonicTime};
 use quinn::{
@@ -337,6 +340,14 @@ impl NodeSocket {
     /// The channels over which a circuit's packets get through now.
     pub fn usable_channels(&self, key: CircuitKey) -> Vec<UsableChannel> {
         self.cell(key).map(|circuit| circuit.usable_channels()).unwrap_or_default()
+    }
+
+    /// How the small packets of all circuits to a peer have fared.
+    #[doc(hidden)]
+    pub fn messages(&self, peer: NodeId) -> Messages {
+        let (table, key) = (self.read(), |circuit| CircuitKey { peer, circuit: CircuitId(circuit) });
+        let each = table.by_key.range(key(0)..=key(u64::MAX)).map(|(_, circuit)| circuit.feedback().messages());
+        each.fold(Messages::default(), |sum, it| Messages { all: sum.all + it.all, delayed: sum.delayed + it.delayed })
     }
 
     /// The round trip of the session with a relay has changed: circuits compare their relays again, also those at rest.

@@ -93,26 +93,26 @@ fn join_all(
         let (node, began) = (Node(first + place), Instant::now());
         let process = cluster.join(node, "node");
         joined[place].get_or_init(|| ());
-        let (process, mut flow) = (process?, Vec::new());
-        if let Some(before) = place.checked_sub(1) {
+        let link = |before: usize| {
             joined[before].wait();
-            let connected = rest.connect(cluster.link(node, Node(first + before), rest.target)?, 1);
-            flow = connected.map_err(|reason| format!("{reason}; its log:\n{}", process.said()))?;
-        }
-        Ok((process, flow, began.elapsed()))
+            rest.connect(cluster.link(node, Node(first + before), rest.target)?, 1)
+        };
+        // The process runs on if its link fails, so that no other node fails for that.
+        let flow =
+            process.as_ref().map_err(String::clone).and_then(|_| place.checked_sub(1).map_or(Ok(Vec::new()), link));
+        (process, flow.inspect_err(|reason| eprintln!("  node {place}: {reason}")), began.elapsed())
     };
-    let (done, failed): (Vec<_>, Vec<Result<_, String>>) = thread::scope(|scope| {
+    let ended: Vec<_> = thread::scope(|scope| {
         let start = |place: usize| {
             thread::sleep((began + JOIN_EVERY * place as u32).saturating_duration_since(Instant::now()));
             scope.spawn(move || join(place))
         };
         let threads: Vec<_> = (0..count).map(start).collect();
-        threads.into_iter().map(|thread| thread.join().expect("a join does not panic")).partition(Result::is_ok)
+        threads.into_iter().map(|thread| thread.join().expect("a join does not panic")).collect()
     });
-    match failed.first() {
-        Some(Err(first)) => Err(format!("{} of {count} nodes have failed. The first: {first}", failed.len())),
-        _ => done.into_iter().collect(),
-    }
+    let failed = ended.iter().filter(|(_, flow, _)| flow.is_err()).count();
+    let all = ended.into_iter().map(|(process, flow, took)| Some((process.ok()?, flow.ok()?, took)));
+    all.collect::<Option<_>>().ok_or_else(|| format!("{failed} of {count} nodes have failed"))
 }
 
 /// Waits until the fleet has been quiet, and returns how many seconds after `since` that began.

@@ -81,7 +81,7 @@ impl Address {
         work: Pin<Box<dyn Future<Output = AnyEvent> + Send>>,
     ) {
         let me = self.clone();
-        let limit = self.entry.clock.sleep_until(self.entry.clock.now().saturating_add(within));
+        let limit = self.entry.clock.timeout(within);
         let work = async move {
             let event = tokio::select! {
                 biased;
@@ -126,11 +126,11 @@ pub(super) struct Asking<'a> {
 
 impl Asking<'_> {
     pub(super) async fn wait(mut self) -> Result<AnyReply, AskError> {
-        let path = self.entry.path.clone();
+        let (path, clock) = (self.entry.path.clone(), &self.entry.clock);
         tokio::select! {
             biased;
             reply = &mut self.reply => reply.map_err(|_| AskError::Ended { path }),
-            () = self.entry.clock.sleep_until(self.deadline) => Err(AskError::Timeout { path, within: self.within }),
+            () = clock.timeout(self.deadline.duration_since(clock.now())) => Err(AskError::Timeout { path, within: self.within }),
         }
     }
 }

@@ -10,11 +10,16 @@ use std::{
 
 use postroad_cluster::{
     limits::{FLOWS_PER_CIRCUIT, TUNNELS_WAITING_MAX},
-    relays::admission_cache::AdmissionCache,
+    relays::{admission_cache::AdmissionCache, lane::trunk::Demand},
 };
 use postroad_core::time::MonotonicTime;
 use postroad_runtime::locks::lock;
-use postroad_transport::{connection::Connection, flow::Tether, node_socket::CircuitKey};
+use postroad_transport::{
+    connection::Connection,
+    flow::Tether,
+    lane::trunk::{FlowPieces, Outbox, TrunkFlows},
+    node_socket::CircuitKey,
+};
 use tokio::sync::Notify;
 
 /// An established circuit.
@@ -28,6 +33,17 @@ pub struct Circuit {
     /// See [`super::Circuits::recheck`].
     recheck: Arc<Notify>,
     admission_cache: Mutex<AdmissionCache>,
+    pub(crate) trunk: Mutex<Trunk>,
+}
+
+/// The trunk on which this end sends.
+#[derive(Debug, Default)]
+pub(crate) struct Trunk {
+    pub(crate) demand: Demand,
+    /// From the beginning of its opening until all its pieces have arrived.
+    pub(crate) is_running: bool,
+    /// Present once it has its lane.
+    pub(crate) outbox: Option<Arc<Outbox>>,
 }
 
 #[derive(Debug, Default)]
@@ -42,7 +58,9 @@ struct Used {
     flow_ended: Option<MonotonicTime>,
     /// The streams that carry flows, or may come to, by their numbers.
     tethers: BTreeMap<u64, Arc<Tether>>,
-    /// Those of them that a handover has marked.
+    /// Streams of the other end whose pieces have overtaken them.
+    early: BTreeMap<u64, Arc<Tether>>,
+    /// The streams that a handover has marked.
     marked: BTreeSet<u64>,
     /// Above the numbers of all streams that this end has opened for flows.
     opened_below: u64,
@@ -118,8 +136,8 @@ impl Drop for StreamGuard {
 
 impl Circuit {
     pub(super) fn new(key: CircuitKey, connection: Connection, recheck: Arc<Notify>) -> Self {
-        let (used, admission_cache) = Default::default();
-        Self { key, connection, used, emptied: Notify::new(), recheck, admission_cache }
+        let (used, admission_cache, trunk) = Default::default();
+        Self { key, connection, used, emptied: Notify::new(), recheck, admission_cache, trunk }
     }
 
     /// Lets the other end have the streams of so many flows, and [`TUNNELS_WAITING_MAX`] more.
@@ -157,12 +175,13 @@ impl Circuit {
     pub(crate) fn accept_stream(self: &Arc<Self>, stream: u64) -> Option<StreamGuard> {
         let mut used = lock(&self.used);
         used.accepted_below = stream + 1;
+        let tether = used.early.remove(&stream).unwrap_or_default();
         if used.closing {
             return None;
         }
         used.streams += 1;
-        let tied = Some((stream, Arc::clone(used.tethers.entry(stream).or_default())));
-        Some(StreamGuard { circuit: Arc::clone(self), admitted: false, tied })
+        used.tethers.insert(stream, Arc::clone(&tether));
+        Some(StreamGuard { circuit: Arc::clone(self), admitted: false, tied: Some((stream, tether)) })
     }
 
     /// Refuses new streams from now on if none is open. False if one is.
@@ -273,6 +292,28 @@ impl Circuit {
     pub(crate) fn drain_flows(&self) {
         for (_, tether) in self.tethers() {
             tether.drain();
+        }
+    }
+}
+
+impl TrunkFlows for Circuit {
+    fn streams(&self) -> Vec<u64> {
+        lock(&self.used).tethers.keys().copied().collect()
+    }
+
+    fn with(&self, stream: u64, act: &mut dyn FnMut(&FlowPieces) -> bool) {
+        let mut used = lock(&self.used);
+        // The two lowest bits of a stream's number say who has opened it, and its kind.
+        let is_of_peer = stream % 4 == u64::from(self.connection.quinn().side().is_client());
+        let ahead = stream.checked_sub(used.accepted_below).filter(|_| is_of_peer);
+        let tether = if ahead.is_some_and(|ahead| ahead / 4 <= used.allowed.max(TUNNELS_WAITING_MAX as u64)) {
+            Some(Arc::clone(used.early.entry(stream).or_default()))
+        } else {
+            used.tethers.get(&stream).cloned()
+        };
+        drop(used);
+        if let Some(tether) = tether.filter(|tether| act(&tether.pieces)) {
+            tether.wake();
         }
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! The application uses the stream directly until a handover concerns it. From then on a connection in memory stands between
 //! the two, and a task carries that like any other flow. The application may be doing something else for long, so it
-//! cannot be the one that reads the stream to its end. Bulk data takes the same way, since only that task has lanes.
+//! cannot be the one that reads the stream to its end. Bulk data takes the same way, since only that task has lanes
+//! and takes the pieces of trunks.
 
 use std::{
     io::{self, IoSlice},
@@ -73,11 +74,13 @@ impl Bridge {
 
 impl Wake for Watcher {
     /// Takes the stream away before the other end learns that it is marked, so the application never sees its early end.
+    /// The same holds for a trunk's piece, which must come before the stream's next bytes.
     fn wake(self: Arc<Self>) {
         let Some(way) = self.0.upgrade() else { return };
         let mut way = lock(&way);
         let Way::Direct(direct) = &*way else { return };
-        if direct.guard.tether().is_some_and(|tether| tether.is_in_handover()) {
+        if direct.guard.tether().is_some_and(|tether| tether.is_in_handover() || tether.pieces.next_offset().is_some())
+        {
             way.leave_to_task();
         }
     }
@@ -106,7 +109,7 @@ impl Direct {
         let counters = Arc::new(FlowCounters::resumed(context.node.clock.clone(), Duration::ZERO, position));
         let place = FlowPlace { counters, ..listed };
         context.node.io_runtime.clone().spawn(async move {
-            let pumped = carrying::pump(&context, end, (&mut stream, &guard), &place.counters).await;
+            let pumped = carrying::pump(&context, end, (&mut stream, &guard), &place.counters, false).await;
             carrying::go_on(&context, place, pumped, Some(guard)).await;
         });
     }

@@ -13,18 +13,19 @@ use super::{attach::Detached, kept::FlowPlace, lanes::FlowLanes, refusal_log::re
 use crate::relays::{RelaysContext, circuits::StreamGuard, flow_stats::FlowSide};
 
 /// Carries a listed flow. `first` was read from its application already, and `guard` is taken when the flow leaves the
-/// stream.
+/// stream. With `shares` it may send on its circuit's trunk.
 pub(super) async fn carry(
     context: &Arc<RelaysContext>,
     number: u64,
     (tcp, first): (TcpStream, Bytes),
     (stream, guard): (&mut Stream, &mut Option<StreamGuard>),
     counters: &FlowCounters,
+    shares: bool,
 ) -> FlowEnd {
     let Some(held) = guard.as_ref() else { return FlowEnd::Finished };
     let (Some((send, receive)), Some(tether)) = (stream.take(), held.tether()) else { return FlowEnd::Finished };
     // As in `pump`, which would add its own arguments to the task of every flow.
-    let lanes = FlowLanes::new(context, held.circuit(), &send);
+    let lanes = FlowLanes::new(context, held.circuit(), &send, shares);
     let pumped = pump_tethered(LocalEnd::new(tcp), (send, receive), first, counters, Some(&lanes), tether).await;
     drop(lanes);
     if let Pumped::Ended(end) = pumped {
@@ -41,11 +42,12 @@ pub(super) async fn pump(
     end: LocalEnd,
     (stream, guard): (&mut Stream, &StreamGuard),
     counters: &FlowCounters,
+    shares: bool,
 ) -> Pumped {
     let Some(((send, receive), tether)) = stream.take().zip(guard.tether()) else {
         return Pumped::Ended(FlowEnd::Finished);
     };
-    let lanes = FlowLanes::new(context, guard.circuit(), &send);
+    let lanes = FlowLanes::new(context, guard.circuit(), &send, shares);
     pump_tethered(end, (send, receive), Bytes::new(), counters, Some(&lanes), tether).await
 }
 
@@ -82,7 +84,7 @@ pub(super) async fn attach(
         Ok((mut end, (mut stream, guard))) => {
             end.wrap(wrap);
             context.flows.moved(place.number, guard.circuit().key);
-            let pumped = pump(context, end, (&mut stream, &guard), &place.counters).await;
+            let pumped = pump(context, end, (&mut stream, &guard), &place.counters, true).await;
             (pumped, Some(guard))
         }
         Err(reason) => {

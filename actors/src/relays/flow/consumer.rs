@@ -189,9 +189,15 @@ async fn carry(
     guard.served(tunnel, stream_guard.circuit().key, why);
     let Some(tcp) = held.0.take() else { return Ok(FlowEnd::Finished) };
     let mut stream_guard = Some(stream_guard);
-    let end =
-        carrying::carry(context, guard.number, (tcp, ahead.unsent()), (&mut stream, &mut stream_guard), &counters)
-            .await;
+    let end = carrying::carry(
+        context,
+        guard.number,
+        (tcp, ahead.unsent()),
+        (&mut stream, &mut stream_guard),
+        &counters,
+        true,
+    )
+    .await;
     if let Some(stream_guard) = stream_guard {
         stream_guard.circuit().note_flow_ended(context.node.now());
     }

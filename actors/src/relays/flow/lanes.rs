@@ -16,6 +16,7 @@ use postroad_cluster::{
     relays::{
         lane::{
             LaneEnd,
+            courtesy::Messages,
             sender::RelayState,
             table::{LaneFlow, LanePath, LaneTable},
         },
@@ -26,17 +27,17 @@ use postroad_cluster::{
         },
     },
 };
-use postroad_core::{codec, collect::Collect};
+use postroad_core::{codec, collect::Collect, time::Clock as _};
 use postroad_runtime::locks::lock;
 use postroad_transport::{
     flow::Sender,
-    lane::{Lane, LaneOwner, LaneSlot, LaneSource, OpeningLane},
+    lane::{Lane, LaneOwner, LaneSlot, LaneSource, OpeningLane, trunk::Outbox},
     network::{Pending, TcpStream},
     node_socket::UsableChannel,
     tcp_fallback::stream::{greet_for_lane, is_joined},
 };
 
-use super::stream::Stream;
+use super::{stream::Stream, trunk};
 use crate::{
     ports::sleep,
     relays::{
@@ -54,14 +55,21 @@ pub(super) struct FlowLanes<'a> {
     circuit: &'a Arc<Circuit>,
     flow: u64,
     slot: LaneSlot,
+    /// Whether the flow may send on its circuit's trunk.
+    shares: bool,
 }
 
 impl<'a> FlowLanes<'a> {
     /// For the flow on this stream of a circuit.
-    pub(super) fn new(context: &'a Arc<RelaysContext>, circuit: &'a Arc<Circuit>, stream: &Sender) -> Self {
+    pub(super) fn new(
+        context: &'a Arc<RelaysContext>,
+        circuit: &'a Arc<Circuit>,
+        stream: &Sender,
+        shares: bool,
+    ) -> Self {
         let (flow, slot) = (stream.id().into(), LaneSlot::default());
         lock(&context.flows.lanes.slots).insert((circuit.key, flow), slot.clone());
-        Self { context, circuit, flow, slot }
+        Self { context, circuit, flow, slot, shares }
     }
 }
 
@@ -82,6 +90,14 @@ impl LaneSource for FlowLanes<'_> {
 
     fn slot(&self) -> &LaneSlot {
         &self.slot
+    }
+
+    fn trunk(&self, bytes: usize) -> Option<Arc<Outbox>> {
+        self.shares.then(|| trunk::offer(self.context, self.circuit, self.flow, bytes)).flatten()
+    }
+
+    fn has_trunk(&self) -> bool {
+        self.shares && lock(&self.circuit.trunk).is_running
     }
 }
 
@@ -131,7 +147,7 @@ impl ListedLane {
         tokio::select! {
             biased;
             result = step => result,
-            () = sleep(&*self.context.node.clock, LANE_OPEN_TIMEOUT) => Err(late),
+            () = self.context.node.clock.timeout(LANE_OPEN_TIMEOUT) => Err(late),
         }
     }
 
@@ -252,6 +268,10 @@ impl LaneOwner for ListedLane {
         self.table().count(self.number, bytes as u64);
     }
 
+    fn messages(&self) -> Messages {
+        self.context.socket.messages(self.circuit.key.peer)
+    }
+
     fn ends(&mut self, reason: LaneEnd) {
         self.end = Some(reason);
         if let Some((duration, why)) = reason.blame() {
@@ -296,7 +316,7 @@ fn choose(context: &RelaysContext, circuit: &Circuit) -> Option<UsableChannel> {
 }
 
 /// Opens a lane to the other end of a flow.
-async fn open(context: Arc<RelaysContext>, circuit: Arc<Circuit>, flow: u64) -> Option<Box<Lane>> {
+pub(super) async fn open(context: Arc<RelaysContext>, circuit: Arc<Circuit>, flow: u64) -> Option<Box<Lane>> {
     let channel = choose(&context, &circuit)?;
     let listed = ListedLane::new(context, circuit, flow, channel, true)?;
     match listed.connect_sender(flow).await {

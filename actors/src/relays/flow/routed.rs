@@ -113,7 +113,7 @@ impl LinkStream for RoutedStream {
     fn pump(mut self: Box<Self>, tcp: TcpStream, counters: Arc<FlowCounters>) -> BoxFuture<'static, FlowEnd> {
         Box::pin(async move {
             let Self { context, number, stream, guard, .. } = &mut *self;
-            carrying::carry(context, *number, (tcp, Bytes::new()), (stream, guard), &counters).await
+            carrying::carry(context, *number, (tcp, Bytes::new()), (stream, guard), &counters, true).await
         })
     }
 

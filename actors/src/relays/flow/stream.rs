@@ -6,7 +6,7 @@ use postroad_cluster::{
         detach::{AttachFrame, DetachFrame},
         flow::{
             CertifiedFrame, CircuitCloseFrame, LaneFrame, LinkTestFrame, LinkTestKind, OpenFrame, RequestsFrame,
-            ResetCode,
+            ResetCode, TrunkFrame,
         },
     },
 };
@@ -31,6 +31,8 @@ pub(super) enum FirstFrame {
     Detach,
     /// The other end of a detached flow asks for it.
     Attach(AttachFrame),
+    /// The other end opens a trunk.
+    Trunk,
 }
 
 impl FirstFrame {
@@ -52,6 +54,9 @@ impl FirstFrame {
         }
         if codec::decode::<DetachFrame>(bytes).is_ok() {
             return Ok(Self::Detach);
+        }
+        if codec::decode::<TrunkFrame>(bytes).is_ok() {
+            return Ok(Self::Trunk);
         }
         let test = codec::decode::<LinkTestFrame>(bytes).map_err(|_| ResetCode::NotGranted)?;
         Ok(Self::Open(test.open, Purpose::Test(test.kind)))

@@ -28,6 +28,7 @@ use super::{
     refusal_log::refused,
     routed,
     stream::{FirstFrame, Purpose, Stream},
+    trunk,
 };
 use crate::{
     ports::sleep,
@@ -89,8 +90,8 @@ async fn take(
     if !matches!(admitted, Ok(FirstFrame::Open(_, Purpose::Connection | Purpose::Requests) | FirstFrame::Attach(_))) {
         stream_guard.untie();
     }
-    // An exchange keeps its permit, which bounds their number.
-    let _permit = matches!(admitted, Ok(FirstFrame::Detach)).then_some(permit);
+    // An exchange and a trunk keep their permits, which bounds their number.
+    let _permit = matches!(admitted, Ok(FirstFrame::Detach | FirstFrame::Trunk)).then_some(permit);
     let (frame, purpose) = match admitted {
         Ok(FirstFrame::Open(frame, purpose)) => (frame, purpose),
         Ok(FirstFrame::Attach(frame)) => return attach::answer(&context, stream_guard, frame, stream),
@@ -103,6 +104,7 @@ async fn take(
             return closing::accept_close(&circuit, stream).await;
         }
         Ok(FirstFrame::Lane(frame)) => return lanes::accept(&context, stream_guard, frame, stream).await,
+        Ok(FirstFrame::Trunk) => return Box::pin(trunk::accept(&context, stream_guard, stream)).await,
         Err(ResetCode::NotConnected) => return stream.end(ResetCode::NotConnected),
         Err(code) => {
             let about = format!("consumer {consumer}");
@@ -267,7 +269,9 @@ async fn carry(
     if (tunnel.link.leads_to_replica() || tunnel.purpose == Purpose::Requests) && !routed::confirm(stream).await {
         return;
     }
-    let end = carrying::carry(context, flow.number, (tcp, Bytes::new()), (stream, guard), counters).await;
+    // An ingress reuses only a stream that it reads itself, and pieces would take the stream from it.
+    let shares = tunnel.purpose == Purpose::Connection;
+    let end = carrying::carry(context, flow.number, (tcp, Bytes::new()), (stream, guard), counters, shares).await;
     tracing::debug!(link = %tunnel.link, tunnel = %tunnel.id, %end, "flow closed");
 }
 

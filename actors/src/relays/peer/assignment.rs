@@ -10,7 +10,7 @@ use std::{
 
 use postroad_cluster::{
     id::{CircuitId, NodeId},
-    limits::{SPREAD_CHECK_INTERVAL, SPREAD_CHECKS_STABLE},
+    limits::{LATE_ASSIGNMENT_PAUSE, OVERLOADED_GRACE, SPREAD_CHECK_INTERVAL, SPREAD_CHECKS_STABLE},
     relays::{
         assignment::{Absence, Observation, PairRelay, PlacedCircuit, RelayExclusion, recent_round_trips},
         peer::{CircuitSummary, Event},
@@ -70,12 +70,18 @@ pub(super) async fn run_checks(
     let mut reported: Option<(Vec<NodeId>, CircuitSummaries)> = None;
     loop {
         let (paths_changed, recheck_wanted) = (context.socket.paths_changed(), context.circuits.recheck_wanted());
-        let mut is_refused = false;
+        let (mut is_refused, latest) = (false, context.node.now().saturating_add(LATE_ASSIGNMENT_PAUSE));
         // One more than must agree, because the first may come before the answer to a probe.
         for _ in 0..=SPREAD_CHECKS_STABLE {
-            clock.sleep_until(next_check(context.node.now())).await;
-            if let Some(ranked) = pair.ranking.update(&context, peer) {
-                let _ = me.send(ranked);
+            loop {
+                clock.sleep_until(next_check(context.node.now())).await;
+                if let Some(ranked) = pair.ranking.update(&context, peer) {
+                    let _ = me.send(ranked);
+                }
+                // Failovers need no assignment, and new circuits would add to the load.
+                if clock.grace() < OVERLOADED_GRACE || context.node.now() >= latest {
+                    break;
+                }
             }
             let mut established = pair.established();
             let seen = pair.observe(&established);

@@ -76,12 +76,19 @@ pub(super) struct Channel {
     betrayed_until: MonotonicTime,
     /// Whether the relay was last reported as a candidate.
     pub(super) told: bool,
+    /// That of its circuit.
+    #[serde(skip)]
+    pub(super) grace: Duration,
 }
 
 impl Channel {
     /// A new channel, which begins with a burst of probes so that it is a candidate soon.
     pub(super) fn new(now: MonotonicTime, shares: BTreeSet<NodeId>) -> Self {
         Self { shares, connected: true, burst_left: PATH_PROBE_BURST, burst_at: now, ..Self::default() }
+    }
+
+    pub(super) fn with_grace(self, grace: Duration) -> Self {
+        Self { grace, ..self }
     }
 
     /// Whether the last probe that was due came back, and one has done so since the last silence. A proof does not age:
@@ -220,7 +227,7 @@ impl Channel {
             return false;
         }
         self.burst_left -= 1;
-        self.burst_at = now.saturating_add(PATH_PROBE_BURST_INTERVAL);
+        self.burst_at = now.saturating_add(PATH_PROBE_BURST_INTERVAL + self.grace);
         true
     }
 
@@ -292,7 +299,7 @@ impl Channel {
             self.count(true);
         }
         // A late echo still measures the path, for a while.
-        self.outstanding.retain(|_, sent| now.duration_since(sent.at) <= PATH_PROBE_TIMEOUT_MAX);
+        self.outstanding.retain(|_, sent| now.duration_since(sent.at) <= PATH_PROBE_TIMEOUT_MAX + self.grace);
         if lost && self.missed_in_row == 1 {
             self.burst(now);
         }
@@ -315,7 +322,7 @@ impl Channel {
         let round_trip = self.round_trip.map(|smooth| smooth.max(self.last_round_trip).max(data_round_trip));
         // A probe must be overdue before it is forgotten.
         let bounded = |round_trip: Duration| (round_trip * 3).clamp(PATH_PROBE_TIMEOUT_MIN, PATH_PROBE_TIMEOUT_MAX);
-        round_trip.map_or(PATH_PROBE_TIMEOUT_UNKNOWN, bounded)
+        round_trip.map_or(PATH_PROBE_TIMEOUT_UNKNOWN, bounded) + self.grace
     }
 
     /// When the next quick probe is due or an outstanding one overdue.

@@ -42,13 +42,18 @@ pub(super) struct FailureDetector {
 }
 
 impl Circuit {
+    /// The time between two ticks while data is in flight: a tenth of the shortest silence that counts.
+    pub(super) fn tick_interval(&self) -> Duration {
+        CIRCUIT_TICK + self.grace / 10
+    }
+
     pub(super) fn detect_failure(
         &mut self,
         now: MonotonicTime,
         counters: TransportCounters,
         effects: &mut Vec<Effect>,
     ) {
-        let gap = now.duration_since(self.failure_detector.last_tick).min(CIRCUIT_TICK * 2);
+        let gap = now.duration_since(self.failure_detector.last_tick).min(self.tick_interval() * 2);
         let was_in_flight = self.failure_detector.in_flight;
         self.watch_stall(now, counters, effects);
         self.failure_detector.last_tick = now;
@@ -64,6 +69,10 @@ impl Circuit {
             }
             if self.duplicate.is_some() && self.moved < now {
                 self.duplicate = None;
+            }
+            // Probes that were lost in the silence would condemn the relay, and a late node has no round to clear it.
+            if let Some(relay) = self.path.relay.filter(|_| self.failure_detector.checks > 0 && !self.grace.is_zero()) {
+                self.probe(now, relay, None, effects);
             }
             self.time_without_acks(now);
             return;
@@ -117,6 +126,7 @@ impl Circuit {
         let round_trip = probed.max(measured).unwrap_or(CIRCUIT_ROUND_TRIP_UNKNOWN);
         (round_trip * ACK_TIMEOUT_ROUND_TRIPS).max(ACK_TIMEOUT_MIN)
             * (1 << self.failure_detector.patience.min(FAILOVER_BACKOFF_MAX.ilog2()))
+            + self.grace
     }
 
     /// Half of the timeout has passed: probes the relay itself, often enough to rule out random loss, and spread over
@@ -130,8 +140,9 @@ impl Circuit {
         if self.failure_detector.checks >= needed {
             return;
         }
-        let left = limit.saturating_sub(limit / 2 + within) + CIRCUIT_TICK;
-        let at_once = (CIRCUIT_TICK * u32::from(needed)).as_nanos().div_ceil(left.as_nanos());
+        let tick = self.tick_interval();
+        let left = limit.saturating_sub(limit / 2 + within) + tick;
+        let at_once = (tick * u32::from(needed)).as_nanos().div_ceil(left.as_nanos());
         for _ in 0..at_once.min(u128::from(needed - self.failure_detector.checks)) {
             self.ask(now, relay, effects);
         }

@@ -7,7 +7,11 @@ use core::time::Duration;
 
 use postroad_core::time::MonotonicTime;
 
-use super::{LaneEnd, Message, Violation, queue_limit::QueueLimit};
+use super::{
+    LaneEnd, Message, Violation,
+    courtesy::{Courtesy, Messages},
+    queue_limit::QueueLimit,
+};
 use crate::limits::{
     ACK_TIMEOUT_MIN, ACK_TIMEOUT_ROUND_TRIPS, LANE_AVOID_USELESS, LANE_IDLE_TICK, LANE_PAUSE, LANE_PROGRESS_BYTES,
     LANE_RATE_HYSTERESIS, LANE_RATE_INTERVAL, LANE_RECORD_BYTES_FULL, LANE_RECORD_BYTES_MIN, LANE_RECORD_DURATION,
@@ -100,12 +104,14 @@ struct Mark {
 #[derive(Debug)]
 pub struct Sender {
     round_trip: Duration,
+    grace: Duration,
     /// With fewer bytes in [`LANE_RATE_INTERVAL`] the lane ends.
     rate_min: u64,
     sealed: u64,
     acknowledged: u64,
     record_bytes: usize,
     queue_limit: QueueLimit,
+    courtesy: Courtesy,
     /// Until then the receiver takes what is under way on the flow's stream, however long that lasts.
     has_started: bool,
     /// When the receiver said last that its application takes nothing.
@@ -142,11 +148,13 @@ impl Sender {
         let mark = Mark { offset, at: now };
         Self {
             round_trip,
+            grace: Duration::ZERO,
             rate_min: after_bytes / LANE_RATE_HYSTERESIS,
             sealed: offset,
             acknowledged: offset,
             record_bytes: LANE_RECORD_BYTES_MIN,
             queue_limit: QueueLimit::new(round_trip),
+            courtesy: Courtesy::new(),
             has_started: false,
             busy: None,
             silent_since: now,
@@ -160,6 +168,18 @@ impl Sender {
             is_aborted: false,
             is_settled: false,
         }
+    }
+
+    /// Gives acknowledgements so much longer, because the node runs late.
+    #[doc(hidden)]
+    pub const fn set_grace(&mut self, grace: Duration) {
+        self.grace = grace;
+    }
+
+    /// Takes how the small messages between its two nodes have fared.
+    #[doc(hidden)]
+    pub fn count_messages(&mut self, messages: Messages) {
+        self.courtesy.count(messages);
     }
 
     /// How much the next record may hold; nothing while too much is under way, and once the lane takes no more.
@@ -267,13 +287,14 @@ impl Sender {
         let bytes = u128::from(self.acknowledged - self.sized.offset);
         let within = |duration: Duration| (bytes * duration.as_nanos() / elapsed.as_nanos()) as usize;
         self.record_bytes = within(LANE_RECORD_DURATION).clamp(LANE_RECORD_BYTES_MIN, LANE_RECORD_BYTES_FULL);
-        effects.push(Effect::Resize((LANE_WINDOW_BYTES_MIN + within(self.round_trip * 2)).min(LANE_WINDOW_BYTES_MAX)));
+        let beyond = self.courtesy.allow(within(self.round_trip * 2));
+        effects.push(Effect::Resize((LANE_WINDOW_BYTES_MIN + beyond).min(LANE_WINDOW_BYTES_MAX)));
         self.sized = Mark { offset: self.acknowledged, at: now };
     }
 
     fn tick(&mut self, now: MonotonicTime, relay: RelayState, effects: &mut Vec<Effect>) {
         self.ticked = now;
-        let round_trips = self.round_trip * ACK_TIMEOUT_ROUND_TRIPS;
+        let round_trips = self.round_trip * ACK_TIMEOUT_ROUND_TRIPS + self.grace;
         if self.awaits_ack() && now.duration_since(self.silent_since) >= round_trips.max(ACK_TIMEOUT_MIN) {
             // TCP falls silent for a lost packet too, so the circuit's probes decide.
             let probed = *self.probed.get_or_insert(now);
@@ -297,7 +318,9 @@ impl Sender {
     /// Ends a lane that carries little: small messages cost less on the circuit.
     fn check_rate(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
         // On a long path TCP needs some round trips to gain speed.
-        if now.duration_since(self.interval.at) < LANE_RATE_INTERVAL + self.round_trip * ACK_TIMEOUT_ROUND_TRIPS {
+        if now.duration_since(self.interval.at)
+            < LANE_RATE_INTERVAL + self.round_trip * ACK_TIMEOUT_ROUND_TRIPS + self.grace
+        {
             return;
         }
         // For an application that reads nothing, the stream would hold a second window.

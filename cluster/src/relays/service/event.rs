@@ -109,6 +109,9 @@ pub enum Event {
         /// Whether the pool has no other relay in service.
         is_alone: bool,
     },
+    /// Silent nodes get so much longer from now on, because the relay runs late.
+    #[doc(hidden)]
+    Grace { ms: u64 },
 }
 
 /// The timers of the relay service.
@@ -199,6 +202,7 @@ impl postroad_core::behavior::Event for Event {
             Self::GrantVerified { .. } => "grant-verified",
             Self::Timer(_) => "timer",
             Self::Resources { .. } => "resources",
+            Self::Grace { .. } => "grace",
         }
     }
 

@@ -52,8 +52,13 @@ impl Connection {
         is_unasked.then(|| self.last_activity.saturating_add(self.silence_before_ping()))
     }
 
-    pub(super) fn drop_due(&self) -> MonotonicTime {
-        self.last_activity.saturating_add(self.silence_max())
+    /// A relay that has not run for a while asks before it drops: the node's pings may be waiting in its socket.
+    pub(super) fn drop_due(&self, grace: Duration) -> MonotonicTime {
+        if self.ping_due().is_some() {
+            return MonotonicTime::NEVER;
+        }
+        let after_ping = self.pinged.saturating_add(RELAY_PINGS_AFTER);
+        self.last_activity.saturating_add(self.silence_max()).max(after_ping).saturating_add(grace)
     }
 }
 

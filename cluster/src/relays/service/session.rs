@@ -195,7 +195,7 @@ impl Relay {
     /// Pings sessions that have fallen silent, closes those that stay so (RP-33), and refuses what has waited long enough.
     pub(super) fn sweep(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
         self.sweeping = false;
-        let dropped = self.connections.iter().filter(|(_, known)| known.drop_due() <= turn.now);
+        let dropped = self.connections.iter().filter(|(_, known)| known.drop_due(self.grace) <= turn.now);
         let dropped = dropped.map(|(connection, known)| (*connection, known.silence_max()));
         for (connection, silence) in dropped.collect::<Vec<_>>() {
             let reason = format!("nothing came from the node for {} ms", silence.as_millis());
@@ -234,7 +234,8 @@ impl Relay {
         if !self.waiting.is_empty() {
             return Some(now);
         }
-        let sessions = self.connections.values().map(|known| known.ping_due().unwrap_or_else(|| known.drop_due()));
+        let sessions =
+            self.connections.values().map(|known| known.ping_due().unwrap_or_else(|| known.drop_due(self.grace)));
         let held = self.registrations.values().filter_map(|known| known.held_until);
         let drain = self.policy.as_ref().and_then(|held| held.disconnects).filter(|ends| *ends > now);
         sessions.chain(held).chain(drain).min()

@@ -94,6 +94,16 @@ impl Message for LaneFrame {
     const TAG: Option<u8> = Some(4);
 }
 
+/// The first frame of a trunk's stream. It is sent only on circuits above format level 2.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrunkFrame;
+
+impl Message for TrunkFrame {
+    const NAME: &'static str = "trunk frame";
+    const TAG: Option<u8> = Some(9);
+}
+
 /// The first frame of the stream by which the dialling end closes a surplus circuit, after which it opens nothing
 /// there. The other end ends that stream once nothing is open on its side either, and then opens nothing more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -18,6 +18,10 @@ impl QueueDelay {
         Self { base: Duration::MAX, late_since: None }
     }
 
+    pub(super) const fn base(&self) -> Duration {
+        self.base
+    }
+
     /// Takes the round trip of a packet, and returns whether that was late.
     pub(super) fn is_late(&mut self, now: Instant, round_trip: Duration) -> bool {
         self.base = self.base.min(round_trip);

@@ -116,7 +116,7 @@ impl Connection {
         let Ok(_permit) = self.0.calls.try_acquire() else { return Err(CallFailure::Busy) };
         let traced = context::trace_id().and_then(|trace| request.with_trace(trace, level));
         let request = codec::encode_at(level, traced.as_ref().unwrap_or(request));
-        let deadline = self.clock().sleep_until(self.clock().now().saturating_add(wait));
+        let deadline = self.clock().timeout(wait);
         let answer = tokio::select! {
             biased;
             answer = frame::ask(self.quinn(), &request, wait) => answer,

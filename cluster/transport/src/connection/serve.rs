@@ -123,7 +123,7 @@ where
         biased;
         sent = in_context(context, reply(&server, &mut stream, level, request, deadline)) => count(if sent { &counters.served } else { &counters.abandoned }),
         _ = abandoned => count(&counters.abandoned),
-        () = server.clock.sleep_until(deadline) => count(&counters.abandoned),
+        () = server.clock.timeout(deadline.duration_since(server.clock.now())) => count(&counters.abandoned),
     }
 }
 

@@ -128,7 +128,7 @@ pub(super) async fn listen(shared: Arc<Shared>, accepted: mpsc::Sender<InboundPe
 async fn greet(half_open: HalfOpen, incoming: Incoming, accepted: mpsc::Sender<InboundPeer>) {
     let shared = &half_open.0;
     let from = incoming.remote_address();
-    let deadline = shared.clock.sleep_until(shared.clock.now().saturating_add(HANDSHAKE_TIMEOUT));
+    let deadline = shared.clock.timeout(HANDSHAKE_TIMEOUT);
     let outcome = tokio::select! {
         biased;
         outcome = shake(shared, incoming, &accepted) => outcome,

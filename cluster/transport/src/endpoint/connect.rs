@@ -115,7 +115,7 @@ impl Endpoint {
         transport: Arc<TransportConfig>,
     ) -> Result<Connection, ConnectError> {
         let clock = &self.shared.clock;
-        let deadline = clock.sleep_until(clock.now().saturating_add(HANDSHAKE_TIMEOUT));
+        let deadline = clock.timeout(HANDSHAKE_TIMEOUT);
         let attempt = || dial(&self.shared, address, protocol, expect, Arc::clone(&transport));
         let dialling = async {
             // Circuits have no firewall in between that their relays do not know of.
@@ -139,7 +139,7 @@ pub(crate) async fn first_of_two<T, F: Future<Output = T>>(clock: &dyn Clock, at
     tokio::select! {
         biased;
         outcome = &mut first => return outcome,
-        () = clock.sleep_until(clock.now().saturating_add(SECOND_ATTEMPT_AFTER)) => {}
+        () = clock.timeout(SECOND_ATTEMPT_AFTER) => {}
     }
     tokio::select! {
         biased;

@@ -32,6 +32,9 @@ const SESSION: Liveness = Liveness { keep_alive: Duration::from_secs(20), idle_m
 /// The other connections have no pings. Nothing moves when one ends, so it may outlast a session's silence.
 const CONTROL: Liveness = Liveness { keep_alive: Duration::from_secs(1), idle_ms: 5_000 };
 
+/// The same with the largest grace on top.
+const PATIENT_CONTROL: Liveness = Liveness { keep_alive: Duration::from_secs(5), idle_ms: 25_000 };
+
 /// The timeouts and windows of a connection, for code that does not name the library.
 pub type Transport = TransportConfig;
 
@@ -58,9 +61,15 @@ pub fn session() -> Arc<TransportConfig> {
     with_idle(&SESSION, WINDOW_BYTES)
 }
 
-/// For a connection to a control node that this node dials (`postroad-control/1`), and for joining.
+/// For a connection to a control node that this node dials (`postroad-control/1`).
 pub fn control() -> Arc<TransportConfig> {
     with_idle(&CONTROL, WINDOW_BYTES)
+}
+
+/// The same where the control node may be overloaded. QUIC cannot change its timeouts later, so requests must have their own.
+#[doc(hidden)]
+pub fn patient_control() -> Arc<TransportConfig> {
+    with_idle(&PATIENT_CONTROL, WINDOW_BYTES)
 }
 
 /// For the connections that a listening endpoint accepts, whatever their protocol: the dialler's idle timeout counts

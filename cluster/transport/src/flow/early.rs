@@ -6,7 +6,7 @@ use bytes::Bytes;
 use postroad_cluster::limits::FLOW_EARLY_DATA_BYTES;
 use quinn::SendStream;
 
-use super::{FlowCounters, FlowEnd, tcp_reset};
+use super::{FlowCounters, FlowEnd, end::tcp_reset};
 use crate::network::TcpStream;
 
 /// What an application sends before its flow is admitted: it is forwarded at once and kept until then, so that it can

@@ -29,6 +29,10 @@ pub fn is_request_refused(error: &io::Error) -> bool {
     })
 }
 
+pub(super) fn tcp_reset(error: &io::Error) -> FlowEnd {
+    FlowEnd::TcpReset(error.kind())
+}
+
 /// How a flow ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FlowEnd {

@@ -8,6 +8,8 @@ use std::{
     task::{Poll, Waker},
 };
 
+use crate::lane::trunk::FlowPieces;
+
 const NAMED: u8 = 1;
 const MARKED: u8 = 2;
 const DRAINS: u8 = 4;
@@ -17,11 +19,13 @@ const ENDED: u8 = 16;
 /// A write has found the application's connection reset. The flow's two directions share nothing else.
 const RESET: u8 = 32;
 
-/// What a handover wants of the flow on one stream.
+/// What a handover wants of the flow on one stream, and what trunks have brought for it.
 #[derive(Debug, Default)]
 pub struct Tether {
     flags: AtomicU8,
     flow: Mutex<Option<Waker>>,
+    #[doc(hidden)]
+    pub pieces: FlowPieces,
 }
 
 impl Tether {
@@ -101,12 +105,18 @@ impl Tether {
     fn set(&self, more: u8) -> bool {
         let add = |flags| (flags & ENDED == 0).then_some(flags | more);
         let is_set = self.flags.fetch_update(Ordering::SeqCst, Ordering::SeqCst, add).is_ok();
+        self.wake();
+        is_set
+    }
+
+    /// Has the flow look at this again.
+    #[doc(hidden)]
+    pub fn wake(&self) {
         // Outside the lock, since a waker may do anything.
         let flow = self.flow.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if let Some(flow) = flow {
             flow.wake();
         }
-        is_set
     }
 }
 

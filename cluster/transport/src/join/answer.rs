@@ -86,7 +86,7 @@ pub enum JoinOutcome {
 /// Every wait is bounded, whatever the joiner does: [`HANDSHAKE_TIMEOUT`] for its request and for its acknowledgement,
 /// [`JOIN_ANSWER_TIMEOUT`] for the commit.
 pub async fn handle_join(joiner: Joiner, service: &impl JoinService) -> JoinOutcome {
-    let within = |wait| joiner.clock.sleep_until(joiner.clock.now().saturating_add(wait));
+    let within = |wait| joiner.clock.timeout(wait);
     let taken = tokio::select! {
         biased;
         taken = take(&joiner.quinn) => taken,

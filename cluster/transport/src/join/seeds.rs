@@ -150,7 +150,7 @@ async fn reach(
         let dialled = tokio::select! {
             biased;
             dialled = first_of_two(&*options.clock, || dial(quinn, options, reads, seed)) => dialled,
-            () = after(options, JOIN_SEED_TIMEOUT) => Err(SeedFailure::TimedOut(JOIN_SEED_TIMEOUT)),
+            () = options.clock.timeout(JOIN_SEED_TIMEOUT) => Err(SeedFailure::TimedOut(JOIN_SEED_TIMEOUT)),
         };
         let failed = |failure| attempts.lock().unwrap_or_else(PoisonError::into_inner).push((seed, failure));
         dialled.map(|dialled| (seed, dialled)).map_err(failed)
@@ -178,7 +178,7 @@ async fn try_seed(options: &JoinOptions, seed: SocketAddr, (connection, anchors)
     let response = tokio::select! {
         biased;
         response = ask(&connection, options) => response?,
-        () = after(options, JOIN_ANSWER_TIMEOUT) => return Err(SeedFailure::TimedOut(JOIN_ANSWER_TIMEOUT).into()),
+        () = options.clock.timeout(JOIN_ANSWER_TIMEOUT) => return Err(SeedFailure::TimedOut(JOIN_ANSWER_TIMEOUT).into()),
     };
     connection.close(VarInt::from_u32(0), b"DONE: the join was answered");
     match response {
@@ -202,7 +202,7 @@ async fn dial(
     let verifier = JoinVerifier::new(options.fingerprint, options.cluster.clone(), Arc::clone(&seen));
     let mut config =
         ClientConfig::new(tls::client_config(None, Arc::new(verifier), &options.clock, Protocol::Join, reads));
-    config.transport_config(transport::control());
+    config.transport_config(transport::patient_control());
     first_ids(&mut config, Arc::clone(&options.entropy));
     let connecting = quinn
         .connect_with(config, seed, SERVER_NAME)

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use postroad_cluster::relays::lane::{LaneEnd, Message, Violation, sender::RelayState};
+use postroad_cluster::relays::lane::{LaneEnd, Message, Violation, courtesy::Messages, sender::RelayState};
 use postroad_core::time::{Clock, MonotonicTime, Timer};
 use quinn::{RecvStream, SendStream};
 
@@ -32,6 +32,12 @@ pub trait LaneOwner: Send + Sync {
     fn count(&self, bytes: usize);
     /// The sender ends the lane. Another reason follows if it is lost before all has arrived.
     fn ends(&mut self, reason: LaneEnd);
+
+    /// How the small messages to the same node have fared.
+    #[doc(hidden)]
+    fn messages(&self) -> Messages {
+        Messages::default()
+    }
 }
 
 /// One end of a lane that its relay has joined with the other.

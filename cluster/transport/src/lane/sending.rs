@@ -112,6 +112,8 @@ impl Sending {
 
     fn tick(&mut self, context: &mut Context<'_>) -> Step {
         ready!(self.lane.poll_due(context, self.sender.next_due()));
+        self.sender.count_messages(self.lane.owner.messages());
+        self.sender.set_grace(self.lane.clock.grace());
         self.on(Event::Tick(self.lane.owner.relay_state()))
     }
 

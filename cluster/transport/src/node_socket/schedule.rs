@@ -66,7 +66,9 @@ impl Schedule {
             tokio::select! {
                 biased;
                 () = self.earlier.notified() => {}
-                () = clock.sleep_until(first), if first != MonotonicTime::NEVER => {}
+                () = clock.sleep_until(first), if first != MonotonicTime::NEVER => {
+                    clock.note_wakeup(clock.now().duration_since(first));
+                }
             }
         }
     }

@@ -151,6 +151,7 @@ impl Shared {
     }
 
     fn handle(self: &Arc<Self>, now: MonotonicTime, address: SocketAddr, peer: &mut Peer, event: Event) {
+        peer.fallback.set_grace(self.clock.grace());
         if let Some(effect) = peer.fallback.on(now, event) {
             self.carry_out(address, peer, effect);
         }
@@ -232,7 +233,7 @@ async fn tick(shared: Arc<Shared>) {
     loop {
         shared.ticks_needed.notified().await;
         let now = shared.clock.now();
-        shared.clock.sleep_until(now.saturating_add(FALLBACK_TICK)).await;
+        shared.clock.sleep_until(now.saturating_add(FALLBACK_TICK + shared.clock.grace() / 5)).await;
         let (now, mut peers) = (shared.clock.now(), shared.peers());
         for (address, peer) in &mut *peers {
             if peer.fallback.needs_ticks() {

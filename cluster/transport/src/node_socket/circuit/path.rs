@@ -124,6 +124,7 @@ impl Inner {
         // By the path that quinn sent it on. With a full socket it stays, unless the event moves the circuit.
         let _ = self.flush(now);
         let mut effects = std::mem::take(&mut self.effects);
+        self.circuit.set_grace(self.common.clock.grace());
         self.circuit.on(now, event, &mut effects);
         // Headers first: an effect may send.
         self.rewrite_paths();

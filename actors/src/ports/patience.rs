@@ -1,0 +1,165 @@
+//! How long a node waits for its peers and before its retries, by how late it runs.
+
+use std::{
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use postroad_cluster::{
+    limits::{
+        CATCH_UP_MAX, GRACE_MAX, LATENESS_MIN, LATENESS_PINGS, OVERLOAD_LOG_INTERVAL, OVERLOADED_GRACE,
+        TIMEOUT_GRACE_FACTOR,
+    },
+    relays::{lateness::Lateness, retries::Retries},
+};
+use postroad_core::time::{Clock, MonotonicTime, Timer};
+use postroad_runtime::locks::lock;
+
+#[derive(Debug)]
+pub(crate) struct Patience {
+    clock: Arc<dyn Clock>,
+    lateness: Mutex<Lateness>,
+    /// Whether the last ping or timer has left a grace. Circuits ask at each tick, and otherwise need no lock.
+    may_be_late: AtomicBool,
+    retries: Mutex<Retries>,
+    /// When the log may say next that the node is overloaded.
+    logs_from: Mutex<MonotonicTime>,
+}
+
+impl Patience {
+    pub(super) fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
+        let (lateness, may_be_late, retries, logs_from) = Default::default();
+        Arc::new(Self { clock, lateness, may_be_late, retries, logs_from })
+    }
+
+    /// Takes how late the answer to a ping was.
+    pub(crate) fn note(&self, late: Duration) {
+        self.change(|lateness, now| lateness.note(now, late));
+    }
+
+    /// The same for a ping to the node's own relay.
+    pub(crate) fn note_own(&self, late: Duration) {
+        self.change(|lateness, now| lateness.note_own(now, late));
+    }
+
+    pub(super) fn note_wakeup(&self, late: Duration) {
+        self.change(|lateness, now| lateness.note_wakeup(now, late));
+    }
+
+    /// Gives peers all the grace that there is, in a process that has no pings to judge by.
+    pub(crate) fn assume_late(&self) {
+        (0..LATENESS_PINGS).for_each(|_| self.note(GRACE_MAX));
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Lateness, MonotonicTime)) {
+        let (now, mut lateness) = (self.clock.now(), lock(&self.lateness));
+        change(&mut lateness, now);
+        let grace = lateness.grace(now);
+        self.may_be_late.store(!grace.is_zero(), Ordering::Relaxed);
+        if grace >= OVERLOADED_GRACE && now >= *lock(&self.logs_from) {
+            *lock(&self.logs_from) = now.saturating_add(OVERLOAD_LOG_INTERVAL);
+            tracing::info!(
+                grace_ms = grace.as_millis() as u64,
+                "this node or its relays run late: peers get longer to answer"
+            );
+        }
+    }
+
+    pub(super) fn grace(&self) -> Duration {
+        if self.may_be_late.load(Ordering::Relaxed) {
+            lock(&self.lateness).grace(self.clock.now())
+        } else {
+            Duration::ZERO
+        }
+    }
+
+    /// Plans a retry with this backoff, and returns how long it has to wait.
+    pub(crate) fn retry_after(&self, backoff: Duration) -> Duration {
+        let grace = self.grace();
+        lock(&self.retries).plan(self.clock.now(), backoff, grace)
+    }
+
+    pub(super) fn timeout(self: &Arc<Self>, wait: Duration) -> Timer {
+        let (this, usual) = (Arc::clone(self), self.clock.now().saturating_add(wait));
+        Box::pin(async move {
+            let mut due = usual;
+            loop {
+                this.clock.sleep_until(due).await;
+                let grace = (this.grace() * TIMEOUT_GRACE_FACTOR).min(GRACE_MAX);
+                let (now, extended) = (this.clock.now(), usual.saturating_add(grace));
+                if now < extended {
+                    due = extended;
+                    continue;
+                }
+                // The process did not run, so the answer may be waiting in its socket.
+                let overslept = now.duration_since(due);
+                if overslept >= LATENESS_MIN {
+                    this.clock.sleep_until(now.saturating_add(overslept.min(CATCH_UP_MAX))).await;
+                }
+                return;
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use postroad_runtime::testing::TestClock;
+    use tokio::time::{Instant, advance, sleep};
+
+    use super::*;
+
+    const fn ms(millis: u64) -> Duration {
+        Duration::from_millis(millis)
+    }
+
+    fn new_patience() -> Arc<Patience> {
+        Patience::new(Arc::new(TestClock::default()))
+    }
+
+    fn note_pings(patience: &Patience, late: Duration) {
+        for _ in 0..LATENESS_PINGS {
+            patience.note(late);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_timeout_grows_by_the_grace_that_holds_when_it_is_due() {
+        // How late the pings are before the wait and in its middle, and how long it lasts.
+        for (before, meanwhile, lasts) in [(0, 0, 1_000), (100, 100, 2_600), (0, 100, 2_600), (100, 0, 1_000)] {
+            let (patience, start) = (new_patience(), Instant::now());
+            note_pings(&patience, ms(before));
+            let timeout = tokio::spawn(patience.timeout(ms(1_000)));
+            sleep(ms(500)).await;
+            note_pings(&patience, ms(meanwhile));
+            timeout.await.unwrap();
+            assert_eq!(start.elapsed(), ms(lasts), "{before} ms, then {meanwhile} ms");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_process_that_has_overslept_gets_time_to_catch_up() {
+        for (overslept, catch_up) in [(ms(24), ms(0)), (ms(300), ms(300)), (ms(60_000), CATCH_UP_MAX)] {
+            let timeout = new_patience().timeout(ms(1_000));
+            advance(ms(1_000) + overslept).await;
+            let woke = Instant::now();
+            timeout.await;
+            assert_eq!(woke.elapsed(), catch_up, "{overslept:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_process_that_oversleeps_again_catches_up_only_once() {
+        let timeout = tokio::spawn(new_patience().timeout(ms(1_000)));
+        advance(ms(1_300)).await;
+        sleep(ms(100)).await;
+        assert!(!timeout.is_finished());
+        advance(ms(5_000)).await;
+        let woke = Instant::now();
+        timeout.await.unwrap();
+        assert_eq!(woke.elapsed(), Duration::ZERO);
+    }
+}

@@ -1,0 +1,79 @@
+//! Tells the losses of a lossy path from those of congestion. Cubic takes every loss for congestion: with 0.5 % of loss it
+//! sends some 25 kB for each round trip, however wide the path is.
+
+use std::time::Duration;
+
+use postroad_cluster::limits::{RANDOM_LOSS_BYTES_MIN, RANDOM_LOSS_DIVISOR, RANDOM_LOSS_QUEUE_MIN};
+
+/// The losses of one path.
+#[derive(Clone, Debug)]
+pub(super) struct RandomLoss {
+    /// How many bytes may be lost before that counts. Acknowledged bytes refill it.
+    allowance: u64,
+    /// The smoothed round trip, and the shortest one of this path.
+    round_trip: Duration,
+    base: Duration,
+}
+
+impl RandomLoss {
+    pub(super) const fn new() -> Self {
+        Self { allowance: RANDOM_LOSS_BYTES_MIN, round_trip: Duration::ZERO, base: Duration::MAX }
+    }
+
+    pub(super) fn acknowledged(&mut self, bytes: u64, window: u64, (round_trip, base): (Duration, Duration)) {
+        let most = (window / RANDOM_LOSS_DIVISOR).max(RANDOM_LOSS_BYTES_MIN);
+        self.allowance = (self.allowance + bytes / RANDOM_LOSS_DIVISOR).min(most);
+        (self.round_trip, self.base) = (round_trip, base);
+    }
+
+    /// Whether a loss of so many bytes is no sign of congestion: losses are few, and no queue has built up.
+    pub(super) fn excuses(&mut self, bytes: u64) -> bool {
+        let has_queue = self.round_trip.saturating_sub(self.base) > (self.base / 4).max(RANDOM_LOSS_QUEUE_MIN);
+        let is_excused = !has_queue && bytes <= self.allowance;
+        self.allowance = self.allowance.saturating_sub(bytes);
+        is_excused
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WINDOW: u64 = 1_000_000;
+    const FAR: Duration = Duration::from_millis(40);
+
+    #[test]
+    fn rare_losses_are_excused_and_frequent_ones_are_not() {
+        for (one_in, is_excused) in [(200, true), (50, true), (20, false)] {
+            let mut loss = RandomLoss::new();
+            let excused = (0..100).filter(|_| {
+                loss.acknowledged(one_in * 1_400, WINDOW, (FAR, FAR));
+                loss.excuses(1_400)
+            });
+            assert_eq!(excused.count() == 100, is_excused, "one in {one_in}");
+        }
+    }
+
+    #[test]
+    fn a_long_time_without_loss_excuses_only_a_part_of_the_window() {
+        for (window, most) in [(10_000, RANDOM_LOSS_BYTES_MIN), (WINDOW, WINDOW / RANDOM_LOSS_DIVISOR)] {
+            let mut loss = RandomLoss::new();
+            loss.acknowledged(1 << 30, window, (FAR, FAR));
+            assert!(!loss.clone().excuses(most + 1), "{window}");
+            assert!(loss.excuses(most), "{window}");
+            assert!(!loss.excuses(1), "{window}");
+        }
+    }
+
+    #[test]
+    fn no_loss_is_excused_while_a_queue_stands() {
+        for (base_ms, now_ms, is_excused) in [(40, 50, true), (40, 51, false), (1, 4, true), (1, 5, false)] {
+            let mut loss = RandomLoss::new();
+            let base = Duration::from_millis(base_ms);
+            loss.acknowledged(1_400, WINDOW, (Duration::from_millis(now_ms), base));
+            assert_eq!(loss.excuses(1_400), is_excused, "{now_ms} ms after {base_ms} ms");
+            loss.acknowledged(1_400, WINDOW, (base, base));
+            assert!(loss.excuses(1_400), "the queue is gone");
+        }
+    }
+}

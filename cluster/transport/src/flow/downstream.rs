@@ -1,0 +1,145 @@
+//! The direction of a flow that ends at this node's application: joins what its stream, its trunk and its lanes carry.
+
+use std::{
+    future::poll_fn,
+    io::{self, IoSlice},
+    pin::pin,
+    task::Poll,
+};
+
+use bytes::{Buf as _, Bytes};
+use postroad_cluster::{limits::FLOW_CHUNKS, relays::lane::trunk::Piece};
+use quinn::RecvStream;
+
+use super::{
+    counters::FlowCounters,
+    end::{FlowEnd, tcp_reset},
+    local_end::Sink,
+};
+use crate::{
+    lane::{LaneError, LaneQueue, LaneSource, Receiving, trunk::FlowPieces},
+    network::TcpWrite as _,
+};
+
+/// Copies until the stream has ended. Whoever adds a piece must wake the task.
+pub(super) async fn downstream(
+    recv: &mut RecvStream,
+    write: &mut Sink,
+    (counters, pieces): (&FlowCounters, &FlowPieces),
+    lanes: Option<&dyn LaneSource>,
+) -> Result<(), FlowEnd> {
+    let mut queue = LaneQueue::default();
+    let mut out = Out { write, counters, pieces, has_ended: false };
+    while !out.has_ended {
+        let offset = counters.received_bytes();
+        let has_piece = || pieces.next_offset().is_some_and(|next| next <= offset);
+        // An idle flow waits with no more than this.
+        let first = tokio::select! {
+            biased;
+            () = poll_fn(|_| if has_piece() { Poll::Ready(()) } else { Poll::Pending }) => {
+                out.write(&mut []).await?;
+                continue;
+            }
+            first = recv.read_chunk(usize::MAX, true) => first?,
+            lane = poll_fn(|context| lanes.map_or(Poll::Pending, |it| queue.poll_at(context, it.slot(), offset))) => {
+                Receiving::new(lane, offset).carry(out.write, |bytes| counters.note_received(bytes)).await?;
+                continue;
+            }
+            // While there is nothing to write, a reset would go unnoticed.
+            () = poll_fn(|context| out.write.poll_closed(context)) => {
+                return Err(FlowEnd::TcpReset(io::ErrorKind::ConnectionReset));
+            }
+        };
+        let Some(first) = first else {
+            // They may have arrived since the last look.
+            out.write(&mut []).await?;
+            return if pieces.next_offset().is_some() { Err(LaneError::Peer.into()) } else { out.shut_down().await };
+        };
+        // A small message is one chunk, and needs no list.
+        let Some(second) = at_once(recv.read_chunk(usize::MAX, true)).await.transpose()?.flatten() else {
+            out.write(&mut [first.bytes]).await?;
+            continue;
+        };
+        let mut chunks = vec![Bytes::new(); FLOW_CHUNKS];
+        (chunks[0], chunks[1]) = (first.bytes, second.bytes);
+        let more = at_once(recv.read_chunks(&mut chunks[2..])).await;
+        let count = 2 + more.transpose()?.flatten().unwrap_or(0);
+        out.write(&mut chunks[..count]).await?;
+    }
+    // A piece has brought the end of file. The sender takes the stop of its stream for the word that it has arrived.
+    Ok(())
+}
+
+/// The result of a future that is ready at its first poll.
+async fn at_once<T>(future: impl Future<Output = T>) -> Option<T> {
+    let mut future = pin!(future);
+    poll_fn(|context| match future.as_mut().poll(context) {
+        Poll::Ready(value) => Poll::Ready(Some(value)),
+        Poll::Pending => Poll::Ready(None),
+    })
+    .await
+}
+
+/// The application, and what it has got.
+struct Out<'a> {
+    write: &'a mut Sink,
+    counters: &'a FlowCounters,
+    pieces: &'a FlowPieces,
+    has_ended: bool,
+}
+
+impl Out<'_> {
+    /// Writes chunks that were read from the stream, and the pieces that belong before, between and right after them.
+    async fn write(&mut self, chunks: &mut [Bytes]) -> Result<(), FlowEnd> {
+        loop {
+            let offset = self.counters.received_bytes();
+            let before_piece = self.pieces.next_offset().map_or(Some(u64::MAX), |next| next.checked_sub(offset));
+            match before_piece.ok_or(LaneError::Peer)? {
+                // Few flows get pieces, so none of the others has room for this.
+                0 => Box::pin(self.write_pieces(offset)).await?,
+                _ if chunks.iter().all(Bytes::is_empty) => return Ok(()),
+                bytes_max => self.write_some(chunks, usize::try_from(bytes_max).unwrap_or(usize::MAX)).await?,
+            }
+        }
+    }
+
+    async fn write_pieces(&mut self, offset: u64) -> Result<(), FlowEnd> {
+        let mut taken = self.pieces.take(offset);
+        let (weight, is_last) =
+            (taken.iter().map(|it| Piece::weight(it.len())).sum(), taken.iter().any(Bytes::is_empty));
+        while !taken.iter().all(Bytes::is_empty) {
+            self.write_some(&mut taken, usize::MAX).await?;
+        }
+        self.pieces.note_taken(weight);
+        if is_last { self.shut_down().await } else { Ok(()) }
+    }
+
+    /// Writes as much as one call takes, and at most so many bytes.
+    async fn write_some(&mut self, chunks: &mut [Bytes], bytes_max: usize) -> Result<(), FlowEnd> {
+        let written = poll_fn(|context| {
+            let (mut slices, mut count, mut room) = ([IoSlice::new(&[]); FLOW_CHUNKS], 0, bytes_max);
+            for chunk in chunks.iter().filter(|chunk| !chunk.is_empty()) {
+                let part = &chunk[..chunk.len().min(room)];
+                (slices[count], room) = (IoSlice::new(part), room - part.len());
+                count += usize::from(!part.is_empty());
+            }
+            self.write.poll_write(context, &slices[..count])
+        });
+        let mut written = written.await.map_err(|error| tcp_reset(&error))?;
+        if written == 0 {
+            return Err(FlowEnd::TcpReset(io::ErrorKind::WriteZero));
+        }
+        self.counters.note_received(written);
+        for chunk in chunks {
+            let part = written.min(chunk.len());
+            chunk.advance(part);
+            written -= part;
+        }
+        Ok(())
+    }
+
+    async fn shut_down(&mut self) -> Result<(), FlowEnd> {
+        self.has_ended = true;
+        poll_fn(|context| self.write.poll_shutdown(context)).await.map_err(|error| tcp_reset(&error))
+    }
+}

@@ -1,0 +1,103 @@
+//! Which way the bytes of one direction take: the flow's stream or its circuit's trunk, and when it opens a lane of its own.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use postroad_cluster::{
+    limits::{FLOW_READ_BYTES, LANE_AFTER_BYTES_BESIDE_TRUNK_FACTOR, TRUNK_PIECE_DIVISOR, TRUNK_READ_BYTES},
+    relays::lane::sender::Burst,
+};
+use quinn::{SendStream, WriteError};
+
+use super::FlowCounters;
+use crate::lane::{
+    LaneSource,
+    trunk::{FlowPieces, Outbox},
+};
+
+pub(super) struct Route<'a> {
+    counters: &'a FlowCounters,
+    pieces: &'a FlowPieces,
+    lanes: Option<&'a dyn LaneSource>,
+    /// The trunk of the flow's last piece and where that ends, until it is known to have arrived.
+    under_way: Option<(Arc<Outbox>, u64)>,
+    burst: Burst,
+    /// What the flow had sent when it last received something, and what it had received then.
+    turned: (u64, u64),
+}
+
+impl<'a> Route<'a> {
+    pub(super) fn new(counters: &'a FlowCounters, pieces: &'a FlowPieces, lanes: Option<&'a dyn LaneSource>) -> Self {
+        Self { counters, pieces, lanes, under_way: None, burst: Burst::default(), turned: (0, 0) }
+    }
+
+    /// Sends the next bytes. Returns whether they have gone to the stream.
+    pub(super) async fn send(&mut self, stream: &mut SendStream, bytes: Bytes) -> Result<bool, WriteError> {
+        self.under_way.take_if(|(trunk, end)| trunk.has_arrived(*end));
+        let is_large = |lanes: &&dyn LaneSource| bytes.len() as u64 >= lanes.after_bytes() / TRUNK_PIECE_DIVISOR;
+        let trunk = match &self.under_way {
+            // On the stream they would have to wait for the pieces before them.
+            Some((trunk, _)) => Some(Arc::clone(trunk)),
+            None => self.lanes.filter(is_large).and_then(|lanes| lanes.trunk(bytes.len())),
+        };
+        if !self.pieces.has_window_for(bytes.len()) {
+            self.settle().await;
+        }
+        if let Some(trunk) = trunk
+            && let Some(end) = self.push(&trunk, stream, &bytes)
+        {
+            trunk.has_room_after(end).await;
+            return Ok(false);
+        }
+        self.settle().await;
+        stream.write_chunk(bytes).await.map(|()| true)
+    }
+
+    /// Tells the other end that the application sends no more, if pieces are under way. The stream could say so only after
+    /// they have arrived. Returns whether it has.
+    pub(super) fn send_end(&mut self, stream: &SendStream) -> bool {
+        let under_way = self.under_way.clone().filter(|(trunk, end)| !trunk.has_arrived(*end));
+        under_way.and_then(|(trunk, _)| self.push(&trunk, stream, &Bytes::new())).is_some()
+    }
+
+    /// How much the next read may take.
+    pub(super) fn read_bytes(&self) -> usize {
+        if self.lanes.is_some_and(LaneSource::has_trunk) { TRUNK_READ_BYTES } else { FLOW_READ_BYTES }
+    }
+
+    fn push(&mut self, trunk: &Arc<Outbox>, stream: &SendStream, bytes: &Bytes) -> Option<u64> {
+        if !self.pieces.has_window_for(bytes.len()) {
+            return None;
+        }
+        let end = trunk.push(stream.id().into(), self.counters.sent_bytes(), bytes)?;
+        self.pieces.note_sent(bytes.len());
+        self.under_way = Some((Arc::clone(trunk), end));
+        Some(end)
+    }
+
+    /// Completes once all pieces of the flow have arrived.
+    pub(super) async fn settle(&mut self) {
+        if let Some((trunk, end)) = self.under_way.take() {
+            trunk.arrival(end).await;
+        }
+    }
+
+    /// Counts bytes that were sent, and returns whether the flow has earned a lane of its own. Beside a trunk only a transfer
+    /// has, and no row of answers.
+    pub(super) fn earns_lane(&mut self, bytes: usize) -> bool {
+        let Some(lanes) = self.lanes else { return false };
+        let (sent, received) = (self.counters.sent_bytes(), self.counters.received_bytes());
+        if received != self.turned.1 {
+            self.turned = (sent, received);
+        }
+        let is_transfer =
+            sent - self.turned.0 >= lanes.after_bytes().saturating_mul(LANE_AFTER_BYTES_BESIDE_TRUNK_FACTOR);
+        self.burst.add(self.counters.last_activity(), bytes) >= lanes.after_bytes()
+            && (is_transfer || !lanes.has_trunk())
+    }
+
+    /// No lane was to be had.
+    pub(super) fn pause(&mut self) {
+        self.burst.pause(self.counters.last_activity());
+    }
+}

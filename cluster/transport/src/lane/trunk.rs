@@ -1,0 +1,129 @@
+//! Trunks on sockets: the bytes of what [`postroad_cluster::relays::lane::trunk`] describes.
+//!
+//! - `outbox`: the pieces that wait for the lane; `inbox`: those that wait for their application
+//! - `sorter`: takes the lane's bytes apart into pieces
+
+mod inbox;
+mod outbox;
+mod sorter;
+
+use std::{future::poll_fn, io::IoSlice, sync::Arc};
+
+use postroad_cluster::{limits::LANE_ACK_DELAY, relays::lane::trunk::Notice};
+use postroad_core::time::Clock;
+use quinn::{ReadExactError, RecvStream, SendStream};
+
+pub use self::{inbox::FlowPieces, outbox::Outbox};
+use self::{inbox::Notices, outbox::Pieces, sorter::Sorter};
+use super::{Lane, LaneError, LaneQueue, LaneSlot, Receiving, Sending};
+use crate::network::TcpWrite as _;
+
+/// The flows of a trunk's circuit.
+pub trait TrunkFlows: Send + Sync + 'static {
+    /// Calls `act` with the pieces of the flow on a stream, unless that has ended or cannot have begun. Wakes the flow if `act`
+    /// returns true.
+    fn with(&self, stream: u64, act: &mut dyn FnMut(&FlowPieces) -> bool);
+    /// The streams of all flows.
+    fn streams(&self) -> Vec<u64>;
+}
+
+/// Whether the other end takes a trunk on this stream.
+pub async fn is_accepted(recv: &mut RecvStream) -> bool {
+    matches!(read_notice(recv).await, Ok(Some(Notice::Arrived(0))))
+}
+
+async fn read_notice(recv: &mut RecvStream) -> Result<Option<Notice>, LaneError> {
+    let mut encoded = [0; Notice::BYTES];
+    match recv.read_exact(&mut encoded).await {
+        Ok(()) => Ok(Some(Notice::decode(&encoded)?)),
+        Err(ReadExactError::FinishedEarly(_)) => Ok(None),
+        Err(ReadExactError::ReadError(error)) => Err(LaneError::Circuit(error)),
+    }
+}
+
+/// Sends pieces until the lane has ended and the receiver has finished. Returns whether all of them have arrived.
+pub async fn send(
+    outbox: &Arc<Outbox>,
+    (lane, after_bytes): (Box<Lane>, u64),
+    (mut send, mut recv): (SendStream, RecvStream),
+    flows: &dyn TrunkFlows,
+) -> bool {
+    let pieces = async {
+        let mut sending = Sending::new(lane, 0, after_bytes);
+        sending.carry(&mut Pieces::new(outbox), |_| {}).await?;
+        let mut rest = outbox.close();
+        let last = async {
+            send.write_all_chunks(&mut rest).await.map_err(|_| LaneError::Peer)?;
+            send.finish().map_err(|_| LaneError::Peer)
+        };
+        tokio::try_join!(biased; sending.finish(), last)
+    };
+    let notices = async {
+        while let Some(notice) = read_notice(&mut recv).await? {
+            match notice {
+                Notice::Arrived(bytes) => outbox.arrived(bytes)?,
+                Notice::Taken { flow, weight } => flows.with(flow, &mut |pieces| {
+                    pieces.note_taken_by_peer(weight);
+                    false
+                }),
+            }
+        }
+        // Ends the other half too, which has nothing left to do unless the receiver has failed.
+        Err::<(), _>(LaneError::Peer)
+    };
+    let _ = tokio::try_join!(biased; pieces, notices);
+    outbox.close();
+    outbox.is_settled()
+}
+
+/// Gives the flows their pieces until the sender has finished. If anything fails, the sender finds pieces missing.
+pub async fn receive(
+    slot: &LaneSlot,
+    (mut send, mut recv): (SendStream, RecvStream),
+    flows: Arc<dyn TrunkFlows>,
+    clock: &dyn Clock,
+) {
+    let notices = Arc::new(Notices::default());
+    if send.write_all(&Notice::Arrived(0).encode()).await.is_err() {
+        return;
+    }
+    for stream in flows.streams() {
+        flows.with(stream, &mut |pieces| {
+            pieces.tell_again(&notices);
+            false
+        });
+    }
+    let pieces = async {
+        let (mut queue, mut sorter) = (LaneQueue::default(), Sorter::new(flows, Arc::clone(&notices)));
+        let lane = tokio::select! {
+            biased;
+            lane = poll_fn(|context| queue.poll_at(context, slot, 0)) => lane,
+            // The sender has got no lane.
+            _ = recv.read_chunk(1, true) => return Err(LaneError::Peer),
+        };
+        Receiving::new(lane, 0).carry(&mut sorter, |_| {}).await?;
+        while let Some(chunk) = recv.read_chunk(usize::MAX, true).await.map_err(LaneError::Circuit)? {
+            let sorted = poll_fn(|context| sorter.poll_write(context, &[IoSlice::new(&chunk.bytes)])).await;
+            sorted.map_err(|_| LaneError::Peer)?;
+        }
+        notices.end();
+        Ok(())
+    };
+    let tell = async {
+        loop {
+            notices.changed().await;
+            tokio::select! {
+                biased;
+                () = notices.urgent() => {}
+                () = clock.sleep_until(clock.now().saturating_add(LANE_ACK_DELAY)) => {}
+            }
+            let (encoded, is_last) = notices.take();
+            send.write_all(&encoded).await.map_err(|_| LaneError::Peer)?;
+            if is_last {
+                return Ok(());
+            }
+        }
+    };
+    // Dropping the stream finishes it.
+    let _ = tokio::try_join!(biased; pieces, tell);
+}
