@@ -17,14 +17,15 @@ use postroad_cluster::{
     balancer::proxy_header::TrustedSources,
     control::releases::Release,
     failure_domain::FailureDomain,
-    limits::{CIRCUIT_PACKET_BYTES, CLOCK_OFF_MIN, LANE_AFTER_BYTES, LEVEL_RAISE_WAIT},
+    limits::{CATCH_UP_MAX, CIRCUIT_PACKET_BYTES, CLOCK_OFF_MIN, GRACE_MAX, LANE_AFTER_BYTES, LEVEL_RAISE_WAIT},
 };
 use postroad_core::{
+    behavior::Behavior,
     level::Level,
     time::{Clock, Entropy, MonotonicTime, Timer, WallTime},
 };
 use postroad_raft::{Observer, Retention, Timeouts};
-use postroad_runtime::locks::lock;
+use postroad_runtime::{handle::Handle as ActorHandle, locks::lock};
 use postroad_store::{Disk, NodeStore, StoreError, TimeFloor, WriteMode};
 use postroad_transport::network::Network;
 use tokio::runtime::Handle;
@@ -287,6 +288,23 @@ impl Clock for FlooredClock {
     fn timeout(&self, wait: Duration) -> Timer {
         self.patience.timeout(wait)
     }
+}
+
+/// As [`ActorHandle::spawn_for_event`], for work that waits for another node: that gets the grace of a late node too.
+pub(crate) fn spawn_patiently<B: Behavior, R: Send + 'static>(
+    (me, clock): (&ActorHandle<B, R>, &dyn Clock),
+    within: Duration,
+    expired: B::Event,
+    work: impl Future<Output = B::Event> + Send + 'static,
+) {
+    let timeout = clock.timeout(within);
+    me.spawn_for_event(within + GRACE_MAX + CATCH_UP_MAX, expired.clone(), async move {
+        tokio::select! {
+            biased;
+            event = work => event,
+            () = timeout => expired,
+        }
+    });
 }
 
 /// Sleeps on `clock`.

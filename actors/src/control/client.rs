@@ -119,7 +119,7 @@ impl ControlClient {
         let connection = tokio::select! {
             biased;
             connection = dialling => connection.map_err(ControlError::Dial)?,
-            () = postroad_core::time::Clock::timeout(&*context.node.clock, DIAL_TIMEOUT) => return Err(ControlError::Silent(to)),
+            () = sleep(&*context.node.clock, DIAL_TIMEOUT) => return Err(ControlError::Silent(to)),
         };
         *slot = Some(connection.clone());
         Ok(connection)

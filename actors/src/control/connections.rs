@@ -43,7 +43,7 @@ use crate::{
         stale_policy, tunnel,
     },
     dial,
-    ports::sleep,
+    ports::{sleep, spawn_patiently},
     snapshot,
 };
 
@@ -81,7 +81,7 @@ impl ControlHandler {
                 }
             }
         };
-        me.spawn_for_event(DIAL_TIMEOUT, late, work);
+        spawn_patiently((me, &*self.context.node.clock), DIAL_TIMEOUT, late, work);
     }
 
     fn begin(&mut self, node: NodeId, number: u64, me: &Me) {

@@ -99,11 +99,11 @@ async fn send(
         };
         return connection.call_at::<_, ControlResponse>(level, &request, CALL_TIMEOUT).await.map(|_| false);
     }
-    let bytes = codec::encode_at(level, &report);
+    let (bytes, wait) = (codec::encode_at(level, &report), CALL_TIMEOUT + context.node.clock.patience.timeout_grace());
     // The second attempt has the whole report, for a control node that lacks the previous one.
     for _ in 0..2 {
         let request = ControlRequest::ReportUpdate { release: release.clone(), report: encoder.encode(&bytes) };
-        match connection.call_at(level, &request, CALL_TIMEOUT).await? {
+        match connection.call_at(level, &request, wait).await? {
             ControlResponse::Refused(_) => encoder.reset(),
             answer => return Ok(answer == ControlResponse::Done),
         }

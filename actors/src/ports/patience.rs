@@ -76,6 +76,11 @@ impl Patience {
         }
     }
 
+    /// How much longer than usual a request or a dial may take.
+    pub(crate) fn timeout_grace(&self) -> Duration {
+        (self.grace() * TIMEOUT_GRACE_FACTOR).min(GRACE_MAX)
+    }
+
     /// Plans a retry with this backoff, and returns how long it has to wait.
     pub(crate) fn retry_after(&self, backoff: Duration) -> Duration {
         let grace = self.grace();
@@ -88,8 +93,7 @@ impl Patience {
             let mut due = usual;
             loop {
                 this.clock.sleep_until(due).await;
-                let grace = (this.grace() * TIMEOUT_GRACE_FACTOR).min(GRACE_MAX);
-                let (now, extended) = (this.clock.now(), usual.saturating_add(grace));
+                let (now, extended) = (this.clock.now(), usual.saturating_add(this.timeout_grace()));
                 if now < extended {
                     due = extended;
                     continue;

@@ -34,7 +34,7 @@ use postroad_transport::{
 use crate::{
     addresses,
     context::STOPPING_REASON,
-    ports::sleep,
+    ports::{sleep, spawn_patiently},
     relays::{
         RelaysContext,
         context::RelaySession,
@@ -130,7 +130,7 @@ impl PeerHandler {
                 Err(error) => refused(error.to_string()),
             }
         };
-        me.spawn_for_event(CALL_TIMEOUT * 2, late, work);
+        spawn_patiently((me, &*self.context.node.clock), CALL_TIMEOUT * 2, late, work);
     }
 
     fn channel_close(&self, relay: NodeId, circuit: CircuitId, me: &Me) {
@@ -187,7 +187,7 @@ impl PeerHandler {
                 Err(error) => failed(error.to_string()),
             }
         };
-        me.spawn_for_event(DIAL_TIMEOUT, late, work);
+        spawn_patiently((me, &*self.context.node.clock), DIAL_TIMEOUT, late, work);
     }
 
     fn up(&mut self, circuit: CircuitId, number: u64, me: &Me) {

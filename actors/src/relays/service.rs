@@ -32,6 +32,7 @@ use tokio::{
 use crate::{
     addresses,
     context::NodeContext,
+    ports::spawn_patiently,
     relay_call::AnswerFuture,
     relays::{
         RelaysContext, grants,
@@ -77,7 +78,7 @@ impl RelayHandler {
                     .map_err(|error| error.to_string()),
             )
         };
-        me.spawn_for_event(CALL_TIMEOUT * 2, late, work);
+        spawn_patiently((me, &*self.context.node.clock), CALL_TIMEOUT * 2, late, work);
     }
 
     /// Queues what a node is to know. One that takes so little that its queue is full is disconnected: it learns

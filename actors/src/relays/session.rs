@@ -32,7 +32,7 @@ use crate::{
     addresses,
     context::NodeContext,
     dial,
-    ports::sleep,
+    ports::{sleep, spawn_patiently},
     relays::{RelaysContext, admissions::Admission, context::RelaySession, revoke},
 };
 
@@ -82,7 +82,7 @@ impl SessionHandler {
                 Err(error) => Event::DialFailed { reason: error.to_string() },
             }
         };
-        me.spawn_for_event(DIAL_TIMEOUT, late, work);
+        spawn_patiently((me, &*self.context.node.clock), DIAL_TIMEOUT, late, work);
     }
 
     fn hello(&mut self, number: u64, session: postroad_cluster::id::Generation, me: &Me) {
@@ -99,7 +99,7 @@ impl SessionHandler {
                 Err(error) => closed(error.to_string()),
             }
         };
-        me.spawn_for_event(CALL_TIMEOUT * 2, late, work);
+        spawn_patiently((me, &*self.context.node.clock), CALL_TIMEOUT * 2, late, work);
     }
 
     /// Answers the relay's requests until the connection ends, then notifies the session.
@@ -180,7 +180,7 @@ impl SessionHandler {
                 },
             }
         };
-        me.spawn_for_event(wait, Event::Silent { connection: number }, work);
+        spawn_patiently((me, &*self.context.node.clock), wait, Event::Silent { connection: number }, work);
     }
 
     fn ping_after(&mut self, wait: Duration, me: &Me) {

@@ -86,14 +86,8 @@ impl EffectHandler<Placement> for PlacementHandler {
             Effect::Close { epoch } => _ = workloads.replicas.release(workload, epoch),
             Effect::DrainedAfter { epoch, after } => {
                 let closed = workloads.replicas.connections_closed_to(workload, epoch);
-                // The timeout alone would grow while the node is late.
-                let over = crate::ports::sleep(&*workloads.node.clock, after);
                 me.spawn_for_event(after, Event::Drained { epoch }, async move {
-                    tokio::select! {
-                        biased;
-                        () = closed => {}
-                        () = over => {}
-                    }
+                    closed.await;
                     Event::Drained { epoch }
                 });
             }

@@ -204,7 +204,7 @@ pub const CIRCUIT_KEEPALIVE_ACCEPTING: Duration = Duration::from_secs(11);
 /// A circuit's idle timeout beyond the wait of its flows.
 pub const CIRCUIT_IDLE_EXTRA: Duration = Duration::from_secs(30);
 
-/// A circuit does not slow down while it loses less than this part of its bytes and no queue builds up: 2 %, as in BBR.
+/// A circuit does not slow down while it loses less than this part of its bytes and no queue builds up: 2 %, as in BBRv3.
 #[doc(hidden)]
 pub const RANDOM_LOSS_DIVISOR: u64 = 50;
 

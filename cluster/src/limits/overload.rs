@@ -15,7 +15,7 @@ pub const LATENESS_MIN: Duration = Duration::from_millis(25);
 pub const LATENESS_VALID_FOR: Duration = Duration::from_secs(30);
 
 /// A session's shortest round trip counts for one to two times this. Then a path that has become longer is no longer late.
-pub const ROUND_TRIP_BASE_FOR: Duration = Duration::from_mins(1);
+pub const ROUND_TRIP_BASE_FOR: Duration = Duration::from_secs(30);
 
 /// The grace is this many times the lateness. An answer of a peer waits in twice as many queues as a ping,
 /// and the queues may double before the next ping shows it.

@@ -196,6 +196,14 @@ struct Watched {
     answered_at: MonotonicTime,
 }
 
+impl Splice {
+    /// The client sends in bulk. A small read between its large ones then costs no copies.
+    pub(crate) const fn in_bulk(mut self) -> Self {
+        self.up.is_bulk = true;
+        self
+    }
+}
+
 impl fmt::Debug for Splice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (up, down) = (self.up.bytes, self.down.bytes);

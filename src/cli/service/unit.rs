@@ -147,8 +147,6 @@ WatchdogSec=20
 TimeoutStopSec=75
 LimitNOFILE=1048576
 OOMScoreAdjust=-500
-# Leases are renewed and packets forwarded in time, however busy the workloads are.
-CPUWeight=1000
 # The supervisor replaces a worker that has run out of memory, and keeps its ports open meanwhile.
 OOMPolicy=continue
 

@@ -81,7 +81,7 @@ impl Address {
         work: Pin<Box<dyn Future<Output = AnyEvent> + Send>>,
     ) {
         let me = self.clone();
-        let limit = self.entry.clock.timeout(within);
+        let limit = self.entry.clock.sleep_until(self.entry.clock.now().saturating_add(within));
         let work = async move {
             let event = tokio::select! {
                 biased;
@@ -126,11 +126,11 @@ pub(super) struct Asking<'a> {
 
 impl Asking<'_> {
     pub(super) async fn wait(mut self) -> Result<AnyReply, AskError> {
-        let (path, clock) = (self.entry.path.clone(), &self.entry.clock);
+        let path = self.entry.path.clone();
         tokio::select! {
             biased;
             reply = &mut self.reply => reply.map_err(|_| AskError::Ended { path }),
-            () = clock.timeout(self.deadline.duration_since(clock.now())) => Err(AskError::Timeout { path, within: self.within }),
+            () = self.entry.clock.sleep_until(self.deadline) => Err(AskError::Timeout { path, within: self.within }),
         }
     }
 }

@@ -1,9 +1,12 @@
 //! Opens and accepts the trunk of a circuit, on which its busy flows share a lane.
 
-use std::{future::pending, sync::Arc};
+use std::sync::Arc;
 
-use postroad_cluster::relays::{lane::trunk::Demand, wire::flow::TrunkFrame};
-use postroad_core::{codec, level::Level};
+use postroad_cluster::{
+    limits::LANE_OPEN_TIMEOUT,
+    relays::{lane::trunk::Demand, wire::flow::TrunkFrame},
+};
+use postroad_core::{codec, level::Level, time::Clock as _};
 use postroad_runtime::locks::lock;
 use postroad_transport::{
     connection::CloseCode,
@@ -57,10 +60,15 @@ async fn run(context: Arc<RelaysContext>, circuit: Arc<Circuit>) {
 /// Nothing if no trunk was to be had.
 async fn send(context: &Arc<RelaysContext>, circuit: &Arc<Circuit>) -> Option<()> {
     let _guard = circuit.reserve_stream()?;
-    let mut stream = Stream::open(&circuit.connection, &codec::encode(&TrunkFrame), pending()).await.ok()?;
+    let timeout = || context.node.clock.timeout(LANE_OPEN_TIMEOUT);
+    let mut stream = Stream::open(&circuit.connection, &codec::encode(&TrunkFrame), timeout()).await.ok()?;
     let (send, receive) = stream.halves()?;
     let number = send.id().into();
-    trunk::is_accepted(receive).await.then_some(())?;
+    tokio::select! {
+        biased;
+        is_accepted = trunk::is_accepted(receive) => is_accepted.then_some(())?,
+        () = timeout() => return None,
+    }
     let lane = lanes::open(Arc::clone(context), Arc::clone(circuit), number).await?;
     let (outbox, halves) = (Arc::new(Outbox::default()), stream.take()?);
     lock(&circuit.trunk).outbox = Some(Arc::clone(&outbox));

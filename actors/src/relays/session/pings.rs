@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use postroad_cluster::{
     id::NodeId,
-    limits::{CALL_TIMEOUT, GRACE_FACTOR, GRACE_MAX, SESSION_PING_INTERVAL},
+    limits::{CALL_TIMEOUT, GRACE_FACTOR, GRACE_MAX, OVERLOADED_GRACE, SESSION_PING_INTERVAL},
     relays::{lateness::BaseRoundTrip, round_trip::RoundTripWatch, session::pace},
 };
 use postroad_core::time::{Clock, MonotonicTime};
@@ -13,6 +13,8 @@ use crate::context::NodeContext;
 
 pub(super) struct Pings {
     watch: RoundTripWatch,
+    /// Whether the watch has found a change that nobody was told of.
+    has_changed: bool,
     base: BaseRoundTrip,
     last_round_trip: Duration,
     /// When the next one is to leave, and whether the node's grace has put that off.
@@ -25,7 +27,15 @@ pub(super) struct Pings {
 impl Pings {
     pub(super) fn new(now: MonotonicTime, round_trip: Duration) -> Self {
         let (watch, base) = (RoundTripWatch::new(round_trip), BaseRoundTrip::new(now, Duration::MAX));
-        Self { watch, base, last_round_trip: round_trip, due: now, is_put_off: false, left_late: None }
+        Self {
+            watch,
+            has_changed: false,
+            base,
+            last_round_trip: round_trip,
+            due: now,
+            is_put_off: false,
+            left_late: None,
+        }
     }
 
     /// Another session begins. The path is the same, and its handshake may have been late too.
@@ -67,6 +77,8 @@ impl Pings {
             Some(left_late) => clock.patience.note(left_late + excess),
             None => {}
         }
-        clock.grace().is_zero() && self.watch.note(round_trip)
+        // An overloaded node would only add to its load by choosing other relays now.
+        self.has_changed |= self.watch.note(round_trip);
+        clock.grace() < OVERLOADED_GRACE && std::mem::take(&mut self.has_changed)
     }
 }

@@ -13,6 +13,7 @@ use super::{
     CloseReason, Connection, count,
     frame::{self, FrameError, StreamCode},
 };
+use crate::tls::Protocol;
 
 /// Why a request got no answer: the peer, the request and what happened.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -116,7 +117,11 @@ impl Connection {
         let Ok(_permit) = self.0.calls.try_acquire() else { return Err(CallFailure::Busy) };
         let traced = context::trace_id().and_then(|trace| request.with_trace(trace, level));
         let request = codec::encode_at(level, traced.as_ref().unwrap_or(request));
-        let deadline = self.clock().timeout(wait);
+        // People wait for what control nodes are asked, so only a session's requests get a late node's grace.
+        let deadline = match self.protocol() {
+            Protocol::Relay => self.clock().timeout(wait),
+            _ => self.clock().sleep_until(self.clock().now().saturating_add(wait)),
+        };
         let answer = tokio::select! {
             biased;
             answer = frame::ask(self.quinn(), &request, wait) => answer,

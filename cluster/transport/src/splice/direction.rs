@@ -64,18 +64,20 @@ pub(super) struct Direction {
     held: Held,
     /// Reads in a row that filled the buffer.
     full_reads: u8,
+    /// Whether it uses a pipe however little there is to read.
+    pub(super) is_bulk: bool,
 }
 
 impl Direction {
     /// A direction that writes `first` before it reads.
     pub(super) fn new(first: Vec<u8>) -> Self {
         let held = if first.is_empty() { Held::Nothing } else { Held::Bytes(first, 0) };
-        Self { bytes: 0, held, full_reads: 0 }
+        Self { bytes: 0, held, full_reads: 0, is_bulk: false }
     }
 
     /// A direction that goes on where another was suspended.
     pub(super) fn resume(from: InTransit) -> Self {
-        if from.has_ended { Self { bytes: 0, held: Held::Ended, full_reads: 0 } } else { Self::new(from.bytes) }
+        if from.has_ended { Self { held: Held::Ended, ..Self::new(Vec::new()) } } else { Self::new(from.bytes) }
     }
 
     /// Takes out what it holds.
@@ -220,7 +222,7 @@ impl Direction {
         write: &mut dyn TcpWrite,
         network: &dyn Network,
     ) -> Poll<Result<(), Broken>> {
-        if self.full_reads >= SPLICE_BULK_READS
+        if (self.is_bulk || self.full_reads >= SPLICE_BULK_READS)
             && let Some(pipe) = network.pipe()
         {
             return self.take_piped(context, read, pipe);

@@ -55,7 +55,7 @@ async fn join(shared: Arc<Shared>, splicer: Splicer, admission: Admission, ends:
         let read = Box::new(Metered { read: tcp.read, shared: Arc::clone(&shared), channel, pause: None });
         TcpStream { read, ..tcp }
     });
-    let mut path = pin!(splicer.splice(sender, receiver, vec![LANE_JOINED]));
+    let mut path = pin!(splicer.splice(sender, receiver, vec![LANE_JOINED]).in_bulk());
     while shared.table().sender(channel.0, shared.clock.now()).is_some() {
         tokio::select! {
             biased;
