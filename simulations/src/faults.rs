@@ -9,7 +9,7 @@ use crate::{
     deploys::Deploy,
     disk::Failure,
     lanes::Tampering,
-    network::PathCondition,
+    network::{PathCondition, Processor},
     owners::DataEvent,
     replicas::EngineFault,
     world::{CONTROLS, HOSTS, RELAYS, World, host},
@@ -145,6 +145,15 @@ pub enum Fault {
     /// Something happens to the workload with data. The world has one if it has such a fault.
     #[doc(hidden)]
     Data(DataEvent),
+    /// The nodes of these hosts share a small processor with other programs.
+    Overload {
+        hosts: Vec<usize>,
+        /// Its size, in thousandths of a core.
+        millicores: u32,
+        /// The longest that the other programs keep it.
+        wait_ms: u64,
+        for_ms: u64,
+    },
 }
 
 /// What costs a reload some flows. They must be reset then, and never get a wrong byte.
@@ -218,6 +227,18 @@ impl Fault {
         Self::ClockSet { host: rng.random_range(0..HOSTS), ahead_ms }
     }
 
+    /// A random overload of all hosts, or of some. The smallest processors cannot keep up with a world's flows.
+    #[must_use]
+    pub(crate) fn draw_overload(rng: &mut StdRng) -> Self {
+        let (first, count) = (rng.random_range(0..HOSTS), rng.random_range(1..2 * HOSTS).min(HOSTS));
+        Self::Overload {
+            hosts: (first..first + count).map(|host| host % HOSTS).collect(),
+            millicores: 10 << rng.random_range(0..5),
+            wait_ms: if rng.random_bool(0.5) { rng.random_range(20..500) } else { 0 },
+            for_ms: rng.random_range(5_000..40_000),
+        }
+    }
+
     /// A random fault of an engine.
     #[must_use]
     pub fn draw_of_engine(rng: &mut StdRng) -> Self {
@@ -241,7 +262,7 @@ impl Fault {
             Self::Loss { percent, .. } | Self::Duplicate { percent, .. } => *percent <= 100,
             Self::Delay { .. } | Self::Election { .. } | Self::Deploy(_) | Self::Update { .. } | Self::Data(_) => true,
             Self::Cut { from, to, .. } => *from < HOSTS && *to < HOSTS,
-            Self::Partition { hosts, .. } => hosts.iter().all(|host| *host < HOSTS),
+            Self::Partition { hosts, .. } | Self::Overload { hosts, .. } => hosts.iter().all(|host| *host < HOSTS),
             Self::Slow { host, .. }
             | Self::BlockUdp { host, .. }
             | Self::Resolver { host, .. }
@@ -281,6 +302,7 @@ impl Fault {
             | Self::Upgrade { for_ms, .. }
             | Self::Pause { for_ms, .. }
             | Self::Tamper { for_ms, .. }
+            | Self::Overload { for_ms, .. }
             | Self::Drain { for_ms, .. } => *for_ms,
             Self::Election { for_ms, voter_for_ms } => *for_ms.max(voter_for_ms),
             // The node notices it, has it confirmed, and dials again.
@@ -312,7 +334,7 @@ impl Fault {
     }
 }
 
-/// The faults of paths, resolvers, disks and engines that are in force.
+/// The faults of paths, processors, resolvers, disks and engines that are in force.
 #[derive(Debug, Default)]
 pub struct ActiveFaults {
     present: BTreeMap<usize, Fault>,
@@ -366,6 +388,13 @@ impl ActiveFaults {
                 _ => None,
             });
             world.engines.fail(machine.host, of_engine);
+            let processor = self.present.iter().find_map(|(number, fault)| match fault {
+                Fault::Overload { hosts, millicores, wait_ms, .. } if hosts.contains(&index) => {
+                    Some(Processor { number: *number, millicores: *millicores, wait_ms: (0, *wait_ms) })
+                }
+                _ => None,
+            });
+            fabric.set_processor(machine.host, processor);
         }
         for from in 0..HOSTS {
             for to in (0..HOSTS).filter(|to| *to != from) {

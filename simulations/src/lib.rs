@@ -4,7 +4,7 @@
 //! | file              | what                                                                      |
 //! |-------------------|---------------------------------------------------------------------------|
 //! | `world.rs`        | hosts and the nodes on them: started, crashed, started again              |
-//! | `network.rs`      | conditions between hosts, UDP and TCP over them                           |
+//! | `network.rs`      | conditions between hosts, UDP and TCP over them, and limited processors   |
 //! | `probe.rs`        | probes of servers                                                         |
 //! | `alert.rs`        | notices of problems                                                       |
 //! | `replicas.rs`     | replicas of workloads, their keepers, and container engines               |

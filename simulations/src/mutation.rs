@@ -64,6 +64,8 @@ pub enum Mutation {
     OldTermAccepted,
     /// An owner that returns with an empty disk starts on it.
     LostDataForgotten,
+    /// A node that runs late gives its peers no longer than usual.
+    LatenessIgnored,
 }
 
 impl Mutation {
@@ -101,6 +103,7 @@ pub fn apply(mutation: Option<Mutation>) {
         Some(Mutation::HastyOrder) => Some(OrderFault::Hasty),
         _ => None,
     });
+    postroad_cluster::mutation::ignore_lateness(mutation == Some(Mutation::LatenessIgnored));
     postroad_cluster::mutation::ignore_capacity(mutation == Some(Mutation::CapacityIgnored));
     postroad_cluster::mutation::ignore_stand_ins(mutation == Some(Mutation::StandInOverlooked));
     postroad_cluster::mutation::overlook_requests(mutation == Some(Mutation::UnguardedReuse));

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, SocketAddr},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -11,45 +11,23 @@ use std::{
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::{sync::Notify, time::Instant};
 
+mod address;
 mod binding;
 mod condition;
 mod host;
+mod processor;
 pub mod tcp;
 pub mod udp;
 mod workers;
 
-use self::binding::{Bound, bound};
-pub use self::{condition::PathCondition, host::SimNetwork};
+pub use self::{address::Host, condition::PathCondition, host::SimNetwork, processor::Processor};
+use self::{
+    binding::{Bound, bound},
+    processor::{Processes, Work},
+};
 
-/// A host of the world: one node runs on it, one incarnation at a time. Its address is 10.0.x.y.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Host(pub u16);
-
-impl Host {
-    /// Its address.
-    #[must_use]
-    pub const fn ip(self) -> IpAddr {
-        IpAddr::V4(Ipv4Addr::new(10, 0, (self.0 >> 8) as u8, self.0 as u8))
-    }
-
-    /// Its second address, 10.1.x.y, like a floating one: packets leave from it only where their sender asks for that.
-    #[must_use]
-    pub const fn second_ip(self) -> IpAddr {
-        IpAddr::V4(Ipv4Addr::new(10, 1, (self.0 >> 8) as u8, self.0 as u8))
-    }
-
-    /// The host of an address, if it is one of the world.
-    #[must_use]
-    pub fn of(ip: IpAddr) -> Option<Self> {
-        match ip {
-            IpAddr::V4(v4) => match v4.octets() {
-                [10, 0 | 1, high, low] => Some(Self(u16::from(high) << 8 | u16::from(low))),
-                _ => None,
-            },
-            IpAddr::V6(v6) => v6.to_ipv4_mapped().and_then(|v4| Self::of(IpAddr::V4(v4))),
-        }
-    }
-}
+/// Sockets that ask for no port get one above this.
+const FREE_PORTS_ABOVE: u16 = 40_000;
 
 /// One datagram buffer in flight: equal segments, as they were sent at once.
 pub(crate) struct Parcel {
@@ -72,6 +50,8 @@ enum InFlight {
         path: (Host, Host),
         pipe: tcp::WeakPipe,
     },
+    /// The processors that have work go on with it.
+    Tick,
 }
 
 pub(crate) struct Inner {
@@ -82,6 +62,7 @@ pub(crate) struct Inner {
     /// The same for TCP, which has a share of its own: its senders would hold back before they starve everybody else.
     tcp_free_at: BTreeMap<(Host, Host), Instant>,
     paused_until: BTreeMap<Host, Instant>,
+    processes: Processes,
     incarnations: BTreeMap<Host, u64>,
     /// How many workers have ended on each host.
     workers_ended: BTreeMap<Host, u64>,
@@ -145,6 +126,7 @@ impl VirtualNetwork {
             path_free_at: BTreeMap::new(),
             tcp_free_at: BTreeMap::new(),
             paused_until: BTreeMap::new(),
+            processes: Processes::new(seed),
             incarnations: BTreeMap::new(),
             workers_ended: BTreeMap::new(),
             in_flight: BTreeMap::new(),
@@ -298,7 +280,7 @@ impl VirtualNetwork {
 
     fn deliver(&self) {
         let now = Instant::now();
-        let (mut wakers, mut arrived) = (Vec::new(), Vec::new());
+        let (mut wakers, mut arrived, mut done) = (Vec::new(), Vec::new(), Vec::new());
         let mut inner = self.lock();
         while let Some(entry) = inner.in_flight.first_entry() {
             if entry.key().0 > now {
@@ -310,14 +292,15 @@ impl VirtualNetwork {
                     let again = inner.condition(path.0, path.1).cut.then(|| now + tcp::SENT_AGAIN_AFTER);
                     match again.or_else(|| held(&inner, path.1)) {
                         Some(later) => inner.put(later, InFlight::Bytes { path, pipe }),
-                        None => arrived.push(pipe),
+                        None => done.extend(inner.schedule(path.1, Work::Bytes(pipe, now))),
                     }
                 }
                 InFlight::Datagrams(parcel) => {
-                    if let Some(end) = Host::of(parcel.to.ip()).and_then(|host| held(&inner, host)) {
+                    let host = Host::of(parcel.to.ip());
+                    if let Some(end) = host.and_then(|host| held(&inner, host)) {
                         inner.put(end, InFlight::Datagrams(parcel));
-                    } else if let Some(port) = bound(&mut inner.udp, parcel.to) {
-                        wakers.extend(port.receive(parcel));
+                    } else if let Some(host) = host.filter(|_| bound(&mut inner.udp, parcel.to).is_some()) {
+                        done.extend(inner.schedule(host, Work::Datagrams(parcel)));
                     } else {
                         inner.refuse(now, parcel);
                     }
@@ -325,11 +308,21 @@ impl VirtualNetwork {
                 InFlight::Refused { sender, quoted } => {
                     wakers.extend(bound(&mut inner.udp, sender).and_then(|port| port.refuse(quoted)));
                 }
+                InFlight::Tick => done.extend(inner.tick(now)),
+            }
+            for work in done.drain(..) {
+                match work {
+                    Work::Datagrams(parcel) => {
+                        wakers.extend(bound(&mut inner.udp, parcel.to).and_then(|port| port.receive(parcel)));
+                    }
+                    Work::Bytes(pipe, by) => arrived.push((pipe, by)),
+                    Work::Timers(timers) => drop(timers),
+                }
             }
         }
         drop(inner);
-        for pipe in arrived {
-            pipe.arrive(now);
+        for (pipe, by) in arrived {
+            pipe.arrive(by);
         }
         for waker in wakers {
             waker.wake();
@@ -452,8 +445,8 @@ impl Inner {
     }
 
     fn free_port(&mut self, host: Host) -> u16 {
-        let next = self.next_port.entry(host).or_insert(40_000);
-        *next = if *next == u16::MAX { 40_001 } else { *next + 1 };
+        let next = self.next_port.entry(host).or_insert(FREE_PORTS_ABOVE);
+        *next = if *next == u16::MAX { FREE_PORTS_ABOVE + 1 } else { *next + 1 };
         *next
     }
 }

@@ -37,7 +37,7 @@ use crate::{
     scenario::Scenario,
     traffic::Traffic,
     visitors::Visitors,
-    world::{Departure, RELAYS, World},
+    world::{Departure, RELAYS, SimHost, World},
 };
 
 /// How long a world may take to recover once all faults have ended: the longest retry interval is 15 s, and some
@@ -46,6 +46,9 @@ const CONVERGE_WITHIN: Duration = Duration::from_mins(1);
 
 /// How long flows may take to end after their consumers have closed them.
 const END_WITHIN: Duration = Duration::from_secs(20);
+
+/// How long a trunk may outlast its last flow. It ends after a whole interval in which it has carried little.
+const TRUNKS_END_WITHIN: Duration = Duration::from_secs(4);
 
 /// How often the checks run.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -445,6 +448,11 @@ impl Life {
             self.until(Instant::now() + CHECK_INTERVAL).await;
         }
         self.until(Instant::now() + CHECK_INTERVAL).await;
+        let has_lanes = |host: &SimHost| host.node.as_ref().is_some_and(|node| node.relays().flows.has_lanes());
+        let limit = Instant::now() + TRUNKS_END_WITHIN;
+        while Instant::now() < limit && self.world.hosts.iter().any(has_lanes) {
+            self.until(Instant::now() + CHECK_INTERVAL).await;
+        }
     }
 
     fn report(self) -> Report {

@@ -61,6 +61,9 @@ const DEPLOYS: usize = 3;
 /// Every so many seeds begin with a host whose clock is wrong.
 const CLOCKS_EVERY: u64 = 6;
 
+/// Every so many seeds have an overload. The number is prime, so that it meets each other class of seeds.
+const OVERLOADS_EVERY: u64 = 11;
+
 /// The moments of a seed at which nodes reload. About every third seed has them.
 const RELOADS: usize = 3;
 
@@ -210,6 +213,11 @@ impl Scenario {
                 let at_ms = data.random_range(10_000..SECONDS * 500);
                 faults.push(ScheduledFault { at_ms, fault: Fault::Data(DataEvent::draw_loss(&mut data)) });
             }
+        }
+        if seed % OVERLOADS_EVERY == 6 {
+            let mut overloads = StdRng::seed_from_u64(seed ^ 0x6F76_6572_6C6F_6164);
+            let at_ms = overloads.random_range(1_000..SECONDS * 500);
+            faults.push(ScheduledFault { at_ms, fault: Fault::draw_overload(&mut overloads) });
         }
         let mut seconds = SECONDS;
         if seed % OUTAGES_EVERY == 3 * ROLLOUTS_EVERY && !is_upgraded {

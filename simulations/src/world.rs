@@ -260,7 +260,7 @@ impl World {
             Arc::new(Fenced { inner, network }) as Arc<dyn Observer>
         });
         let ports = Ports {
-            clock: Arc::new(host.clock.clone()),
+            clock: self.fabric.node_clock(host.host, host.clock.clone()),
             entropy: Arc::new(SimEntropy::new(entropy_seed)),
             disk: Arc::new(host.disk.clone()),
             writing: WriteMode::Inline,

@@ -16,9 +16,10 @@ use std::{
 use postroad_cluster::{
     id::{LinkId, NodeId},
     invariant,
-    limits::{CIRCUITS_TAKEN_MAX, FLOW_WAIT_DEFAULT_SECONDS, TUNNEL_TIMEOUT},
+    limits::{CIRCUITS_TAKEN_MAX, FLOW_WAIT_DEFAULT_SECONDS, TIMEOUT_GRACE_FACTOR, TUNNEL_TIMEOUT},
     relays::{service::Relay, session::Session},
 };
+use postroad_core::time::Clock as _;
 use tokio::time::Instant;
 
 use super::{Check, CheckInput};
@@ -180,6 +181,9 @@ impl Check for LaneCheck {
 /// session is noticed after 3.5 s at one end and 3 s at the other.
 const DIFFER_MAX: Duration = Duration::from_secs(9);
 
+/// A late node puts its ping off by one grace, gives it about one for its round trip, and extends that timeout.
+const DIFFER_GRACES: u32 = 2 + TIMEOUT_GRACE_FACTOR;
+
 /// The relay service of a host, as it was published.
 #[must_use]
 pub fn relay_of(host: &SimHost) -> Option<Arc<Relay>> {
@@ -220,7 +224,8 @@ pub fn missing(world: &World) -> BTreeSet<(NodeId, NodeId, LinkId)> {
 /// Since when registrations are missing.
 #[derive(Debug, Default)]
 pub struct SessionCheck {
-    since: BTreeMap<(NodeId, NodeId, LinkId), Instant>,
+    /// Each with the longest grace that its node has had meanwhile.
+    since: BTreeMap<(NodeId, NodeId, LinkId), (Instant, Duration)>,
 }
 
 impl Check for SessionCheck {
@@ -237,9 +242,11 @@ impl Check for SessionCheck {
         let missing = missing(world);
         self.since.retain(|key, _| missing.contains(key));
         for key in missing {
-            let since = *self.since.entry(key).or_insert_with(Instant::now);
-            if since.elapsed() > DIFFER_MAX {
-                let (relay, node, link) = key;
+            let (relay, node, link) = key;
+            let (since, grace) = self.since.entry(key).or_insert_with(|| (Instant::now(), Duration::ZERO));
+            let running = world.index_of(node).and_then(|index| world.hosts[index].node.as_ref());
+            *grace = running.map_or(Duration::ZERO, |running| running.context().clock.grace()).max(*grace);
+            if since.elapsed() > DIFFER_MAX + *grace * DIFFER_GRACES {
                 findings.add(
                     SESSIONS,
                     format!("{relay} lost the registration of {link}, though the session of {node} is established"),

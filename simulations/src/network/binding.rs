@@ -1,8 +1,8 @@
 //! Which socket of a host an address leads to. A host has two IPv4 addresses and no IPv6; its loopback address is its first one.
 
-use std::{collections::BTreeMap, io, net::SocketAddr};
+use std::{collections::BTreeMap, net::SocketAddr};
 
-use super::{Host, Inner};
+use super::address::Host;
 
 /// A socket at its address. One that takes every address of its host is listed under the first.
 pub(crate) struct Bound<T> {
@@ -15,15 +15,4 @@ pub(crate) fn bound<T>(sockets: &mut BTreeMap<SocketAddr, Bound<T>>, to: SocketA
     let first = SocketAddr::new(Host::of(to.ip())?.ip(), to.port());
     let is_shared = sockets.get(&first).is_some_and(|bound| bound.is_wildcard);
     sockets.get_mut(if is_shared { &first } else { &to }).map(|bound| &mut bound.socket)
-}
-
-impl Inner {
-    /// The address that a bind to `asked` on `host` gives.
-    pub(super) fn place(&mut self, host: Host, asked: SocketAddr) -> io::Result<SocketAddr> {
-        if asked.is_ipv6() {
-            return Err(io::Error::new(io::ErrorKind::AddrNotAvailable, format!("{asked} is no address of this host")));
-        }
-        let port = if asked.port() == 0 { self.free_port(host) } else { asked.port() };
-        Ok(SocketAddr::new(if asked.ip() == host.second_ip() { asked.ip() } else { host.ip() }, port))
-    }
 }

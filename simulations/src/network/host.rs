@@ -41,6 +41,17 @@ impl SimNetwork {
     }
 }
 
+impl Inner {
+    /// The address that a bind to `asked` on `host` gives.
+    fn place(&mut self, host: Host, asked: SocketAddr) -> io::Result<SocketAddr> {
+        if asked.is_ipv6() {
+            return Err(io::Error::new(io::ErrorKind::AddrNotAvailable, format!("{asked} is no address of this host")));
+        }
+        let port = if asked.port() == 0 { self.free_port(host) } else { asked.port() };
+        Ok(SocketAddr::new(if asked.ip() == host.second_ip() { asked.ip() } else { host.ip() }, port))
+    }
+}
+
 fn in_use(address: SocketAddr) -> io::Error {
     io::Error::new(io::ErrorKind::AddrInUse, format!("{address} is in use"))
 }

@@ -121,6 +121,11 @@ pub(crate) const fn ms(ms: u64) -> Duration {
 impl Fleet {
     /// Creates it with the relays `fra` and `par`, as many as are asked for, and waits until every path is proven.
     pub(crate) async fn new(seed: u64, condition: PathCondition, relays: usize) -> Self {
+        Self::prepared(seed, condition, relays, |_| {}).await
+    }
+
+    /// The same, after `prepare` has seen the hosts and before any node runs.
+    pub(crate) async fn prepared(seed: u64, condition: PathCondition, relays: usize, prepare: fn(&mut World)) -> Self {
         let mut world = World::new(seed, condition, None);
         world.add(HostPlan { name: "ams", role: Role::Control });
         let more = ["fra", "par"].into_iter().take(relays);
@@ -128,6 +133,7 @@ impl Fleet {
         all.extend(more.map(|name| world.add(HostPlan { name, role: Role::Relay })));
         let web = world.add(HostPlan { name: "web", role: Role::Node });
         let db = world.add(HostPlan { name: "db", role: Role::Node });
+        prepare(&mut world);
         world.init_cluster(AMS).await.unwrap();
         for index in 1..world.hosts.len() {
             world.join(index).await.unwrap();

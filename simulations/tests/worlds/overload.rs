@@ -1,0 +1,232 @@
+//! Nodes whose processors are too small: they run late, take nobody for dead because of that, and extend no lease.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use postroad_cluster::{id::Role, workload::WorkloadAction};
+use postroad_core::time::Clock as _;
+use postroad_simulations::{
+    checks::relays::session_of,
+    faults::Fault,
+    mutation::{self, Mutation},
+    network::{PathCondition, Processor},
+    scale::{self, Size},
+    scenario::Scenario,
+    world::{HostPlan, World, host},
+};
+use postroad_transport::network::{Network as _, TcpStream};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep},
+};
+
+use crate::{
+    support::{FAR_PORT, Fleet, Flow, NEAR_PORT, listen, ms, receive, run, seconds, send, until, within},
+    workload::{AMS, DB, FRA, PAR, WEB, api, change, cut, moved, place, running, spec},
+};
+
+/// The processor that all nodes of the crowded fleet share. With a tenth more, a relay's death starves nobody.
+const CROWDED: Processor = Processor { number: 0, millicores: 400, wait_ms: (0, 0) };
+
+/// Has other programs keep a host's processor for 100 to 500 ms at a time.
+fn make_late(world: &World, index: usize) {
+    world.fabric.set_processor(host(index), Some(Processor { number: index, millicores: 1_000, wait_ms: (100, 500) }));
+}
+
+fn grace(world: &World, index: usize) -> Duration {
+    world.hosts[index].node.as_ref().unwrap().context().clock.grace()
+}
+
+/// How many sessions these relays and all plain nodes have begun with these relays so far.
+fn sessions_begun(world: &World, relays: &[usize]) -> u64 {
+    let ids = || relays.iter().map(|relay| world.hosts[*relay].id.unwrap());
+    let hosts =
+        world.hosts.iter().enumerate().filter(|(index, host)| host.role == Role::Node || relays.contains(index));
+    let sessions = hosts.flat_map(|(_, host)| ids().filter_map(move |relay| session_of(host, relay)));
+    // The upper half counts the node's starts. A session that has ended counts as its successor.
+    sessions.map(|session| u64::from(session.generation.0 as u32) + u64::from(!session.is_up())).sum()
+}
+
+/// Has a byte echoed every second, until that fails.
+async fn keep_using(mut flow: TcpStream, echoes: Arc<AtomicU64>) {
+    while send(&mut *flow.write, 1, 0, 1).await.is_ok() && receive(&mut *flow.read, 1, 0, 1).await.is_ok() {
+        echoes.fetch_add(1, Ordering::Relaxed);
+        sleep(seconds(1)).await;
+    }
+}
+
+/// What has become of a fleet on one small processor after the death of a relay.
+struct Aftermath {
+    flows_lost: usize,
+    /// Those with the other relays.
+    sessions_lost: u64,
+    /// When its flows were as quick and its datagrams as few as before, if that was within a minute.
+    at_rest_after: Option<Duration>,
+}
+
+async fn kill_a_relay_of_a_crowded_fleet() -> Aftermath {
+    const WINDOW: Duration = seconds(5);
+    let size = Size { nodes: 30, relays: 4, links: 53 };
+    let (mut fleet, victim) = (scale::fleet::Fleet::start(size).await.unwrap(), size.relays - 1);
+    sleep(seconds(5)).await;
+    let (mut flows, echoes) = (JoinSet::new(), Arc::new(AtomicU64::new(0)));
+    for link in 0..size.links - 1 {
+        flows.spawn(keep_using(fleet.connect(link).await.unwrap(), Arc::clone(&echoes)));
+    }
+    sleep(seconds(20)).await;
+
+    let (world, datagrams) = (&mut fleet.world, Arc::new(AtomicU64::new(0)));
+    let counted = Arc::clone(&datagrams);
+    world.fabric.observe(Box::new(move |_, _, _, _, _| _ = counted.fetch_add(1, Ordering::Relaxed)));
+    let count_window = async || {
+        for count in [&echoes, &datagrams] {
+            count.store(0, Ordering::Relaxed);
+        }
+        sleep(WINDOW).await;
+        [&echoes, &datagrams].map(|count| count.load(Ordering::Relaxed))
+    };
+    let others: Vec<_> = (0..victim).collect();
+    let sessions = sessions_begun(world, &others);
+    for index in 0..size.nodes {
+        world.fabric.set_processor(host(index), Some(CROWDED));
+    }
+    let [usual_echoes, usual_datagrams] = count_window().await;
+    let keeps_pace = usual_echoes >= flows.len() as u64 * (WINDOW.as_secs() - 1);
+    assert!(keeps_pace && sessions_begun(world, &others) == sessions, "the processor is enough at rest");
+
+    world.kill(victim);
+    let (killed, mut at_rest_after) = (Instant::now(), None);
+    while at_rest_after.is_none() && killed.elapsed() < seconds(60) {
+        let [echoes, datagrams] = count_window().await;
+        let is_as_before = echoes >= usual_echoes * 9 / 10 && datagrams <= usual_datagrams * 5 / 4;
+        at_rest_after = is_as_before.then(|| killed.elapsed());
+    }
+    let flows_lost = std::iter::from_fn(|| flows.try_join_next()).count();
+    Aftermath { flows_lost, sessions_lost: sessions_begun(world, &others) - sessions, at_rest_after }
+}
+
+#[test]
+fn a_crowded_fleet_comes_to_rest_after_the_death_of_a_relay() {
+    run(|| async {
+        let Aftermath { flows_lost, sessions_lost, at_rest_after } = kill_a_relay_of_a_crowded_fleet().await;
+        assert_eq!((flows_lost, sessions_lost), (0, 0));
+        assert!(at_rest_after.is_some(), "it is not at rest after a minute");
+    });
+}
+
+#[test]
+fn the_same_fleet_loses_sessions_if_its_nodes_ignore_their_lateness() {
+    run(|| async {
+        mutation::apply(Some(Mutation::LatenessIgnored));
+        assert!(kill_a_relay_of_a_crowded_fleet().await.sessions_lost >= 10);
+    });
+}
+
+#[test]
+fn three_late_hosts_keep_their_flows_and_their_strict_replica() {
+    run(|| async {
+        let (mut world, all) = (World::new(510, PathCondition::default(), None), [AMS, FRA, PAR]);
+        for name in ["ams", "fra", "par"] {
+            let index = world.add(HostPlan { name, role: Role::Control });
+            world.run_workloads(index);
+        }
+        world.init_cluster(AMS).await.unwrap();
+        for index in [FRA, PAR] {
+            world.join(index).await.unwrap();
+            world.promote(index).await.unwrap();
+        }
+        world.link("sql", &[FRA], NEAR_PORT, PAR, FAR_PORT).await.unwrap();
+        let (spec, target) = (Box::new(spec(&world, &all, "one")), listen(&world, PAR, FAR_PORT));
+        change(&world, WorkloadAction::Put { name: api(), spec, changed: None }).await;
+        moved(&world, AMS, seconds(20)).await;
+        sleep(seconds(15)).await;
+        let open = async || {
+            let near = world.hosts[FRA].applications.tcp_connect((host(FRA).ip(), NEAR_PORT).into()).await.unwrap();
+            Flow { near, far: within("a flow opens", seconds(10), target.accept()).await.unwrap(), number: 1 }
+        };
+        let (mut flows, sessions) = (vec![open().await], sessions_begun(&world, &all));
+
+        for index in all {
+            make_late(&world, index);
+        }
+        // The older flows are idle meanwhile.
+        for _ in 0..6 {
+            let mut flow = open().await;
+            flow.busy(seconds(30)).await;
+            flows.push(flow);
+        }
+        assert!(all.iter().all(|index| !grace(&world, *index).is_zero()), "each knows that it is late");
+        for flow in &mut flows {
+            within("an echo comes back", seconds(20), flow.echo()).await;
+        }
+        assert_eq!((place(&world), world.replicas.started()), (Some(host(AMS)), 1));
+        assert_eq!(sessions_begun(&world, &all), sessions);
+    });
+}
+
+/// Cuts the holder of a lease off after so long, and returns how long its replica runs on. Another node takes it over.
+async fn runs_on_for(is_late: bool, cut_after: Duration) -> Duration {
+    let world = running(511).await;
+    if is_late {
+        make_late(&world, WEB);
+    }
+    sleep(cut_after).await;
+    assert_eq!((place(&world), grace(&world, WEB) >= ms(400)), (Some(host(WEB)), is_late));
+    cut(&world, WEB, &[AMS, FRA, PAR, DB], true);
+    let ran = until("its replica stops", seconds(20), || place(&world) != Some(host(WEB))).await;
+    moved(&world, DB, seconds(11)).await;
+    assert_eq!(world.replicas.doubles(), Vec::<String>::new());
+    ran
+}
+
+#[test]
+fn a_late_holder_that_is_cut_off_stops_no_later_than_an_idle_one() {
+    // The time depends on how long ago the last renewal was, so the cuts are spread over the time between two.
+    const STEP: Duration = ms(250);
+    run(|| async {
+        let mut longest = [Duration::ZERO; 2];
+        for (is_late, step) in (0..4).flat_map(|step| [(false, step), (true, step)]) {
+            let ran = runs_on_for(is_late, seconds(10) + STEP * step).await;
+            longest[usize::from(is_late)] = ran.max(longest[usize::from(is_late)]);
+        }
+        let [idle, late] = longest;
+        assert!(late <= idle + STEP, "{late:?} when late, {idle:?} when idle");
+    });
+}
+
+#[test]
+fn one_slow_relay_does_not_delay_leaving_a_dead_one() {
+    run(|| async {
+        let mut pauses = Vec::new();
+        for is_slow in [false, true] {
+            let mut fleet = Fleet::new(512, PathCondition::default(), 2).await;
+            let mut flow = fleet.open().await;
+            let current = fleet.current_relay();
+            if is_slow {
+                make_late(&fleet.world, (current + 1) % 3);
+            }
+            sleep(seconds(10)).await;
+            flow.busy(seconds(1)).await;
+            assert_eq!(fleet.current_relay(), current);
+            fleet.crash(current);
+            pauses.push(flow.busy(seconds(5)).await);
+            assert_eq!([fleet.web, fleet.db].map(|end| grace(&fleet.world, end)), [Duration::ZERO; 2]);
+        }
+        assert!(pauses[1] <= pauses[0] + ms(30), "{pauses:?}");
+    });
+}
+
+#[test]
+fn random_worlds_with_an_overload_keep_their_promises() {
+    let seeds = std::env::var("OVERLOAD_SEEDS").map_or(1, |count| count.parse().unwrap());
+    let has_overload = |it: &Scenario| it.faults.iter().any(|timed| matches!(timed.fault, Fault::Overload { .. }));
+    let scenarios = (1..).map(|seed| Scenario::draw(seed, None)).filter(has_overload).take(seeds);
+    let reports = scenarios.map(|scenario| postroad_simulations::run::run(&scenario, false));
+    let bad: Vec<String> = reports.filter(|report| !report.is_good()).map(|report| report.to_string()).collect();
+    assert!(bad.is_empty(), "{}", bad.join("\n"));
+}

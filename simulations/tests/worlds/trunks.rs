@@ -1,0 +1,302 @@
+//! Answers of the sizes that web traffic has: busy flows share a trunk, and arrive byte for byte whatever happens to it.
+
+use std::{
+    future::poll_fn,
+    io::IoSlice,
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use postroad_actors::{ports::handover::Stragglers, relays::status::Lanes};
+use postroad_cluster::{
+    command::Action,
+    limits::{FLOW_WINDOW_BYTES, TRUNK_FLOW_WINDOW_BYTES},
+    relays::drain::Phase,
+};
+use postroad_core::level::Level;
+use postroad_simulations::network::{PathCondition, SimNetwork};
+use postroad_transport::network::{Network as _, TcpListener, TcpStream};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep},
+};
+
+use crate::support::{End, Fleet, Flow, NEAR_PORT, ended, fill, ms, receive, run, seconds, send, shut, until, within};
+
+/// The sizes of answers. None earns a lane of its own, so whatever travels on a lane travels on a trunk.
+const ANSWER_BYTES: [usize; 5] = [1_000_000, 100_000, 300_000, 100_000, 150_000];
+
+const CLIENTS: u8 = 6;
+
+/// How long a client waits between two requests.
+const THINKS_FOR: Duration = ms(200);
+
+/// Where the answer to a request begins in the content of flows, and its length. Bytes of another answer do not fit.
+const fn answer_to(request: u8) -> (usize, usize) {
+    (request as usize * 251, ANSWER_BYTES[request as usize % ANSWER_BYTES.len()])
+}
+
+/// Answers one request on each connection.
+async fn serve(listener: Arc<dyn TcpListener>) {
+    while let Ok(mut tcp) = listener.accept().await {
+        tokio::spawn(async move {
+            let mut request = [0];
+            poll_fn(|context| tcp.read.poll_readable(context)).await.unwrap();
+            assert_eq!(tcp.read.try_read(&mut request).unwrap(), 1);
+            let (offset, bytes) = answer_to(request[0]);
+            send(&mut *tcp.write, 7, offset, bytes).await.unwrap();
+            shut(&mut *tcp.write).await;
+            ended(&mut *tcp.read).await
+        });
+    }
+}
+
+/// Asks on a new connection, compares the answer up to its end of file, and returns how long that took.
+async fn fetch(network: &SimNetwork, link: SocketAddr, request: u8) -> Duration {
+    let (began, (offset, bytes)) = (Instant::now(), answer_to(request));
+    let TcpStream { mut read, mut write, .. } = network.tcp_connect(link).await.unwrap();
+    poll_fn(|context| write.poll_write(context, &[IoSlice::new(&[request])])).await.unwrap();
+    assert_eq!(within("the answer", seconds(10), receive(&mut *read, 7, offset, bytes)).await, Ok(()));
+    assert_eq!(within("its end", seconds(10), ended(&mut *read)).await, End::File);
+    began.elapsed()
+}
+
+fn consumer(fleet: &Fleet) -> (SimNetwork, SocketAddr) {
+    let web = &fleet.world.hosts[fleet.web];
+    (web.applications.clone(), SocketAddr::new(web.host.ip(), NEAR_PORT))
+}
+
+/// Clients that fetch one answer after another. The target's listener is theirs from then on.
+struct Clients {
+    /// Each returns its slowest time, and its bytes.
+    tasks: JoinSet<(Duration, usize)>,
+    is_stopping: Arc<AtomicBool>,
+}
+
+impl Clients {
+    fn start(fleet: &Fleet) -> Self {
+        tokio::spawn(serve(fleet.target()));
+        let is_stopping = Arc::new(AtomicBool::new(false));
+        let client = |number: u8| {
+            let ((network, link), is_stopping) = (consumer(fleet), Arc::clone(&is_stopping));
+            async move {
+                let (mut request, mut slowest, mut bytes) = (number, Duration::ZERO, 0);
+                sleep(ms(3) * number.into()).await;
+                while !is_stopping.load(Ordering::Relaxed) {
+                    slowest = slowest.max(fetch(&network, link, request).await);
+                    bytes += answer_to(request).1;
+                    request = request.wrapping_add(CLIENTS);
+                    sleep(THINKS_FOR).await;
+                }
+                (slowest, bytes)
+            }
+        };
+        Self { tasks: (0..CLIENTS).map(client).collect(), is_stopping }
+    }
+
+    /// Returns the time of the slowest answer, and the bytes of all.
+    async fn stop(self) -> (Duration, u64) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+        let all = self.tasks.join_all().await;
+        let slowest = all.iter().map(|(slowest, _)| *slowest).max().unwrap();
+        (slowest, all.iter().map(|(_, bytes)| *bytes as u64).sum())
+    }
+}
+
+/// The lanes of the node that sends the answers.
+fn lanes(fleet: &Fleet) -> Lanes {
+    fleet.status(fleet.db).flows.lanes
+}
+
+/// Waits until a trunk is in the middle of some answers, and returns the host of its relay.
+async fn busy_trunk(fleet: &Fleet) -> usize {
+    until("a trunk is open", seconds(5), || lanes(fleet).open > 0).await;
+    let before = lanes(fleet).sent_bytes;
+    until("it carries answers", seconds(5), || lanes(fleet).sent_bytes > before).await;
+    let name = lanes(fleet).paths.remove(0).relay;
+    fleet.world.hosts.iter().position(|host| host.name.as_str() == name).unwrap()
+}
+
+/// The datagrams and the wake-ups of the link's two nodes in half a minute, once they have come to rest.
+async fn cost_at_rest(fleet: &Fleet) -> [u64; 2] {
+    sleep(seconds(130)).await;
+    let ends = [fleet.web, fleet.db].map(|end| &fleet.world.hosts[end]);
+    let (addresses, datagrams) = (ends.map(|end| end.host.ip()), Arc::new(AtomicU64::new(0)));
+    let counted = Arc::clone(&datagrams);
+    fleet.world.fabric.observe(Box::new(move |_, from, _, _, _| {
+        counted.fetch_add(addresses.contains(&from.ip()).into(), Ordering::Relaxed);
+    }));
+    let wake_ups = || ends.iter().map(|end| end.clock.wake_ups()).sum::<u64>();
+    let before = wake_ups();
+    sleep(seconds(30)).await;
+    [datagrams.load(Ordering::Relaxed), wake_ups() - before]
+}
+
+#[test]
+fn short_flows_share_a_trunk_that_ends_with_their_traffic() {
+    run(|| async {
+        let fleet = Fleet::new(520, PathCondition::default(), 1).await;
+        let before = cost_at_rest(&fleet).await;
+        let clients = Clients::start(&fleet);
+        sleep(seconds(3)).await;
+        let (slowest, bytes) = clients.stop().await;
+        until("no lane is left", seconds(3), || !fleet.node(fleet.db).relays().flows.has_lanes()).await;
+        let Lanes { sent_bytes, ended, .. } = lanes(&fleet);
+        println!("{sent_bytes} of {bytes} bytes on lanes, which ended as {ended:?}; the slowest took {slowest:?}");
+        assert!(sent_bytes > bytes * 3 / 4, "{sent_bytes} of {bytes}");
+        assert!(ended.values().sum::<u64>() <= 2, "one for each circuit: {ended:?}");
+
+        let after = cost_at_rest(&fleet).await;
+        println!("at rest: {before:?} before, {after:?} after");
+        assert!(after.iter().zip(before).all(|(after, before)| *after <= before * 11 / 10), "{before:?}, {after:?}");
+        for end in [fleet.web, fleet.db] {
+            let flows = &fleet.node(end).relays().flows;
+            assert!(flows.is_empty() && !flows.has_lanes());
+        }
+    });
+}
+
+#[test]
+fn a_trunk_that_loses_its_relay_costs_a_moment_and_no_byte() {
+    for reason in ["broken", "unreachable", "draining"] {
+        run(move || async move {
+            let mut fleet = Fleet::new(521, PathCondition::default(), 2).await;
+            let clients = Clients::start(&fleet);
+            let relay = busy_trunk(&fleet).await;
+            match reason {
+                "broken" => fleet.world.kill(relay),
+                "unreachable" => fleet.cut_both(fleet.db, relay, true),
+                _ => {
+                    fleet.world.propose(Action::RelayDrain { relay: fleet.id(relay), draining: true }).await.unwrap();
+                }
+            }
+            until("the trunk ends", seconds(2), || lanes(&fleet).ended.contains_key(reason)).await;
+            sleep(ms(500)).await;
+            assert_ne!(busy_trunk(&fleet).await, relay, "{reason}");
+            let (slowest, _) = clients.stop().await;
+            println!("{reason}: the slowest answer took {slowest:?}");
+            assert!(slowest <= ms(500), "{reason}: {slowest:?}");
+            if reason == "draining" {
+                until("the drain is over", seconds(10), || fleet.phase(relay) == Some(Phase::Over)).await;
+            }
+        });
+    }
+}
+
+#[test]
+fn answers_on_a_trunk_outlive_reloads_of_either_end_and_of_both() {
+    run(|| async {
+        let mut fleet = Fleet::new(522, PathCondition::default(), 1).await;
+        let (clients, web, db) = (Clients::start(&fleet), fleet.web, fleet.db);
+        for hosts in [&[web][..], &[db], &[web, db]] {
+            busy_trunk(&fleet).await;
+            for detached in fleet.world.hand_over(hosts, Stragglers::Defer).await {
+                println!("{hosts:?}: {detached:?}");
+                assert_eq!(detached.unwrap().reset, 0, "{hosts:?}");
+            }
+            sleep(ms(100)).await;
+            for host in hosts {
+                fleet.world.take_over(*host).await.unwrap();
+            }
+        }
+        busy_trunk(&fleet).await;
+        let (slowest, _) = clients.stop().await;
+        assert!(slowest <= seconds(1), "{slowest:?}");
+    });
+}
+
+#[test]
+fn a_reader_that_pauses_holds_up_no_other_flow_and_bounds_its_sender() {
+    run(|| async {
+        // With one relay all flows have one circuit.
+        let mut fleet = Fleet::new(523, PathCondition::default(), 0).await;
+        let Flow { mut near, mut far, .. } = fleet.open().await;
+        let clients = Clients::start(&fleet);
+        busy_trunk(&fleet).await;
+        let waiting = fill(&mut *far.write, 5, 0).await;
+        shut(&mut *far.write).await;
+        // A megabyte is in the sockets of the two applications and in reads under way.
+        let windows = TRUNK_FLOW_WINDOW_BYTES as usize + FLOW_WINDOW_BYTES as usize;
+        assert!((windows..windows + (1 << 20)).contains(&waiting), "{waiting}");
+        busy_trunk(&fleet).await;
+        let (slowest, _) = clients.stop().await;
+        assert!(slowest <= ms(100), "{slowest:?}");
+
+        until("the trunk ends", seconds(3), || lanes(&fleet).open == 0).await;
+        assert_eq!(within("all arrives", seconds(5), receive(&mut *near.read, 5, 0, waiting)).await, Ok(()));
+        assert_eq!(within("end of file", seconds(1), ended(&mut *near.read)).await, End::File);
+    });
+}
+
+#[test]
+fn small_and_large_writes_keep_their_order_whichever_way_is_quicker() {
+    const WRITES: [usize; 7] = [1, 40_000, 100, 17_000, 3, 120_000, 9_000];
+    // Lanes are spared jitter and loss, so with those a piece overtakes the bytes on the stream before it.
+    let uneven = PathCondition { jitter: ms(8), loss: 0.01, ..PathCondition::default() };
+    for condition in [PathCondition::default(), uneven] {
+        run(move || async move {
+            let mut fleet = Fleet::new(524, condition, 0).await;
+            let mut flows = JoinSet::new();
+            for _ in 0..3 {
+                let Flow { mut near, mut far, number } = fleet.open().await;
+                // A pause lets the pieces arrive, so that the next small write takes the stream.
+                let writes = WRITES.into_iter().cycle().zip([0, 1, 0, 30, 2].into_iter().cycle()).take(105);
+                let bytes = writes.clone().map(|(bytes, _)| bytes).sum();
+                flows.spawn(async move {
+                    let sending = async {
+                        let mut offset = 0;
+                        for (bytes, pause) in writes {
+                            send(&mut *far.write, number, offset, bytes).await.unwrap();
+                            offset += bytes;
+                            sleep(ms(2 * pause)).await;
+                        }
+                        shut(&mut *far.write).await;
+                    };
+                    assert_eq!(tokio::join!(sending, receive(&mut *near.read, number, 0, bytes)).1, Ok(()));
+                    assert_eq!(ended(&mut *near.read).await, End::File);
+                    bytes as u64
+                });
+            }
+            let bytes: u64 = within("all arrives", seconds(30), flows.join_all()).await.into_iter().sum();
+            let Lanes { sent_bytes, open, ended, .. } = lanes(&fleet);
+            assert!((bytes / 2..bytes).contains(&sent_bytes), "{sent_bytes} of {bytes}");
+            assert_eq!(open as u64 + ended.values().sum::<u64>(), 1, "no flow has had a lane of its own: {ended:?}");
+        });
+    }
+}
+
+#[test]
+fn a_peer_of_an_earlier_level_gets_no_trunk() {
+    run(|| async {
+        // The second of the three hosts is the consumer.
+        let fleet = Fleet::prepared(525, PathCondition::default(), 0, |world| world.install(1, Level(2))).await;
+        let clients = Clients::start(&fleet);
+        sleep(ms(700)).await;
+        let (_, bytes) = clients.stop().await;
+        assert!(bytes > 4 << 20 && !lanes(&fleet).are_used(), "{bytes}: {:?}", lanes(&fleet));
+    });
+}
+
+#[test]
+fn a_megabyte_on_a_lossy_circuit_takes_a_few_round_trips() {
+    const ROUND_TRIP: Duration = ms(40);
+    run(|| async {
+        // A packet takes two of these paths each way.
+        let far = PathCondition { delay: ROUND_TRIP / 4, jitter: ms(0), loss: 0.0025, ..PathCondition::default() };
+        let fleet = Fleet::new(526, far, 0).await;
+        tokio::spawn(serve(fleet.target()));
+        let ((network, link), mut times) = (consumer(&fleet), Vec::new());
+        for _ in 0..8 {
+            sleep(seconds(2)).await;
+            times.push(fetch(&network, link, 0).await);
+        }
+        println!("{times:?}");
+        assert!(!lanes(&fleet).are_used());
+        // If every loss halved the window, each would take some thirty.
+        assert!(times.iter().all(|time| *time <= ROUND_TRIP * 10), "{times:?}");
+    });
+}
