@@ -54,7 +54,7 @@ use postroad_core::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    id::{ChannelToken, LaneToken, LinkId, Name, NodeId, Version},
+    id::{ChannelToken, Generation, LaneToken, LinkId, Name, NodeId, Version},
     limits::{ADMISSION_BATCH_MAX, REASON_BYTES_MAX},
     printable::shortened,
     refusal::{Refusal, code},
@@ -121,6 +121,9 @@ pub struct Relay {
     /// When the sessions have ended that did so lately, and have no successor.
     #[serde(default, with = "Since::<3>")]
     ended: Shared<BTreeMap<NodeId, MonotonicTime>>,
+    /// The registrations whose routes have left the policy, until their nodes withdraw them or their sessions end.
+    #[serde(default, with = "Since::<3>")]
+    unrouted: Shared<BTreeMap<NodeId, BTreeMap<LinkId, Generation>>>,
     /// How much longer than usual a node may be silent.
     #[serde(default, with = "Since::<3>")]
     grace: Duration,

@@ -16,7 +16,10 @@ use std::{
 use postroad_cluster::{
     id::{LinkId, NodeId},
     invariant,
-    limits::{CIRCUITS_TAKEN_MAX, FLOW_WAIT_DEFAULT_SECONDS, TIMEOUT_GRACE_FACTOR, TUNNEL_TIMEOUT},
+    limits::{
+        CIRCUITS_TAKEN_MAX, FLOW_EARLY_DATA_BYTES, FLOW_WAIT_DEFAULT_SECONDS, GRACE_MAX, TIMEOUT_GRACE_FACTOR,
+        TUNNEL_TIMEOUT,
+    },
     relays::{service::Relay, session::Session},
 };
 use postroad_core::time::Clock as _;
@@ -95,7 +98,10 @@ impl FlowCheck {
         for (end, seen) in [("consumer", &state.client), ("target", &state.server)] {
             let Some((FlowOutcome::Failed(error), at)) = seen else { continue };
             let asked = [state.reset, state.broken].into_iter().flatten().any(|since| since <= *at);
-            let young = state.accepted.is_none_or(|accepted| *at - accepted < YOUNG);
+            // A late consumer waits longer for an admission, and has sent only its early bytes by then.
+            let may_be_opening = state.got[0] <= FLOW_EARLY_DATA_BYTES as u64 && state.got[1] == 0;
+            let age_max = if may_be_opening { YOUNG + GRACE_MAX } else { YOUNG };
+            let young = state.accepted.is_none_or(|accepted| *at - accepted < age_max);
             let refused = young && self.last_fault.is_some_and(|last| last + YOUNG >= *at);
             if !asked && !refused && !self.no_path_for_long(flow, *at) {
                 let [up, down] = state.got;

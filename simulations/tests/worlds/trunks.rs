@@ -143,15 +143,13 @@ fn short_flows_share_a_trunk_that_ends_with_their_traffic() {
         let before = cost_at_rest(&fleet).await;
         let clients = Clients::start(&fleet);
         sleep(seconds(3)).await;
-        let (slowest, bytes) = clients.stop().await;
+        let (_, bytes) = clients.stop().await;
         until("no lane is left", seconds(3), || !fleet.node(fleet.db).relays().flows.has_lanes()).await;
         let Lanes { sent_bytes, ended, .. } = lanes(&fleet);
-        println!("{sent_bytes} of {bytes} bytes on lanes, which ended as {ended:?}; the slowest took {slowest:?}");
         assert!(sent_bytes > bytes * 3 / 4, "{sent_bytes} of {bytes}");
         assert!(ended.values().sum::<u64>() <= 2, "one for each circuit: {ended:?}");
 
         let after = cost_at_rest(&fleet).await;
-        println!("at rest: {before:?} before, {after:?} after");
         assert!(after.iter().zip(before).all(|(after, before)| *after <= before * 11 / 10), "{before:?}, {after:?}");
         for end in [fleet.web, fleet.db] {
             let flows = &fleet.node(end).relays().flows;
@@ -178,13 +176,40 @@ fn a_trunk_that_loses_its_relay_costs_a_moment_and_no_byte() {
             sleep(ms(500)).await;
             assert_ne!(busy_trunk(&fleet).await, relay, "{reason}");
             let (slowest, _) = clients.stop().await;
-            println!("{reason}: the slowest answer took {slowest:?}");
             assert!(slowest <= ms(500), "{reason}: {slowest:?}");
             if reason == "draining" {
                 until("the drain is over", seconds(10), || fleet.phase(relay) == Some(Phase::Over)).await;
             }
         });
     }
+}
+
+#[test]
+fn busy_kept_connections_share_the_next_trunk_too() {
+    run(|| async {
+        let (mut fleet, mut flows) = (Fleet::new(527, PathCondition::default(), 2).await, Vec::new());
+        for _ in 0..8 {
+            flows.push(fleet.open().await);
+        }
+        for Flow { mut near, mut far, number } in flows {
+            tokio::spawn(async move {
+                // Each is fast enough for a lane of its own.
+                loop {
+                    send(&mut *near.write, number, 0, 1).await.unwrap();
+                    assert_eq!(receive(&mut *far.read, number, 0, 1).await, Ok(()));
+                    let sent = send(&mut *far.write, number, 0, 100_000);
+                    assert_eq!(tokio::join!(sent, receive(&mut *near.read, number, 0, 100_000)).1, Ok(()));
+                    sleep(ms(30)).await;
+                }
+            });
+        }
+        sleep(ms(800)).await;
+        let relay = busy_trunk(&fleet).await;
+        fleet.world.propose(Action::RelayDrain { relay: fleet.id(relay), draining: true }).await.unwrap();
+        until("the trunk ends", seconds(2), || lanes(&fleet).ended.contains_key("draining")).await;
+        sleep(ms(1_500)).await;
+        assert!((1..=2).contains(&lanes(&fleet).open), "one for each circuit: {:?}", lanes(&fleet));
+    });
 }
 
 #[test]
@@ -195,7 +220,6 @@ fn answers_on_a_trunk_outlive_reloads_of_either_end_and_of_both() {
         for hosts in [&[web][..], &[db], &[web, db]] {
             busy_trunk(&fleet).await;
             for detached in fleet.world.hand_over(hosts, Stragglers::Defer).await {
-                println!("{hosts:?}: {detached:?}");
                 assert_eq!(detached.unwrap().reset, 0, "{hosts:?}");
             }
             sleep(ms(100)).await;
@@ -294,7 +318,6 @@ fn a_megabyte_on_a_lossy_circuit_takes_a_few_round_trips() {
             sleep(seconds(2)).await;
             times.push(fetch(&network, link, 0).await);
         }
-        println!("{times:?}");
         assert!(!lanes(&fleet).are_used());
         // If every loss halved the window, each would take some thirty.
         assert!(times.iter().all(|time| *time <= ROUND_TRIP * 10), "{times:?}");

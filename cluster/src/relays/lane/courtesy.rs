@@ -3,7 +3,7 @@
 //! TCP keeps a queue at the narrowest link of a path, and messages wait in it too. So while they do, the lane's window
 //! shrinks, down to the smallest one. Where no messages travel, or the path is short, nothing changes.
 
-use crate::limits::{LANE_ACK_BYTES, LANE_RECORD_BYTES_MAX, LANE_WINDOW_BYTES_MAX};
+use crate::limits::{LANE_ACK_BYTES, LANE_RECORD_BYTES_MIN, LANE_WINDOW_BYTES_MAX};
 
 /// The small packets that circuits to a peer have had acknowledged so far. Only that they grow matters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,9 +33,9 @@ impl Courtesy {
     pub(super) fn allow(&mut self, wanted: usize) -> usize {
         let Some((judged, newest)) = &mut self.counts else { return wanted };
         self.bytes_max = if newest.delayed > judged.delayed {
-            self.bytes_max.min(wanted) * 3 / 4
+            self.bytes_max.min(wanted) / 2
         } else if newest.all > judged.all {
-            self.bytes_max + LANE_RECORD_BYTES_MAX / 4
+            self.bytes_max + LANE_RECORD_BYTES_MIN
         } else {
             self.bytes_max * 2 + LANE_ACK_BYTES as usize
         }
@@ -55,10 +55,10 @@ mod tests {
         for (what, all, delayed, kib) in [
             ("what waited before the lane began", 5, 5, 4_096),
             ("messages without a queue", 9, 5, 4_096),
-            ("they wait", 10, 6, 3_072),
-            ("still", 11, 7, 2_304),
-            ("no more", 12, 7, 2_368),
-            ("they have ended", 12, 7, 4_096),
+            ("they wait", 10, 6, 2_048),
+            ("still", 11, 7, 1_024),
+            ("no more", 12, 7, 1_040),
+            ("they have ended", 12, 7, 3_104),
         ] {
             courtesy.count(Messages { all, delayed });
             assert_eq!(courtesy.allow(wanted) >> 10, kib, "{what}");

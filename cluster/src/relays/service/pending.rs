@@ -129,6 +129,7 @@ impl Relay {
         if !same {
             self.close_unauthorized(&held, effects);
             self.close_unrouted(&held);
+            self.restore_routed(&held);
             self.close_unjoined(&held, effects);
             self.greeted.retain(|node| held.policy.nodes.contains_key(node));
         }

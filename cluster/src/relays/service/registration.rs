@@ -77,6 +77,9 @@ impl Relay {
         if self.registrations.get(&link).is_some_and(|known| known.node == node && known.generation <= generation) {
             self.registration_end(link);
         }
+        if self.unrouted.get(&node).and_then(|links| links.get(&link)).is_some_and(|known| *known <= generation) {
+            self.unrouted.entry(node).or_default().remove(&link);
+        }
         self.waiting_unregistered(asker.connection, link, generation, effects);
         self.reply(asker.reply, NodeResponse::Done, effects);
     }
@@ -92,6 +95,7 @@ impl Relay {
     }
 
     pub(super) fn registrations_end(&mut self, node: NodeId) {
+        self.unrouted.remove(&node);
         for link in self.links_of.remove(&node).unwrap_or_default() {
             self.registrations.remove(&link);
         }
@@ -99,6 +103,7 @@ impl Relay {
 
     /// The node announced its restart: its registrations stay a while, so that consumers learn of it.
     pub(super) fn hold_registrations(&mut self, node: NodeId, until: MonotonicTime) {
+        self.unrouted.remove(&node);
         self.mark(node, Some(until));
     }
 
@@ -130,9 +135,32 @@ impl Relay {
         let live = |link: &LinkId, known: &Registration| {
             held.policy.routes.get(link).is_some_and(|route| route.target == known.node)
         };
-        let gone = self.registrations.iter().filter(|(link, known)| !live(link, known)).map(|(link, _)| *link);
-        for link in gone.collect::<Vec<_>>() {
+        let gone =
+            self.registrations.iter().filter(|(link, known)| !live(link, known)).map(|(link, known)| (*link, *known));
+        for (link, known) in gone.collect::<Vec<_>>() {
             self.registration_end(link);
+            if self.sessions.contains_key(&known.node) {
+                let links = self.unrouted.entry(known.node).or_default();
+                if links.len() < REGISTRATIONS_PER_SESSION_MAX {
+                    links.insert(link, known.generation);
+                }
+            }
+        }
+    }
+
+    /// Puts back the registrations whose routes have returned unchanged, as those of workloads do. A node that has skipped the
+    /// snapshots between would never register them again.
+    pub(super) fn restore_routed(&mut self, held: &ActivePolicy) {
+        let all = self.unrouted.iter().flat_map(|(node, links)| links.iter().map(|(link, it)| (*node, *link, *it)));
+        let is_routed = |(node, link, _): &(NodeId, LinkId, Generation)| {
+            held.policy.routes.get(link).is_some_and(|route| route.target == *node)
+        };
+        for (node, link, generation) in all.filter(is_routed).collect::<Vec<_>>() {
+            self.unrouted.entry(node).or_default().remove(&link);
+            if !self.revocations.is_revoked(link, generation) && !self.registrations.contains_key(&link) {
+                self.links_of.entry(node).or_default().insert(link);
+                self.registrations.insert(link, Registration { node, generation, held_until: None });
+            }
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Tables of events and effects, and properties over any order of events.
 
 mod grace;
+mod returning;
 
 use core::time::Duration;
 

@@ -92,8 +92,12 @@ impl<'a> Route<'a> {
         }
         let is_transfer =
             sent - self.turned.0 >= lanes.after_bytes().saturating_mul(LANE_AFTER_BYTES_BESIDE_TRUNK_FACTOR);
+        if !is_transfer && lanes.has_trunk() {
+            // When this trunk ends, the flows together must earn the next one before each earns a lane.
+            self.burst = Burst::default();
+            return false;
+        }
         self.burst.add(self.counters.last_activity(), bytes) >= lanes.after_bytes()
-            && (is_transfer || !lanes.has_trunk())
     }
 
     /// No lane was to be had.
