@@ -179,7 +179,8 @@ async fn fetch(context: &Arc<ControlContext>, connection: &Connection) -> String
                 let origin = Origin { trace, digest: Some(digest) };
                 refused = take(context, connection, &signed, held, age_max, origin).await.unwrap_or_default();
             }
-            Ok(ControlResponse::Unchanged) => {}
+            // A busy control node answers too late. Whether it works at all shows in the reports.
+            Ok(ControlResponse::Unchanged) | Err(CallError { failure: CallFailure::TimedOut(_), .. }) => {}
             Ok(ControlResponse::Refused(refusal)) => {
                 tracing::debug!(%refusal, "cannot fetch a snapshot");
                 if refusal.code == code::LEVEL_UNSUPPORTED {
@@ -188,8 +189,6 @@ async fn fetch(context: &Arc<ControlContext>, connection: &Connection) -> String
                 sleep(&*context.node.clock, CALL_TIMEOUT).await;
             }
             Ok(_) => return "the control node gave an unexpected answer".to_owned(),
-            // A busy control node answers too late. Whether it works at all shows in the reports.
-            Err(CallError { failure: CallFailure::TimedOut(_), .. }) => {}
             Err(error) => return error.to_string(),
         }
     }

@@ -286,7 +286,8 @@ impl Controller for CircuitController {
         self.in_flight = self.in_flight.saturating_sub(lost_bytes);
         // Without lost bytes, a router has marked a packet.
         let may_be_random = !is_persistent_congestion && lost_bytes > 0;
-        if !self.is_from_before_move(sent) && !(may_be_random && self.random_loss.excuses(lost_bytes)) {
+        let is_excused = self.is_from_before_move(sent) || (may_be_random && self.random_loss.excuses(lost_bytes));
+        if !is_excused {
             self.cubic.on_congestion_event(now, sent, is_persistent_congestion, lost_bytes);
         }
     }

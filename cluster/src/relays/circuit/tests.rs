@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::*;
-use crate::limits::{CIRCUIT_PACKET_BYTES, PATH_PROBE_BACKOFF_MAX, PATH_PROBE_BARE_BYTES, PATH_PROBE_SMALL_BYTES};
+use crate::limits::{
+    CIRCUIT_PACKET_BYTES, CIRCUIT_TICK, PATH_PROBE_BACKOFF_MAX, PATH_PROBE_BARE_BYTES, PATH_PROBE_SMALL_BYTES,
+};
 
 const A: usize = 0;
 const B: usize = 1;
