@@ -1,9 +1,10 @@
 //! Compares the cost and speed of the fabric with other tools for the same purpose, in one run on one machine.
 //!
 //! `cargo bench --bench fabric` measures everything; `cargo bench --bench fabric -- bulk exchange` only the named steps
-//! of `bulk`, `exchange`, `connections`, `idle`, `web`, `distance`, `scale`, `overload`, `stall`, `moves`, `lanes`, `tcp`, which repeats the last three in a
-//! network without UDP, and `upgrade`; with `quick` each step is short. Results are the CPU seconds of each tool's processes and ratios to
-//! HAProxy's in the same round: elapsed time depends on what else runs on the machine.
+//! of `bulk`, `exchange`, `connections`, `idle`, `web`, `distance`, `scale`, `overload`, `stall`, `moves`, `lanes`, `tcp`,
+//! which repeats the last three in a network without UDP, and `upgrade`; with `quick` each step is short. Results are the
+//! CPU seconds of each tool's processes and ratios to HAProxy's or ssh's in the same round: elapsed time depends on what
+//! else runs on the machine.
 
 #[path = "fabric/applications.rs"]
 mod applications;

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use rustix::process::Signal;
+use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 
 use crate::support::{
@@ -208,4 +208,17 @@ fn a_control_node_that_nobody_can_reach_corrects_its_address() {
         }
     }
     hosts.until(2, "status", |status| status["control"]["leader"].is_u64());
+}
+
+#[test]
+fn a_node_joins_through_a_seed_that_stands_still_for_some_seconds() {
+    let _turn = turn::shared();
+    let mut hosts = Hosts::new(2);
+    hosts.init_cluster();
+    let (line, seed) = (Hosts::join(&hosts.token("node"), "web-1"), hosts.worker(0));
+    kill_process(seed, Signal::STOP).unwrap();
+    let joining = hosts.begin(1, &line);
+    std::thread::sleep(Duration::from_secs(7));
+    kill_process(seed, Signal::CONT).unwrap();
+    joining.end().done();
 }

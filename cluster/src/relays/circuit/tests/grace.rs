@@ -40,7 +40,7 @@ fn a_relay_that_is_slower_by_less_than_the_grace_is_kept() {
 }
 
 #[test]
-fn a_late_end_puts_its_rounds_off_and_makes_them_up_afterwards() {
+fn an_overloaded_end_puts_its_rounds_off_and_makes_them_up_afterwards() {
     let probes = |world: &mut World| {
         world.ends[A].probes.clear();
         world.run(ms(30_000));
@@ -51,7 +51,7 @@ fn a_late_end_puts_its_rounds_off_and_makes_them_up_afterwards() {
     late.run(ms(2_200));
     let usual = probes(&mut punctual);
     assert!(usual > 0);
-    set_grace(&mut late, ms(200));
+    set_grace(&mut late, ms(400));
     assert_eq!(probes(&mut late), 0);
     set_grace(&mut late, Duration::ZERO);
     assert_eq!(probes(&mut late), usual);
