@@ -42,6 +42,9 @@ const STEADY_ROUNDS: usize = 4;
 
 const BETWEEN_ROUNDS: Duration = Duration::from_secs(1);
 
+/// It shows for a while after a relay has failed. An overloaded node blames no relay, so the failure may have to be repeated.
+const FAILING_RELAYS: &str = "GET /api/console/overview .cards[].heard.stats.failing_relays[]";
+
 /// Lines by their file.
 type Found = BTreeMap<&'static str, Lines>;
 
@@ -210,6 +213,10 @@ fn observe(optional: &Optional) -> (Found, Found) {
         let is_waiting = is_own && is_incomplete(&found, &steady) && Instant::now() < deadline;
         if !is_waiting && (rounds >= STEADY_ROUNDS || !has_news(&steady, optional)) {
             break;
+        }
+        if is_waiting && rounds % 2 == 0 && !found[API].has(FAILING_RELAYS, "array") {
+            let line = "link test link-1 --seconds 1 --kill-relay --yes".to_owned();
+            tour.attempt(&Step { node: "web-1".to_owned(), line, ..Step::default() });
         }
         thread::sleep(BETWEEN_ROUNDS);
         let round = take_all(&mut tour, "read");
