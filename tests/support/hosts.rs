@@ -295,6 +295,12 @@ impl Drop for Hosts {
                 end(child, Signal::KILL);
             }
         }
+        // A failure that comes now and then leaves nothing else to go by.
+        for host in (0..self.nodes.len()).filter(|_| std::thread::panicking()) {
+            let log = self.log(host);
+            let lines: Vec<&str> = log.lines().collect();
+            eprintln!("-- the end of the log of host {host}\n{}", lines[lines.len().saturating_sub(30)..].join("\n"));
+        }
     }
 }
 

@@ -46,6 +46,7 @@ use crate::{
     watch::{self, Subscription},
 };
 
+mod catching_up;
 mod change;
 mod incoming;
 mod status;
@@ -116,7 +117,7 @@ impl Consensus {
     /// # Errors
     /// If the options are invalid, the store fails, or what it holds contradicts itself.
     pub async fn start(options: Options) -> Result<Self, ConsensusError> {
-        let config = Arc::new(options.config()?);
+        let mut config = options.config()?;
         let Options { me, log: store, state, transport, entropy, clock, observer, timeouts, reads, .. } = options;
         // Their errors have codes that the library would turn into text.
         store.vote()?;
@@ -131,7 +132,9 @@ impl Consensus {
             #[cfg(feature = "mutations")]
             unsynced_vote: Arc::default(),
         };
-        log.begin().map_err(|error| ConsensusError::Corrupt { found: error.to_string() })?;
+        let start = log.begin().and_then(|()| catching_up::Start::of(&log));
+        let start = start.map_err(|error| ConsensusError::Corrupt { found: error.to_string() })?;
+        config.enable_elect = start == catching_up::Start::Current;
         let state_machine = StateMachine::new(me, state, observer);
         let reversions = Arc::default();
         let peers = MemberClients {
@@ -139,7 +142,7 @@ impl Consensus {
             terms: Arc::clone(&terms),
             reversions: Arc::clone(&reversions),
         };
-        let raft = Raft::new(me.0, config, peers, log.clone(), state_machine.clone())
+        let raft = Raft::new(me.0, Arc::new(config), peers, log.clone(), state_machine.clone())
             .await
             .map_err(|fatal| ConsensusError::Corrupt { found: why(&fatal) })?;
         let (sender, leadership) = watch::channel(Leadership::default());
@@ -164,7 +167,9 @@ impl Consensus {
             clock,
             clock_ahead: Mutex::default(),
         });
-        Ok(Self(member))
+        let consensus = Self(member);
+        consensus.check_start(start).await;
+        Ok(consensus)
     }
 
     /// Creates a group with this node as its only member, which others reach at `address`.
@@ -175,7 +180,10 @@ impl Consensus {
         self.0.terms.founded();
         let members = BTreeMap::from([(self.0.me.0, BasicNode::new(address))]);
         match self.0.raft.initialize(members).await {
-            Ok(()) => Ok(()),
+            Ok(()) => {
+                self.allow_elections();
+                Ok(())
+            }
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Err(ConsensusError::AlreadyFounded),
             Err(RaftError::APIError(error)) => Err(ConsensusError::Corrupt { found: error.to_string() }),
             Err(RaftError::Fatal(fatal)) => Err(ConsensusError::Stopped { why: why(&fatal) }),

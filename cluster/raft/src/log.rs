@@ -86,13 +86,15 @@ impl RaftLog {
     /// Notifies the observer of the vote that this member starts with.
     pub(crate) fn begin(&self) -> io::Result<()> {
         let Some(observer) = &self.observer else { return Ok(()) };
-        let vote = self.store.vote().map_err(failed)?;
-        let vote = vote.map(|bytes| stored::<raft::VoteRecord>(&bytes)).transpose()?;
-        observer.on_start(self.me, vote.map(|vote| (vote.term, vote.node)));
+        observer.on_start(self.me, self.stored_vote()?.map(|vote| (vote.term, vote.node)));
         Ok(())
     }
 
-    fn last_place(&self) -> io::Result<Option<LogId>> {
+    pub(crate) fn stored_vote(&self) -> io::Result<Option<raft::VoteRecord>> {
+        self.store.vote().map_err(failed)?.map(|bytes| stored(&bytes)).transpose()
+    }
+
+    pub(crate) fn last_place(&self) -> io::Result<Option<LogId>> {
         match self.store.last().map_err(failed)? {
             Some(entry) => Ok(Some(stored_entry(&entry)?.log_id)),
             None => self.purged_place(),

@@ -163,8 +163,12 @@ impl Consensus {
         self.check_times(vote.node, &request)?;
         self.led();
         self.check_applied(previous_id, &request.entries)?;
+        let (last, committed) = (request.entries.last().map(|it| it.log_id).or(previous_id), request.leader_commit);
         Ok(match self.0.raft.append_entries(request).await? {
-            AppendEntriesResponse::Success => RaftResponse::Appended,
+            AppendEntriesResponse::Success => {
+                self.note_appended(last, committed);
+                RaftResponse::Appended
+            }
             AppendEntriesResponse::Conflict => RaftResponse::Conflict,
             AppendEntriesResponse::HigherVote(vote) => RaftResponse::Newer { vote: types::vote_record(&vote) },
             AppendEntriesResponse::PartialSuccess(_) => {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use postroad_cluster::limits::RAFT_APPEND_ENTRIES_MAX;
 use postroad_raft::{ChangeError, MemberRole, TermCause};
 use tokio::time::sleep;
 
@@ -147,6 +148,44 @@ fn a_leader_that_is_to_be_removed_transfers_first() {
         world.check().await;
         assert_eq!(world.status(successor).voters.len(), 2);
     });
+}
+
+// The beginning of the log says that n1 votes alone.
+#[test]
+fn a_founder_that_returns_does_not_lead_the_past() {
+    for restarts in [false, true] {
+        world(8, move |world| async move {
+            let (mut world, founder) = (world.group(1).await, node(1));
+            world.propose_some(2 * RAFT_APPEND_ENTRIES_MAX as usize).await;
+            world.start(node(2)).await;
+            world.join(node(2)).await;
+            world.member(founder).step_down().await.unwrap();
+            world.leader().await.remove(founder).await.unwrap();
+            world.forget(founder).await;
+            world.leader().await.add_learner(founder, "n1:9443".to_owned()).await.unwrap();
+            while world.status(founder).voters.is_empty() {
+                sleep(Duration::from_millis(1)).await;
+            }
+            world.isolate(founder);
+            sleep(Duration::from_millis(50)).await;
+            if restarts {
+                world.restart(founder).await;
+            }
+            sleep(Duration::from_secs(5)).await;
+            assert!(world.status(founder).voters.keys().eq([&founder]), "it has only the beginning");
+            assert!(!world.member(founder).is_leader(), "restarts: {restarts}");
+
+            world.heal();
+            world.join(founder).await;
+            world.propose_some(3).await;
+            world.check().await;
+            world.member(node(2)).remove(node(2)).await.unwrap_err();
+            world.member(founder).remove(node(2)).await.unwrap();
+            world.crash(node(2)).await;
+            world.restart(founder).await;
+            world.propose_some(3).await;
+        });
+    }
 }
 
 #[test]

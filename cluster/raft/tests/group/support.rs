@@ -396,6 +396,13 @@ impl World {
         member.shutdown().await;
     }
 
+    /// The node starts anew with an empty disk, as a control node that has had another role meanwhile.
+    pub(crate) async fn forget(&mut self, node: NodeId) {
+        self.crash(node).await;
+        self.disks.remove(&node);
+        self.start(node).await;
+    }
+
     /// The last handle of a member is dropped without a shutdown.
     pub(crate) fn abandon(&mut self, node: NodeId) {
         lock(&self.shared.members).0.remove(&node).expect("it runs");
