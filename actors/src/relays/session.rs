@@ -1,6 +1,5 @@
 //! The actor of a session with one relay: dials, greets, registers, pings, and answers the relay's requests.
 
-mod pings;
 mod registrations;
 
 use std::{sync::Arc, time::Duration};
@@ -12,7 +11,7 @@ use postroad_cluster::{
     relays::{
         drain::DrainNotice,
         peer,
-        session::{Effect, Event, Session, Timer, pace},
+        session::{Effect, Event, Session, Timer, pace, pings::Pings},
         wire::session::{NodeRequest, NodeResponse, RelayRequest, RelayResponse},
     },
 };
@@ -27,7 +26,7 @@ use postroad_transport::{
     tls::Protocol,
 };
 
-use self::{pings::Pings, registrations::Registrations};
+use self::registrations::Registrations;
 use crate::{
     addresses,
     context::NodeContext,
@@ -166,7 +165,8 @@ impl SessionHandler {
         };
         let clock = Arc::clone(&self.context.node.clock);
         let begin = clock.now();
-        let wait = self.pings.send(&*clock);
+        clock.note_wakeup(self.pings.send(clock.now()));
+        let wait = self.pings.timeout();
         let work = async move {
             match connection.call::<NodeRequest, NodeResponse>(&ping, wait).await {
                 Ok(_) => {
@@ -184,8 +184,20 @@ impl SessionHandler {
     }
 
     fn ping_after(&mut self, wait: Duration, me: &Me) {
-        let at = self.pings.plan(&self.context.node, self.relay, wait);
+        let node = &self.context.node;
+        let at = self.pings.plan(node.now(), node.clock.grace(), [node.me, self.relay], wait);
         me.set_timer(at, timer_key(Timer::Ping), Event::Timer(Timer::Ping));
+    }
+
+    /// Returns whether the relay has become much nearer or farther.
+    fn ping_answered(&mut self, round_trip: Duration) -> bool {
+        let node = &self.context.node;
+        match self.pings.answered(node.now(), round_trip) {
+            Some(late) if self.relay == node.me => node.clock.patience.note_own(late),
+            Some(late) => node.clock.patience.note(late),
+            None => {}
+        }
+        self.pings.take_change(node.clock.grace())
     }
 
     fn up(&mut self, number: u64) {
@@ -355,8 +367,7 @@ impl EffectHandler<Session> for SessionHandler {
             Effect::Up { connection } => self.up(connection),
             Effect::Down { reason } => self.down(&reason),
             Effect::Measured { round_trip_us } => {
-                let has_changed =
-                    self.pings.answered(&self.context.node, self.relay, Duration::from_micros(round_trip_us));
+                let has_changed = self.ping_answered(Duration::from_micros(round_trip_us));
                 if self.pings.is_put_off() {
                     self.ping_after(SESSION_PING_INTERVAL, me);
                 }

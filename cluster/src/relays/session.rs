@@ -4,6 +4,8 @@ mod event;
 #[doc(hidden)]
 pub mod failure;
 pub mod pace;
+#[doc(hidden)]
+pub mod pings;
 
 use std::collections::BTreeMap;
 

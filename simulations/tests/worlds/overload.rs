@@ -17,7 +17,7 @@ use postroad_simulations::{
     network::{PathCondition, Processor},
     scale::{self, Size},
     scenario::Scenario,
-    world::{HostPlan, World, host},
+    world::{World, host},
 };
 use postroad_transport::network::{Network as _, TcpStream};
 use tokio::{
@@ -27,6 +27,7 @@ use tokio::{
 
 use crate::{
     support::{FAR_PORT, Fleet, Flow, NEAR_PORT, listen, ms, receive, run, seconds, send, until, within},
+    takeover::three_controls,
     workload::{AMS, DB, FRA, PAR, WEB, api, change, cut, moved, place, running, spec},
 };
 
@@ -130,16 +131,7 @@ fn the_same_fleet_loses_sessions_if_its_nodes_ignore_their_lateness() {
 #[test]
 fn three_late_hosts_keep_their_flows_and_their_strict_replica() {
     run(|| async {
-        let (mut world, all) = (World::new(510, PathCondition::default(), None), [AMS, FRA, PAR]);
-        for name in ["ams", "fra", "par"] {
-            let index = world.add(HostPlan { name, role: Role::Control });
-            world.run_workloads(index);
-        }
-        world.init_cluster(AMS).await.unwrap();
-        for index in [FRA, PAR] {
-            world.join(index).await.unwrap();
-            world.promote(index).await.unwrap();
-        }
+        let (world, all) = (three_controls(510).await, [AMS, FRA, PAR]);
         world.link("sql", &[FRA], NEAR_PORT, PAR, FAR_PORT).await.unwrap();
         let (spec, target) = (Box::new(spec(&world, &all, "one")), listen(&world, PAR, FAR_PORT));
         change(&world, WorkloadAction::Put { name: api(), spec, changed: None }).await;

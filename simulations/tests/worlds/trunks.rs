@@ -14,7 +14,7 @@ use std::{
 use postroad_actors::{ports::handover::Stragglers, relays::status::Lanes};
 use postroad_cluster::{
     command::Action,
-    limits::{FLOW_WINDOW_BYTES, TRUNK_FLOW_WINDOW_BYTES},
+    limits::{FLOW_WINDOW_BYTES, LANE_ACK_DELAY, TRUNK_FLOW_WINDOW_BYTES},
     relays::drain::Phase,
 };
 use postroad_core::level::Level;
@@ -155,6 +155,23 @@ fn short_flows_share_a_trunk_that_ends_with_their_traffic() {
             let flows = &fleet.node(end).relays().flows;
             assert!(flows.is_empty() && !flows.has_lanes());
         }
+    });
+}
+
+#[test]
+fn uploads_of_several_windows_wait_for_no_timer() {
+    const BYTES: usize = 3 * TRUNK_FLOW_WINDOW_BYTES as usize;
+    run(|| async {
+        let near = PathCondition { delay: ms(1), jitter: ms(0), ..PathCondition::default() };
+        let (mut fleet, mut times) = (Fleet::new(528, near, 0).await, Vec::new());
+        for _ in 0..8 {
+            let (Flow { mut near, mut far, number }, began) = (fleet.open().await, Instant::now());
+            let sent = send(&mut *near.write, number, 0, BYTES);
+            assert_eq!(tokio::join!(sent, receive(&mut *far.read, number, 0, BYTES)).1, Ok(()));
+            times.push(began.elapsed());
+        }
+        // The first ones earn the trunk, and its lane gains speed.
+        assert!(times[4..].iter().all(|time| *time < 2 * LANE_ACK_DELAY), "{times:?}");
     });
 }
 

@@ -74,7 +74,7 @@ pub(crate) const REST: Duration = Duration::from_secs(3);
 /// How many connections are opened in parallel.
 pub(crate) const AT_A_TIME: usize = 8;
 
-/// Into how many flows Postroad's transfer is also split, one after the other. The smallest get no lane.
+/// Into how many flows the transfer is also split, one after the other. The smallest get no lane of their own.
 const SPLITS: [u64; 4] = [25, 125, 500, 1_000];
 
 /// The tools of a run, which all stay up while one of them is under load.
@@ -127,18 +127,18 @@ impl Comparison<'_> {
     }
 
     fn bulk(&self, report: &mut Report) -> Result<(), String> {
-        let ours = self.tools.iter().find(|tool| tool.name == POSTROAD).ok_or("Postroad does not run")?;
         let eight_flows = |name: &str| format!("{name}, 8 flows at a time");
         let one = self.tools.iter().map(|tool| self.transfer(tool.name.to_owned(), tool, (1, 1)));
         let both = self.tools.iter().rev().filter(|tool| [POSTROAD, HAPROXY].contains(&tool.name));
         let eight = both.map(|tool| self.transfer(eight_flows(tool.name), tool, (1, 8)));
         let mut all = in_turn(&one.chain(eight).collect::<Vec<_>>(), self.size.rounds)?;
-        let split = SPLITS.map(|count| {
-            let name = format!("{POSTROAD}, flows of {} MB", (self.size.bytes / count) as f64 / 1e6);
-            self.transfer(name, ours, (count, 1))
-        });
-        // No goal depends on them.
-        all.extend(in_turn(&split, self.size.rounds.min(3))?);
+        for count in SPLITS {
+            let name = |tool: &Tool| format!("{}, flows of {} MB", tool.name, (self.size.bytes / count) as f64 / 1e6);
+            let both = self.tools.iter().filter(|tool| [POSTROAD, tools::SSH].contains(&tool.name));
+            let split: Vec<_> = both.map(|tool| self.transfer(name(tool), tool, (count, 1))).collect();
+            // No goal depends on them.
+            all.extend(in_turn(&split, self.size.rounds.min(3))?);
+        }
 
         let mut table = Table::new(["", "MB/s", "CPU s/GB", "of which"]);
         let mut json = Vec::new();

@@ -21,7 +21,7 @@
 use postroad_core::time::MonotonicTime;
 
 use super::{Violation, sender::Burst};
-use crate::limits::TRUNK_PIECE_WEIGHT_BYTES;
+use crate::limits::{LANE_AFTER_BYTES_BESIDE_TRUNK_FACTOR, TRUNK_PIECE_WEIGHT_BYTES};
 
 /// What stands before the bytes of a piece.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,6 +117,34 @@ impl Demand {
     }
 
     /// No trunk was to be had.
+    pub fn pause(&mut self, now: MonotonicTime) {
+        self.burst.pause(now);
+    }
+}
+
+/// Whether one flow has earned a lane of its own. Beside a trunk only a transfer has, and no row of answers.
+#[derive(Debug, Default)]
+pub struct OwnDemand {
+    burst: Burst,
+    /// What the flow has sent since it last received something, and what it had received then.
+    unanswered: u64,
+    received: u64,
+}
+
+impl OwnDemand {
+    /// Counts bytes that the flow has sent, when it has received so many in all. Returns whether it has earned a lane.
+    pub fn add(&mut self, now: MonotonicTime, bytes: usize, received: u64, after_bytes: u64, has_trunk: bool) -> bool {
+        let is_answered = core::mem::replace(&mut self.received, received) != received;
+        self.unanswered = if is_answered { 0 } else { self.unanswered + bytes as u64 };
+        if has_trunk && self.unanswered < after_bytes.saturating_mul(LANE_AFTER_BYTES_BESIDE_TRUNK_FACTOR) {
+            // When this trunk ends, the flows together must earn the next one before each earns a lane.
+            self.burst = Burst::default();
+            return false;
+        }
+        self.burst.add(now, bytes) >= after_bytes
+    }
+
+    /// No lane was to be had.
     pub fn pause(&mut self, now: MonotonicTime) {
         self.burst.pause(now);
     }

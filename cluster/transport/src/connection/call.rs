@@ -88,6 +88,7 @@ impl CallFailure {
 impl Connection {
     /// Sends a request and waits at most `wait` for the answer. The wait is sent along, so that the peer stops when
     /// this end no longer waits; dropping the call notifies the peer too. The caller's trace is sent along as well.
+    /// On a session with a relay, a node that runs late waits longer by its grace.
     ///
     /// # Errors
     /// [`CallError`]; at most [`postroad_cluster::limits::CALLS_PER_PEER_MAX`] calls of a connection wait at a time.

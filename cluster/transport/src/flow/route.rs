@@ -1,11 +1,11 @@
 //! Which way the bytes of one direction take: the flow's stream or its circuit's trunk, and when it opens a lane of its own.
 
-use std::sync::Arc;
+use std::{future::poll_fn, sync::Arc, task::Poll};
 
 use bytes::Bytes;
 use postroad_cluster::{
-    limits::{FLOW_READ_BYTES, LANE_AFTER_BYTES_BESIDE_TRUNK_FACTOR, TRUNK_PIECE_DIVISOR, TRUNK_READ_BYTES},
-    relays::lane::sender::Burst,
+    limits::{FLOW_READ_BYTES, TRUNK_PIECE_DIVISOR, TRUNK_READ_BYTES},
+    relays::lane::trunk::OwnDemand,
 };
 use quinn::{SendStream, WriteError};
 
@@ -21,14 +21,12 @@ pub(super) struct Route<'a> {
     lanes: Option<&'a dyn LaneSource>,
     /// The trunk of the flow's last piece and where that ends, until it is known to have arrived.
     under_way: Option<(Arc<Outbox>, u64)>,
-    burst: Burst,
-    /// What the flow had sent when it last received something, and what it had received then.
-    turned: (u64, u64),
+    demand: OwnDemand,
 }
 
 impl<'a> Route<'a> {
     pub(super) fn new(counters: &'a FlowCounters, pieces: &'a FlowPieces, lanes: Option<&'a dyn LaneSource>) -> Self {
-        Self { counters, pieces, lanes, under_way: None, burst: Burst::default(), turned: (0, 0) }
+        Self { counters, pieces, lanes, under_way: None, demand: OwnDemand::default() }
     }
 
     /// Sends the next bytes. Returns whether they have gone to the stream.
@@ -40,9 +38,7 @@ impl<'a> Route<'a> {
             Some((trunk, _)) => Some(Arc::clone(trunk)),
             None => self.lanes.filter(is_large).and_then(|lanes| lanes.trunk(bytes.len())),
         };
-        if !self.pieces.has_window_for(bytes.len()) {
-            self.settle().await;
-        }
+        self.await_window(bytes.len()).await;
         if let Some(trunk) = trunk
             && let Some(end) = self.push(&trunk, stream, &bytes)
         {
@@ -75,33 +71,33 @@ impl<'a> Route<'a> {
         Some(end)
     }
 
-    /// Completes once all pieces of the flow have arrived.
-    pub(super) async fn settle(&mut self) {
-        if let Some((trunk, end)) = self.under_way.take() {
-            trunk.arrival(end).await;
+    /// Completes once the other end has room for a piece, or once the stream is free to take the bytes instead.
+    async fn await_window(&mut self, bytes: usize) {
+        let pieces = self.pieces;
+        tokio::select! {
+            biased;
+            // Whoever opens the window wakes the task.
+            () = poll_fn(|_| if pieces.has_window_for(bytes) { Poll::Ready(()) } else { Poll::Pending }) => {}
+            () = self.settle() => {}
         }
     }
 
-    /// Counts bytes that were sent, and returns whether the flow has earned a lane of its own. Beside a trunk only a transfer
-    /// has, and no row of answers.
+    /// Completes once all pieces of the flow have arrived.
+    pub(super) async fn settle(&mut self) {
+        if let Some((trunk, end)) = &self.under_way {
+            trunk.arrival(*end).await;
+        }
+        self.under_way = None;
+    }
+
+    /// Counts bytes that were sent, and returns whether the flow has earned a lane of its own.
     pub(super) fn earns_lane(&mut self, bytes: usize) -> bool {
-        let Some(lanes) = self.lanes else { return false };
-        let (sent, received) = (self.counters.sent_bytes(), self.counters.received_bytes());
-        if received != self.turned.1 {
-            self.turned = (sent, received);
-        }
-        let is_transfer =
-            sent - self.turned.0 >= lanes.after_bytes().saturating_mul(LANE_AFTER_BYTES_BESIDE_TRUNK_FACTOR);
-        if !is_transfer && lanes.has_trunk() {
-            // When this trunk ends, the flows together must earn the next one before each earns a lane.
-            self.burst = Burst::default();
-            return false;
-        }
-        self.burst.add(self.counters.last_activity(), bytes) >= lanes.after_bytes()
+        let (now, received) = (self.counters.last_activity(), self.counters.received_bytes());
+        self.lanes.is_some_and(|lanes| self.demand.add(now, bytes, received, lanes.after_bytes(), lanes.has_trunk()))
     }
 
     /// No lane was to be had.
     pub(super) fn pause(&mut self) {
-        self.burst.pause(self.counters.last_activity());
+        self.demand.pause(self.counters.last_activity());
     }
 }

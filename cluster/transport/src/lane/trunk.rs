@@ -64,7 +64,7 @@ pub async fn send(
                 Notice::Arrived(bytes) => outbox.arrived(bytes)?,
                 Notice::Taken { flow, weight } => flows.with(flow, &mut |pieces| {
                     pieces.note_taken_by_peer(weight);
-                    false
+                    true
                 }),
             }
         }
