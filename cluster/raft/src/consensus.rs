@@ -132,9 +132,8 @@ impl Consensus {
             #[cfg(feature = "mutations")]
             unsynced_vote: Arc::default(),
         };
-        let start = log.begin().and_then(|()| catching_up::Start::of(&log));
-        let start = start.map_err(|error| ConsensusError::Corrupt { found: error.to_string() })?;
-        config.enable_elect = start == catching_up::Start::Current;
+        let is_behind = log.begin().and_then(|()| catching_up::begins_behind(&log));
+        config.enable_elect = !is_behind.map_err(|error| ConsensusError::Corrupt { found: error.to_string() })?;
         let state_machine = StateMachine::new(me, state, observer);
         let reversions = Arc::default();
         let peers = MemberClients {
@@ -167,9 +166,7 @@ impl Consensus {
             clock,
             clock_ahead: Mutex::default(),
         });
-        let consensus = Self(member);
-        consensus.check_start(start).await;
-        Ok(consensus)
+        Ok(Self(member))
     }
 
     /// Creates a group with this node as its only member, which others reach at `address`.

@@ -22,6 +22,7 @@ const FACTS: TableDefinition<&str, &[u8]> = TableDefinition::new("facts");
 const VOTE: &str = "vote";
 const COMMITTED: &str = "committed";
 const PURGED: &str = "purged";
+const CATCHING_UP: &str = "catching up";
 
 /// An entry: its index and its bytes.
 type Entry = (u64, Vec<u8>);
@@ -67,6 +68,9 @@ struct Memory {
     committed: Option<Vec<u8>>,
     /// Whether `committed` is newer than the database's.
     committed_waits: bool,
+    is_catching_up: bool,
+    /// Whether that differs from the database's.
+    catching_up_waits: bool,
 }
 
 impl Memory {
@@ -175,6 +179,20 @@ impl LogStore {
     /// What [`LogStore::save_committed`] saved last.
     pub fn committed(&self) -> Result<Option<Vec<u8>>, StoreError> {
         Ok(self.memory()?.committed.clone())
+    }
+
+    /// Saves whether the log has yet to reach the present of its group. It is written with the next operation.
+    #[doc(hidden)]
+    pub fn set_catching_up(&self, is_catching_up: bool) -> Result<(), StoreError> {
+        let mut memory = self.memory()?;
+        memory.catching_up_waits ^= memory.is_catching_up != is_catching_up;
+        memory.is_catching_up = is_catching_up;
+        Ok(())
+    }
+
+    #[doc(hidden)]
+    pub fn is_catching_up(&self) -> Result<bool, StoreError> {
+        Ok(self.memory()?.is_catching_up)
     }
 
     /// The entries of `[from, until)` that exist, in order, as many as `bytes_max` holds, but at least one.
@@ -331,8 +349,8 @@ fn load(database: &Database) -> Result<Memory, StoreError> {
         let entries = view.open_table(ENTRIES)?;
         let first = entries.first()?.map(|(index, _)| index.value());
         let last = entries.last()?.map(|(index, _)| index.value());
-        let (vote, committed) = (fact(VOTE)?, fact(COMMITTED)?);
-        let memory = Memory { range: first.zip(last), vote, committed, ..Memory::default() };
+        let (vote, committed, is_catching_up) = (fact(VOTE)?, fact(COMMITTED)?, fact(CATCHING_UP)?.is_some());
+        let memory = Memory { range: first.zip(last), vote, committed, is_catching_up, ..Memory::default() };
         Ok((memory, fact(PURGED)?, entries.len()?))
     })?;
     if let Some(purged) = purged {
@@ -357,10 +375,11 @@ struct LogCommitter {
 
 impl LogCommitter {
     fn commit_with(&self, batch: &[Numbered<Operation>]) -> Result<(), StoreError> {
-        let committed = {
+        let (committed, is_catching_up) = {
             let mut memory = lock(&self.memory);
             let waits = std::mem::take(&mut memory.committed_waits);
-            if waits { memory.committed.clone() } else { None }
+            let is_catching_up = std::mem::take(&mut memory.catching_up_waits).then_some(memory.is_catching_up);
+            (if waits { memory.committed.clone() } else { None }, is_catching_up)
         };
         self.database.write(|transaction| {
             for numbered in batch {
@@ -368,6 +387,11 @@ impl LogCommitter {
             }
             if let Some(committed) = &committed {
                 transaction.open_table(FACTS)?.insert(COMMITTED, committed.as_slice())?;
+            }
+            match is_catching_up {
+                Some(true) => _ = transaction.open_table(FACTS)?.insert(CATCHING_UP, [].as_slice())?,
+                Some(false) => _ = transaction.open_table(FACTS)?.remove(CATCHING_UP)?,
+                None => {}
             }
             Ok(())
         })

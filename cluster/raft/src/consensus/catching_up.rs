@@ -6,46 +6,22 @@
 use std::io;
 
 use super::Consensus;
-use crate::{log::RaftLog, types::LogId};
+use crate::log::{RaftLog, failed};
 
-/// What a member's disk says of that at its start.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Start {
-    Empty,
-    /// It has heard from a leader of whose term it has no entry. That is usual for a moment after an election.
-    BehindLeader,
-    Current,
-}
-
-impl Start {
-    pub(super) fn of(log: &RaftLog) -> io::Result<Self> {
-        let Some(last) = log.last_place()? else { return Ok(Self::Empty) };
-        let leader = log.stored_vote()?.filter(|vote| vote.granted && vote.node != log.me);
-        let is_behind = leader.is_some_and(|vote| vote.term > last.committed_leader_id().term);
-        Ok(if is_behind { Self::BehindLeader } else { Self::Current })
-    }
+/// Whether a member that starts has yet to catch up. Its disk remembers that from its first entry on.
+pub(super) fn begins_behind(log: &RaftLog) -> io::Result<bool> {
+    // A recovery makes a member go on by itself with whatever it has.
+    let has_stood = log.stored_vote()?.is_some_and(|vote| vote.node == log.me);
+    let is_behind = !has_stood && (log.last_place()?.is_none() || log.store.is_catching_up().map_err(failed)?);
+    log.store.set_catching_up(is_behind).map_err(failed)?;
+    Ok(is_behind)
 }
 
 impl Consensus {
-    /// Decides for a member that has started behind a leader. Nobody else can be elected later than an only voter's last entry,
-    /// so that entry is of the past.
-    pub(super) async fn check_start(&self, start: Start) {
-        let me = self.0.me.0;
-        let votes_alone = self.0.raft.with_raft_state(move |it| it.membership_state.effective().voter_ids().eq([me]));
-        // An error means that the member has stopped.
-        if start == Start::BehindLeader && votes_alone.await.is_ok_and(|is_alone| !is_alone) {
-            self.allow_elections();
-        }
-    }
-
-    /// The log now agrees with the leader's up to `last`.
-    pub(super) fn note_appended(&self, last: Option<LogId>, committed: Option<LogId>) {
-        if last.is_some() && last >= committed {
-            self.allow_elections();
-        }
-    }
-
     pub(super) fn allow_elections(&self) {
-        self.0.raft.runtime_config().elect(true);
+        // An error means that the disk has failed, which ends the member.
+        if self.0.log.store.set_catching_up(false).is_ok() {
+            self.0.raft.runtime_config().elect(true);
+        }
     }
 }

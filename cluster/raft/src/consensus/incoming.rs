@@ -163,10 +163,15 @@ impl Consensus {
         self.check_times(vote.node, &request)?;
         self.led();
         self.check_applied(previous_id, &request.entries)?;
-        let (last, committed) = (request.entries.last().map(|it| it.log_id).or(previous_id), request.leader_commit);
+        let last = request.entries.last().map(|entry| entry.log_id).or(previous_id);
+        // A new leader names no commit, or an old one, until it has committed an entry of its own term.
+        let is_present =
+            last >= request.leader_commit && last.is_some_and(|last| types::log_position(&last).term == vote.term);
         Ok(match self.0.raft.append_entries(request).await? {
             AppendEntriesResponse::Success => {
-                self.note_appended(last, committed);
+                if is_present {
+                    self.allow_elections();
+                }
                 RaftResponse::Appended
             }
             AppendEntriesResponse::Conflict => RaftResponse::Conflict,

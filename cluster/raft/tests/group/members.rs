@@ -188,6 +188,40 @@ fn a_founder_that_returns_does_not_lead_the_past() {
     }
 }
 
+// The log says first that n2 votes with n1, and later that it votes alone.
+#[test]
+fn a_returning_member_remembers_over_a_restart_that_it_is_behind() {
+    world(9, |world| async move {
+        let (mut world, returning) = (world.group(2).await, node(2));
+        for (leaving, next) in [(node(1), None), (returning, Some(node(3)))] {
+            world.propose_some(2 * RAFT_APPEND_ENTRIES_MAX as usize).await;
+            if let Some(next) = next {
+                world.start(next).await;
+                world.join(next).await;
+            }
+            world.member(leaving).step_down().await.unwrap();
+            world.leader().await.remove(leaving).await.unwrap();
+        }
+        world.crash(node(1)).await;
+        world.forget(returning).await;
+        world.leader().await.add_learner(returning, "n2:9443".to_owned()).await.unwrap();
+        for voters in [&[node(1), returning][..], &[returning]] {
+            world.heal();
+            while !world.status(returning).voters.keys().eq(voters) {
+                sleep(Duration::from_millis(1)).await;
+            }
+            world.isolate(returning);
+            sleep(Duration::from_secs(5)).await;
+            assert!(!world.member(returning).is_leader(), "{voters:?}");
+            world.restart(returning).await;
+        }
+        world.heal();
+        world.join(returning).await;
+        world.propose_some(3).await;
+        world.check().await;
+    });
+}
+
 #[test]
 fn a_learner_that_is_silent_or_behind_gets_no_vote() {
     world(7, |world| async move {
