@@ -11,6 +11,7 @@ use std::{
 
 use postroad_cluster::{
     id::{Name, NodeId, Version},
+    limits::DEPARTED_SIGNER_GRACE,
     sealed::Sealed,
     snapshot::{ActiveSnapshot, HeldSnapshot, NodeSnapshot},
 };
@@ -98,6 +99,8 @@ pub(crate) struct CurrentSnapshot {
     /// The nodes that the revocations name.
     forwarded: Mutex<BTreeSet<NodeId>>,
     pinned: Mutex<Option<PinnedControls>>,
+    /// The key of the last control node that has ceased to sign, and since when this node knows that.
+    departed: Mutex<Option<(NodeId, [u8; 32], MonotonicTime)>>,
     trust_update: Mutex<()>,
 }
 
@@ -168,6 +171,11 @@ impl NodeContext {
         let mut present = write(&self.snapshot.active);
         if present.as_ref().is_none_or(|present| present.active.yields_to(&accepted.active)) {
             let content = accepted.active.header.content_hash;
+            let signers = &accepted.active.content.issuers;
+            let mut before = present.iter().flat_map(|old| &old.active.content.issuers);
+            if let Some((signer, issuer)) = before.find(|(signer, _)| !signers.contains_key(signer)) {
+                *lock(&self.snapshot.departed) = Some((*signer, issuer.snapshot_key, self.now()));
+            }
             *present = Some(accepted);
             drop(present);
             let unpinned = lock(&self.snapshot.pinned).take_if(|pinned| pinned.overruled != content);
@@ -177,6 +185,13 @@ impl NodeContext {
             *lock(&self.snapshot.refused) = None;
             self.snapshot.changed.notify_waiters();
         }
+    }
+
+    /// The key with which a control node has signed until a moment ago, unless it was revoked.
+    pub(crate) fn departed_signer_key(&self, signer: NodeId) -> Option<[u8; 32]> {
+        let (departed, key, since) = (*lock(&self.snapshot.departed))?;
+        let is_recent = departed == signer && self.now().duration_since(since) < DEPARTED_SIGNER_GRACE;
+        (is_recent && !self.snapshot()?.content.revoked_nodes.contains(&signer)).then_some(key)
     }
 
     /// Why the last snapshot was refused, unless one was accepted since.

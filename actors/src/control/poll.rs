@@ -41,7 +41,7 @@ impl Waiter<'_> {
     /// Waits until the node lacks something, and returns its snapshot. Returns none if the deadline comes first.
     ///
     /// # Errors
-    /// If the node was removed, or does not read the cluster's format level.
+    /// If the node was removed, or does not read the cluster's format level, or this control node may no longer sign.
     pub(super) async fn answer(
         &self,
         mut poll: SnapshotPoll,
@@ -81,6 +81,10 @@ impl Waiter<'_> {
             .publisher
             .update(self.consensus, &self.signer, self.node, poll.content_hash, self.takes_deltas)
             .ok_or_else(|| Refusal::new(code::NODE_UNKNOWN, "this node was removed from the cluster", "Join again"))?;
+        // It has lost its role during the wait. Nobody would accept the grants that it has just signed.
+        if !self.consensus.state().issuers.contains_key(&self.signer.node) {
+            return Err(Refusal::new(code::NOT_CERTIFIED, "this node signs no more", "Ask another control node"));
+        }
         *last = LastSnapshot { at: self.clock.now(), version };
         Ok(Some(SnapshotUpdate { trace: self.consensus.newest_trace(confirmed.0, version.0), ..update }))
     }

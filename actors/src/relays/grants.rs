@@ -104,6 +104,10 @@ fn find_or_verify(context: &RelaysContext, signed: &SignedGrant) -> Result<Verif
         anchors.verify_snapshot_key(signed.signer, &PublicKey(signed.key), &signed.key_signature)?;
         return verify_grant(signed, &|_, _| true);
     }
+    if context.node.departed_signer_key(signed.signer) == Some(signed.key) {
+        // Not remembered either, since that ends in a moment.
+        return verify_grant(signed, &|_, _| true);
+    }
     let grant = verify_grant(signed, &|signer: NodeId, key: &PublicKey| {
         let issuer = accepted.as_ref().and_then(|accepted| accepted.content.issuers.get(&signer));
         issuer.is_some_and(|issuer| issuer.snapshot_key == key.0)

@@ -27,6 +27,11 @@ pub const FLOW_COPY_BYTES: usize = 16 << 10;
 /// Verified grants that a node caches, about 1 MiB in all. A full cache is emptied.
 pub const GRANTS_REMEMBERED_MAX: usize = 4_096;
 
+/// How long the grants of a control node count after it has taken another role. Their holders may get new ones later than a
+/// verifier hears of the change.
+#[doc(hidden)]
+pub const DEPARTED_SIGNER_GRACE: Duration = Duration::from_secs(10);
+
 /// The length of a message of a link test: that of a small request.
 pub const LINK_TEST_MESSAGE_BYTES: usize = 100;
 

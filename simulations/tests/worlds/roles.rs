@@ -19,7 +19,7 @@ use postroad_transport::network::Network as _;
 use tokio::time::sleep;
 
 use crate::{
-    support::{Fleet, ms, run, seconds, until},
+    support::{Fleet, ms, run, seconds, until, within},
     workload::{AMS, DB, FRA, WEB, api, change, moved, record, running, spec},
 };
 
@@ -117,6 +117,31 @@ fn the_first_control_node_hands_the_cluster_on_and_becomes_a_plain_node() {
         fleet.crash(AMS);
         fleet.world.link("other", &[fleet.web], 7_000, fleet.db, 7_001).await.unwrap();
         fleet.open().await.echo().await;
+    });
+}
+
+#[test]
+fn new_flows_open_while_the_signer_of_their_grant_gives_up_its_role() {
+    run(|| async {
+        let mut fleet = Fleet::new(486, PathCondition::default(), 2).await;
+        change_role(&mut fleet.world, FRA, Role::Control).await;
+        let web = &fleet.world.hosts[fleet.web];
+        let signer = web.node.as_ref().unwrap().context().snapshot().unwrap().signer.unwrap();
+        let (signer, db) = (fleet.world.index_of(signer).unwrap(), fleet.db);
+        // The consumer hears of the change later than the target.
+        fleet.cut(if signer == AMS { FRA } else { AMS }, fleet.web, true);
+        demote(&fleet.world, signer).await;
+        propose(&fleet.world, signer, Role::Relay).await.unwrap();
+        for round in 0..200 {
+            if round == 50 {
+                assert_eq!(fleet.node(db).context().snapshot().unwrap().content.issuers.len(), 1);
+                fleet.cut(if signer == AMS { FRA } else { AMS }, fleet.web, false);
+            }
+            within("a new flow opens", seconds(1), async { fleet.open().await.echo().await }).await;
+            sleep(ms(50)).await;
+        }
+        let held = fleet.node(fleet.web).context().snapshot().unwrap();
+        assert!(held.content.issuers.keys().eq(&held.signer), "only its successor has signed since");
     });
 }
 
