@@ -111,10 +111,10 @@ pub fn set_level(level: &str) {
 
 fn filter(level: &str) -> EnvFilter {
     // Info is for a quiet day, but the Raft library logs its every step, and warns of each message that a dead member
-    // misses; `status` shows what matters of it. The actor library puts its own numbers before every line, which mean
-    // nothing to users.
+    // misses; `status` shows what matters of it. It also takes each request that meets a reload for an error. The actor
+    // library puts its own numbers before every line, which mean nothing to users.
     let library = match level {
-        "info" => ",openraft=error,ractor=warn",
+        "info" => ",openraft=error,openraft::raft::raft_inner=off,ractor=warn",
         "debug" => ",openraft=info,ractor=warn",
         _ => "",
     };
