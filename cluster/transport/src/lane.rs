@@ -51,4 +51,10 @@ pub trait LaneSource: Send + Sync {
     fn has_trunk(&self) -> bool {
         false
     }
+
+    /// Whether the flow's circuit has a trunk or has earned one.
+    #[doc(hidden)]
+    fn shares(&self) -> bool {
+        false
+    }
 }

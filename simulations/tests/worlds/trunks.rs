@@ -226,6 +226,12 @@ fn busy_kept_connections_share_the_next_trunk_too() {
         until("the trunk ends", seconds(2), || lanes(&fleet).ended.contains_key("draining")).await;
         sleep(ms(1_500)).await;
         assert!((1..=2).contains(&lanes(&fleet).open), "one for each circuit: {:?}", lanes(&fleet));
+        fleet.world.propose(Action::RelayDrain { relay: fleet.id(relay), draining: false }).await.unwrap();
+        for end in [fleet.db, fleet.web] {
+            assert_eq!(fleet.world.reload(end).await.unwrap().reset, 0);
+            sleep(seconds(3)).await;
+            assert!((1..=2).contains(&lanes(&fleet).open), "after a reload of {end}: {:?}", lanes(&fleet));
+        }
     });
 }
 

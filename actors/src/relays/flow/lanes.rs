@@ -99,6 +99,11 @@ impl LaneSource for FlowLanes<'_> {
     fn has_trunk(&self) -> bool {
         self.shares && lock(&self.circuit.trunk).is_running
     }
+
+    fn shares(&self) -> bool {
+        let trunk = lock(&self.circuit.trunk);
+        self.shares && (trunk.is_running || trunk.demand.is_paused(self.context.node.now()))
+    }
 }
 
 /// A lane in its node's table.

@@ -34,9 +34,13 @@ impl Burst {
         *self = Self { bytes: 0, since: now.saturating_add(pause), pauses };
     }
 
+    pub(super) fn is_paused(&self, now: MonotonicTime) -> bool {
+        now < self.since
+    }
+
     /// Counts some more, and returns how much that is within [`LANE_RATE_INTERVAL`].
     pub fn add(&mut self, now: MonotonicTime, bytes: usize) -> u64 {
-        if now < self.since {
+        if self.is_paused(now) {
             return 0;
         }
         if now.duration_since(self.since) > LANE_RATE_INTERVAL {

@@ -120,6 +120,12 @@ impl Demand {
     pub fn pause(&mut self, now: MonotonicTime) {
         self.burst.pause(now);
     }
+
+    /// Whether the flows have earned a trunk, and wait for the next attempt. A new circuit may lack a relay for it at first.
+    #[must_use]
+    pub fn is_paused(&self, now: MonotonicTime) -> bool {
+        self.burst.is_paused(now)
+    }
 }
 
 /// Whether one flow has earned a lane of its own. Beside a trunk only a transfer has, and no row of answers.
@@ -133,10 +139,10 @@ pub struct OwnDemand {
 
 impl OwnDemand {
     /// Counts bytes that the flow has sent, when it has received so many in all. Returns whether it has earned a lane.
-    pub fn add(&mut self, now: MonotonicTime, bytes: usize, received: u64, after_bytes: u64, has_trunk: bool) -> bool {
+    pub fn add(&mut self, now: MonotonicTime, bytes: usize, received: u64, after_bytes: u64, shares: bool) -> bool {
         let is_answered = core::mem::replace(&mut self.received, received) != received;
         self.unanswered = if is_answered { 0 } else { self.unanswered + bytes as u64 };
-        if has_trunk && self.unanswered < after_bytes.saturating_mul(LANE_AFTER_BYTES_BESIDE_TRUNK_FACTOR) {
+        if shares && self.unanswered < after_bytes.saturating_mul(LANE_AFTER_BYTES_BESIDE_TRUNK_FACTOR) {
             // When this trunk ends, the flows together must earn the next one before each earns a lane.
             self.burst = Burst::default();
             return false;
