@@ -62,6 +62,9 @@ pub type Sender = SendStream;
 /// The receiving half of a circuit's stream.
 pub type Receiver = RecvStream;
 
+/// Several messages below this size share a packet.
+const MESSAGE_BYTES_MAX: usize = 600;
+
 thread_local! {
     /// An empty read buffer that the flows of a thread share. Allocating one for each small message would cost more than
     /// copying the message.
@@ -304,6 +307,8 @@ async fn on_stream(
             if is_on_stream && count >= FLOW_READ_BYTES {
                 // It fills a send by itself; a second read would leave a remainder.
                 yield_now().await;
+            } else if count < MESSAGE_BYTES_MAX {
+                crate::runtime::note_message();
             }
         }
         SPARE_BUFFER.set(buffer);

@@ -5,6 +5,7 @@
 //! flow's few bytes would be in a packet of their own; a packet costs more than its content.
 
 use std::{
+    cell::Cell,
     future::Future,
     io,
     pin::{Pin, pin},
@@ -22,7 +23,20 @@ use tokio::{runtime::Handle, task::yield_now};
 
 use crate::node_socket::batching;
 
-/// tokio for quinn, whose drivers yield once each time that they are woken. They stay on the runtime of their endpoint,
+/// How often a driver yields before it sends, at most. Each time costs a look at the sockets, and lets a packet fill further.
+const DRIVER_YIELDS_MAX: u8 = 4;
+
+thread_local! {
+    /// Counts the small messages that the flows of this thread have sent.
+    static MESSAGES: Cell<u32> = const { Cell::new(0) };
+}
+
+/// A flow has written a message that fills no packet.
+pub(crate) fn note_message() {
+    MESSAGES.set(MESSAGES.get().wrapping_add(1));
+}
+
+/// tokio for quinn, whose drivers yield each time that they are woken. They stay on the runtime of their endpoint,
 /// whichever task dials: a driver on another runtime than its socket would be woken across threads for each packet.
 #[derive(Clone, Debug)]
 pub(crate) struct DriverRuntime(Handle);
@@ -41,7 +55,7 @@ impl Runtime for DriverRuntime {
     }
 
     fn spawn(&self, driver: Pin<Box<dyn Future<Output = ()> + Send>>) {
-        self.0.spawn(Driver { future: driver, gave_way: false, wakeup: Arc::default(), waker: None });
+        self.0.spawn(Driver { future: driver, yields: 0, messages: 0, wakeup: Arc::default(), waker: None });
     }
 
     #[allow(clippy::disallowed_types, reason = "quinn's trait names it; this node's sockets are ports and come ready")]
@@ -109,10 +123,12 @@ impl Wake for Wakeup {
     }
 }
 
-/// A driver that runs after all tasks that were ready when it was woken.
+/// A driver that runs after all tasks that were ready when it was woken. While flows go on sending, it waits for more of them.
 struct Driver {
     future: Pin<Box<dyn Future<Output = ()> + Send>>,
-    gave_way: bool,
+    /// How often it has yielded since it was woken, and what [`MESSAGES`] was when it last did.
+    yields: u8,
+    messages: u32,
     wakeup: Arc<Wakeup>,
     waker: Option<Waker>,
 }
@@ -121,11 +137,13 @@ impl Future for Driver {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        self.gave_way = !self.gave_way;
-        if self.gave_way {
+        let has_more = std::mem::replace(&mut self.messages, MESSAGES.get()) != MESSAGES.get();
+        if self.yields == 0 || has_more && self.yields < DRIVER_YIELDS_MAX {
+            self.yields += 1;
             // By its first poll a yielding future has asked the runtime to continue when no other task is ready.
             return pin!(yield_now()).poll(context);
         }
+        self.yields = 0;
         self.wakeup.begin(context.waker());
         let wakeup = Arc::clone(&self.wakeup);
         let waker = self.waker.get_or_insert_with(|| Waker::from(wakeup)).clone();
@@ -199,6 +217,21 @@ mod tests {
             assert_eq!(seen.await.unwrap(), 0, "the driver ran before a task that was ready");
         }
         ended.await.unwrap();
+    }
+
+    #[test]
+    fn a_driver_waits_for_more_messages_only_while_they_come_and_not_for_ever() {
+        for (messages, yields) in [(0, 1), (1, 1), (2, 2), (100, DRIVER_YIELDS_MAX)] {
+            let future = Box::pin(std::future::ready(()));
+            let mut driver = pin!(Driver { future, yields: 0, messages: 0, wakeup: Arc::default(), waker: None });
+            let ran_after = (0..100).find(|poll| {
+                if *poll < messages {
+                    note_message();
+                }
+                driver.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready()
+            });
+            assert_eq!(ran_after, Some(yields), "{messages} messages");
+        }
     }
 
     // A node's actors dial, and the drivers of their connections run where the packets are.
