@@ -8,7 +8,7 @@
 //! file or a reset follows, however slow the reader is.
 //!
 //! - `counters`: what a flow has carried; `early`: its first bytes; `end`: how it ends; `last_words`: when a reset does
-//! - `route`: which way its bytes take; `downstream`: how the other end joins them
+//! - `route`: which way its bytes take; `downstream`: how the other end joins them; `messages`: counts small ones
 //! - `tether`: how a handover takes a flow off its stream; `local_end`: the application's side meanwhile
 
 mod counters;
@@ -17,6 +17,7 @@ mod early;
 mod end;
 mod last_words;
 mod local_end;
+pub(crate) mod messages;
 mod route;
 mod tether;
 
@@ -61,9 +62,6 @@ pub type Sender = SendStream;
 
 /// The receiving half of a circuit's stream.
 pub type Receiver = RecvStream;
-
-/// Several messages below this size share a packet.
-const MESSAGE_BYTES_MAX: usize = 600;
 
 thread_local! {
     /// An empty read buffer that the flows of a thread share. Allocating one for each small message would cost more than
@@ -307,9 +305,8 @@ async fn on_stream(
             if is_on_stream && count >= FLOW_READ_BYTES {
                 // It fills a send by itself; a second read would leave a remainder.
                 yield_now().await;
-            } else if count < MESSAGE_BYTES_MAX {
-                crate::runtime::note_message();
             }
+            messages::note(count);
         }
         SPARE_BUFFER.set(buffer);
     }

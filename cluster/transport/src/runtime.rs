@@ -5,7 +5,6 @@
 //! flow's few bytes would be in a packet of their own; a packet costs more than its content.
 
 use std::{
-    cell::Cell,
     future::Future,
     io,
     pin::{Pin, pin},
@@ -21,20 +20,10 @@ use postroad_cluster::limits::DRIVER_TURNS;
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
 use tokio::{runtime::Handle, task::yield_now};
 
-use crate::node_socket::batching;
+use crate::{flow::messages, node_socket::batching};
 
 /// How often a driver yields before it sends, at most. Each time costs a look at the sockets, and lets a packet fill further.
 const DRIVER_YIELDS_MAX: u8 = 4;
-
-thread_local! {
-    /// Counts the small messages that the flows of this thread have sent.
-    static MESSAGES: Cell<u32> = const { Cell::new(0) };
-}
-
-/// A flow has written a message that fills no packet.
-pub(crate) fn note_message() {
-    MESSAGES.set(MESSAGES.get().wrapping_add(1));
-}
 
 /// tokio for quinn, whose drivers yield each time that they are woken. They stay on the runtime of their endpoint,
 /// whichever task dials: a driver on another runtime than its socket would be woken across threads for each packet.
@@ -126,7 +115,7 @@ impl Wake for Wakeup {
 /// A driver that runs after all tasks that were ready when it was woken. While flows go on sending, it waits for more of them.
 struct Driver {
     future: Pin<Box<dyn Future<Output = ()> + Send>>,
-    /// How often it has yielded since it was woken, and what [`MESSAGES`] was when it last did.
+    /// How often it has yielded since it was woken, and what [`messages::count`] was when it last did.
     yields: u8,
     messages: u32,
     wakeup: Arc<Wakeup>,
@@ -137,7 +126,7 @@ impl Future for Driver {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        let has_more = std::mem::replace(&mut self.messages, MESSAGES.get()) != MESSAGES.get();
+        let has_more = std::mem::replace(&mut self.messages, messages::count()) != messages::count();
         if self.yields == 0 || has_more && self.yields < DRIVER_YIELDS_MAX {
             self.yields += 1;
             // By its first poll a yielding future has asked the runtime to continue when no other task is ready.
@@ -221,16 +210,16 @@ mod tests {
 
     #[test]
     fn a_driver_waits_for_more_messages_only_while_they_come_and_not_for_ever() {
-        for (messages, yields) in [(0, 1), (1, 1), (2, 2), (100, DRIVER_YIELDS_MAX)] {
+        for (sent, yields) in [(0, 1), (1, 1), (2, 2), (100, DRIVER_YIELDS_MAX)] {
             let future = Box::pin(std::future::ready(()));
             let mut driver = pin!(Driver { future, yields: 0, messages: 0, wakeup: Arc::default(), waker: None });
             let ran_after = (0..100).find(|poll| {
-                if *poll < messages {
-                    note_message();
+                if *poll < sent {
+                    messages::note(1);
                 }
                 driver.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready()
             });
-            assert_eq!(ran_after, Some(yields), "{messages} messages");
+            assert_eq!(ran_after, Some(yields), "{sent} messages");
         }
     }
 
