@@ -3,7 +3,8 @@
 //!
 //! | file             | what it proves                                                               |
 //! |------------------|------------------------------------------------------------------------------|
-//! | `support.rs`     | the world: network, disks, crashes, and checks on everything that is applied |
+//! | `support.rs`     | the world: network, crashes, and checks on everything that is applied        |
+//! | `disk.rs`        | the world's disks, which lose what was not synced                            |
 //! | `members.rs`     | the members of the group, and that no change loses the majority              |
 //! | `failures.rs`    | crashes, partitions and restarts lose nothing that was acknowledged          |
 //! | `retention.rs`   | snapshots, purged logs, members that were away long, sizes of messages       |
@@ -13,6 +14,7 @@
 
 mod clocks;
 mod determinism;
+mod disk;
 mod failures;
 mod members;
 mod messages;

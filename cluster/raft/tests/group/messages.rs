@@ -1,5 +1,7 @@
 //! Whatever arrives is answered, and changes nothing it must not.
 
+use std::time::Duration;
+
 use postroad_cluster::{
     control::wire::raft::{
         self, LogPayload, LogPosition, LogRecord, RaftRequest, RaftResponse, StateSnapshotMeta, VoteRecord,
@@ -8,6 +10,7 @@ use postroad_cluster::{
 };
 use postroad_core::codec;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
+use tokio::time::sleep;
 
 use crate::support::{World, node, world};
 
@@ -93,6 +96,23 @@ fn what_no_correct_member_sends_is_refused() {
         world.propose_some(1).await;
         world.check().await;
     });
+}
+
+// A new leader names no commit, so only the term of an entry shows whether it is of the present.
+#[test]
+fn a_member_stands_for_election_only_after_an_entry_of_its_leaders_term() {
+    for (term, stands) in [(1, false), (3, true)] {
+        world(54, move |mut world| async move {
+            world.start(node(1)).await;
+            let alone =
+                raft::MembershipRecord { voters: vec![[node(1)].into()], nodes: [(node(1), "n1:1".to_owned())].into() };
+            let first = LogRecord { place: LogPosition { term: 0, index: 0 }, payload: LogPayload::Membership(alone) };
+            let entries = vec![codec::encode(&first), record(term, 1)];
+            assert_eq!(ask(&world, node(2), &append(leads(3, 2), None, entries)).await, RaftResponse::Appended);
+            sleep(Duration::from_secs(5)).await;
+            assert_eq!(world.member(node(1)).is_leader(), stands, "an entry of term {term}");
+        });
+    }
 }
 
 #[test]

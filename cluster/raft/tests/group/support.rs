@@ -3,7 +3,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Write as _,
-    io,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -22,9 +21,11 @@ use postroad_raft::{
     AppliedEntry, Consensus, Observer, Options, ProposeError, RaftStatus, RaftTransport, Reply, Retention, Timeouts,
     runtime,
 };
-use postroad_store::{Databases, Disk, DiskFile, WriteMode};
+use postroad_store::{Databases, WriteMode};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::time::{Instant, sleep, timeout};
+
+use crate::disk::MemoryDisk;
 
 pub(crate) const TIMING: Timeouts = Timeouts {
     heartbeat: Duration::from_millis(50),
@@ -35,7 +36,7 @@ pub(crate) const TIMING: Timeouts = Timeouts {
 /// The longest that a condition may take to become true, in virtual time.
 const PATIENCE: Duration = Duration::from_mins(1);
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -56,100 +57,6 @@ where
         paused.block_on(async { body(World::new(seed)).await })
     };
     std::thread::spawn(run).join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-}
-
-// ---- disk
-
-/// The files of one node; what was not synced is lost in a crash.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct MemoryDisk(Arc<Mutex<Files>>);
-
-#[derive(Debug, Default)]
-struct Files {
-    incarnation: u64,
-    files: BTreeMap<String, Content>,
-}
-
-#[derive(Debug, Default)]
-struct Content {
-    seen: Vec<u8>,
-    synced: Vec<u8>,
-}
-
-#[derive(Debug)]
-struct MemoryFile {
-    disk: MemoryDisk,
-    name: String,
-    incarnation: u64,
-}
-
-impl MemoryDisk {
-    fn crash(&self) {
-        let mut files = lock(&self.0);
-        files.incarnation += 1;
-        for content in files.files.values_mut() {
-            content.seen.clone_from(&content.synced);
-        }
-    }
-}
-
-impl Disk for MemoryDisk {
-    fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        let mut files = lock(&self.0);
-        files.files.entry(name.to_owned()).or_default();
-        let incarnation = files.incarnation;
-        Ok(Arc::new(MemoryFile { disk: self.clone(), name: name.to_owned(), incarnation }))
-    }
-}
-
-impl MemoryFile {
-    fn with<T>(&self, act: impl FnOnce(&mut Content) -> io::Result<T>) -> io::Result<T> {
-        let mut files = lock(&self.disk.0);
-        if files.incarnation != self.incarnation {
-            return Err(io::Error::other("this node has crashed"));
-        }
-        act(files.files.get_mut(&self.name).expect("opened before"))
-    }
-}
-
-impl DiskFile for MemoryFile {
-    fn len(&self) -> io::Result<u64> {
-        self.with(|content| Ok(content.seen.len() as u64))
-    }
-
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.with(|content| {
-            let from = offset as usize;
-            let bytes = content.seen.get(from..from + out.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
-            out.copy_from_slice(bytes);
-            Ok(())
-        })
-    }
-
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.with(|content| {
-            let (from, end) = (offset as usize, offset as usize + data.len());
-            if content.seen.len() < end {
-                content.seen.resize(end, 0);
-            }
-            content.seen[from..end].copy_from_slice(data);
-            Ok(())
-        })
-    }
-
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.with(|content| {
-            content.seen.resize(len as usize, 0);
-            Ok(())
-        })
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        self.with(|content| {
-            content.synced.clone_from(&content.seen);
-            Ok(())
-        })
-    }
 }
 
 // ---- network
