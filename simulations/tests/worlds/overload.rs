@@ -27,8 +27,7 @@ use tokio::{
 
 use crate::{
     support::{FAR_PORT, Fleet, Flow, NEAR_PORT, listen, ms, receive, run, seconds, send, until, within},
-    takeover::three_controls,
-    workload::{AMS, DB, FRA, PAR, WEB, api, change, cut, moved, place, running, spec},
+    workload::{AMS, DB, FRA, PAR, WEB, api, change, cut, moved, place, running, spec, three_controls},
 };
 
 /// The processor that all nodes of the crowded fleet share. With a tenth more, a relay's death starves nobody.
@@ -131,7 +130,7 @@ fn the_same_fleet_loses_sessions_if_its_nodes_ignore_their_lateness() {
 #[test]
 fn three_late_hosts_keep_their_flows_and_their_strict_replica() {
     run(|| async {
-        let (world, all) = (three_controls(510).await, [AMS, FRA, PAR]);
+        let (world, all) = (three_controls(510, ["ams", "fra", "par"]).await, [AMS, FRA, PAR]);
         world.link("sql", &[FRA], NEAR_PORT, PAR, FAR_PORT).await.unwrap();
         let (spec, target) = (Box::new(spec(&world, &all, "one")), listen(&world, PAR, FAR_PORT));
         change(&world, WorkloadAction::Put { name: api(), spec, changed: None }).await;

@@ -2,38 +2,17 @@
 
 use std::time::Duration;
 
-use postroad_cluster::{
-    id::Role,
-    workload::{
-        WorkloadAction,
-        policy::Policy,
-        record::{FailoverSpeed, WorkloadSpec},
-    },
+use postroad_cluster::workload::{
+    WorkloadAction,
+    policy::Policy,
+    record::{FailoverSpeed, WorkloadSpec},
 };
-use postroad_simulations::{
-    network::PathCondition,
-    world::{HostPlan, World, host},
-};
+use postroad_simulations::world::{World, host};
 
 use crate::{
     support::{run, seconds, until},
-    workload::{AMS, DB, FRA, PAR, WEB, api, change, cut, record, spec, world_with},
+    workload::{AMS, DB, FRA, PAR, WEB, api, change, cut, record, spec, three_controls, world_with},
 };
-
-/// Three hosts that all vote and run workloads.
-pub(crate) async fn three_controls(seed: u64) -> World {
-    let mut world = World::new(seed, PathCondition::default(), None);
-    for name in ["ams", "fra", "par"] {
-        let index = world.add(HostPlan { name, role: Role::Control });
-        world.run_workloads(index);
-    }
-    world.init_cluster(AMS).await.unwrap();
-    for index in [FRA, PAR] {
-        world.join(index).await.unwrap();
-        world.promote(index).await.unwrap();
-    }
-    world
-}
 
 /// Adds the workload, and waits until its first node runs it and any may take it over.
 async fn add(world: &World, spec: WorkloadSpec) -> usize {
@@ -76,7 +55,7 @@ fn a4_the_leader_dies_with_the_replica() {
     run(|| async {
         let mut took = Vec::new();
         for with_leader in [false, true] {
-            let mut world = three_controls(84).await;
+            let mut world = three_controls(84, ["ams", "fra", "par"]).await;
             let leader = world.leader().unwrap();
             let (other, third) = ((leader + 1) % 3, (leader + 2) % 3);
             let on = if with_leader { [leader, third] } else { [other, third] };

@@ -81,6 +81,21 @@ pub(crate) async fn moved(world: &World, to: usize, within: Duration) -> Duratio
     until(&format!("the replica runs on host {to}"), within, || place(world) == Some(host(to))).await
 }
 
+/// Three hosts that all vote and run workloads.
+pub(crate) async fn three_controls(seed: u64, names: [&'static str; 3]) -> World {
+    let mut world = World::new(seed, PathCondition::default(), None);
+    for name in names {
+        let index = world.add(HostPlan { name, role: Role::Control });
+        world.run_workloads(index);
+    }
+    world.init_cluster(0).await.unwrap();
+    for index in [1, 2] {
+        world.join(index).await.unwrap();
+        world.promote(index).await.unwrap();
+    }
+    world
+}
+
 /// A control node, two more relays and two nodes that run workloads.
 async fn world(seed: u64) -> World {
     world_with(seed, &[WEB, DB]).await

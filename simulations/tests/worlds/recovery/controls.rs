@@ -6,16 +6,13 @@ use postroad_actors::{
     status::{Status, status},
 };
 use postroad_cluster::{id::Role, workload::WorkloadAction};
-use postroad_simulations::{
-    network::PathCondition,
-    world::{HostPlan, World},
-};
+use postroad_simulations::world::{HostPlan, World};
 use tokio::time::sleep;
 
 use crate::{
     restore::state,
     support::{run, seconds, until, until_slowly},
-    workload::{api, change, moved, place, record, spec},
+    workload::{api, change, moved, place, record, spec, three_controls},
 };
 
 const AMS: usize = 0;
@@ -23,16 +20,7 @@ const BER: usize = 1;
 const CPH: usize = 2;
 
 async fn world(seed: u64) -> World {
-    let mut world = World::new(seed, PathCondition::default(), None);
-    for name in ["ams", "ber", "cph"] {
-        let index = world.add(HostPlan { name, role: Role::Control });
-        world.run_workloads(index);
-    }
-    world.init_cluster(AMS).await.unwrap();
-    for index in [BER, CPH] {
-        world.join(index).await.unwrap();
-        world.promote(index).await.unwrap();
-    }
+    let world = three_controls(seed, ["ams", "ber", "cph"]).await;
     world.link("sql", &[AMS], 5_000, BER, 5_001).await.unwrap();
     let spec = Box::new(spec(&world, &[BER, CPH], "one"));
     change(&world, WorkloadAction::Put { name: api(), spec, changed: None }).await;
