@@ -217,7 +217,7 @@ impl CertificateMonitor {
                 self.core.set_peer(peer);
             }
             Err(error) => {
-                tracing::warn!(peer = self.core.peer_label(), %error, "a renewed certificate is not trusted yet");
+                tracing::info!(peer = self.core.peer_label(), %error, "a renewed certificate is not trusted yet");
                 self.waiting = Some(chain);
             }
         }
