@@ -99,8 +99,8 @@ pub(crate) struct CurrentSnapshot {
     /// The nodes that the revocations name.
     forwarded: Mutex<BTreeSet<NodeId>>,
     pinned: Mutex<Option<PinnedControls>>,
-    /// The key of the last control node that has ceased to sign, and since when this node knows that.
-    departed: Mutex<Option<(NodeId, [u8; 32], MonotonicTime)>>,
+    /// The keys of control nodes that have lately ceased to sign, each with the end of its grace.
+    departed: Mutex<BTreeMap<NodeId, ([u8; 32], MonotonicTime)>>,
     trust_update: Mutex<()>,
 }
 
@@ -171,10 +171,8 @@ impl NodeContext {
         let mut present = write(&self.snapshot.active);
         if present.as_ref().is_none_or(|present| present.active.yields_to(&accepted.active)) {
             let content = accepted.active.header.content_hash;
-            let signers = &accepted.active.content.issuers;
-            let mut before = present.iter().flat_map(|old| &old.active.content.issuers);
-            if let Some((signer, issuer)) = before.find(|(signer, _)| !signers.contains_key(signer)) {
-                *lock(&self.snapshot.departed) = Some((*signer, issuer.snapshot_key, self.now()));
+            if let Some(before) = present.as_ref() {
+                self.note_departed_signers(&before.active, &accepted.active);
             }
             *present = Some(accepted);
             drop(present);
@@ -187,11 +185,20 @@ impl NodeContext {
         }
     }
 
+    fn note_departed_signers(&self, before: &ActiveSnapshot, after: &ActiveSnapshot) {
+        let (now, mut departed) = (self.now(), lock(&self.snapshot.departed));
+        departed.retain(|_, (_, ends)| now < *ends);
+        for (signer, issuer) in &before.content.issuers {
+            if !after.content.issuers.contains_key(signer) {
+                departed.insert(*signer, (issuer.snapshot_key, now.saturating_add(DEPARTED_SIGNER_GRACE)));
+            }
+        }
+    }
+
     /// The key with which a control node has signed until a moment ago, unless it was revoked.
     pub(crate) fn departed_signer_key(&self, signer: NodeId) -> Option<[u8; 32]> {
-        let (departed, key, since) = (*lock(&self.snapshot.departed))?;
-        let is_recent = departed == signer && self.now().duration_since(since) < DEPARTED_SIGNER_GRACE;
-        (is_recent && !self.snapshot()?.content.revoked_nodes.contains(&signer)).then_some(key)
+        let (key, ends) = *lock(&self.snapshot.departed).get(&signer)?;
+        (self.now() < ends && !self.snapshot()?.content.revoked_nodes.contains(&signer)).then_some(key)
     }
 
     /// Why the last snapshot was refused, unless one was accepted since.

@@ -7,6 +7,7 @@ use postroad_cluster::{
     command::{Action, Outcome},
     id::Role,
     invariant,
+    limits::DEPARTED_SIGNER_GRACE,
     refusal::{Refusal, code},
     workload::WorkloadAction,
 };
@@ -16,17 +17,21 @@ use postroad_simulations::{
     world::{HostPlan, World, host},
 };
 use postroad_transport::network::Network as _;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::{
-    support::{Fleet, ms, run, seconds, until, within},
-    workload::{AMS, DB, FRA, WEB, api, change, moved, record, running, spec},
+    support::{End, Fleet, NEAR_PORT, ended, ms, run, seconds, until, within},
+    workload::{AMS, DB, FRA, PAR, WEB, api, change, moved, record, running, spec},
 };
 
-async fn propose(world: &World, index: usize, role: Role) -> Result<Outcome, Refusal> {
+fn new_role(world: &World, index: usize, role: Role) -> Action {
     let (host, is_plain) = (&world.hosts[index], role == Role::Node);
     let advertised = (!is_plain).then(|| format!("{}:9443", host.name));
-    world.propose(Action::NodeRole { node: host.id.unwrap(), role, advertised }).await
+    Action::NodeRole { node: host.id.unwrap(), role, advertised }
+}
+
+async fn propose(world: &World, index: usize, role: Role) -> Result<Outcome, Refusal> {
+    world.propose(new_role(world, index, role)).await
 }
 
 async fn stored(world: &World, index: usize, wanted: Role) {
@@ -142,6 +147,54 @@ fn new_flows_open_while_the_signer_of_their_grant_gives_up_its_role() {
         }
         let held = fleet.node(fleet.web).context().snapshot().unwrap();
         assert!(held.content.issuers.keys().eq(&held.signer), "only its successor has signed since");
+    });
+}
+
+/// Of three control nodes, the signer of the consumer's grant and another become relays. Only the consumer hears nothing of it.
+async fn fleet_with_a_departed_signer() -> Fleet {
+    let mut fleet = Fleet::new(487, PathCondition::default(), 2).await;
+    for index in [FRA, PAR] {
+        change_role(&mut fleet.world, index, Role::Control).await;
+    }
+    let signer = fleet.world.index_of(fleet.node(fleet.web).context().snapshot().unwrap().signer.unwrap()).unwrap();
+    let others: Vec<usize> = [AMS, FRA, PAR].into_iter().filter(|index| *index != signer).collect();
+    others.iter().for_each(|other| fleet.cut(*other, fleet.web, true));
+    for (leaving, left) in [(signer, 2), (others[0], 1)] {
+        demote(&fleet.world, leaving).await;
+        let staying = fleet.node(others[1]).service().unwrap();
+        staying.propose(new_role(&fleet.world, leaving, Role::Relay), None).await.unwrap();
+        let signers = || fleet.node(fleet.db).context().snapshot().unwrap().content.issuers.len();
+        until("the target hears of it", seconds(3), || signers() == left).await;
+    }
+    fleet
+}
+
+#[test]
+fn the_grants_of_a_former_control_node_count_for_a_short_time_only() {
+    run(|| async {
+        let mut fleet = fleet_with_a_departed_signer().await;
+        fleet.open().await.echo().await;
+        sleep(DEPARTED_SIGNER_GRACE).await;
+        let mut near = fleet.connect(NEAR_PORT).await;
+        assert_eq!(within("a new flow is refused", seconds(20), ended(&mut *near.read)).await, End::Reset);
+    });
+}
+
+#[test]
+fn the_grants_of_a_removed_control_node_end_at_once() {
+    run(|| async {
+        let mut fleet = Fleet::new(486, PathCondition::default(), 2).await;
+        change_role(&mut fleet.world, FRA, Role::Control).await;
+        let node = fleet.node(fleet.web).context().snapshot().unwrap().signer.unwrap();
+        let signer = fleet.world.index_of(node).unwrap();
+        // The consumer keeps its grant, and its way through the third relay.
+        fleet.cut(if signer == AMS { FRA } else { AMS }, fleet.web, true);
+        demote(&fleet.world, signer).await;
+        fleet.world.propose(Action::NodeRemove { node }).await.unwrap();
+        let has_heard = |index| fleet.node(index).context().snapshot().unwrap().content.issuers.len() == 1;
+        until("the target and the relay hear of it", seconds(5), || has_heard(fleet.db) && has_heard(PAR)).await;
+        let _near = fleet.connect(NEAR_PORT).await;
+        assert!(timeout(DEPARTED_SIGNER_GRACE, fleet.accept()).await.is_err(), "a flow has reached the target");
     });
 }
 
