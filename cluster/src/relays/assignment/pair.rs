@@ -260,12 +260,17 @@ impl RelayAssignment {
         let load = |relay| circuits.values().filter(|placed| placed.relay == relay).count();
         let near = assigned().filter(|(_, round_trip)| is_near_enough(*round_trip, closest));
         let mut destinations: Vec<_> = near.map(|(relay, round_trip)| (load(relay), round_trip, relay)).collect();
-        let reason = |relay: NodeId| {
+        let is_off_control_nodes = self.chosen.iter().all(|relay| paths.get(relay).is_some_and(|path| !path.is_local));
+        let reason = |&PlacedCircuit { relay, reason }: &PlacedCircuit| {
             let path = paths.get(&relay)?;
+            // It began there before the first assignment, or failed over. An operator's choice stands.
+            let is_left_on_control_node = is_off_control_nodes && path.is_local && reason != Some(MoveReason::Assigned);
             let has_failed = self.probations.get(&relay).is_some_and(|it| it.has_failed_lately(now));
             match path.away {
                 None if !is_near_enough(path.round_trip?, closest) => Some(MoveReason::Nearer),
-                None if has_failed || self.leaving.contains(&relay) => Some(MoveReason::Assigned),
+                None if has_failed || is_left_on_control_node || self.leaving.contains(&relay) => {
+                    Some(MoveReason::Assigned)
+                }
                 Some(RelayExclusion::Pending) => Some(MoveReason::Assigned),
                 // A circuit leaves a draining relay by itself, and open flows stay on one that refuses new ones (RP-21).
                 _ => None,
@@ -273,7 +278,7 @@ impl RelayAssignment {
         };
         let stray = circuits.iter().filter(|(_, placed)| is_stray(placed));
         let moves = stray.filter_map(|(circuit, placed)| {
-            let reason = reason(placed.relay)?;
+            let reason = reason(placed)?;
             let (load, _, to) = destinations.iter_mut().min()?;
             *load += 1;
             Some((*circuit, *to, reason))

@@ -258,6 +258,31 @@ fn a_relay_off_the_control_nodes_is_assigned_once_it_is_reachable_however_far() 
     assert_eq!(pair.why(3), (RelayRole::Backup, "one relay must be off the control nodes".to_owned()));
 }
 
+// After a node's start, its first flows open before any relay is assigned.
+#[test]
+fn flows_that_began_on_a_control_node_follow_the_first_assignment_off_it() {
+    for (spread, reason, ends_on) in
+        [(1, MoveReason::First, 2), (2, MoveReason::First, 1), (1, MoveReason::Assigned, 1)]
+    {
+        let mut pair = Pair::new(&[1, 100], spread);
+        (pair.assignment, pair.path(1).is_local) = (RelayAssignment::default(), true);
+        pair.circuit.reason = Some(reason);
+        pair.run(600);
+        assert!(pair.chosen().contains(&2));
+        assert_eq!(pair.circuit.relay.0, ends_on, "a spread of {spread}, placed as {reason:?}");
+        assert!(pair.moves.len() <= 1, "{:?}", pair.moves);
+    }
+}
+
+#[test]
+fn flows_that_fail_over_between_control_nodes_do_not_go_on_to_a_far_backup() {
+    let mut pair = Pair::new(&[10, 11, 80], 2);
+    (pair.path(1).is_local, pair.path(2).is_local) = (true, true);
+    pair.until_assigned(3);
+    pair.outage(1, 600);
+    assert_eq!((pair.chosen(), pair.circuit.relay.0, pair.moves.len()), (vec![2, 3], 2, 1));
+}
+
 #[test]
 fn open_flows_stay_on_a_relay_that_refuses_new_ones() {
     let mut pair = Pair::new(&[10, 11], 1);
