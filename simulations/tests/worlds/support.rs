@@ -43,16 +43,14 @@ const PERIOD: usize = 65_521;
 const CHUNK: usize = 32 << 10;
 
 /// Runs a case in a world of its own: the Raft group's runtime is one for each thread.
-pub(crate) fn run<F: Future<Output = ()>>(case: impl FnOnce() -> F + Send + 'static) {
+pub(crate) fn run<T: Send + 'static, F: Future<Output = T>>(case: impl FnOnce() -> F + Send + 'static) -> T {
     let world = std::thread::spawn(|| {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         let _ = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer().try_init();
         let builder = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-        builder.unwrap().block_on(case());
+        builder.unwrap().block_on(case())
     });
-    if let Err(panic) = world.join() {
-        std::panic::resume_unwind(panic);
-    }
+    world.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 /// A cluster of one control node with its local relay, some more relays, and a link from `web` to `db`.

@@ -1,10 +1,6 @@
 //! Two hosts and the copier alone, on files that are written all the while.
 
-use std::{
-    future::pending,
-    sync::{Arc, mpsc},
-    time::Duration,
-};
+use std::{future::pending, sync::Arc, time::Duration};
 
 use postroad_cluster::workload::data::DataRoot;
 use postroad_copier::{
@@ -315,18 +311,14 @@ async fn random_world(seed: u64) -> Result<(), Finding> {
     pair.send_in_old_term().await
 }
 
-/// The first seed whose world has a finding.
+/// The first seed whose world has a finding. Each has its own runtime, since a world's program writes until that ends.
 fn search(seeds: u64, mutation: Option<Mutation>) -> Option<(u64, Finding)> {
-    let (found, findings) = mpsc::channel();
-    run(move || async move {
-        mutation::apply(mutation);
-        for seed in 1..=seeds {
-            if let Err(finding) = random_world(seed).await {
-                return found.send((seed, finding)).unwrap();
-            }
-        }
-    });
-    findings.try_recv().ok()
+    (1..=seeds).find_map(|seed| {
+        run(move || async move {
+            mutation::apply(mutation);
+            random_world(seed).await.err().map(|finding| (seed, finding))
+        })
+    })
 }
 
 #[test]
@@ -354,27 +346,25 @@ fn each_fault_of_the_copier_is_found() {
 /// Cuts the power before the first call, in another world before the second, and so on until the copy ends first. The
 /// gate tries only some of the calls.
 fn cut_at_each_call(side: Side, is_move: bool, earlier_copies: u64) {
-    run(move || async move {
-        for seed in 0..cases(1, 2) as u64 {
-            let mut call = 0;
-            loop {
-                call += cases(13, 1) as u64;
-                let world = async {
-                    let mut pair = Pair::new(seed).await?;
-                    for _ in 0..earlier_copies {
-                        pair.attempt(false, Mishap::None).await?;
-                    }
-                    sleep(seconds(3)).await;
-                    let was_cut = pair.attempt(is_move, Mishap::PowerCut(side, call)).await?;
-                    pair.attempt(false, Mishap::None).await.map(|_| was_cut)
-                };
-                if !world.await.unwrap_or_else(|finding| panic!("seed {seed}, call {call}: {finding:?}")) {
-                    break;
+    for seed in 0..cases(1, 2) as u64 {
+        let mut call = 0;
+        loop {
+            call += cases(13, 1) as u64;
+            let was_cut = run(move || async move {
+                let mut pair = Pair::new(seed).await?;
+                for _ in 0..earlier_copies {
+                    pair.attempt(false, Mishap::None).await?;
                 }
+                sleep(seconds(3)).await;
+                let was_cut = pair.attempt(is_move, Mishap::PowerCut(side, call)).await?;
+                pair.attempt(false, Mishap::None).await.map(|_| was_cut)
+            });
+            if !was_cut.unwrap_or_else(|finding| panic!("seed {seed}, call {call}: {finding:?}")) {
+                break;
             }
-            assert!(call > 30, "it has ended after {call} calls");
         }
-    });
+        assert!(call > 30, "it has ended after {call} calls");
+    }
 }
 
 #[test]
