@@ -35,7 +35,6 @@ mod links;
 mod many_workloads;
 mod media;
 mod mesh;
-mod mutations;
 mod network;
 mod only_node;
 mod orders;

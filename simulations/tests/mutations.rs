@@ -90,7 +90,7 @@ fn an_unsynced_vote_is_found() {
 
 #[test]
 fn a_ring_that_goes_last_is_found() {
-    assert_found(Mutation::RingLast, 29, &["circuits"]);
+    assert_found(Mutation::RingLast, 43, &["circuits"]);
 }
 
 #[test]
