@@ -277,6 +277,11 @@ impl LaneOwner for ListedLane {
         self.context.socket.messages(self.circuit.key.peer)
     }
 
+    fn round_trip(&self) -> Option<Duration> {
+        let channels = self.context.socket.usable_channels(self.circuit.key);
+        channels.iter().find(|it| it.relay == self.channel.relay).map(|own| own.round_trip)
+    }
+
     fn ends(&mut self, reason: LaneEnd) {
         self.end = Some(reason);
         if let Some((duration, why)) = reason.blame() {

@@ -180,6 +180,15 @@ impl Sender {
         self.grace = grace;
     }
 
+    /// Takes what the circuit measures through the relay now. A lane that has opened in an overload must not keep the long
+    /// waits of that time. Less than a halving is jitter, and a rise may be the lane's own queue.
+    #[doc(hidden)]
+    pub fn measured(&mut self, round_trip: Duration) {
+        if round_trip < self.round_trip / 2 {
+            self.round_trip = round_trip;
+        }
+    }
+
     /// Takes how the small messages between its two nodes have fared.
     #[doc(hidden)]
     pub fn count_messages(&mut self, messages: Messages) {

@@ -38,6 +38,12 @@ pub trait LaneOwner: Send + Sync {
     fn messages(&self) -> Messages {
         Messages::default()
     }
+
+    /// The present round trip through the relay.
+    #[doc(hidden)]
+    fn round_trip(&self) -> Option<Duration> {
+        None
+    }
 }
 
 /// One end of a lane that its relay has joined with the other.

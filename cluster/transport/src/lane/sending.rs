@@ -114,6 +114,9 @@ impl Sending {
         ready!(self.lane.poll_due(context, self.sender.next_due()));
         self.sender.count_messages(self.lane.owner.messages());
         self.sender.set_grace(self.lane.clock.grace());
+        if let Some(round_trip) = self.lane.owner.round_trip() {
+            self.sender.measured(round_trip);
+        }
         self.on(Event::Tick(self.lane.owner.relay_state()))
     }
 

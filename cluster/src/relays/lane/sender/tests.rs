@@ -57,6 +57,17 @@ fn what_has_not_arrived_is_sent_again_however_a_lane_ends() {
 }
 
 #[test]
+fn a_lane_that_has_opened_in_an_overload_ends_as_soon_as_any_other() {
+    for (measured_ms, ends_ms) in [(10, 1_250), (900, 5_500), (3_000, 5_500)] {
+        let mut sender = new(1_500);
+        on(&mut sender, 0, Event::Message(Started));
+        sender.measured(Duration::from_millis(measured_ms));
+        let ended = (250..20_000).step_by(250).find(|ms| on(&mut sender, *ms, Tick(HEALTHY)) == [Send(End(0))]);
+        assert_eq!(ended, Some(ends_ms), "{measured_ms} ms");
+    }
+}
+
+#[test]
 fn the_stream_waits_until_the_receiver_has_started() {
     let mut sender = new(1);
     on(&mut sender, 0, Sealed(10));
