@@ -182,7 +182,10 @@ fn list(context: &Context) -> Result<Output, Failure> {
         let made = link.made.map_or_else(|| "-".to_owned(), |made| format::relative_time(made, now()));
         table.row([link.name.clone(), options.listeners(), options.target(), link.spread.to_string(), made]);
     }
-    output.human = if table.is_empty() {
+    output.human = if table.is_empty() && !output.warnings.is_empty() {
+        // The warning says why there may be others.
+        "this node knows of no link".to_owned()
+    } else if table.is_empty() {
         "there is no link yet; add one: postroad link add NAME --from NODE=ADDRESS:PORT --to NODE=HOST:PORT".to_owned()
     } else {
         table.render(context.style) + "See whether they work: postroad status"

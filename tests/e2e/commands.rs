@@ -96,6 +96,12 @@ fn from_nothing_to_bytes_through_a_link() {
     hosts.start(1);
     hosts.start(2);
 
+    // Only a control node can say that the cluster has no link.
+    for (host, wanted) in [(0, "there is no link yet"), (1, "this node knows of no link")] {
+        let listed = hosts.command(host, &["link", "list"]).output().unwrap();
+        assert!(listed.stdout.starts_with(wanted.as_bytes()), "{listed:?}");
+    }
+
     // A link, and bytes through it.
     let target = echo();
     let listen = ports::free_address();
