@@ -158,7 +158,9 @@ async fn fleet_with_a_departed_signer() -> Fleet {
     }
     let signer = fleet.world.index_of(fleet.node(fleet.web).context().snapshot().unwrap().signer.unwrap()).unwrap();
     let others: Vec<usize> = [AMS, FRA, PAR].into_iter().filter(|index| *index != signer).collect();
-    others.iter().for_each(|other| fleet.cut(*other, fleet.web, true));
+    for other in &others {
+        fleet.cut(*other, fleet.web, true);
+    }
     for (leaving, left) in [(signer, 2), (others[0], 1)] {
         demote(&fleet.world, leaving).await;
         let staying = fleet.node(others[1]).service().unwrap();

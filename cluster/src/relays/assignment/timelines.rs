@@ -278,7 +278,8 @@ fn flows_that_began_on_a_control_node_follow_the_first_assignment_off_it() {
 fn flows_that_fail_over_between_control_nodes_do_not_go_on_to_a_far_backup() {
     let mut pair = Pair::new(&[10, 11, 80], 2);
     (pair.path(1).is_local, pair.path(2).is_local) = (true, true);
-    pair.until_assigned(3);
+    pair.run(60);
+    assert_eq!(pair.chosen(), [1, 3]);
     pair.outage(1, 600);
     assert_eq!((pair.chosen(), pair.circuit.relay.0, pair.moves.len()), (vec![2, 3], 2, 1));
 }
