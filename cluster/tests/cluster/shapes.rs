@@ -62,11 +62,14 @@ use serde::{Deserialize, Deserializer, Serialize};
 use self::tracer::Tracer;
 
 /// The lines of each level. Level 1 is older than this test, and has frozen types in `compat/v1/` instead.
-const LEVELS: [(Level, &str); 2] =
-    [(Level(2), include_str!("../shapes/2.txt")), (Level(3), include_str!("../shapes/3.txt"))];
+const LEVELS: [(Level, &str); 3] = [
+    (Level(2), include_str!("../shapes/2.txt")),
+    (Level(3), include_str!("../shapes/3.txt")),
+    (Level(4), include_str!("../shapes/4.txt")),
+];
 
 /// The highest level that has been released.
-const RELEASED: Level = Level(2);
+const RELEASED: Level = Level(3);
 
 macro_rules! trace {
     ($tracer:ident: $($message:ty),+ $(,)?) => { $($tracer.trace::<$message>();)+ };

@@ -11,7 +11,7 @@ use super::{
 const DIRECTORIES: [&str; 7] = [".ci/", "actors/", "cluster/", "docs/", "simulations/", "src/", "tests/"];
 
 /// What the guides for developers tell them to create: an example of a capability, and the next format level.
-const FUTURE: [&str; 2] = ["/queue", "/compat/v2"];
+const FUTURE: [&str; 2] = ["/queue", "/compat/v3"];
 
 /// The file and the anchor that a link on `page` leads to; `None` for another site.
 fn resolve<'a>(page: &str, target: &'a str) -> Option<(String, &'a str)> {
