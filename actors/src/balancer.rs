@@ -27,6 +27,7 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
 use postroad_cluster::{
@@ -40,6 +41,7 @@ use postroad_cluster::{
         },
         epochs::KnownEpochs,
         proxy_header::TrustedSources,
+        stale_reads::StaleReads,
     },
     limits::CALL_TIMEOUT,
 };
@@ -66,7 +68,10 @@ use self::{
 };
 use crate::{
     intake::Intake,
-    ports::handover::{Handover, NoSuccessor},
+    ports::{
+        handover::{Handover, NoSuccessor},
+        sleep,
+    },
 };
 
 /// The kind of a standalone balancer's parcels. On a node, the balancer's name follows it.
@@ -326,7 +331,12 @@ impl EffectHandler<DatabaseBalancer> for DatabaseHandler {
                     store.keep(&memory);
                 }
             }
-            Effect::Route { routing } => self.shared.connections.route(*routing),
+            Effect::Route { routing } => {
+                if let Ok(primary) = &routing.write {
+                    self.shared.config.probes.set_primary(&primary.node);
+                }
+                self.shared.connections.route(*routing);
+            }
             Effect::CloseWrites { but, why } => self.close_writes(but.as_deref(), &why),
             Effect::ExpireAt { at } => me.set_timer(at, 0, Event::EvidenceExpired),
             Effect::Log { line } if line.is_warning() => tracing::warn!("{line}"),
@@ -343,7 +353,25 @@ impl EffectHandler<DatabaseBalancer> for DatabaseHandler {
         for listener in &self.shared.frontends {
             me.spawn(serve::accept(Arc::clone(&self.shared), Arc::clone(listener)));
         }
+        if let Some(grace) = self.shared.config.probes.stale_grace() {
+            me.spawn(close_stale_reads(Arc::clone(&self.shared), me.clone(), grace));
+        }
         Some(Event::Started)
+    }
+}
+
+/// Looks as often as nodes are probed, since their lag is not known more often.
+async fn close_stale_reads(shared: Arc<Shared>, me: Me, grace: Duration) {
+    let mut stale = StaleReads::default();
+    loop {
+        sleep(&*shared.clock, Duration::from_millis(shared.config.settings.period_ms)).await;
+        let Some((balancer, _)) = me.published() else { continue };
+        for (node, why) in stale.find_overdue(shared.clock.now(), &balancer, grace) {
+            let closed = shared.connections.close_reads(&node);
+            if closed > 0 {
+                tracing::warn!("{closed} read connections to {node} were closed: {why}");
+            }
+        }
     }
 }
 

@@ -30,6 +30,8 @@ pub mod epochs;
 pub mod limits;
 pub mod proxy_header;
 mod rules;
+#[doc(hidden)]
+pub mod stale_reads;
 pub mod view;
 
 /// Database balancers as a capability of the cluster.

@@ -113,7 +113,8 @@ fn check_writable(place: &Path, is_directory: bool) -> io::Result<()> {
 }
 
 /// The settings of a balancer on its host, for at most so many connections.
-fn setup(config: Config, probes: SystemProbes, capacity: usize) -> BalancerConfig {
+fn setup(config: Config, mut probes: SystemProbes, capacity: usize) -> BalancerConfig {
+    probes.stale_grace = config.stale_grace;
     BalancerConfig {
         protocol: config.probe.engine.protocol(),
         probes: Arc::new(probes),

@@ -247,3 +247,31 @@ fn trouble_of_the_monitor_stays_unnoticed(cluster: &Mariadb, balancer: &Balancer
     let errors = "SELECT IFNULL(SUM(count_handshake_errors), 0) FROM performance_schema.host_cache";
     assert_eq!(cluster.ask(0, errors), "0");
 }
+
+#[test]
+fn transactions_of_another_source_do_not_hide_a_replicas_lag() {
+    let _turn = turn::shared();
+    let Some(mut cluster) = Mariadb::installed(3) else { return };
+    for node in 0..3 {
+        cluster.launch(node, &[]);
+    }
+    cluster.accounts();
+    cluster.follow(1);
+    let source = format!("master_host = '127.0.0.1', master_port = {}, master_user = 'root'", cluster.port(2));
+    cluster.ask(1, &format!("CHANGE MASTER 'other' TO {source}, master_use_gtid = no; START SLAVE 'other'"));
+    let proxy = format!("engine = \"mariadb\"\nsource = \"{BALANCER}\"");
+    let nodes = cluster.lines().lines().take(2).collect::<Vec<_>>().join("\n");
+    let monitor = format!("user = \"monitor\"\npassword = \"{MONITOR_PASSWORD}\"\nperiod_ms = 300");
+    let balancer = Balancer::start(&proxy, &nodes, &monitor, "max_lag_seconds = 1");
+    // The other source has a domain of its own, or by default that of the primary.
+    for domain in [7, 0] {
+        cluster.ask(2, &format!("SET gtid_domain_id = {domain}, gtid_seq_no = 5000; CREATE DATABASE other{domain}"));
+        until("its arrival", || cluster.ask(1, "SELECT @@gtid_slave_pos").find(&format!("{domain}-3-5000")));
+        balancer.settle("1", &["2"]);
+        cluster.ask(1, "STOP SLAVE SQL_THREAD");
+        cluster.ask(0, &format!("CREATE DATABASE own{domain}"));
+        balancer.reported("2", "no_reads", "behind");
+        cluster.ask(1, "START SLAVE SQL_THREAD");
+        balancer.settle("1", &["2"]);
+    }
+}

@@ -590,3 +590,39 @@ fn trouble_with_the_account_closes_nothing(cluster: &Cluster, balancer: &Balance
     assert_eq!(balancer.readers(), ["db-2", "db-3"]);
     assert_eq!(session.node().as_deref(), Some("db-1"));
 }
+
+#[test]
+fn read_connections_of_a_standby_that_stays_behind_are_closed_on_request() {
+    let _turn = turn::shared();
+    let Some(cluster) = Cluster::start(1, false) else { return };
+    let options = ["close_ro_after_lag_seconds = 1", "close_ro_after_lag_seconds = 600", ""];
+    let balancers = options.map(|option| balance(&cluster, &[0, 1], &format!("max_lag_seconds = 2\n{option}")));
+    let [closed, within_grace, by_default] = balancers.each_ref().map(|balancer| {
+        until("a read session", || {
+            Some(Session::open(balancer.ro)).filter(|open| open.node().as_deref() == Some("db-2"))
+        })
+    });
+    let closing = &balancers[0];
+    let writer = Session::open(closing.rw);
+    cluster.ask(1, "SELECT pg_wal_replay_pause()");
+    asked(closing.rw, "CREATE TABLE orders (id int)");
+    until("the close of the read session", || closed.node().is_none().then_some(()));
+    until("its line in the log", || closing.log().find("1 read connections to db-2 were closed: it is"));
+    assert_eq!(reached(closing.ro).as_deref(), Ok("db-1"));
+    assert!([writer, within_grace, by_default].iter().all(|open| open.node().is_some()));
+}
+
+#[test]
+fn changes_on_an_old_timeline_do_not_hide_a_standbys_lag() {
+    let _turn = turn::shared();
+    let Some(cluster) = Cluster::start(2, false) else { return };
+    let balancer = balance(&cluster, &[0, 1, 2], "");
+    balancer.settle("db-1", &["db-2", "db-3"]);
+    cluster.promote(1);
+    balancer.settle("db-2", &[]);
+    cluster.ask(0, "CREATE TABLE lost AS SELECT generate_series(1, 50000)");
+    until("an unknown lag", || {
+        let standby = balancer.node("db-3");
+        (standby["aside"].is_null() && standby["lag_bytes"].is_null()).then_some(())
+    });
+}

@@ -111,6 +111,13 @@ fn mysql_works_with_the_documented_rights_or_the_missing_setting_is_named() {
     balancer.settle("1", &["2"]);
     assert_eq!([balancer.rw, balancer.ro].map(|port| primary.ask_at(port, "SELECT @@server_id")), ["1", "2"]);
 
+    // Transactions of another source do not hide that the replica has stopped applying those of the primary.
+    replica.ask("SET GLOBAL gtid_purged = '+3e11fa47-71ca-11e1-9e33-c80aa9429562:1-5000'; STOP REPLICA SQL_THREAD");
+    primary.ask("CREATE DATABASE shop");
+    balancer.reported("2", "no_reads", "behind");
+    replica.ask("START REPLICA SQL_THREAD");
+    balancer.settle("1", &["2"]);
+
     let password = format!("IDENTIFIED BY '{MONITOR_PASSWORD}'");
     for (trouble, cure, named) in [("ACCOUNT LOCK", "ACCOUNT UNLOCK", "3118"), ("PASSWORD EXPIRE", &password, "1862")] {
         primary.ask(&format!("ALTER USER {account} {trouble}"));

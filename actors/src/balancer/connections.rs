@@ -249,6 +249,18 @@ impl Connections {
         closed
     }
 
+    /// Ends the read connections to a node, with a reset; returns how many.
+    pub(super) fn close_reads(&self, node: &str) -> usize {
+        let mut closed = 0;
+        for open in lock(&self.inner).slots.all.iter_mut().flatten() {
+            if open.flows().is_some_and(|bound| bound.port == Port::Ro && bound.target.node == node) {
+                open.end();
+                closed += 1;
+            }
+        }
+        closed
+    }
+
     /// The counters of each port: rw, ro.
     pub fn totals(&self) -> (Totals, Totals) {
         let inner = lock(&self.inner);

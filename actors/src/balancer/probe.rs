@@ -6,6 +6,7 @@ use std::{
     net::SocketAddr,
     pin::Pin,
     sync::Arc,
+    time::Duration,
 };
 
 use postroad_cluster::balancer::database::evidence::{LeaderLock, ProbeResult};
@@ -32,4 +33,14 @@ pub trait DatabaseProbe: Send + Sync + 'static {
 pub trait DatabaseProbes: Send + Sync + fmt::Debug + 'static {
     /// The probe of the node with this id, not connected yet.
     fn of(&self, node: &str) -> Arc<dyn DatabaseProbe>;
+
+    /// Names the chosen primary. The position of a replica counts only transactions that this node has.
+    #[doc(hidden)]
+    fn set_primary(&self, _node: &str) {}
+
+    /// How long these probes may find a node stale before its read connections are closed; for ever if none.
+    #[doc(hidden)]
+    fn stale_grace(&self) -> Option<Duration> {
+        None
+    }
 }

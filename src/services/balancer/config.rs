@@ -89,6 +89,8 @@ pub struct Config {
     pub probe: ProbeSettings,
     /// Unusual findings that are no error.
     pub warnings: Vec<String>,
+    /// How long a node may be stale before its read connections are closed; for ever if none.
+    pub(super) stale_grace: Option<Duration>,
     /// What the file sets, by section and key, for comparison when it is reloaded.
     set: Set,
 }
@@ -379,6 +381,10 @@ impl Reader<'_> {
             settings: self.settings(),
             probe,
             warnings,
+            stale_grace: match self.number("routing", "close_ro_after_lag_seconds") {
+                0 => None,
+                seconds => Some(Duration::from_secs(seconds)),
+            },
             set: Set(self.values.iter().map(|(key, (value, _))| (*key, value.clone())).collect_map()),
         })
     }

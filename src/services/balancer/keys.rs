@@ -302,6 +302,15 @@ const KEYS: &[Key] = &[
     ),
     key(
         "routing",
+        "close_ro_after_lag_seconds",
+        number(&LAG_SECONDS),
+        Some("0"),
+        "30",
+        "How long a replica may stay over a limit of lag before its open read connections are closed; 0 means never.",
+        "a pool keeps reading old rows otherwise, but closing also ends long queries",
+    ),
+    key(
+        "routing",
         "active_weight",
         number(&ACTIVE_WEIGHT),
         Some("4"),

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | the queries for PostgreSQL | `probe/postgres.rs` |
 //! | the queries for MariaDB and MySQL | `probe/mariadb.rs` |
+//! | which of the primary's transactions their replicas have | `probe/gtids.rs`, `probe/primary_log.rs` |
 //! | Patroni's leader lock | `probe/patroni.rs` |
 //! | a probe that the configuration defines | `probe/custom.rs` |
 //! | rows and their columns | `probe/row.rs` |
@@ -16,10 +17,12 @@
 mod busy;
 mod connect;
 pub mod custom;
+mod gtids;
 mod mariadb;
 mod mysql_login;
 mod patroni;
 mod postgres;
+mod primary_log;
 mod refusal;
 mod row;
 mod session;
@@ -29,7 +32,7 @@ mod tls;
 use std::{
     net::SocketAddr,
     sync::{Arc, Mutex, atomic::AtomicBool},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use postroad_actors::balancer::probe::{DatabaseProbe, DatabaseProbes, LockFuture, ProbeFuture};
@@ -44,6 +47,7 @@ use postroad_runtime::locks::lock;
 
 use self::{
     busy::{Attempt, Queued},
+    primary_log::PrimaryLog,
     refusal::{Login, Refusal},
     session::Session,
     settings::{Password, ProbeSettings},
@@ -51,37 +55,50 @@ use self::{
 
 /// The probes of one balancer.
 #[derive(Clone, Debug)]
-pub struct SystemProbes(Arc<Mutex<Arc<ProbeSettings>>>);
+pub struct SystemProbes {
+    settings: Arc<Mutex<Arc<ProbeSettings>>>,
+    primary_log: Arc<PrimaryLog>,
+    pub(super) stale_grace: Option<Duration>,
+}
 
 impl SystemProbes {
     /// Probes with these `settings`.
     pub fn new(settings: ProbeSettings) -> Self {
-        Self(Arc::new(Mutex::new(Arc::new(settings))))
+        Self { settings: Arc::new(Mutex::new(Arc::new(settings))), primary_log: Arc::default(), stale_grace: None }
     }
 
     /// Uses another password from now on, for new connections; returns whether it is another one. Nodes that have
     /// refused a login are asked again at once, also with the same one.
     pub fn set_password(&self, password: Password) -> bool {
-        let mut settings = lock(&self.0);
+        let mut settings = lock(&self.settings);
         let changed = settings.password != password;
         *settings = Arc::new(ProbeSettings { password, ..(**settings).clone() });
         changed
     }
 
     fn settings(&self) -> Arc<ProbeSettings> {
-        Arc::clone(&lock(&self.0))
+        Arc::clone(&lock(&self.settings))
     }
 }
 
 impl DatabaseProbes for SystemProbes {
-    fn of(&self, _node: &str) -> Arc<dyn DatabaseProbe> {
+    fn of(&self, node: &str) -> Arc<dyn DatabaseProbe> {
         let probe = Arc::new(SystemProbe {
+            node: node.to_owned(),
             probes: self.clone(),
             kept: Mutex::new(None),
             refusal: Mutex::new(None),
             has_patroni_tls: AtomicBool::new(false),
         });
         Arc::new(PatientProbe { probe, queued: Queued::default() })
+    }
+
+    fn set_primary(&self, node: &str) {
+        self.primary_log.choose(node);
+    }
+
+    fn stale_grace(&self) -> Option<Duration> {
+        self.stale_grace
     }
 }
 
@@ -93,6 +110,7 @@ struct PatientProbe {
 
 /// The probe of one node.
 struct SystemProbe {
+    node: String,
     probes: SystemProbes,
     /// The connection of the last probe, unless that failed or is still under way.
     kept: Mutex<Option<Kept>>,
@@ -182,7 +200,7 @@ impl SystemProbe {
 
     /// Probes over a connection, and keeps it. `refused` is why no new one could be opened.
     async fn ask(&self, mut kept: Kept, login: &Login, refused: Option<ProbeError>) -> ProbeResult {
-        let mut outcome = query(&mut kept.session, &kept.settings, kept.address).await;
+        let mut outcome = query(self, &mut kept.session, &kept.settings, kept.address).await;
         match &mut outcome {
             // A missing right tells more than the refusal that comes with it, but a full node must lose its reads.
             Ok(answer) => match refused {
@@ -207,11 +225,17 @@ impl SystemProbe {
     }
 }
 
-async fn query(session: &mut Session, settings: &ProbeSettings, address: SocketAddr) -> ProbeResult {
+async fn query(
+    probe: &SystemProbe,
+    session: &mut Session,
+    settings: &ProbeSettings,
+    address: SocketAddr,
+) -> ProbeResult {
     match (settings.engine, &settings.columns) {
         (Engine::Postgres, _) => postgres::ask(session, address).await,
-        (Engine::Mariadb, _) => mariadb::ask(session, settings, address).await,
-        (Engine::Mysql, _) => mariadb::ask_mysql(session, settings, address).await,
+        (Engine::Mariadb | Engine::Mysql, _) => {
+            mariadb::ask(session, settings, address, &probe.node, &probe.probes.primary_log).await
+        }
         (Engine::CustomMysql | Engine::CustomPostgres, Some(columns)) => {
             let rows = session.rows(&columns.query).await?;
             columns.answer(address, &rows)

@@ -83,10 +83,15 @@ impl<'a> ChoiceInput<'a> {
             .unwrap_or_default()
     }
 
-    /// How far `node` is behind; none where it is no secondary or does not report its position.
+    /// How far `node` is behind; none where it is no secondary, or has no position in the primary's log.
     #[must_use]
     pub fn lag(&self, node: &str, primary: Option<&Target>) -> Option<Lag> {
         let answer = self.healthy(node).ok().filter(|answer| answer.role == Role::Secondary)?;
+        if let Some(leads) = primary.and_then(|primary| self.known(&primary.node).ok())
+            && has_diverged(answer, leads)
+        {
+            return None;
+        }
         Some(self.history.lag(self.now, answer.position?, self.ceiling(primary)))
     }
 
@@ -160,6 +165,27 @@ impl<'a> ChoiceInput<'a> {
         {
             return Err(ReadExclusion::NotStreaming { primary: primary.node.clone() });
         }
+        self.check_lag(node, answer, primary)
+    }
+
+    /// Why the rows of a node that answers may be too old. A node that is only full, or has just lost its stream, is not stale.
+    pub(crate) fn staleness(&self, node: &str, primary: Option<&Target>) -> Option<ReadExclusion> {
+        let answer = self.healthy(node).ok()?;
+        let is_other_chosen = primary.is_some_and(|primary| primary.node != node);
+        match self.check_reads(node, primary).err()? {
+            why @ (ReadExclusion::NotChosen | ReadExclusion::Outside | ReadExclusion::Unsynced { .. })
+                if is_other_chosen =>
+            {
+                Some(why)
+            }
+            _ if answer.role == Role::Secondary && answer.galera.is_none() => {
+                self.check_lag(node, answer, primary).err()
+            }
+            _ => None,
+        }
+    }
+
+    fn check_lag(&self, node: &str, answer: &ProbeAnswer, primary: Option<&Target>) -> Result<(), ReadExclusion> {
         let (bytes_max, seconds_max) = (self.settings.max_lag_bytes, self.settings.max_lag_seconds);
         match self.lag(node, primary) {
             None if bytes_max > 0 || seconds_max > 0 => {
@@ -174,4 +200,11 @@ impl<'a> ChoiceInput<'a> {
             _ => Ok(()),
         }
     }
+}
+
+/// Whether a standby of PostgreSQL has gone further on an old timeline than the primary has on the new one. Its position
+/// then counts changes that the primary never had. Without `pg_monitor`, a standby's timeline is known too late for this.
+fn has_diverged(standby: &ProbeAnswer, primary: &ProbeAnswer) -> bool {
+    let has_timeline = standby.cluster.is_some() && !standby.gaps.streams;
+    has_timeline && standby.epoch < primary.epoch && standby.position > primary.position
 }

@@ -3,12 +3,17 @@
 use std::net::SocketAddr;
 
 use postroad_cluster::balancer::{
-    database::evidence::{Galera, Gaps, Position, ProbeAnswer, ProbeError, ProbeErrorKind, Replica, Role},
+    database::{
+        evidence::{Galera, Gaps, Position, ProbeAnswer, ProbeError, ProbeErrorKind, Replica, Role},
+        settings::Engine,
+    },
     limits::REPLICAS_MAX,
 };
 use postroad_core::collect::Collect;
 
 use super::{
+    gtids::Gtids,
+    primary_log::PrimaryLog,
     row::{Row, number, only, text, yes},
     session::Session,
     settings::ProbeSettings,
@@ -26,6 +31,7 @@ const STATUS: &str = "'SLAVES_RUNNING', 'SLAVE_RUNNING', 'WSREP_PROVIDER_NAME', 
 
 /// The columns of MariaDB. Its replica status needs a further right, so its threads and status variables are read.
 const MARIADB: &str = "@@global.gtid_current_pos AS written, @@global.gtid_slave_pos AS replayed,
+       CONCAT_WS(',', @@global.gtid_slave_pos, @@global.gtid_binlog_state) AS known,
        (SELECT COUNT(*) FROM information_schema.processlist WHERE command IN ('Slave_IO', 'Slave_SQL')) AS replicating";
 
 /// The columns of MySQL.
@@ -52,8 +58,8 @@ struct Dialect {
     list: Statement,
     /// The query for the servers that it replicates from.
     sources: Option<Statement>,
-    /// A position as a number.
-    sequence: fn(&str) -> Option<u64>,
+    /// Reads the transactions of a position, with the help of the other columns.
+    gtids: fn(&Row, &str) -> Option<Gtids>,
 }
 
 const MARIADB_DIALECT: Dialect = Dialect {
@@ -62,7 +68,7 @@ const MARIADB_DIALECT: Dialect = Dialect {
     log: |_| "SHOW MASTER STATUS",
     list: |_| "SHOW SLAVE HOSTS",
     sources: None,
-    sequence: mariadb_sequence,
+    gtids: |row, position| Gtids::parse_mariadb(text(row, "identity").ok()?, position, text(row, "known").ok()?),
 };
 
 /// MySQL 8.4 no longer knows the statements of 5.7.
@@ -72,7 +78,7 @@ const MYSQL_DIALECT: Dialect = Dialect {
     log: |version| if release(version) >= (8, 2, 0) { "SHOW BINARY LOG STATUS" } else { "SHOW MASTER STATUS" },
     list: |version| if release(version) >= (8, 0, 22) { "SHOW REPLICAS" } else { "SHOW SLAVE HOSTS" },
     sources: Some(|version| if release(version) >= (8, 0, 22) { "SHOW REPLICA STATUS" } else { "SHOW SLAVE STATUS" }),
-    sequence: mysql_sequence,
+    gtids: |_, set| Gtids::parse_mysql(set),
 };
 
 /// The numbers that a version begins with: `8.0.36-28` is (8, 0, 36).
@@ -82,30 +88,15 @@ fn release(version: &str) -> (u32, u32, u32) {
     (next(), next(), next())
 }
 
-/// Probes a MariaDB node.
+/// Probes a node of MariaDB or MySQL.
 pub(super) async fn ask(
     session: &mut Session,
     settings: &ProbeSettings,
     address: SocketAddr,
+    node: &str,
+    primary_log: &PrimaryLog,
 ) -> Result<ProbeAnswer, ProbeError> {
-    answer(session, settings, address, &MARIADB_DIALECT).await
-}
-
-/// Probes a MySQL node.
-pub(super) async fn ask_mysql(
-    session: &mut Session,
-    settings: &ProbeSettings,
-    address: SocketAddr,
-) -> Result<ProbeAnswer, ProbeError> {
-    answer(session, settings, address, &MYSQL_DIALECT).await
-}
-
-async fn answer(
-    session: &mut Session,
-    settings: &ProbeSettings,
-    address: SocketAddr,
-    dialect: &Dialect,
-) -> Result<ProbeAnswer, ProbeError> {
+    let dialect = if settings.engine == Engine::Mysql { &MYSQL_DIALECT } else { &MARIADB_DIALECT };
     let Dialect { own, status, .. } = dialect;
     let query = format!(
         "SELECT @@global.server_id AS identity, @@global.read_only AS read_only, @@global.log_bin AS followed,
@@ -164,12 +155,18 @@ async fn answer(
     if leads && followed {
         file = unless_refused(log_file(session, (dialect.log)(version)).await, &mut refused)?.flatten();
     }
-    let sequence = (dialect.sequence)(text(&row, if leads { "written" } else { "replayed" })?);
+    let gtids = (dialect.gtids)(&row, text(&row, if leads { "written" } else { "replayed" })?);
     let mut listed = Some(Vec::new());
     if followed {
         listed = unless_refused(replicas(session, dialect, version, identity).await, &mut refused)?;
     }
     gaps.streams |= listed.is_none();
+    let mut position = None;
+    if !gaps.gtids
+        && let Some(gtids) = gtids
+    {
+        position = Some(Position { sequence: primary_log.measure(node, role, gtids, settings.timeout).await, file });
+    }
     Ok(ProbeAnswer {
         address,
         // The nodes of Galera usually share one `server_id`.
@@ -182,7 +179,7 @@ async fn answer(
         connections: number(&row, "connections")?,
         connections_max: number(&row, "connections_max")?,
         active: number(&row, "active")?,
-        position: sequence.filter(|_| !gaps.gtids).map(|sequence| Position { sequence, file }),
+        position,
         replicas: listed.unwrap_or_default(),
         streams_as: source.streams_as,
         refused,
@@ -328,40 +325,9 @@ async fn replicas(
     Ok(rows.iter().take(REPLICAS_MAX).filter_map(|row| text(row, "host").ok()).map(replica).collect())
 }
 
-/// The transactions of a MariaDB position, `0-1-123,1-1-7`: the last number of each domain, added up.
-fn mariadb_sequence(position: &str) -> Option<u64> {
-    let parts = position.split(',').map(str::trim).filter(|part| !part.is_empty());
-    parts.map(|part| part.rsplit('-').next()?.parse::<u64>().ok()).sum()
-}
-
-/// The transactions of a MySQL set, `UUID:1-123:130,UUID:1-7:TAG:1-2`: how many it has.
-fn mysql_sequence(set: &str) -> Option<u64> {
-    let parts = set.split(',').map(str::trim).filter(|part| !part.is_empty());
-    let is_tag = |part: &&str| part.starts_with(|letter: char| letter.is_ascii_alphabetic() || letter == '_');
-    let intervals = parts.flat_map(|part| part.split(':').skip(1).map(str::trim).filter(|part| !is_tag(part)));
-    let size = |interval: &str| {
-        let (first, last) = interval.split_once('-').unwrap_or((interval, interval));
-        let (first, last) = (first.parse::<u64>().ok()?, last.parse::<u64>().ok()?);
-        last.checked_sub(first)?.checked_add(1)
-    };
-    intervals.map(size).sum()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn positions_become_numbers_that_grow() {
-        assert_eq!(mariadb_sequence(""), Some(0));
-        assert_eq!(mariadb_sequence("0-1-123"), Some(123));
-        assert_eq!(mariadb_sequence("0-1-123,7-2-4"), Some(127));
-        assert_eq!(mariadb_sequence("nonsense"), None);
-        let uuid = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
-        assert_eq!(mysql_sequence(&format!("{uuid}:1-5:9,\n{uuid}:1-2")), Some(8));
-        assert_eq!(mysql_sequence(&format!("{uuid}:5-1")), None);
-        assert_eq!(mysql_sequence(&format!("{uuid}:1-5:nightly:1-3:_x:7")), Some(9));
-    }
 
     #[test]
     fn mysql_gets_the_statements_of_its_release() {

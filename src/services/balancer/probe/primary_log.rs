@@ -1,0 +1,65 @@
+//! The transactions of the primary that the balancer has chosen, which the probes of all its nodes share.
+
+use std::{collections::BTreeMap, sync::Mutex, time::Duration};
+
+use postroad_cluster::balancer::database::evidence::Role;
+use postroad_runtime::locks::lock;
+use tokio::{
+    sync::Notify,
+    time::{Instant, timeout_at},
+};
+
+use super::gtids::Gtids;
+
+/// After a handover all nodes are probed at once, and a replica may answer before its primary. It then waits for the
+/// probe's timeout divided by this number, so that its own probe does not fail.
+const FIRST_ANSWER_SHARE: u32 = 4;
+
+#[derive(Debug, Default)]
+pub(super) struct PrimaryLog {
+    state: Mutex<State>,
+    answered: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The last primary, and since when. It stays while there is none, as its history of positions does.
+    chosen: Option<(String, Instant)>,
+    /// Each node that has answered as a primary since the last change, and so may be chosen next.
+    written: BTreeMap<String, Gtids>,
+}
+
+impl PrimaryLog {
+    pub(super) fn choose(&self, primary: &str) {
+        let mut state = lock(&self.state);
+        if state.chosen.as_ref().is_none_or(|(node, _)| node != primary) {
+            state.chosen = Some((primary.to_owned(), Instant::now()));
+            state.written.retain(|node, _| node == primary);
+        }
+    }
+
+    /// Turns a node's transactions into a number that can be compared with the primary's.
+    pub(super) async fn measure(&self, node: &str, role: Role, gtids: Gtids, timeout: Duration) -> u64 {
+        let all = gtids.count();
+        if role == Role::Primary {
+            lock(&self.state).written.insert(node.to_owned(), gtids);
+            self.answered.notify_waiters();
+            return all;
+        }
+        // Until a primary has answered, there is nothing to compare with.
+        loop {
+            let answered = self.answered.notified();
+            let deadline = {
+                let state = lock(&self.state);
+                let Some((primary, since)) = &state.chosen else { return all };
+                if let Some(written) = state.written.get(primary) {
+                    return gtids.count_shared_with(written);
+                }
+                *since + timeout / FIRST_ANSWER_SHARE
+            };
+            if timeout_at(deadline, answered).await.is_err() {
+                return all;
+            }
+        }
+    }
+}
