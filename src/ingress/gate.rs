@@ -14,7 +14,7 @@ use super::{
     },
     headers::{self, Origin},
     host::Host,
-    path::RequestPath,
+    path::{RequestPath, target::InvalidTarget},
     spelling::Spelling,
     upstream::http1::has_unknown_coding,
 };
@@ -74,6 +74,9 @@ pub(super) fn admit(client: &Client, node: &NodeHandle, head: &mut Parts, body: 
 fn check(client: &Client, head: &Parts) -> Result<(), Reply> {
     if let Some(overload) = client.place.overload {
         return Err(Reply::overloaded(overload));
+    }
+    if head.extensions.get::<InvalidTarget>().is_some() {
+        return Err(Reply::bad_request("its target is invalid, or the end of the request before it is in doubt"));
     }
     if head.method == Method::CONNECT {
         return Err(Reply::new(StatusCode::METHOD_NOT_ALLOWED, "this is not an open proxy"));

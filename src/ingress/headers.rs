@@ -203,7 +203,8 @@ pub(super) fn clean_trailers(trailers: &mut HeaderMap) {
     remove_where(trailers, |name| name == "host" || is_claim(name, false));
 }
 
-/// Makes the headers of a request those that the program gets.
+/// Makes the headers of a request those that the program gets. No `Via` is added, because nginx does not compress its
+/// answer to a request that has one.
 pub(super) fn pass_on(head: &mut Parts, client: &Client, origin: &Origin) {
     let (upgrade, headers) = (wanted_upgrade(head), &mut head.headers);
     let takes_trailers = elements(headers, header::TE).any(|coding| is_one_of(coding, &["trailers"]));
@@ -238,16 +239,6 @@ pub(super) fn pass_on(head: &mut Parts, client: &Client, origin: &Origin) {
     headers.insert(header::FORWARDED, origin.forwarded(&address));
     headers.insert(REAL_IP, address);
     headers.insert(REQUEST_ID, origin.id.clone());
-    headers.append(header::VIA, via(head.version));
-}
-
-/// A gateway names itself and the version that it has received in each request (RFC 9110, 7.6.3).
-const fn via(version: Version) -> HeaderValue {
-    match version {
-        Version::HTTP_10 => const { HeaderValue::from_static("1.0 postroad") },
-        Version::HTTP_2 => const { HeaderValue::from_static("2 postroad") },
-        _ => const { HeaderValue::from_static("1.1 postroad") },
-    }
 }
 
 /// HTTP/2 may send each cookie as a field of its own, and HTTP/1.1 has one line for all (RFC 9113, 8.2.3). A program
@@ -338,7 +329,7 @@ mod tests {
         }
         let (_, headers) = passed(PROXY, &[("x-forwarded-for", "2001:db8::1"), ("via", "2 cdn")]);
         assert_eq!(headers["forwarded"], "for=\"[2001:db8::1]\";host=\"example.org:8080\";proto=http");
-        assert_eq!(headers.get_all("via").iter().collect::<Vec<_>>(), ["2 cdn", "1.1 postroad"]);
+        assert_eq!(headers.get_all("via").iter().collect::<Vec<_>>(), ["2 cdn"]);
     }
 
     #[test]

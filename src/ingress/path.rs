@@ -5,6 +5,8 @@
 //! spelling of the workload's address. The rest stays as the client wrote it, because signatures and embedded URLs
 //! depend on its bytes.
 
+pub(crate) mod target;
+
 use std::{borrow::Cow, iter};
 
 use percent_encoding::percent_decode_str;

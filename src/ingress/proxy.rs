@@ -175,7 +175,7 @@ fn is_event_stream(method: &Method, response: &Response<Content>) -> bool {
 /// Lets a client and a replica talk as they have agreed, once the client knows.
 fn join(client: Arc<Client>, upgrade: OnUpgrade, content: Content, is_websocket: bool) {
     let Content::Switched(replica, first) = content else { return };
-    lock(&client.unparsed).end();
+    lock(&client.heads).end();
     tokio::spawn(async move {
         if let Ok(upgraded) = upgrade.await {
             let (from_replica, to_replica) = split(replica);

@@ -20,9 +20,6 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 
-/// How much of a client's input is kept to find the names in: the default limit of a head.
-const INPUT_BYTES_MAX: usize = 64 << 10;
-
 /// How many spellings of answers a thread remembers, and the size of the largest. A program has a few.
 const REMEMBERED_MAX: usize = 64;
 const REMEMBERED_BYTES_MAX: usize = 2 << 10;
@@ -141,43 +138,6 @@ fn is_evasive(name: &[u8]) -> bool {
         && !name.split(|byte| *byte == b'-').all(is_title)
 }
 
-/// A copy of what hyper has read from a client and has not yet given out as a request. hyper does not tell how the
-/// names were written.
-#[derive(Debug, Default)]
-pub(crate) struct UnparsedInput {
-    bytes: Vec<u8>,
-    /// Whether the connection no longer speaks HTTP.
-    has_ended: bool,
-}
-
-impl UnparsedInput {
-    pub(crate) fn add(&mut self, bytes: &[u8]) {
-        if !self.has_ended {
-            self.bytes.extend_from_slice(&bytes[..bytes.len().min(INPUT_BYTES_MAX - self.bytes.len())]);
-        }
-    }
-
-    pub(crate) fn clear(&mut self) {
-        self.bytes = Vec::new();
-    }
-
-    pub(crate) fn end(&mut self) {
-        *self = Self { bytes: Vec::new(), has_ended: true };
-    }
-
-    /// Takes the request that hyper has just parsed, and keeps what its client has sent behind it.
-    pub(crate) fn take_request(&mut self, method: &str, body_bytes: Option<u64>) -> Option<Spelling> {
-        let bytes = std::mem::take(&mut self.bytes);
-        let mut rest = bytes.trim_ascii_start();
-        // Else the start of this head came with the end of a body, and was not copied.
-        rest.starts_with(method.as_bytes()).then_some(())?;
-        let spelling = Spelling::of_head(&mut rest);
-        let behind = body_bytes.and_then(|length| rest.get(usize::try_from(length).ok()?..));
-        self.bytes = behind.unwrap_or_default().to_vec();
-        spelling
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -187,19 +147,14 @@ mod tests {
     }
 
     #[test]
-    fn each_of_several_requests_in_one_read_has_its_own_names() {
-        let mut input = UnparsedInput::default();
-        input.add(b"\r\nPOST / HTTP/1.1\r\nHOST: a:1\r\nContent-Length: 5\r\n\r\nA: b\nGET / HTTP/1.1\nhost: a\n");
-        assert_eq!(names(input.take_request("POST", Some(5))), "HOST Content-Length");
-        input.add(b"x-ID: 1\ncONTENT-length: 0\nX-FORWARDED-For: a\n\nGET / HTTP/1.1\r\nhost: a\r\n\r\nof a body\r\nA: b\r\n\r\n");
-        assert_eq!(names(input.take_request("GET", Some(0))), "host x-ID");
-        assert_eq!(input.take_request("GET", Some(0)), None, "all in lower case");
-        assert_eq!((input.take_request("GET", Some(0)), input.bytes.len()), (None, 0), "not a head");
-        input.add(&vec![b'a'; 2 * INPUT_BYTES_MAX]);
-        assert_eq!(input.bytes.len(), INPUT_BYTES_MAX);
-        input.end();
-        input.add(b"of a tunnel");
-        assert!(input.bytes.is_empty());
+    fn a_head_keeps_the_case_of_names_that_hide_nothing() {
+        let read = |mut head: &[u8]| Spelling::of_head(&mut head);
+        assert_eq!(
+            names(read(b"POST / HTTP/1.1\r\nHOST: a:1\r\nContent-Length: 5\r\n\r\nA: b\n")),
+            "HOST Content-Length"
+        );
+        assert_eq!(names(read(b"GET / HTTP/1.1\nx-ID: 1\ncONTENT-length: 0\nX-FORWARDED-For: a\n\n")), "x-ID");
+        assert_eq!(read(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n"), None, "all in lower case");
     }
 
     #[test]

@@ -48,16 +48,12 @@ fn requests_reach_their_workload_however_clients_write_them() {
         ("www.b.test", "/", other, "www.b.test", "/"),
         ("a.kim.b.test", "/", other, "a.kim.b.test", "/"),
     ] {
-        for (protocol, base, via) in [
-            ("--http1.1", &plain, "1.1 postroad"),
-            ("--http2-prior-knowledge", &plain, "2 postroad"),
-            ("--http2", &secure, "2 postroad"),
-        ] {
+        for (protocol, base) in [("--http1.1", &plain), ("--http2-prior-knowledge", &plain), ("--http2", &secure)] {
             let answer = curl(&[protocol, "--header", &format!("Host: {host}"), &format!("{base}{path}")]);
             let said = answer.json();
             let is_right = said["port"] == replica && said["path"] == passed_path;
             let headers = &said["headers"];
-            assert!(is_right && headers["host"] == passed_host && headers["via"] == via, "{host}{path}: {answer:?}");
+            assert!(is_right && headers["host"] == passed_host && headers["via"].is_null(), "{host}{path}: {answer:?}");
         }
     }
 
@@ -70,7 +66,7 @@ fn requests_reach_their_workload_however_clients_write_them() {
     }
     let answer = rest(site.send(1, "GET / HTTP/1.0\r\n\r\n"));
     assert_eq!(answer.json()["headers"]["host"], "localhost", "{answer:?}");
-    assert_eq!(curl(&["--http1.0", &secure]).json()["headers"]["via"], "1.0 postroad");
+    assert_eq!(curl(&["--http1.0", &secure]).status(), 200);
     let answer = curl(&["--header", "Host: c.test", &format!("{plain}/x?y")]);
     assert!(answer.status() == 308 && answer.0.contains("location: https://c.test/x?y\r\n"), "{answer:?}");
     let answer = curl(&[&secure.replace("https", "http")]);

@@ -78,6 +78,7 @@ mod first_screens;
 mod health;
 mod http;
 mod http_clients;
+mod http_edges;
 mod http_links;
 mod http_replicas;
 mod keeper;

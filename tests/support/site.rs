@@ -61,7 +61,7 @@ class Replica(http.server.BaseHTTPRequestHandler):
                 time.sleep(0.05)
         headers = {name.lower(): value for name, value in self.headers.items()}
         text = json.dumps({'port': self.server.server_port, 'path': self.requestline.split()[1], 'headers': headers,
-                           'bytes': len(body), 'trailers': trailers}).encode()
+                           'bytes': len(body), 'beginning': body[:64].decode('latin-1'), 'trailers': trailers}).encode()
         if self.path == '/trailers':
             self.head(200, ('Transfer-Encoding', 'chunked'), ('Trailer', 'X-Sum'))
             self.wfile.write(b'%x\r\n%s\r\n0\r\nX-Sum: 7\r\n\r\n' % (len(text), text))

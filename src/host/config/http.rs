@@ -75,6 +75,12 @@ fn limits(settings: &[Setting]) -> HttpLimits {
     }
 }
 
+/// The TCP balancers whose connections begin with a PROXY header.
+#[doc(hidden)]
+pub fn proxy_protocol_from(settings: &[Setting]) -> TrustedSources {
+    sources(text(settings, "http", "proxy_protocol_from"))
+}
+
 pub(super) fn read(settings: &[Setting]) -> Http {
     let of = |name| text(settings, "http", name);
     let address = |name| of(name).map(|text| text.parse().expect("the key's kind was checked"));

@@ -290,6 +290,7 @@ pub const KEYS: &[Key] = &[
     http::CERTIFICATE,
     http::KEY,
     http::TRUSTED_PROXIES,
+    http::PROXY_PROTOCOL_FROM,
     http::REPEAT_WRITES,
     http::REUSE_CONNECTIONS,
     http::INTERIM_ANSWERS,

@@ -17,8 +17,8 @@ use super::{
     activity::Activity,
     admission::{Admission, Overload, RequestPermit, Share},
     drain::Member,
+    http1_heads::Http1Heads,
 };
-use crate::spelling::UnparsedInput;
 
 /// How this host treats its clients.
 #[derive(Debug)]
@@ -73,7 +73,7 @@ pub(crate) struct Client {
     pub(crate) activity: Activity,
     /// Interim answers over HTTP/1.1, which hyper cannot write, until the stream takes them.
     pub(crate) interim_bytes: Mutex<Vec<u8>>,
-    pub(crate) unparsed: Mutex<UnparsedInput>,
+    pub(crate) heads: Mutex<Http1Heads>,
     pub(crate) policy: Arc<ClientPolicy>,
     share: Arc<Share>,
 }
@@ -97,7 +97,7 @@ impl Client {
             place,
             activity: Activity::default(),
             interim_bytes: Mutex::default(),
-            unparsed: Mutex::default(),
+            heads: Mutex::default(),
             policy: Arc::clone(policy),
             share: policy.admission.share(address),
         }

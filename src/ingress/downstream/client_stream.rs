@@ -17,7 +17,7 @@ use tokio::{
     time::{Instant, Sleep, sleep},
 };
 
-use super::client::Client;
+use super::{client::Client, http2_paths::Http2Paths};
 
 /// How long a client that has closed its sending half waits for each part of its answer. A client that has given up
 /// looks the same until something is sent to it, and its request should not hold a replica for long.
@@ -37,22 +37,35 @@ pub(crate) struct ClientStream {
     pub(crate) input: Vec<u8>,
     /// The rest of interim answers that were begun, which comes before anything else that is written.
     interim: Bytes,
-    /// HTTP/2 has no use for a half-closed connection.
-    pub(crate) is_http2: bool,
+    /// Set if the client speaks HTTP/2.
+    http2: Option<Box<Http2Paths>>,
     /// Set once the client has closed its sending half before the end of an answer.
     half_closed: Option<Pin<Box<Sleep>>>,
 }
 
 impl ClientStream {
     pub(crate) fn new(socket: Pin<Box<dyn Socket>>, client: &Arc<Client>, is_http2: bool) -> Self {
-        Self {
+        let mut stream = Self {
             socket,
             client: Arc::clone(client),
             input: Vec::new(),
             interim: Bytes::new(),
-            is_http2,
+            http2: None,
             half_closed: None,
+        };
+        if is_http2 {
+            stream.switch_to_http2();
         }
+        stream
+    }
+
+    pub(crate) fn switch_to_http2(&mut self) {
+        lock(&self.client.heads).end();
+        self.http2 = Some(Box::new(Http2Paths::new(self.client.policy.limits.header_bytes)));
+    }
+
+    pub(crate) const fn is_http2(&self) -> bool {
+        self.http2.is_some()
     }
 
     /// Adds the client's next bytes to `input`, and holds no buffer while it waits. Returns whether there were any.
@@ -61,6 +74,7 @@ impl ClientStream {
             let mut space = [MaybeUninit::uninit(); READ_BYTES];
             let mut read = ReadBuf::uninit(&mut space);
             let result = ready!(self.socket.as_mut().poll_read(waker, &mut read));
+            lock(&self.client.heads).scan(read.filled_mut());
             self.input.extend_from_slice(read.filled());
             Poll::Ready(result.is_ok() && !read.filled().is_empty())
         })
@@ -71,14 +85,6 @@ impl ClientStream {
     pub(crate) fn put_back(&mut self, unparsed: &[u8]) {
         let begin = unparsed.iter().position(|byte| !matches!(byte, b'\r' | b'\n')).unwrap_or(unparsed.len());
         self.input = [&unparsed[begin..], &self.input[..]].concat();
-        lock(&self.client.unparsed).clear();
-    }
-
-    /// Keeps a copy of bytes that hyper gets, if they may belong to a head.
-    fn note_read(&self, bytes: &[u8]) {
-        if !self.is_http2 && !self.client.activity.is_uploading() {
-            lock(&self.client.unparsed).add(bytes);
-        }
     }
 
     fn poll_interim(&mut self, waker: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -111,18 +117,20 @@ impl ClientStream {
 impl AsyncRead for ClientStream {
     fn poll_read(self: Pin<&mut Self>, waker: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
+        if let Some(paths) = &mut this.http2 {
+            return poll_read_http2(this.socket.as_mut(), &mut this.input, paths, waker, buffer);
+        }
         if !this.input.is_empty() {
             let rest = this.input.split_off(this.input.len().min(buffer.remaining()));
             let taken = mem::replace(&mut this.input, rest);
             buffer.put_slice(&taken);
-            this.note_read(&taken);
             return Poll::Ready(Ok(()));
         }
         if this.half_closed.is_none() {
             let (room, had) = (buffer.remaining(), buffer.filled().len());
             ready!(this.socket.as_mut().poll_read(waker, buffer))?;
-            this.note_read(&buffer.filled()[had..]);
-            if buffer.remaining() < room || room == 0 || this.is_http2 {
+            lock(&this.client.heads).scan(&mut buffer.filled_mut()[had..]);
+            if buffer.remaining() < room || room == 0 {
                 return Poll::Ready(Ok(()));
             }
         }
@@ -134,6 +142,33 @@ impl AsyncRead for ClientStream {
             }
         }
         Poll::Ready(Ok(()))
+    }
+}
+
+fn poll_read_http2(
+    mut socket: Pin<&mut dyn Socket>,
+    input: &mut Vec<u8>,
+    paths: &mut Http2Paths,
+    waker: &mut Context<'_>,
+    buffer: &mut ReadBuf<'_>,
+) -> Poll<io::Result<()>> {
+    let had = buffer.filled().len();
+    loop {
+        let mut rest = &input[..];
+        paths.rewrite(&mut rest, buffer)?;
+        if rest.len() < input.len() {
+            // A new vector, so that an idle connection holds no buffer.
+            *input = rest.to_vec();
+        }
+        if buffer.filled().len() > had {
+            return Poll::Ready(Ok(()));
+        }
+        ready!(socket.as_mut().poll_read(waker, buffer))?;
+        if buffer.filled().len() == had {
+            return Poll::Ready(Ok(()));
+        }
+        input.extend_from_slice(&buffer.filled()[had..]);
+        buffer.set_filled(had);
     }
 }
 

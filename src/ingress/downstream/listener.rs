@@ -2,12 +2,15 @@
 
 use std::{
     convert::Infallible,
-    net::IpAddr,
+    net::{IpAddr, SocketAddr},
     sync::{Arc, Mutex},
     time::Duration,
 };
 
-use postroad_cluster::workload::listeners::Port;
+use postroad_cluster::{
+    balancer::proxy_header::{ProxyHeaderError, TrustedSources},
+    workload::listeners::Port,
+};
 use postroad_host::system::{
     certificate::TlsAcceptor,
     handover::kept::{self, Keeping},
@@ -15,14 +18,15 @@ use postroad_host::system::{
 };
 use postroad_runtime::locks::lock;
 use tokio::{
-    net::TcpListener,
+    net::{TcpListener, TcpStream},
     time::{sleep, timeout},
 };
 
 use super::{
     admission::Overload,
     client::{Client, ClientPolicy, Place},
-    drain::{OpenConnections, Stage},
+    drain::{Member, OpenConnections, Stage},
+    proxy_protocol::read_visitor,
     serve::{HANDSHAKE_TIMEOUT, serve},
 };
 use crate::{proxy::Proxy, tls::certificates::Certificates};
@@ -45,6 +49,8 @@ const ERROR_PAUSE: Duration = Duration::from_secs(2);
 /// A port at which requests are accepted. Its socket and its counts of clients outlast the task that accepts.
 pub(crate) struct HttpListener {
     pub(crate) port: Port,
+    /// The peers whose connections begin with a PROXY header.
+    balancers: TrustedSources,
     certificates: Arc<Certificates>,
     proxy: Arc<Proxy>,
     policy: Arc<ClientPolicy>,
@@ -69,6 +75,7 @@ pub(super) struct Socket {
 impl HttpListener {
     pub(crate) fn new(
         port: Port,
+        balancers: &TrustedSources,
         certificates: &Arc<Certificates>,
         proxy: &Arc<Proxy>,
         policy: &Arc<ClientPolicy>,
@@ -77,6 +84,7 @@ impl HttpListener {
         let limits = &policy.limits;
         Arc::new(Self {
             port,
+            balancers: balancers.clone(),
             certificates: Arc::clone(certificates),
             proxy: Arc::clone(proxy),
             policy: Arc::clone(policy),
@@ -120,27 +128,56 @@ impl HttpListener {
                 accepted = listener.accept() => accepted,
             };
             match accepted {
-                Ok((tcp, peer)) => {
-                    let is_proxy = self.policy.trusted.contains(peer.ip());
-                    let Some(place) = find_place(&self.served, &self.surplus, peer.ip(), is_proxy) else {
-                        tracing::debug!(%peer, "too many HTTP clients: connection closed");
-                        continue;
-                    };
-                    let is_surplus = place.overload.is_some();
-                    let client = Arc::new(Client::new(peer.ip(), tls.is_some(), member, place, &self.policy));
-                    let serving = serve(tcp, client, tls.clone(), Arc::clone(&self.proxy));
-                    if is_surplus {
-                        tokio::spawn(timeout(HANDSHAKE_TIMEOUT, serving));
-                    } else {
-                        tokio::spawn(serving);
-                    }
+                Ok((tcp, peer)) if self.balancers.contains(peer.ip()) => {
+                    self.spawn_behind_balancer(tcp, peer, tls.clone(), member)
                 }
+                Ok((tcp, peer)) => self.spawn_client(tcp, peer.ip(), tls.clone(), member),
                 Err(error) => {
                     tracing::warn!(address = %self.port.address, %error, "cannot accept an HTTP client");
                     drop(member);
                     sleep(ERROR_PAUSE).await;
                 }
             }
+        }
+    }
+
+    /// The connection counts for its balancer until the header has named the visitor.
+    fn spawn_behind_balancer(
+        self: &Arc<Self>,
+        mut tcp: TcpStream,
+        peer: SocketAddr,
+        tls: Option<TlsAcceptor>,
+        member: Member,
+    ) {
+        let Some(place) = find_place(&self.served, &self.surplus, peer.ip(), true) else {
+            tracing::debug!(%peer, "too many HTTP clients: connection closed");
+            return;
+        };
+        let listener = Arc::clone(self);
+        tokio::spawn(async move {
+            let visitor = read_visitor(&mut tcp, peer).await;
+            drop(place);
+            match visitor {
+                Ok(visitor) => listener.spawn_client(tcp, visitor, tls, member),
+                // Health checks only connect and leave.
+                Err(error) if error == ProxyHeaderError::Ended || !listener.policy.logs => {}
+                Err(error) => tracing::info!(%peer, "a connection from http.proxy_protocol_from was closed: {error}"),
+            }
+        });
+    }
+
+    fn spawn_client(&self, tcp: TcpStream, peer: IpAddr, tls: Option<TlsAcceptor>, member: Member) {
+        let Some(place) = find_place(&self.served, &self.surplus, peer, self.policy.trusted.contains(peer)) else {
+            tracing::debug!(%peer, "too many HTTP clients: connection closed");
+            return;
+        };
+        let is_surplus = place.overload.is_some();
+        let client = Arc::new(Client::new(peer, tls.is_some(), member, place, &self.policy));
+        let serving = serve(tcp, client, tls, Arc::clone(&self.proxy));
+        if is_surplus {
+            tokio::spawn(timeout(HANDSHAKE_TIMEOUT, serving));
+        } else {
+            tokio::spawn(serving);
         }
     }
 }

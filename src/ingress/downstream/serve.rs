@@ -14,6 +14,7 @@ use std::{
 
 use hyper::StatusCode;
 use postroad_host::system::{certificate::TlsAcceptor, net::keep_alive};
+use postroad_runtime::locks::lock;
 use socket2::SockRef;
 use tokio::{
     io::AsyncWriteExt as _,
@@ -49,7 +50,7 @@ pub(crate) async fn serve(tcp: TcpStream, client: Arc<Client>, tls: Option<TlsAc
     let Some(stream) = Box::pin(open(tcp, &client, tls)).await else {
         return;
     };
-    let stream = if stream.is_http2 { Some(stream) } else { http1::serve(stream, &client, &proxy).await };
+    let stream = if stream.is_http2() { Some(stream) } else { http1::serve(stream, &client, &proxy).await };
     if let Some(stream) = stream {
         Box::pin(http2::serve(stream, &client, &proxy)).await;
     }
@@ -123,6 +124,7 @@ fn log_refusal(client: &Client, status: StatusCode, reason: &str) {
 /// Ends a connection over HTTP/1.1. `refusal` is set if the client may still be sending a request. It holds the
 /// unwritten rest of the answer.
 async fn close(mut stream: ClientStream, client: &Client, refusal: Option<&'static [u8]>) {
+    lock(&client.heads).end();
     let closing = async {
         // An error means that the client is gone.
         let _ = stream.write_all(refusal.unwrap_or_default()).await;

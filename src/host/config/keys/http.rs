@@ -98,6 +98,15 @@ pub(super) const TRUSTED_PROXIES: Key = optional(
     "an untrusted client could claim any address with such a header",
 );
 
+pub(super) const PROXY_PROTOCOL_FROM: Key = optional(
+    "proxy_protocol_from",
+    Kind::Sources,
+    "10.0.0.8, 10.2.0.0/24",
+    "Addresses and networks of TCP balancers that begin each connection with a PROXY header of version 1 or 2. The header \
+     is required from them, and read from nobody else.",
+    "any other client could claim an address with such a header",
+);
+
 pub(super) const REPEAT_WRITES: Key = switch(
     "repeat_writes",
     "off",

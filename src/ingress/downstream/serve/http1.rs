@@ -32,13 +32,11 @@ use crate::{
         client::Client,
         client_stream::ClientStream,
         drain::Stage,
+        http1_heads::HTTP2_PREFACE,
     },
     proxy::Proxy,
     upstream::http1::interim_answer,
 };
-
-/// The first bytes of a client that speaks HTTP/2 without TLS (RFC 9113, 3.3).
-const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n";
 
 const HEAD_TIMED_OUT: &[u8] = b"HTTP/1.1 408 Request Timeout\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
 
@@ -69,7 +67,7 @@ pub(super) async fn serve(mut stream: ClientStream, client: &Arc<Client>, proxy:
         let (mut head_began, steps) = (Instant::now(), activity.steps());
         if steps == 0 && !client.has_tls {
             if stream.input.starts_with(HTTP2_PREFACE) {
-                stream.is_http2 = true;
+                stream.switch_to_http2();
                 return Some(stream);
             }
             if HTTP2_PREFACE.starts_with(&stream.input) {
@@ -143,9 +141,9 @@ fn answer(
 ) -> impl Future<Output = Result<Response<AnswerBody<LoggedBody>>, Infallible>> + Send + use<> {
     let (proxy, open) = (Arc::clone(proxy), OpenRequest::begin(client));
     let (mut head, body) = request.into_parts();
-    let spelling = lock(&client.unparsed).take_request(head.method.as_str(), body.size_hint().exact());
-    if let Some(spelling) = spelling {
-        head.extensions.insert(spelling);
+    let restored = lock(&client.heads).restore(&mut head, body.size_hint().exact());
+    if let Err(invalid) = restored {
+        head.extensions.insert(invalid);
     }
     let body = RequestBody::new(&head, Either::Left(body), client);
     async move {
@@ -168,8 +166,11 @@ fn answer(
             yield_now().await;
             *lock(&client.interim_bytes) = Vec::new();
         }
-        let is_last =
-            client.member.is_draining() || client.place.overload.is_some() || client.activity.has_unread_body();
+        lock(&client.heads).note_answer();
+        let is_last = restored.is_err()
+            || client.member.is_draining()
+            || client.place.overload.is_some()
+            || client.activity.has_unread_body();
         if is_last && answer.status() != StatusCode::SWITCHING_PROTOCOLS {
             answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }

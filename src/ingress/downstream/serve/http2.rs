@@ -3,7 +3,7 @@
 use std::{future::poll_fn, pin::pin, sync::Arc, task::Poll, time::SystemTime};
 
 use h2::{
-    RecvStream,
+    Reason, RecvStream,
     server::{Builder, Connection, SendResponse},
 };
 use http_body_util::Either;
@@ -21,6 +21,7 @@ use crate::{
         client::Client,
         client_stream::ClientStream,
         drain::Stage,
+        http2_paths,
     },
     http2_body::{self, Received},
     proxy::{Answer, Proxy},
@@ -78,8 +79,13 @@ async fn handshake(stream: ClientStream, client: &Client) -> Option<Box<Connecti
 
 /// Runs the connection until it ends. Clients end connections as they like, so an error is not logged.
 async fn accept(connection: &mut Connection<ClientStream, Piece>, client: &Arc<Client>, proxy: &Arc<Proxy>) {
-    while let Some(Ok((request, sender))) = connection.accept().await {
-        tokio::spawn(respond(proxy, client, request, sender));
+    while let Some(Ok((request, mut sender))) = connection.accept().await {
+        let (mut head, body) = request.into_parts();
+        if http2_paths::restore(&mut head).is_err() {
+            sender.send_reset(Reason::PROTOCOL_ERROR);
+            continue;
+        }
+        tokio::spawn(respond(proxy, client, Request::from_parts(head, body), sender));
     }
 }
 

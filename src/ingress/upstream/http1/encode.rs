@@ -1,7 +1,7 @@
 //! Writes requests and interim answers as HTTP/1.1 (RFC 9112).
 //!
-//! Their parts are values of the `http` crate, which hold no line break. The length of a body is always written here
-//! and never copied, so the replica sees the same end of each request as this node.
+//! Their parts are checked targets and values of the `http` crate, which hold no line break. The length of a body is always
+//! written here and never copied, so the replica sees the same end of each request as this node.
 
 use std::io::Write as _;
 
@@ -14,6 +14,7 @@ use hyper::{
 use postroad_actors::workload::routing::forward::Body as _;
 
 use crate::{
+    path::target,
     spelling::Spelling,
     upstream::{exchange::has_body, upload::Upload},
 };
@@ -33,11 +34,11 @@ pub(super) struct Beginning {
 pub(super) fn beginning(head: &Parts, upload: &Upload, may_reuse: bool) -> Beginning {
     let has_trailers = upload.trailers.is_some() || !upload.is_held() && head.headers.contains_key(header::TRAILER);
     let length = upload.size_hint().exact().filter(|_| !has_trailers);
-    let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
     let mut bytes = Vec::with_capacity(HEAD_BYTES + upload.data.len());
-    for part in [head.method.as_str(), " ", target, " HTTP/1.1\r\n"] {
-        bytes.extend_from_slice(part.as_bytes());
-    }
+    bytes.extend_from_slice(head.method.as_str().as_bytes());
+    bytes.push(b' ');
+    target::write(&mut bytes, head);
+    bytes.extend_from_slice(b" HTTP/1.1\r\n");
     let (mut has_length, mut switches) = (has_body(&head.method), false);
     let (mut logs_in, spelling) = (false, head.extensions.get());
     for (name, value) in &head.headers {

@@ -1,0 +1,192 @@
+//! Copies the heads of a client's requests over HTTP/1.1 before hyper parses them, because hyper forgets the case of
+//! names and refuses some targets.
+//!
+//! The unusual bytes of a target are replaced one for one, so hyper alone decides where a request ends. A request whose
+//! copy is missing, or announces another body than hyper has found, is refused.
+
+use std::{collections::VecDeque, mem};
+
+use hyper::http::request::Parts;
+
+use crate::{
+    path::target::{self, InvalidTarget},
+    spelling::Spelling,
+};
+
+/// The first line of a client that speaks HTTP/2 without TLS (RFC 9113, 3.3).
+pub(super) const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n";
+
+/// Room for most heads.
+const HEAD_BYTES: usize = 1 << 10;
+
+/// The longest line around a chunk. hyper allows 16 KiB of extensions, and trailers as large as a default head.
+const CHUNK_LINE_BYTES_MAX: usize = 64 << 10;
+
+/// The most bytes of heads that wait for hyper. It reads less ahead, even with the largest `http.header_bytes_max`.
+const WAITING_BYTES_MAX: usize = 4 << 20;
+
+/// What the next byte belongs to.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Part {
+    #[default]
+    Method,
+    /// The rest of the first line.
+    Target,
+    Field,
+    Body(u64),
+    ChunkSize,
+    /// The data of a chunk, and the line break after it.
+    Chunk(u64),
+    Trailer,
+    /// The connection does not speak HTTP/1.1 any more.
+    Ended,
+}
+
+#[derive(Debug, Default)]
+struct Head {
+    bytes: Vec<u8>,
+    length: u64,
+    is_chunked: bool,
+    has_upgrade: bool,
+    has_unusual_target: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Http1Heads {
+    part: Part,
+    /// The head that is arriving. Within a body, its bytes hold the current line.
+    arriving: Head,
+    line_start: usize,
+    waiting: VecDeque<Head>,
+    waiting_bytes: usize,
+    /// Requests for another protocol that have no answer yet. What follows them may be that protocol, and must not change.
+    upgrades: usize,
+    is_answering_upgrade: bool,
+}
+
+impl Http1Heads {
+    /// Takes the next bytes of the connection, and hides from hyper what it would refuse in a target.
+    pub(crate) fn scan(&mut self, mut bytes: &mut [u8]) {
+        while !bytes.is_empty() {
+            let taken = match self.part {
+                Part::Ended => return,
+                Part::Body(left) => self.skip(bytes.len(), left, Part::Body, Part::Method),
+                Part::Chunk(left) => self.skip(bytes.len(), left, Part::Chunk, Part::ChunkSize),
+                // Empty lines before a request mean nothing (RFC 9112, 2.2).
+                Part::Method if self.arriving.bytes.is_empty() && matches!(bytes[0], b'\r' | b'\n') => 1,
+                _ => self.copy_part(bytes),
+            };
+            bytes = &mut bytes[taken..];
+        }
+    }
+
+    fn skip(&mut self, available: usize, left: u64, same: fn(u64) -> Part, next: Part) -> usize {
+        let taken = left.min(available as u64);
+        self.part = if taken == left { next } else { same(left - taken) };
+        taken as usize
+    }
+
+    /// Copies up to the end of the method or the line, and returns how many bytes that were.
+    fn copy_part(&mut self, bytes: &mut [u8]) -> usize {
+        let end = memchr::memchr(if self.part == Part::Method { b' ' } else { b'\n' }, bytes);
+        let taken = end.map_or(bytes.len(), |end| end + 1);
+        if self.part == Part::Method {
+            self.arriving.bytes.reserve(bytes.len().min(HEAD_BYTES));
+        }
+        self.arriving.bytes.extend_from_slice(&bytes[..taken]);
+        if self.part == Part::Target && self.upgrades == 0 {
+            for byte in bytes[..taken].iter_mut().filter(|byte| target::is_unusual(**byte)) {
+                *byte = b'_';
+                self.arriving.has_unusual_target = true;
+            }
+        }
+        let room = match self.part {
+            Part::ChunkSize | Part::Trailer => CHUNK_LINE_BYTES_MAX,
+            _ => WAITING_BYTES_MAX - self.waiting_bytes,
+        };
+        if self.arriving.bytes.len() > room {
+            self.part = Part::Ended;
+        } else if end.is_some() {
+            self.part = self.finish_part().unwrap_or(Part::Ended);
+        }
+        taken
+    }
+
+    /// Returns the next part, or nothing if this is not HTTP/1.1.
+    fn finish_part(&mut self) -> Option<Part> {
+        let head = &mut self.arriving;
+        let line = &head.bytes[mem::replace(&mut self.line_start, head.bytes.len())..];
+        let next = match self.part {
+            Part::Method => return Some(Part::Target),
+            Part::Target if head.bytes == HTTP2_PREFACE => return None,
+            Part::Target => return Some(Part::Field),
+            Part::Field if matches!(line, b"\r\n" | b"\n") => self.finish_head(),
+            Part::Field => {
+                let (name, value) = line.split_at(memchr::memchr(b':', line)?);
+                if name.eq_ignore_ascii_case(b"content-length") {
+                    // hyper refuses an invalid length, unless the body has chunks.
+                    head.length = leading_number(value[1..].trim_ascii(), 10).unwrap_or_default();
+                }
+                head.is_chunked |= name.eq_ignore_ascii_case(b"transfer-encoding");
+                head.has_upgrade |= name.eq_ignore_ascii_case(b"upgrade");
+                return Some(Part::Field);
+            }
+            // Parsers disagree on a bare line feed in a body.
+            _ if !line.ends_with(b"\r\n") => return None,
+            Part::ChunkSize => match leading_number(line, 16)? {
+                0 => Part::Trailer,
+                size => Part::Chunk(size.checked_add(2)?),
+            },
+            _ if line == b"\r\n" => Part::Method,
+            _ => Part::Trailer,
+        };
+        self.arriving.bytes.clear();
+        self.line_start = 0;
+        Some(next)
+    }
+
+    fn finish_head(&mut self) -> Part {
+        let head = mem::take(&mut self.arriving);
+        let next = if head.is_chunked { Part::ChunkSize } else { Part::Body(head.length) };
+        self.upgrades += usize::from(head.has_upgrade);
+        self.waiting_bytes += head.bytes.len();
+        self.waiting.push_back(head);
+        next
+    }
+
+    /// Gives the request that hyper has just parsed its target and the case of its names.
+    pub(crate) fn restore(&mut self, parsed: &mut Parts, body_bytes: Option<u64>) -> Result<(), InvalidTarget> {
+        let head = self.waiting.pop_front().ok_or(InvalidTarget)?;
+        self.waiting_bytes -= head.bytes.len();
+        self.is_answering_upgrade = head.has_upgrade;
+        let mut words = head.bytes.split(|byte| *byte == b' ');
+        let announced = if head.is_chunked { None } else { Some(head.length) };
+        if words.next() != Some(parsed.method.as_str().as_bytes()) || announced != body_bytes {
+            return Err(InvalidTarget);
+        }
+        if head.has_unusual_target {
+            target::restore(parsed, words.next().ok_or(InvalidTarget)?)?;
+        }
+        if let Some(spelling) = Spelling::of_head(&mut &head.bytes[..]) {
+            parsed.extensions.insert(spelling);
+        }
+        Ok(())
+    }
+
+    /// Notes that the last restored request has its answer.
+    pub(crate) fn note_answer(&mut self) {
+        if mem::take(&mut self.is_answering_upgrade) {
+            self.upgrades -= 1;
+        }
+    }
+
+    /// Leaves all further bytes alone.
+    pub(crate) fn end(&mut self) {
+        *self = Self { part: Part::Ended, ..Self::default() };
+    }
+}
+
+fn leading_number(text: &[u8], radix: u32) -> Option<u64> {
+    let digits = text.split(|byte| !char::from(*byte).is_digit(radix)).next()?;
+    u64::from_str_radix(str::from_utf8(digits).ok()?, radix).ok()
+}

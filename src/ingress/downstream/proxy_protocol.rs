@@ -1,0 +1,67 @@
+//! Reads the PROXY header with which a TCP balancer names its visitor, and no byte of what follows (DB-30).
+//!
+//! Unlike links and the database balancer, the ingress also reads version 1, since some rented balancers send no other.
+
+use std::net::{IpAddr, SocketAddr};
+
+use postroad_cluster::{
+    balancer::proxy_header::{Parser, ProxyHeaderError},
+    limits::{PROXY_HEADER_READ_BYTES, PROXY_HEADER_TIMEOUT},
+};
+use tokio::{io::AsyncReadExt as _, net::TcpStream, time::timeout};
+
+const VERSION_1: [u8; 6] = *b"PROXY ";
+
+/// The protocol allows 107 bytes for the whole line of version 1.
+const LINE_BYTES_MAX: usize = 107 - VERSION_1.len();
+
+/// Returns the visitor's address, or that of `peer` for a connection of the balancer itself.
+pub(super) async fn read_visitor(tcp: &mut TcpStream, peer: SocketAddr) -> Result<IpAddr, ProxyHeaderError> {
+    timeout(PROXY_HEADER_TIMEOUT, read_header(tcp, peer)).await.map_err(|_| ProxyHeaderError::Late)?
+}
+
+async fn read_header(tcp: &mut TcpStream, peer: SocketAddr) -> Result<IpAddr, ProxyHeaderError> {
+    let mut start = [0; VERSION_1.len()];
+    tcp.read_exact(&mut start).await.map_err(|_| ProxyHeaderError::Ended)?;
+    if start == VERSION_1 {
+        return parse_line(&read_line(tcp).await?, peer.ip()).ok_or(ProxyHeaderError::Missing);
+    }
+    let mut parser = Parser::default();
+    parser.take(&start)?;
+    let mut buffer = [0; PROXY_HEADER_READ_BYTES];
+    loop {
+        let part = &mut buffer[..parser.wanted().min(PROXY_HEADER_READ_BYTES)];
+        tcp.read_exact(part).await.map_err(|_| ProxyHeaderError::Ended)?;
+        if let Some(header) = parser.take(part)? {
+            return Ok(header.client(peer).ip());
+        }
+    }
+}
+
+async fn read_line(tcp: &mut TcpStream) -> Result<Vec<u8>, ProxyHeaderError> {
+    let mut line = Vec::new();
+    let mut buffer = [0; LINE_BYTES_MAX];
+    while !line.ends_with(b"\n") && line.len() < LINE_BYTES_MAX {
+        let room = &mut buffer[line.len()..];
+        let Ok(arrived @ 1..) = tcp.peek(room).await else { return Err(ProxyHeaderError::Ended) };
+        let count = memchr::memchr(b'\n', &room[..arrived]).map_or(arrived, |end| end + 1);
+        tcp.read_exact(&mut room[..count]).await.map_err(|_| ProxyHeaderError::Ended)?;
+        line.extend_from_slice(&room[..count]);
+    }
+    Ok(line)
+}
+
+fn parse_line(line: &[u8], peer: IpAddr) -> Option<IpAddr> {
+    let words: Vec<&str> = str::from_utf8(line).ok()?.strip_suffix("\r\n")?.split(' ').collect();
+    match words[..] {
+        ["UNKNOWN", ..] => Some(peer),
+        // Balancers with both families may name addresses of either, whatever the first word says.
+        ["TCP4" | "TCP6", source, destination, source_port, destination_port] => {
+            destination.parse::<IpAddr>().ok()?;
+            source_port.parse::<u16>().ok()?;
+            destination_port.parse::<u16>().ok()?;
+            Some(source.parse::<IpAddr>().ok()?.to_canonical())
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,209 @@
+//! The HTTP ingress beside nginx, in front of nginx, and behind HAProxy.
+
+use std::{
+    ffi::OsStr,
+    fs,
+    io::{Read as _, Write as _},
+    net::TcpStream,
+    os::unix::ffi::OsStrExt as _,
+    process::Command,
+    thread,
+    time::Duration,
+};
+
+use crate::support::{
+    acme::Process,
+    fleet::eventually,
+    hosts::PATIENCE,
+    ports::free_port,
+    programs,
+    site::{Answer, Site, curl},
+    turn,
+};
+
+/// Starts a server whose last argument is a file with this configuration, and waits for its port.
+fn start_server(site: &Site, command: &[&str], config: &str, port: u16) -> Option<Process> {
+    let program = programs::find(&command[..1])?.remove(0);
+    let file = site.hosts.path("server.conf");
+    fs::write(&file, config).unwrap();
+    let process = Process(Command::new(program).args(&command[1..]).arg(file).spawn().unwrap());
+    eventually("the server listens", || TcpStream::connect(("127.0.0.1", port)).is_ok());
+    Some(process)
+}
+
+/// Sends the bytes so many at a time.
+fn send(port: u16, bytes: &[u8], step: usize) -> TcpStream {
+    let mut tcp = TcpStream::connect(("127.0.0.1", port)).unwrap();
+    tcp.set_read_timeout(Some(PATIENCE)).unwrap();
+    tcp.set_nodelay(true).unwrap();
+    for piece in bytes.chunks(step) {
+        tcp.write_all(piece).unwrap();
+        thread::sleep(Duration::from_millis(1));
+    }
+    tcp
+}
+
+fn get(target: &[u8]) -> Vec<u8> {
+    [b"GET ", target, b" HTTP/1.1\r\nHost: a\r\n\r\n"].concat()
+}
+
+/// Bytes as the replica reports them.
+fn latin1(bytes: &[u8]) -> String {
+    bytes.iter().copied().map(char::from).collect()
+}
+
+#[test]
+fn a_program_gets_the_same_requests_as_behind_nginx() {
+    let _turn = turn::shared();
+    let Some(site) = Site::start("") else { return };
+    let replica = site.add("site", &["http://*"]);
+    let nginx = free_port();
+    let nginx_http2 = free_port();
+    let folder = site.hosts.path("").display().to_string();
+    let temporary =
+        ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path {folder};"));
+    let config = format!(
+        "daemon off; master_process off; pid {folder}/nginx.pid; events {{}} http {{ access_log off; {} \
+         gzip on; gzip_types text/plain; server {{ listen 127.0.0.1:{nginx}; listen 127.0.0.1:{nginx_http2} http2; \
+         location / {{ proxy_pass http://127.0.0.1:{replica}; }} }} }}",
+        temporary.concat()
+    );
+    let Some(_nginx) = start_server(&site, &["nginx", "-e", "stderr", "-c"], &config, nginx) else { return };
+
+    for (port, http2_port) in [(nginx, nginx_http2), (site.plain, site.plain)] {
+        every_visible_byte_passes(port, http2_port);
+        bodies_between_pipelined_requests_stay_bodies(port);
+        paths_pass_however_http2_encodes_them(http2_port);
+    }
+    let secure = format!("https://127.0.0.1:{}/<?f={{\"a\":1}}", site.secure);
+    for protocol in ["--http1.1", "--http2"] {
+        assert_eq!(curl(&[protocol, "--globoff", &secure]).json()["path"], "/<?f={\"a\":1}");
+    }
+    for (target, passed) in [("/a/../<?>", "/%3C?>"), ("/<#/../b", "/<"), ("http://a/<?>", "/<?>")] {
+        assert_eq!(Answer::read(&mut site.send(1, get(target.as_bytes()))).json()["path"], passed);
+    }
+    for target in ["/<\tb", "/< b", "/?<#\rb", "/<\0", "/</../..", "http://a<b/"] {
+        assert_eq!(Answer::read(&mut site.send(1, get(target.as_bytes()))).status(), 400, "{target:?}");
+    }
+
+    site.hosts.say(0, &format!("link add inner --from ams-1=http://inner.test --to ams-1=127.0.0.1:{nginx}")).done();
+    let address = format!("http://127.0.0.1:{}/", site.plain);
+    eventually("the application's own nginx compresses", || {
+        curl(&["--compressed", "--header", "Host: inner.test", &address]).header("content-encoding") == ["gzip"]
+    });
+}
+
+fn every_visible_byte_passes(port: u16, http2_port: u16) {
+    // Python takes 0x85 and 0xa0 for spaces.
+    let visible: Vec<u8> = (b'!'..=0xff).filter(|byte| !b"#%?\x7f\x85\xa0".contains(byte)).collect();
+    let all = [b"/", &visible[..], b"?%?", &visible, b"#x"].concat();
+    let mut kept = send(port, b"", 1);
+    for target in [&b"/?f={\"a\":1}"[..], b"/?a=x>1", b"/%3C<?%22\"", "/é?é".as_bytes(), b"/?", &all] {
+        kept.write_all(&get(target)).unwrap();
+        assert_eq!(Answer::read(&mut kept).json()["path"], latin1(target), "port {port}");
+        let mut command = Command::new("curl");
+        command.args(["--silent", "--noproxy", "*", "--http2-prior-knowledge", "--request-target"]);
+        let output = command.arg(OsStr::from_bytes(target)).arg(format!("127.0.0.1:{http2_port}")).output().unwrap();
+        assert_eq!(Answer(latin1(&output.stdout)).json()["path"], latin1(target), "port {http2_port}");
+    }
+    kept.write_all(b"GET / HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: h2c\r\n\r\n").unwrap();
+    assert_eq!(Answer::read(&mut kept).status(), 200);
+    kept.write_all(&get(b"/<")).unwrap();
+    assert_eq!(Answer::read(&mut kept).json()["path"], "/<", "after an upgrade that was declined");
+}
+
+fn bodies_between_pipelined_requests_stay_bodies(port: u16) {
+    let body = "0\r\n\r\nGET /<inner> HTTP/1.1\r\nHost: a\r\n\r\n";
+    let length = body.len();
+    let requests = format!(
+        "POST /<1 HTTP/1.1\r\nHost: a\r\ncontent-LENGTH:  0{length} \r\n\r\n{body}\r\n\
+         POST /<2 HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n{length:x};a=\"b\"\r\n{body}\r\n0\r\nA: <\r\n\r\n\
+         GET /<3 HTTP/1.1\nHost: a\n\n"
+    );
+    for step in [1, 7, requests.len()] {
+        let mut tcp = send(port, requests.as_bytes(), step);
+        for (path, body) in [("/<1", body), ("/<2", body), ("/<3", "")] {
+            let said = Answer::read(&mut tcp).json();
+            assert!(said["path"] == path && said["beginning"] == body, "port {port}, step {step}: {said}");
+        }
+    }
+}
+
+fn paths_pass_however_http2_encodes_them(port: u16) {
+    let mut tcp = send(port, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0", 5);
+    let cases: [(&[u8], Option<&str>); 9] = [
+        // The path and another field enter the table. Then the path is used whole, and by its name.
+        (b"\x44\x03/<1\x40\x01x\x01y", Some("/<1")),
+        (b"\xbf\xbe", Some("/<1")),
+        (b"\x7f\x00\x03/<2", Some("/<2")),
+        (b"\xc0\xbf", Some("/<1")),
+        (b"\x10\x05:path\x03/<3", Some("/<3")),
+        (b"\x00\x84\xb9\x58\xd3\x3f\x03/<4", Some("/<4")),
+        (b"\x85\x00\x0dpostroad-path\x02/x", Some("/index.html")),
+        (b"\x04\x06/?<# x", None),
+        (b"\x04\x07/?<#\r\nx", None),
+    ];
+    for ((fields, expected), stream) in cases.into_iter().zip((1..).step_by(2)) {
+        // The first frame has padding, a priority, and the other pseudo-headers.
+        let first = [0, 0, 13, 1, 0x29, 0, 0, 0, stream, 2, 0, 0, 0, 0, 9, 0x82, 0x86, 1, 1, b'a', 0, 0];
+        let continuation = [0, 0, fields.len() as u8, 9, 4, 0, 0, 0, stream];
+        tcp.write_all(&[&first[..], &continuation, fields].concat()).unwrap();
+        let mut body = String::new();
+        let mut head = [0; 9];
+        while tcp.read_exact(&mut head).is_ok() {
+            let mut payload = vec![0; usize::from(u16::from_be_bytes([head[1], head[2]]))];
+            tcp.read_exact(&mut payload).unwrap();
+            let [_, _, _, kind, flags, _, _, _, answered] = head;
+            if kind == 0 {
+                body += &latin1(&payload);
+            }
+            if answered == stream && (kind == 3 || flags & 1 == 1) {
+                break;
+            }
+        }
+        assert_eq!(Answer(body).json()["path"].as_str(), expected, "port {port}, stream {stream}");
+    }
+}
+
+#[test]
+fn only_named_balancers_say_who_the_visitor_is() {
+    let _turn = turn::shared();
+    let Some(site) = Site::start("proxy_protocol_from = \"127.0.0.9\"\nclient_requests_max = 2") else { return };
+    site.add("site", &["http://*"]);
+    for (version, visitor) in [("send-proxy", "127.0.0.21"), ("send-proxy-v2 proxy-v2-options crc32c", "127.0.0.22")] {
+        for (scheme, ingress) in [("http", site.plain), ("https", site.secure)] {
+            let port = free_port();
+            let config = format!(
+                "global\nmaxconn 20\nlisten front\nbind 127.0.0.1:{port}\ntimeout connect 1m\ntimeout client 1m\n\
+                 timeout server 1m\nserver node 127.0.0.1:{ingress} source 127.0.0.9 {version}\n"
+            );
+            let Some(_haproxy) = start_server(&site, &["haproxy", "-db", "-f"], &config, port) else { return };
+            let address = format!("{scheme}://127.0.0.1:{port}/");
+            let answer = curl(&["--interface", visitor, "--header", "X-Forwarded-For: 192.0.2.66", &address]);
+            assert_eq!(answer.json()["headers"]["x-forwarded-for"], visitor, "{version}: {answer:?}");
+        }
+        eventually("the log names the visitor", || site.hosts.log(0).contains(visitor));
+    }
+
+    let ask = |source, header: &str| site.send(source, [header.as_bytes(), &get(b"/")].concat());
+    for (header, visitor) in [
+        ("PROXY TCP6 2001:db8::1 ::1 5 80\r\n", "2001:db8::1"),
+        ("PROXY UNKNOWN\r\n", "127.0.0.9"),
+        ("\r\n\r\n\0\r\nQUIT\n\x20\0\0\0", "127.0.0.9"),
+    ] {
+        assert_eq!(Answer::read(&mut ask(9, header)).json()["headers"]["x-real-ip"], visitor);
+        assert_eq!(Answer::read(&mut ask(2, header)).status(), 400, "a sender that is not named");
+    }
+    for header in ["", "PROXY TCP4 192.0.2.1\r\n", &format!("PROXY UNKNOWN {}\r\n", "x".repeat(100))] {
+        assert!(ask(9, header).read_exact(&mut [0]).is_err(), "{header}");
+    }
+    eventually("the log says why", || site.hosts.log(0).contains("without a PROXY header"));
+
+    // A visitor may have two connections for each of its requests, whatever the others of its balancer have.
+    let mut open = Vec::new();
+    for (visitor, status) in [(1, 200), (1, 200), (1, 200), (1, 200), (1, 429), (2, 200)] {
+        let mut tcp = ask(9, &format!("PROXY TCP4 192.0.2.{visitor} 127.0.0.1 5 80\r\n"));
+        assert_eq!(Answer::read(&mut tcp).status(), status, "connection {}", open.len());
+        open.push(tcp);
+    }
+}
