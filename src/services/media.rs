@@ -10,7 +10,7 @@
 //! | a balancer as a part of a node; without a cluster | [`port`], [`standalone`] |
 //! | connections to relays, and the balancer's own that finds a dead one | [`dial`], `monitor` |
 //! | what all clients share; what the requests of one do | `proxy`, `client` |
-//! | the other end of a session, and where its objects go | `peer`, `objects`, `registry` |
+//! | the other end of a session, and where its objects go | `peer`, `objects`, `read_ahead`, `registry` |
 //! | a request as it is passed on | `exchange` |
 //! | what becomes of each kind of request | `serve` |
 //! | requests that outlive their relay | `subscription`, `namespaces` |
@@ -28,6 +28,7 @@ mod peer;
 pub mod port;
 mod proxy;
 mod publisher;
+mod read_ahead;
 mod registry;
 mod restart;
 mod serve;

@@ -1,5 +1,5 @@
 //! Objects on their way from one session to another. Only the number in a stream's header changes; the rest is handed from
-//! one connection to the other as it arrives, and is not read while the receiver takes nothing.
+//! one connection to the other as it arrives, and its sender is held back while the receiver takes nothing.
 
 use std::sync::{
     Arc, Mutex,
@@ -17,7 +17,8 @@ use tokio::{
 
 use super::{
     limits::{OVERLAP_MAX, ROUTING_DELAY},
-    session::{Receiver, Sender, Session, StreamError},
+    read_ahead::ReadAhead,
+    session::{Sender, Session, StreamError},
     wire::{self, Priority},
 };
 
@@ -103,7 +104,7 @@ impl Route {
     /// Forwards a stream whose header was peeked at.
     pub(super) async fn forward(
         &self,
-        from: Receiver,
+        mut from: ReadAhead<'_>,
         subgroup: Option<Subgroup>,
         priority: Option<u8>,
         traffic: &Traffic,
@@ -114,7 +115,7 @@ impl Route {
             match self.begin(subgroup).await {
                 Some(mut delivery) => delivery.is_complete = self.copy(from, priority, traffic).await.is_ok(),
                 // Some relays take a cancelled stream for the end of the subscription.
-                None => from.ignore().await,
+                None => from.stream.skip_to_end().await,
             }
         };
         let mut cancelled = self.cancelled.clone();
@@ -133,24 +134,29 @@ impl Route {
         (verdict == Verdict::Forward).then(|| Delivery { route: self, subgroup, is_complete: false })
     }
 
-    async fn copy(&self, mut from: Receiver, priority: i32, traffic: &Traffic) -> Result<(), StreamError> {
-        let mut to = self.to.open_uni(priority).await?;
+    async fn copy(&self, mut from: ReadAhead<'_>, priority: i32, traffic: &Traffic) -> Result<(), StreamError> {
+        let mut to = from.during(self.to.open_uni(priority)).await?;
         self.copy_chunks(&mut from, &mut to, traffic).await.inspect_err(|error| {
-            from.cancel(error.code());
+            from.stream.cancel(error.code());
             to.cancel(error.code());
         })
     }
 
-    async fn copy_chunks(&self, from: &mut Receiver, to: &mut Sender, traffic: &Traffic) -> Result<(), StreamError> {
+    async fn copy_chunks(
+        &self,
+        from: &mut ReadAhead<'_>,
+        to: &mut Sender,
+        traffic: &Traffic,
+    ) -> Result<(), StreamError> {
         let mut chunks = [const { Bytes::new() }; CHUNKS_MAX];
-        chunks[0] = wire::with_owner(&from.take_peeked(), self.number).ok_or(StreamError::Malformed)?.into();
+        chunks[0] = wire::with_owner(&from.stream.take_peeked(), self.number).ok_or(StreamError::Malformed)?.into();
         let mut filled = Some(1);
         while let Some(count) = filled {
             self.count(chunks[..count].iter().map(Bytes::len).sum(), traffic);
             for small in chunks[..count].iter_mut().filter(|chunk| chunk.len() < CHUNK_BYTES_MIN) {
                 *small = Bytes::copy_from_slice(small);
             }
-            to.write(&mut chunks[..count]).await?;
+            from.during(to.write(&mut chunks[..count])).await?;
             filled = from.chunks(&mut chunks).await?;
         }
         to.finish();

@@ -16,6 +16,7 @@ use tokio::{
 use super::{
     limits::{OBJECT_STREAMS_MAX, REQUESTS_EVER_MAX, REQUESTS_MAX, SETUP_TIMEOUT},
     objects::Route,
+    read_ahead::ReadAhead,
     registry::Registry,
     session::{Receiver, RequestStream, Session},
     wire::{self, GoAway, Owner, Request, Setup, StreamHeader, close, kind},
@@ -122,7 +123,7 @@ impl Peer {
         match stream.peek(StreamHeader::read).await {
             Ok(Some((StreamHeader::Objects { owner, subgroup, priority }, _))) => {
                 if let Some(route) = self.routes.wait_for(&owner).await {
-                    route.forward(stream, subgroup, priority, traffic).await;
+                    route.forward(ReadAhead::new(stream, &self.session), subgroup, priority, traffic).await;
                 }
             }
             Ok(Some((StreamHeader::Control, _))) => self.read_control(stream).await,

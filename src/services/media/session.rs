@@ -7,6 +7,7 @@ mod web;
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use postroad_runtime::locks::lock;
 use quinn::{Connection, ConnectionError, TransportConfig, crypto::rustls::HandshakeData};
 use tokio::sync::Mutex;
 
@@ -46,12 +47,13 @@ pub struct Session {
     pub draft: u8,
     web: Option<web::WebTransport>,
     control: Mutex<Option<Sender>>,
+    read_ahead_bytes: std::sync::Mutex<usize>,
 }
 
 impl Session {
     /// Begins the session of a connection that this end has dialled for a draft.
     pub async fn open(connection: Connection, draft: u8, setup: &Message) -> Result<Arc<Self>, StreamError> {
-        Self { connection, draft, web: None, control: Mutex::default() }.begin(setup).await
+        Self::new(connection, draft, None).begin(setup).await
     }
 
     /// Begins the session of a client, in one of these drafts.
@@ -62,7 +64,11 @@ impl Session {
             Some(draft) => (*draft, None),
             None => web::accept(&connection, drafts).await.map(|(draft, web)| (draft, Some(web)))?,
         };
-        Self { connection, draft, web, control: Mutex::default() }.begin(&Setup::default().message("")).await
+        Self::new(connection, draft, web).begin(&Setup::default().message("")).await
+    }
+
+    fn new(connection: Connection, draft: u8, web: Option<web::WebTransport>) -> Self {
+        Self { connection, draft, web, control: Mutex::default(), read_ahead_bytes: 0.into() }
     }
 
     async fn begin(mut self, setup: &Message) -> Result<Arc<Self>, StreamError> {
@@ -74,6 +80,13 @@ impl Session {
     /// Path and query of the URL, if it is WebTransport.
     pub fn web_path(&self) -> Option<&str> {
         self.web.as_ref().map(|web| web.path.as_str())
+    }
+
+    /// Changes how many bytes were read from its streams and still wait. The other end gets no credit for those.
+    pub(super) fn count_read_ahead(&self, change: impl FnOnce(usize) -> usize) {
+        let mut bytes = lock(&self.read_ahead_bytes);
+        *bytes = change(*bytes);
+        self.connection.set_receive_window(SESSION_WINDOW_BYTES.saturating_sub(*bytes as u32).into());
     }
 
     const fn codes(&self) -> Codes {

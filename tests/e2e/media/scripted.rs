@@ -207,6 +207,33 @@ fn a_viewer_that_reads_nothing_holds_its_relay_back() {
 }
 
 #[test]
+fn small_objects_wait_for_a_viewer_that_pauses() {
+    let _turn = turn::shared();
+    scene(async |scene| {
+        let (_viewer, asked) = scene.subscribe().await;
+        let connection = &asked.session.connection;
+        let mut sender = begin(&asked.session, subgroup(7, 0, "")).await;
+        let mut expected = subgroup(1, 0, "");
+        // Large objects fill most of the viewer's window, whose own quinn would not bear the small ones.
+        let lengths = [vec![1_024; 400], [600, 10, 10].repeat(960)].concat();
+        for (index, length) in lengths.into_iter().enumerate() {
+            let object = vec![index as u8; length];
+            expected.extend_from_slice(&object);
+            let frames = connection.stats().frame_tx.stream;
+            let written = sender.write(&mut [object.into()]).await;
+            assert_eq!(written, Ok(()), "{:?}", connection.close_reason());
+            // Each object gets a packet of its own.
+            while connection.stats().frame_tx.stream == frames && connection.close_reason().is_none() {
+                tokio::task::yield_now().await;
+            }
+        }
+        sender.finish();
+        let read = read_all(scene.stream().await).await;
+        assert!(read == Ok(expected), "{:?}", connection.close_reason());
+    });
+}
+
+#[test]
 fn a_move_keeps_updates_and_lets_the_old_relay_finish_its_group() {
     let _turn = turn::shared();
     scene(async |scene| {

@@ -215,6 +215,10 @@ impl Receiver {
 
     /// Reads it to its end. Control streams, also those of HTTP/3, must not be cancelled.
     pub async fn ignore(mut self) {
+        self.skip_to_end().await;
+    }
+
+    pub(in crate::media) async fn skip_to_end(&mut self) {
         while let Ok(Some(_)) = self.chunks(&mut [Bytes::new()]).await {}
     }
 

@@ -1,0 +1,94 @@
+//! Takes a stream of small objects out of quinn while its receiver is slow.
+//!
+//! quinn may end a whole connection once more than 2,048 frames of one stream are unread. So many fit into a stream's
+//! window only if they are small, so a stream of large frames is left to its window. What is read ahead still counts
+//! against the session's window, which bounds it.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use super::{
+    limits::STREAM_WINDOW_BYTES,
+    session::{Receiver, Session, StreamError},
+};
+
+/// A window that is full of such frames has half as many as quinn allows.
+const SAFE_FRAME_BYTES: usize = STREAM_WINDOW_BYTES as usize / 1_024;
+
+/// The surplus from which a stream's frames count as large: some 100 full packets, so that one burst does not decide.
+const LARGE_SURPLUS_BYTES: usize = 64 << 10;
+
+/// Memory is given back in blocks of about this size.
+const BLOCK_BYTES: usize = 16 << 10;
+
+pub(super) struct ReadAhead<'a> {
+    pub(super) stream: Receiver,
+    session: &'a Session,
+    blocks: VecDeque<Vec<u8>>,
+    /// How the stream has ended behind those blocks.
+    end: Option<Result<(), StreamError>>,
+    /// By how many bytes the latest frames together were longer than [`SAFE_FRAME_BYTES`].
+    surplus: usize,
+}
+
+impl<'a> ReadAhead<'a> {
+    pub(super) const fn new(stream: Receiver, session: &'a Session) -> Self {
+        Self { stream, session, blocks: VecDeque::new(), end: None, surplus: 0 }
+    }
+
+    /// As [`Receiver::chunks`].
+    pub(super) async fn chunks(&mut self, chunks: &mut [Bytes]) -> Result<Option<usize>, StreamError> {
+        if let Some(block) = self.blocks.pop_front() {
+            self.session.count_read_ahead(|bytes| bytes - block.len());
+            chunks[0] = block.into();
+            return Ok(Some(1));
+        }
+        match self.end {
+            Some(end) => end.map(|()| None),
+            None => self.receive(chunks).await,
+        }
+    }
+
+    /// Reads ahead until `wait` completes.
+    pub(super) async fn during<T>(&mut self, wait: impl Future<Output = T>) -> T {
+        tokio::pin!(wait);
+        while self.end.is_none() && self.surplus < LARGE_SURPLUS_BYTES {
+            let mut chunk = [Bytes::new()];
+            let received = tokio::select! {
+                biased;
+                result = &mut wait => return result,
+                received = self.receive(&mut chunk) => received,
+            };
+            match received {
+                Ok(Some(_)) => self.keep(&chunk[0]),
+                end => self.end = Some(end.map(drop)),
+            }
+        }
+        wait.await
+    }
+
+    async fn receive(&mut self, chunks: &mut [Bytes]) -> Result<Option<usize>, StreamError> {
+        let count = self.stream.chunks(chunks).await?;
+        for chunk in &chunks[..count.unwrap_or(0)] {
+            self.surplus = (self.surplus + chunk.len()).saturating_sub(SAFE_FRAME_BYTES).min(2 * LARGE_SURPLUS_BYTES);
+        }
+        Ok(count)
+    }
+
+    fn keep(&mut self, chunk: &[u8]) {
+        self.session.count_read_ahead(|bytes| bytes + chunk.len());
+        match self.blocks.back_mut() {
+            Some(block) if block.len() + chunk.len() <= BLOCK_BYTES => block.extend_from_slice(chunk),
+            _ => self.blocks.push_back(chunk.to_vec()),
+        }
+    }
+}
+
+impl Drop for ReadAhead<'_> {
+    fn drop(&mut self) {
+        for block in &self.blocks {
+            self.session.count_read_ahead(|bytes| bytes - block.len());
+        }
+    }
+}
