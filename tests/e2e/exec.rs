@@ -12,6 +12,8 @@ use serde_json::{Value, json};
 
 use crate::support::{
     hosts::Hosts,
+    programs,
+    servers::until,
     streams::{Processes, Streams},
     turn,
 };
@@ -79,6 +81,39 @@ fn a_command_runs_as_a_part_of_a_process_replica() {
     hosts.say(0, "workload stop app").done();
     mark.ends();
     assert_eq!(child.wait_with_output().unwrap().status.code(), Some(137));
+}
+
+/// Writes long lines among short ones, each in a packet of its own. It makes a file once its output is full or cut.
+const CHATTY: &str = r"
+import os, select, signal, sys, time
+signal.signal(signal.SIGHUP, signal.SIG_IGN)
+is_held = False
+try:
+    for length in [450, 5, 5, 5] * 4000:
+        if not is_held:
+            time.sleep(0.001)
+            if is_held := not select.select([], [1], [], 1)[1]:
+                open(sys.argv[1], 'w').close()
+        os.write(1, b'x' * length)
+finally:
+    open(sys.argv[1], 'w').close()
+";
+
+#[test]
+fn a_chatty_command_waits_for_a_reader_that_pauses() {
+    let _turn = turn::shared();
+    if programs::find(&["python3"]).is_none() {
+        return;
+    }
+    let cluster = two_hosts();
+    cluster.add("app", "/bin/sleep 600", "--on fra-1 --mode available");
+    let held = cluster.0.path("held");
+    let streams = Streams { hosts: &cluster.0, from: 0, line: "exec app" };
+    let child = streams.command("-i", &["python3", "-c", CHATTY, held.to_str().unwrap()]).spawn().unwrap();
+    until("a full output", || held.exists().then_some(()));
+    let output = child.wait_with_output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert_eq!(output.stdout.len(), 465 * 4_000);
 }
 
 #[test]

@@ -19,6 +19,13 @@ use crate::output::errors::Failure;
 /// The longest content: the longest message that is read from a container engine.
 const CONTENT_BYTES_MAX: usize = 1 << 20;
 
+/// A frame's kind and length.
+const HEAD_BYTES: usize = 5;
+
+/// The shortest write of a command's stream. quinn may end a whole connection once more than 2,048 packets of one stream
+/// are unread. A tunnel's window of 512 KiB holds half as many writes of this length.
+const WRITE_BYTES_MIN: usize = 512;
+
 #[derive(Clone, Debug, PartialEq)]
 pub enum Frame {
     /// The first to the host, from the control node.
@@ -30,7 +37,7 @@ pub enum Frame {
     Resize(WindowSize),
     Output(Bytes),
     ErrorOutput(Bytes),
-    /// Says nothing. A frame of a later release is read as this one.
+    /// Says nothing, whatever its content. A frame of a later release is read as this one.
     Beat,
     /// The last from the host, after all output.
     Exit(i32),
@@ -40,6 +47,21 @@ pub enum Frame {
 
 impl Frame {
     pub async fn write(&self, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+        to.write_all(&self.encode()?).await
+    }
+
+    /// The same for a reader that may pause: a beat fills a short write up.
+    #[doc(hidden)]
+    pub async fn write_padded(&self, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+        let mut bytes = self.encode()?;
+        if bytes.len() < WRITE_BYTES_MIN {
+            let padding = WRITE_BYTES_MIN.saturating_sub(bytes.len() + HEAD_BYTES);
+            bytes.extend(with_head(0, &[0; WRITE_BYTES_MIN][..padding]));
+        }
+        to.write_all(&bytes).await
+    }
+
+    fn encode(&self) -> io::Result<Vec<u8>> {
         let (kind, content): (u8, Bytes) = match self {
             Self::Beat => (0, Bytes::new()),
             Self::Start(start) => (1, serde_json::to_vec(start)?.into()),
@@ -55,13 +77,13 @@ impl Frame {
             }
             Self::Push(image) => (9, serde_json::to_vec(image)?.into()),
         };
-        to.write_all(&[&[kind][..], &(content.len() as u32).to_be_bytes(), &content].concat()).await
+        Ok(with_head(kind, &content))
     }
 
     /// A part of a frame is lost if this is dropped before it completes.
     pub async fn read(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Self> {
         let malformed = || io::Error::new(io::ErrorKind::InvalidData, "a frame is malformed");
-        let mut head = [0; 5];
+        let mut head = [0; HEAD_BYTES];
         from.read_exact(&mut head).await?;
         let [kind, length @ ..] = head;
         let length = u32::from_be_bytes(length) as usize;
@@ -87,6 +109,10 @@ impl Frame {
             _ => Self::Beat,
         })
     }
+}
+
+fn with_head(kind: u8, content: &[u8]) -> Vec<u8> {
+    [&[kind][..], &(content.len() as u32).to_be_bytes(), content].concat()
 }
 
 #[cfg(test)]

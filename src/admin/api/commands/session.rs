@@ -109,7 +109,7 @@ async fn pass_output(
             Ok(part) => Frame::Output(part.bytes),
             Err(reason) => return Ok(Err(reason)),
         };
-        frame.write(client).await?;
+        frame.write_padded(client).await?;
     }
     beating(client, control.ended()).await
 }
@@ -120,7 +120,7 @@ async fn beating<T>(client: &mut (impl AsyncWrite + Unpin), awaited: impl Future
         tokio::select! {
             biased;
             done = &mut awaited => return Ok(done),
-            () = sleep(BEAT_INTERVAL) => Frame::Beat.write(client).await?,
+            () = sleep(BEAT_INTERVAL) => Frame::Beat.write_padded(client).await?,
         }
     }
 }
@@ -206,6 +206,7 @@ mod tests {
         let command = StartedCommand { input: Box::pin(tokio::io::sink()), output, control: control.clone() };
         attend(host, command, &"db".parse().unwrap()).await;
         assert_eq!(Frame::read(&mut client).await.unwrap(), Frame::Output("half".into()));
+        assert_eq!(Frame::read(&mut client).await.unwrap(), Frame::Beat);
         assert!(matches!(Frame::read(&mut client).await, Ok(Frame::Failed(it)) if it.code == "EXEC_FAILED"));
         assert_eq!(*lock(&control.0), ["hang up", "kill"]);
     }

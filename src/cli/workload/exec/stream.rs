@@ -100,7 +100,7 @@ async fn pass_input(host: &mut (impl AsyncWrite + Unpin), start: &CommandStart) 
     while let Some(frame) = frames.recv().await {
         match frame {
             // The output says why the host takes no more.
-            Ok(frame) if frame.write(host).await.is_err() => break,
+            Ok(frame) if frame.write_padded(host).await.is_err() => break,
             Ok(_) => {}
             Err(error) => return local("read the input", &error),
         }
