@@ -11,6 +11,7 @@ use std::{
 };
 
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+use rustix::process::{Signal, kill_process};
 
 use crate::support::{
     fleet::eventually,
@@ -196,6 +197,35 @@ fn begin_upload(port: u16, path: &str, length: usize) -> TcpStream {
     write!(tcp, "POST {path} HTTP/1.1\r\nHost: a\r\nContent-Length: {length}\r\n\r\n").unwrap();
     tcp.write_all(&vec![b'x'; length - 1]).unwrap();
     tcp
+}
+
+#[test]
+fn a_request_goes_on_after_an_urgent_byte() {
+    let _turn = turn::shared();
+    if programs::find(&["python3", "curl"]).is_none() {
+        return;
+    }
+    let (hosts, ingress) = site();
+    let application = add(&hosts, ingress, "--on ams-1 --mode available");
+    let worker = hosts.worker(0);
+    let answers = [application, ingress].map(|port| {
+        let mut tcp = TcpStream::connect(("127.0.0.1", port)).unwrap();
+        tcp.set_read_timeout(Some(PATIENCE)).unwrap();
+        tcp.set_nodelay(true).unwrap();
+        // A new connection has an event of its own, which would hide a read that waits in vain.
+        tcp.write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
+        Answer::read(&mut tcp);
+        let socket = socket2::SockRef::from(&tcp);
+        // Both parts arrive before the ingress reads the first.
+        kill_process(worker, Signal::STOP).unwrap();
+        socket.send_out_of_band(b"GET / HTTP/1.1\r\n!").unwrap();
+        socket.send(b"Host: a\r\n\r\n").unwrap();
+        kill_process(worker, Signal::CONT).unwrap();
+        let mut line = String::new();
+        tcp.take(12).read_to_string(&mut line).map(|_| line).ok()
+    });
+    hosts.say(0, "workload stop api");
+    assert_eq!(answers.each_ref().map(Option::as_deref), [Some("HTTP/1.1 200"); 2]);
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Seeded scripts of writes, pauses, closes and resets, over a plain connection and over each path that stands in for one.
 
+mod calls;
+
 use std::{
     fs,
     io::{ErrorKind, IoSliceMut, Read as _, Write as _},
@@ -78,6 +80,9 @@ struct Script {
 
 /// How many bytes an end has read, and how they have ended.
 type Seen = (usize, Result<(), ErrorKind>);
+
+/// A path's name and address, and how its server takes the next connection, if one comes.
+type Way<'a> = (&'static str, SocketAddr, &'a dyn Fn() -> Option<TcpStream>);
 
 impl Script {
     fn draw(seed: u64) -> Self {
@@ -194,10 +199,10 @@ fn read(mut tcp: &TcpStream, enough: usize, mut before_read: impl FnMut()) -> Se
 }
 
 /// A client's socket and its server's, once a byte has passed each way.
-fn connect(address: SocketAddr, accept: &dyn Fn() -> TcpStream) -> [TcpStream; 2] {
+fn connect(address: SocketAddr, accept: &dyn Fn() -> Option<TcpStream>) -> [TcpStream; 2] {
     let mut client = TcpStream::connect(address).unwrap();
     client.write_all(b"?").unwrap();
-    let mut sockets = [client, accept()];
+    let mut sockets = [client, accept().unwrap()];
     sockets[1].write_all(b"!").unwrap();
     for tcp in &mut sockets {
         tcp.set_nodelay(true).unwrap();
@@ -208,12 +213,12 @@ fn connect(address: SocketAddr, accept: &dyn Fn() -> TcpStream) -> [TcpStream; 2
     sockets
 }
 
-fn take_from(replica: &UnixStream) -> TcpStream {
+fn take_from(replica: &UnixStream) -> Option<TcpStream> {
     let mut room = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut messages = RecvAncillaryBuffer::new(&mut room);
-    recvmsg(replica, &mut [IoSliceMut::new(&mut [0])], &mut messages, RecvFlags::CMSG_CLOEXEC).unwrap();
+    recvmsg(replica, &mut [IoSliceMut::new(&mut [0])], &mut messages, RecvFlags::CMSG_CLOEXEC).ok()?;
     let Some(RecvAncillaryMessage::ScmRights(mut sockets)) = messages.drain().next() else { panic!("no socket came") };
-    sockets.next().unwrap().into()
+    sockets.next().map(TcpStream::from)
 }
 
 /// A node sets the keepalives of each socket itself, so the namespace's settings cannot shorten them.
@@ -232,9 +237,8 @@ fn shorten_keepalives(worker: Pid) {
     }
 }
 
-#[test]
-fn both_ends_see_what_they_see_over_a_plain_connection() {
-    let _turn = turn::shared();
+/// `compare` gets the ways, the plain one first, and the processes that carry them. It returns what is wrong.
+fn compare_ways(compare: impl FnOnce([Way<'_>; 5], [Pid; 3]) -> Vec<String>) {
     if programs::find(&["python3"]).is_none() || !namespace::enter() {
         return;
     }
@@ -264,16 +268,29 @@ fn both_ends_see_what_they_see_over_a_plain_connection() {
     let balancer = Balancer::start("engine = 'custom'", &database.line(), monitor, &routing);
     until("the primary", || balancer.primary());
 
-    let ways: [(&str, SocketAddr, &dyn Fn() -> TcpStream); 5] = [
-        ("plain", plain, &|| target.accept().unwrap().0),
-        ("a link", link, &|| target.accept().unwrap().0),
+    SockRef::from(&target).set_read_timeout(Some(PATIENCE)).unwrap();
+    let ways: [Way<'_>; 5] = [
+        ("plain", plain, &|| Some(target.accept().ok()?.0)),
+        ("a link", link, &|| Some(target.accept().ok()?.0)),
         ("a workload's address", far, &|| take_from(&replica)),
         ("a workload's address on its own host", near, &|| take_from(&replica)),
-        ("the balancer", ([127, 0, 0, 1], balancer.rw).into(), &|| taken.recv_timeout(PATIENCE).unwrap()),
+        ("the balancer", ([127, 0, 0, 1], balancer.rw).into(), &|| taken.recv_timeout(PATIENCE).ok()),
     ];
+    let wrong = compare(ways, [hosts.worker(1), hosts.worker(2), Pid::from_raw(balancer.pid().cast_signed()).unwrap()]);
+    hosts.say(0, "workload stop api");
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn both_ends_see_what_they_see_over_a_plain_connection() {
+    let _turn = turn::shared();
+    compare_ways(play_scripts);
+}
+
+fn play_scripts(ways: [Way<'_>; 5], workers: [Pid; 3]) -> Vec<String> {
     let scripts: Vec<_> = (0..SEEDS).map(Script::draw).collect();
     let sockets: Vec<_> = scripts.iter().map(|_| ways.map(|(_, address, accept)| connect(address, accept))).collect();
-    for worker in [hosts.worker(1), hosts.worker(2), Pid::from_raw(balancer.pid().cast_signed()).unwrap()] {
+    for worker in workers {
         shorten_keepalives(worker);
     }
     let mut wrong = Vec::new();
@@ -287,6 +304,5 @@ fn both_ends_see_what_they_see_over_a_plain_connection() {
             }
         }
     });
-    hosts.say(0, "workload stop api");
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    wrong
 }

@@ -392,6 +392,55 @@ fn reset(peer: std::net::TcpStream) {
 }
 
 #[tokio::test]
+async fn a_server_that_sends_and_resets_at_once_is_heard() {
+    let _turn = turn::shared();
+    let listener = std::net::TcpListener::bind(LOOPBACK).unwrap();
+    let address = listener.local_addr().unwrap();
+    let network = SystemNetwork::default();
+    for mut connecting in [network.tcp_connect(address), network.tcp_connect_from(Some(address.ip()), address)] {
+        assert!(connecting.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        let (mut peer, _) = listener.accept().unwrap();
+        peer.write_all(b"too many clients").unwrap();
+        reset(peer);
+        let mut ours = soon(connecting).await.unwrap();
+        assert_eq!(soon(read(&mut ours)).await.unwrap(), b"too many clients");
+        assert_eq!(soon(read(&mut ours)).await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
+    }
+}
+
+#[tokio::test]
+async fn a_pipe_gets_the_bytes_between_an_urgent_one_and_a_reset() {
+    let _turn = turn::shared();
+    let (mut ours, mut peer) = pair().await;
+    peer.set_nodelay(true).unwrap();
+    socket2::SockRef::from(&peer).send_out_of_band(b"before!").unwrap();
+    peer.write_all(b"after").unwrap();
+    reset(peer);
+    soon(poll_fn(|context| ours.write.poll_closed(context))).await;
+    let network = SystemNetwork::default();
+    let mut count = 0;
+    let end = loop {
+        match ours.read.try_fill(&mut network.pipe().unwrap(), 1_024) {
+            Ok(more @ 1..) => count += more,
+            end => break end.map_err(|error| error.kind()),
+        }
+    };
+    assert_eq!((count, end), ("beforeafter".len(), Err(io::ErrorKind::ConnectionReset)));
+}
+
+#[tokio::test]
+async fn a_read_that_has_emptied_the_socket_needs_no_second() {
+    let _turn = turn::shared();
+    let listener = SystemNetwork::default().tcp_listen(LOOPBACK.parse().unwrap()).unwrap();
+    let client = std::net::TcpStream::connect(listener.local_address().unwrap()).unwrap();
+    for (mut ours, mut peer) in [(soon(listener.accept()).await.unwrap(), client), pair().await] {
+        peer.write_all(b"small").unwrap();
+        assert_eq!(soon(read(&mut ours)).await.unwrap(), b"small");
+        assert!(ours.read.poll_readable(&mut Context::from_waker(Waker::noop())).is_pending());
+    }
+}
+
+#[tokio::test]
 async fn a_half_close_leaves_the_other_direction_whole() {
     let _turn = turn::shared();
     let (mut ours, mut peer) = pair().await;

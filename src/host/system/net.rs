@@ -4,6 +4,8 @@ mod answering;
 mod icmp;
 mod namespace;
 mod option;
+#[doc(hidden)]
+pub mod receive;
 mod splice;
 mod tcp;
 mod udp;

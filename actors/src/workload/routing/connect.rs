@@ -1,6 +1,6 @@
 //! How a connection reaches a replica: the only one on whichever node holds the lease, or the first of several that accepts.
 
-use std::{collections::BTreeSet, future::poll_fn, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use postroad_cluster::{
     id::{LinkId, Name, NodeId},
@@ -58,11 +58,11 @@ pub(super) async fn carry(
     counters: Arc<FlowCounters>,
 ) -> Result<FlowEnd, String> {
     let nobody = BTreeSet::new();
+    // A client that closes or resets meanwhile may have sent bytes before, so its connection waits too.
     let reached = loop {
         tokio::select! {
             biased;
             reached = reach(routing, flow, &own, Tried::Last(&nobody)) => break reached,
-            () = poll_fn(|waker| tcp.write.poll_closed(waker)) => return Ok(FlowEnd::Finished),
             () = flow.worker_leaves() => {}
         }
         let Some(returned) = flow.set_aside(tcp).await else { return Ok(FlowEnd::Finished) };

@@ -1,13 +1,17 @@
 //! The first bytes of a flow, which travel while it opens.
 
-use std::{future::poll_fn, io};
+use std::{
+    future::poll_fn,
+    io,
+    task::{Context, Poll},
+};
 
 use bytes::Bytes;
 use postroad_cluster::limits::FLOW_EARLY_DATA_BYTES;
 use quinn::SendStream;
 
 use super::{FlowCounters, FlowEnd, end::tcp_reset};
-use crate::network::TcpStream;
+use crate::network::{TcpRead, TcpStream};
 
 /// What an application sends before its flow is admitted: it is forwarded at once and kept until then, so that it can
 /// be sent again if the target reports that it connected nothing.
@@ -42,8 +46,8 @@ impl EarlyData {
         Bytes::from(self.kept.split_off(self.sent))
     }
 
-    /// Forwards what the application sends, up to [`FLOW_EARLY_DATA_BYTES`]. Completes when its connection has failed,
-    /// and may be dropped at any time.
+    /// Forwards what the application sends, up to [`FLOW_EARLY_DATA_BYTES`]. Completes when its connection has failed
+    /// without a byte, and may be dropped at any time.
     pub async fn run(&mut self, tcp: &mut TcpStream, send: &mut SendStream, counters: &FlowCounters) -> FlowEnd {
         loop {
             while let Some(rest) = self.kept.get(self.sent..).filter(|rest| !rest.is_empty()) {
@@ -54,8 +58,8 @@ impl EarlyData {
                 }
             }
             if self.kept.len() >= FLOW_EARLY_DATA_BYTES || self.ended && !self.kept.is_empty() {
-                // An application that has sent its end of file may be gone, and its bytes are delivered all the same.
-                // The open flow finds out which it is.
+                // The application may be gone, and its bytes are delivered all the same. The open flow finds out how
+                // it has ended.
                 return std::future::pending().await;
             }
             if self.ended {
@@ -65,13 +69,36 @@ impl EarlyData {
             if let Err(error) = poll_fn(|context| tcp.read.poll_readable(context)).await {
                 return tcp_reset(&error);
             }
+            // An error that stays in the socket is also found by the next worker, after a handover.
+            if !self.kept.is_empty() && poll_fn(|context| Poll::Ready(tcp.write.poll_closed(context).is_ready())).await
+            {
+                self.ended = true;
+                continue;
+            }
             self.kept.reserve_exact(FLOW_EARLY_DATA_BYTES - self.kept.len());
             match tcp.read.try_read_behind(&mut self.kept) {
                 Ok(0) => self.ended = true,
                 Ok(count) => counters.note_sent(count),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) => return tcp_reset(&error),
+                Err(error) if self.kept.is_empty() => return tcp_reset(&error),
+                Err(error) => {
+                    tcp.read = Box::new(FailedRead(error.kind()));
+                    self.ended = true;
+                }
             }
         }
+    }
+}
+
+/// Repeats a socket's error for the open flow. The socket itself would now report an end of file.
+struct FailedRead(io::ErrorKind);
+
+impl TcpRead for FailedRead {
+    fn poll_readable(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn try_read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+        Err(self.0.into())
     }
 }

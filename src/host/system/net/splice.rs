@@ -5,6 +5,7 @@ use std::{io, os::fd::AsFd};
 use postroad_cluster::limits::{SPLICE_PIPE_BYTES, SPLICE_PIPES_MAX};
 use postroad_transport::network::{Pipe, PipeEnds, PipePool};
 use rustix::{
+    net::RecvFlags,
     pipe::{PipeFlags, SpliceFlags, fcntl_setpipe_size, pipe_with},
     process::{Resource, getrlimit},
 };
@@ -26,10 +27,22 @@ pub(super) fn pipe() -> io::Result<PipeEnds> {
     Ok(PipeEnds { fill, drain })
 }
 
-/// From the socket into the empty pipe. 0 is the end of the stream; `WouldBlock` means that the socket has no data.
+/// From the socket into the empty pipe. At an urgent byte it returns what it would if the socket had no more data.
 pub(super) fn fill(socket: impl AsFd, pipe: &mut Pipe, bytes_max: usize) -> io::Result<usize> {
     let flags = SpliceFlags::MOVE | SpliceFlags::NONBLOCK;
     let count = rustix::pipe::splice(socket, None, &pipe.ends().fill, None, bytes_max, flags)?;
+    pipe.filled(count);
+    Ok(count)
+}
+
+/// After a [`fill`] that has moved nothing: copies the next byte, since only a read skips an urgent one. 0 is the end of
+/// the stream; `WouldBlock` means that the socket has no data.
+pub(super) fn pass_urgent_byte(socket: impl AsFd, pipe: &mut Pipe) -> io::Result<usize> {
+    let mut byte = [0_u8; 1];
+    if rustix::net::recv(socket, &mut byte, RecvFlags::empty())?.0 == 0 {
+        return Ok(0);
+    }
+    let count = rustix::io::write(&pipe.ends().fill, &byte)?;
     pipe.filled(count);
     Ok(count)
 }

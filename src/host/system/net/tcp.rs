@@ -1,6 +1,7 @@
 //! TCP connections of applications: halves that tell a reset from an end of file, in both directions.
 
 use std::{
+    future::poll_fn,
     io::{self, IoSlice},
     net::{IpAddr, SocketAddr},
     os::fd::{AsFd as _, BorrowedFd, OwnedFd},
@@ -12,11 +13,11 @@ use std::{
 
 use nix::sys::socket::{setsockopt, sockopt::IpBindAddressNoPort};
 use postroad_transport::network::{Pending, Pipe, TcpListener, TcpRead, TcpStream, TcpWrite};
-use rustix::{buffer::spare_capacity, net::RecvFlags};
+use rustix::{io::Errno, net::RecvFlags};
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
-use tokio::{io::Interest, net::TcpSocket};
+use tokio::io::{Interest, ReadBuf};
 
-use super::{option, splice};
+use super::{option, receive, splice};
 use crate::system::handover::kept::{self, BACKLOG, Keeping, OWN_NAMESPACE};
 
 /// A peer whose host vanished while the connection was idle is detected after 30 + 3 · 10 s.
@@ -45,7 +46,7 @@ impl SystemListener {
         address: SocketAddr,
         make: impl Fn() -> io::Result<Socket>,
     ) -> io::Result<Self> {
-        // Accepted connections inherit these from Linux, which saves six calls for each.
+        // Accepted connections inherit these from Linux, which saves seven calls for each.
         let set_options = |socket: &Socket| prepare(socket).and_then(|()| reset_on_close(socket));
         let (socket, keeping) = kept::socket("tcp", namespace, address, || {
             let socket = make()?;
@@ -88,16 +89,37 @@ impl TcpListener for SystemListener {
 
 /// Connects, however long the system takes.
 pub(super) async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
-    connected(tokio::net::TcpStream::connect(address).await?, address)
+    connect_prepared(new_socket(address)?, address).await
 }
 
 /// The same with a socket that was made in another network namespace.
 pub(super) async fn connect_socket(socket: Socket, address: SocketAddr) -> io::Result<TcpStream> {
     socket.set_nonblocking(true)?;
-    connected(TcpSocket::from_std_stream(socket.into()).connect(address).await?, address)
+    connect_prepared(socket, address).await
 }
 
-fn connected(stream: tokio::net::TcpStream, address: SocketAddr) -> io::Result<TcpStream> {
+fn new_socket(address: SocketAddr) -> io::Result<Socket> {
+    Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), Some(Protocol::TCP))
+}
+
+/// Waits for the handshake. A peer may accept, send and reset before this task runs again. tokio's `connect` would fail
+/// then, and drop those bytes.
+async fn establish(socket: Socket, address: SocketAddr) -> io::Result<tokio::net::TcpStream> {
+    match rustix::net::connect(&socket, &address) {
+        Ok(()) | Err(Errno::INPROGRESS) => {}
+        Err(error) => return Err(error.into()),
+    }
+    let stream = tokio::net::TcpStream::from_std(socket.into())?;
+    poll_fn(|context| stream.poll_write_ready(context)).await?;
+    // A peek takes the socket's error only if no byte comes before it.
+    match rustix::net::recv(&stream, &mut [0_u8; 1], RecvFlags::PEEK) {
+        Ok(_) | Err(Errno::AGAIN) => Ok(stream),
+        Err(error) => Err(error.into()),
+    }
+}
+
+async fn connect_prepared(socket: Socket, address: SocketAddr) -> io::Result<TcpStream> {
+    let stream = establish(socket, address).await?;
     prepare(&SockRef::from(&stream))?;
     reset_on_close(&SockRef::from(&stream))?;
     Ok(halves(stream, address))
@@ -105,16 +127,14 @@ fn connected(stream: tokio::net::TcpStream, address: SocketAddr) -> io::Result<T
 
 /// Connects from a local address. Keepalives cost four calls, so they are set only once the connection lasts.
 pub(super) async fn connect_from(source: Option<IpAddr>, address: SocketAddr) -> io::Result<TcpStream> {
-    let stream = match source {
-        None => tokio::net::TcpStream::connect(address).await?,
-        Some(source) => {
-            let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-            // Or one address could have no more connections than ports, whatever the number of peers.
-            setsockopt(&socket, IpBindAddressNoPort, &true)?;
-            socket.bind(SocketAddr::new(source, 0))?;
-            socket.connect(address).await?
-        }
-    };
+    let socket = new_socket(address)?;
+    if let Some(source) = source {
+        // Or one address could have no more connections than ports, whatever the number of peers.
+        setsockopt(&socket, IpBindAddressNoPort, &true)?;
+        socket.bind(&SocketAddr::new(source, 0).into())?;
+    }
+    let stream = establish(socket, address).await?;
+    receive::report_unread(&stream);
     stream.set_nodelay(true)?;
     reset_on_close(&SockRef::from(&stream))?;
     Ok(join(stream, address, false))
@@ -122,11 +142,14 @@ pub(super) async fn connect_from(source: Option<IpAddr>, address: SocketAddr) ->
 
 /// Goes on with a connection of the last worker. Its options are part of the socket, and so are still set.
 pub(crate) fn adopt_connection(socket: OwnedFd, peer: SocketAddr) -> io::Result<TcpStream> {
+    // Earlier releases did not set this one.
+    receive::report_unread(&socket);
     Ok(join(tokio::net::TcpStream::from_std(socket.into())?, peer, false))
 }
 
 /// Sets the options of every connection.
 fn prepare(socket: &Socket) -> io::Result<()> {
+    receive::report_unread(socket);
     socket.set_tcp_nodelay(true)?;
     keep_alive(socket)
 }
@@ -156,47 +179,51 @@ fn halves(stream: tokio::net::TcpStream, peer: SocketAddr) -> TcpStream {
 /// The halves of a connection; its keepalives are set already, or once it lasts.
 fn join(stream: tokio::net::TcpStream, peer: SocketAddr, kept_alive: bool) -> TcpStream {
     let stream = Arc::new(stream);
-    let read = Box::new(ReadHalf(Arc::clone(&stream)));
+    let read = Box::new(ReadHalf { stream: Arc::clone(&stream), error: None });
     let write = WriteHalf { stream, kept_alive, failure: None, failed: false };
     TcpStream { peer, read, write: Box::new(write) }
 }
 
-struct ReadHalf(Arc<tokio::net::TcpStream>);
+struct ReadHalf {
+    stream: Arc<tokio::net::TcpStream>,
+    /// The error that a splice has taken from the socket, perhaps ahead of bytes behind an urgent one.
+    error: Option<io::ErrorKind>,
+}
+
+impl ReadHalf {
+    /// A socket reports its error once, and after that an end of file in its place.
+    fn restore_error(&self, count: usize) -> io::Result<usize> {
+        match self.error {
+            Some(kind) if count == 0 => Err(kind.into()),
+            _ => Ok(count),
+        }
+    }
+}
 
 impl TcpRead for ReadHalf {
     fn poll_readable(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.0.poll_read_ready(context)
+        self.stream.poll_read_ready(context)
     }
 
     fn try_read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let mut last = None;
-        let read = self.0.try_io(Interest::READABLE, || {
-            let count = rustix::net::recv(&*self.0, &mut *buffer, RecvFlags::empty())?.0;
-            if count == 0 || count == buffer.len() {
-                return Ok(count);
-            }
-            // A read that fills less has emptied the socket, so that the next is known to block without a call.
-            last = Some(count);
-            Err(io::ErrorKind::WouldBlock.into())
-        });
-        last.map_or(read, Ok)
+        self.restore_error(receive::try_read(&self.stream, &mut ReadBuf::new(buffer))?)
     }
 
     fn try_read_behind(&mut self, buffer: &mut Vec<u8>) -> io::Result<usize> {
-        let (room, mut last) = (buffer.capacity() - buffer.len(), None);
-        let read = self.0.try_io(Interest::READABLE, || {
-            let count = rustix::net::recv(&*self.0, spare_capacity(buffer), RecvFlags::empty())?.0;
-            if count == 0 || count == room {
-                return Ok(count);
-            }
-            last = Some(count);
-            Err(io::ErrorKind::WouldBlock.into())
-        });
-        last.map_or(read, Ok)
+        self.restore_error(receive::try_read_behind(&self.stream, buffer)?)
     }
 
     fn try_fill(&mut self, pipe: &mut Pipe, bytes_max: usize) -> io::Result<usize> {
-        self.0.try_io(Interest::READABLE, || splice::fill(&*self.0, pipe, bytes_max))
+        let count = self.stream.try_io(Interest::READABLE, || {
+            match splice::fill(&*self.stream, pipe, bytes_max) {
+                Ok(count @ 1..) => return Ok(count),
+                Err(error) if error.kind() == io::ErrorKind::ConnectionReset => self.error = Some(error.kind()),
+                Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
+                _ => {}
+            }
+            splice::pass_urgent_byte(&*self.stream, pipe)
+        })?;
+        self.restore_error(count)
     }
 }
 
