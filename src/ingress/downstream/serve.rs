@@ -13,7 +13,10 @@ use std::{
 };
 
 use hyper::StatusCode;
-use postroad_host::system::{certificate::TlsAcceptor, net::keep_alive};
+use postroad_host::system::{
+    certificate::TlsAcceptor,
+    net::{keep_alive, receive::TcpConnection},
+};
 use postroad_runtime::locks::lock;
 use socket2::SockRef;
 use tokio::{
@@ -61,7 +64,7 @@ async fn open(tcp: TcpStream, client: &Arc<Client>, tls: Option<TlsAcceptor>) ->
     let _ = tcp.set_nodelay(true);
     let _ = keep_alive(&SockRef::from(&tcp));
     let _ = SockRef::from(&tcp).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
-    let mut tcp = TimeoutStream::new(tcp);
+    let mut tcp = TimeoutStream::new(TcpConnection::new(tcp));
     tcp.set_write_timeout(Some(client.policy.limits.client_timeout));
     let tcp = Box::pin(tcp);
     let Some(tls) = tls else {
@@ -88,7 +91,7 @@ async fn open(tcp: TcpStream, client: &Arc<Client>, tls: Option<TlsAcceptor>) ->
 
 /// Returns nothing if the client speaks HTTP without TLS.
 async fn handshake(
-    tcp: Pin<Box<TimeoutStream<TcpStream>>>,
+    tcp: Pin<Box<TimeoutStream<TcpConnection>>>,
     client: &Arc<Client>,
     tls: TlsAcceptor,
 ) -> io::Result<Option<ClientStream>> {
