@@ -88,7 +88,7 @@ fn refused(message: String, hint: &str) -> SetupError {
 fn check_named(state: &ClusterState, others: &BTreeSet<NodeId>, lost: &BTreeSet<String>) -> Result<(), SetupError> {
     if others.is_empty() {
         let message = "this is the only control node that votes, so nothing is lost".to_owned();
-        return Err(refused(message, "Start it: postroad node"));
+        return Err(refused(message, "Start it again; this says how: postroad status"));
     }
     let expected: BTreeSet<String> = others.iter().map(|node| name(state, *node)).collect_set();
     if expected == *lost {

@@ -13,7 +13,7 @@ use postroad_cluster::{
 use postroad_raft::Consensus;
 use postroad_runtime::{actor::EffectHandler, handle::Handle};
 
-use super::{Alerts, late};
+use super::{Alerts, late, status::HEARTBEAT_WITHHELD};
 use crate::{agreement, ports::sleep};
 
 type Me = Handle<Notifier>;
@@ -72,9 +72,7 @@ impl NotifierHandler {
         me.spawn_for_event(DELIVERY_TIMEOUT, expired, async move {
             let error = match consensus.read_index().await {
                 Ok(_) => sending.await.err(),
-                Err(error) => {
-                    Some(DeliveryError::temporary(format!("this node cannot confirm that the cluster works: {error}")))
-                }
+                Err(error) => Some(DeliveryError::temporary(format!("{HEARTBEAT_WITHHELD}: {error}"))),
             };
             let is_refused = error.as_ref().is_some_and(|error| error.is_final);
             Event::HeartbeatDone { error: error.map(|error| error.reason), is_refused }

@@ -14,7 +14,11 @@ use crate::{
 pub(super) fn find(status: &AlertSummary, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
     for (integration, reason) in &status.failures {
         let message = format!("the integration {integration} does not deliver all alerts: {reason}");
-        let hint = "Correct [alert] in this node's postroad.toml and restart it, then try: postroad alert test";
+        let hint = format!(
+            "Check that its receiver runs, and try it on {}: postroad alert test. If you have to change [alert] there: \
+             postroad node reload",
+            input.name(input.me)
+        );
         collector.add_own(
             lasting(Severity::Degraded, "ALERT_UNDELIVERED"),
             format!("integration {integration}"),
@@ -44,7 +48,7 @@ fn missing_integrations(status: &AlertSummary, input: &StatusInput<'_>, collecto
             "{node} lacks the {missing} that other control nodes have under [alert], so no alerts arrive there \
              while it is the leader"
         );
-        let hint = format!("Give {node} the same [alert] in its postroad.toml, and restart it");
+        let hint = format!("Give {node} the same [alert] in its postroad.toml, and run there: postroad node reload");
         collector.add(at_once(Severity::AtRisk, "ALERT_MUTE"), format!("alarms of {node}"), message, hint);
     }
 }

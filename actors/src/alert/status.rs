@@ -19,11 +19,15 @@ pub struct AlertSummary {
     pub failures: BTreeMap<Integration, String>,
 }
 
+/// Begins the reason for a heartbeat that was not sent on purpose. Its silence is the alert, so nothing has failed.
+pub(super) const HEARTBEAT_WITHHELD: &str = "this node cannot confirm that the cluster works";
+
 /// Why the last attempt failed, by integration.
 pub(super) fn failures(notifier: &Notifier) -> BTreeMap<Integration, String> {
     let messages =
         notifier.deliveries.queues().filter_map(|(integration, queue)| Some((integration, queue.error.clone()?)));
-    messages.chain(notifier.heartbeat_error.clone().map(|error| (Integration::Heartbeat, error))).collect()
+    let heartbeat = notifier.heartbeat_error.clone().filter(|error| !error.starts_with(HEARTBEAT_WITHHELD));
+    messages.chain(heartbeat.map(|error| (Integration::Heartbeat, error))).collect()
 }
 
 pub(super) fn alerts(state: &ClusterState, notifier: Option<&Notifier>, now: WallTime) -> Alerts {

@@ -301,8 +301,8 @@ pub async fn propose_own(context: &ControlContext, action: Action) -> Result<(),
 }
 
 /// What to do when nobody has led for as long as an election may take.
-const START_CONTROLS: &str = "Start the control nodes that are down: postroad node; postroad control list names all of \
-                              them; if they are lost for good, see how to go on: postroad status";
+const START_CONTROLS: &str = "Start the control nodes that are down. See which they are, and how to go on if they are lost \
+                              for good: postroad status";
 
 fn unknown(leader: NodeId, found: &CallError) -> Refusal {
     let message = format!("the leader {leader} did not answer ({found}): the command may still take effect");

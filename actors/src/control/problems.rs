@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use postroad_cluster::{
-    id::NodeId,
+    id::{NodeId, Role},
     limits::{CLOCK_AHEAD_MAX, CLOCK_OFF_MIN, RAFT_PROMOTE_LAG_MAX, SNAPSHOT_LAG_MAX},
     workload::{lease::VoterId, limits::VOTERS_MIN, record::WorkloadRecord},
 };
@@ -45,7 +45,7 @@ pub(super) fn find(status: &Status, input: &StatusInput<'_>, collector: &mut Pro
     if status.unpromoted {
         let name = input.names.get(&input.me).map_or("NAME", |name| name.as_str());
         let message = "this control node has joined but is not promoted: it neither votes nor signs yet";
-        let hint = format!("Run on this host: postroad control promote {name} --authority FILE");
+        let hint = format!("On {name}: postroad control promote {name} --authority FILE");
         collector.add_own(at_once(Severity::AtRisk, "CONTROL_NOT_PROMOTED"), "control", message, hint);
     }
     if let Some(first) = status.secrets_without_key.first() {
@@ -72,17 +72,22 @@ fn group(collector: &mut ProblemCollector<'_>, control: &ControlView, input: &St
         let message = format!(
             "no control node leads: nothing can be changed and no node can join, but links keep working; the \
              voters are {}",
-            some(voters)
+            some(&voters)
         );
         let others = control.voters().filter(|member| member.id != input.me);
         let lost: String = others.flat_map(|member| [" --lost ", member.name.as_str()]).collect();
-        let mut hint =
-            "Make sure that more than half of them run and reach each other, then: postroad control list".to_owned();
+        let mut hint = match voters[..] {
+            [only] => format!("Make sure that {only} runs and can be reached: postroad status, on {only}"),
+            _ => {
+                "Make sure that more than half of them run and reach each other, then: postroad control list".to_owned()
+            }
+        };
         if !lost.is_empty() {
-            hint.extend([
-                ". If most are lost for good, stop all that are left, and run here: postroad control recover",
-                &lost,
-            ]);
+            hint = format!(
+                "{hint}. If no majority can ever return, stop the control nodes that are left, and run on {}: \
+                 postroad control recover{lost}",
+                input.name(input.me)
+            );
         }
         collector.add(at_once(Severity::Failing, "CONTROL_NO_LEADER"), "control", message, hint);
     } else if input.present.is_none() {
@@ -93,6 +98,7 @@ fn group(collector: &mut ProblemCollector<'_>, control: &ControlView, input: &St
     let joined = || control.members.iter().filter(|member| !input.awaits_host(member.id));
     for member in joined() {
         self::member(collector, member);
+        promotion(collector, member, joined().count());
     }
     let voters = control.voters().count();
     if voters < VOTERS_SAFE {
@@ -102,12 +108,32 @@ fn group(collector: &mut ProblemCollector<'_>, control: &ControlView, input: &St
                 .to_owned(),
             _ => format!("there are {voters} voting control nodes: while either is down, nothing can be changed"),
         };
-        let hint = format!(
-            "Three control nodes survive the loss of one. Invite another: postroad token create --role control{}",
-            { if joined().count() > voters { ", or promote one that has joined" } else { "" } }
-        );
+        let hint = format!("Three control nodes survive the loss of one. {}", way_to_three_voters(control, input));
         collector.add(at_once(Severity::AtRisk, "CONTROL_FEW_VOTERS"), "control", message, hint);
     }
+}
+
+/// The next step with the hosts that the fleet has, in the order in which `setup` would take it.
+fn way_to_three_voters(control: &ControlView, input: &StatusInput<'_>) -> String {
+    if let Some(lost) = control.members.iter().find(|member| input.awaits_host(member.id)) {
+        return format!("Put a host in the place of a lost one: postroad node re-enroll {}", lost.name);
+    }
+    let missing = VOTERS_SAFE.saturating_sub(control.members.len());
+    if missing == 0
+        && let Some(Member { name, .. }) = control.members.iter().find(|member| !member.votes)
+    {
+        return format!("Give {name} a vote: postroad control promote {name} --authority FILE");
+    }
+    let mut nodes = input.agreed.iter().flat_map(|state| &state.nodes);
+    let plain = nodes.find(|(id, node)| {
+        !node.roles.contains(&Role::Control) && !node.roles.contains(&Role::Operator) && !input.is_silent(**id)
+    });
+    let add = format!("postroad node add{}", " root@HOST".repeat(missing));
+    let Some((_, node)) = plain else {
+        return format!("Add more: {add}; or invite one by hand: postroad token create --role control");
+    };
+    let advertise = if node.advertised.is_some() { "" } else { " --advertise HOST:9443" };
+    format!("Add more: {add}; or make {0} one: postroad node role {0} control{advertise} --authority FILE", node.name)
 }
 
 fn member(collector: &mut ProblemCollector<'_>, member: &Member) {
@@ -144,17 +170,25 @@ fn member(collector: &mut ProblemCollector<'_>, member: &Member) {
             "Never restore a control node's data directory. If it was not restored, its disk is faulty, so remove \
              the node: postroad control remove {name}"
         );
-        collector.add(at_once(Severity::AtRisk, "CONTROL_LOG_REVERTED"), subject.clone(), message, hint);
+        collector.add(at_once(Severity::AtRisk, "CONTROL_LOG_REVERTED"), subject, message, hint);
     }
-    if !member.votes || !member.certified {
+}
+
+/// `joined` is the number of control nodes.
+fn promotion(collector: &mut ProblemCollector<'_>, member: &Member, joined: usize) {
+    // Two voters would stop when either fails, so `setup` gives the second control node no vote.
+    let awaits_third = !member.votes && joined < VOTERS_SAFE;
+    if !member.certified || !member.votes && !awaits_third {
+        let name = &member.name;
         let missing = match (member.votes, member.certified) {
             (false, false) => "neither votes nor signs yet",
             (false, true) => "does not vote",
             _ => "votes, but may not sign, so nodes get no snapshots or certificates from it",
         };
         let message = format!("control node {name} has joined and {missing}");
-        let hint = format!("On {name}: postroad control promote {name} --authority FILE");
-        collector.add(at_once(Severity::AtRisk, "CONTROL_NOT_PROMOTED"), subject, message, hint);
+        let when = if awaits_third { "Once a third control node has joined, on" } else { "On" };
+        let hint = format!("{when} {name}: postroad control promote {name} --authority FILE");
+        collector.add(at_once(Severity::AtRisk, "CONTROL_NOT_PROMOTED"), format!("control {name}"), message, hint);
     }
 }
 
@@ -162,6 +196,7 @@ fn member(collector: &mut ProblemCollector<'_>, member: &Member) {
 fn silent_nodes(collector: &mut ProblemCollector<'_>, status: &Status, input: &StatusInput<'_>) {
     let members = status.group.iter().flat_map(|group| &group.members);
     let known: Vec<NodeId> = members.filter(|it| it.live == Some(false) && it.learns).map(|it| it.id).collect();
+    let has_leader = status.group.as_ref().is_some_and(|group| group.leader.is_some());
     let silent = status.nodes.iter().filter(|node| input.is_silent(node.id) && !known.contains(&node.id));
     for NodeSummary { id, name, .. } in silent {
         if input.awaits_host(*id) {
@@ -173,11 +208,17 @@ fn silent_nodes(collector: &mut ProblemCollector<'_>, status: &Status, input: &S
             collector.add(at_once(Severity::Degraded, "NODE_SILENT"), format!("node {name}"), message, hint);
             continue;
         }
-        let message = format!("node {name} ({id}) does not report to the control nodes: it is down or cut off");
-        let hint = format!(
-            "Check whether it runs: postroad status, on {name}; if it has lost its disk: postroad node re-enroll \
-             {name}; if it is gone for good: postroad node remove {name}"
-        );
+        let message = format!("node {name} does not report to the control nodes: it is down or cut off");
+        let check = format!("Check whether it runs: postroad status, on {name}");
+        // Without a leader, no node can be enrolled or removed.
+        let hint = if has_leader {
+            format!(
+                "{check}; if it has lost its disk: postroad node re-enroll {name}; if it is gone for good: postroad \
+                 node remove {name}"
+            )
+        } else {
+            check
+        };
         let kind = input.silence(*id, Severity::Degraded, "NODE_SILENT");
         collector.add(kind, format!("node {name}"), message, hint);
     }
@@ -190,7 +231,7 @@ fn lost_voters(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>) {
     let running = relays.iter().filter(|(relay, view)| !view.draining && !input.is_silent(**relay)).count();
     let hint = match relays.iter().find(|(relay, _)| input.awaits_host(**relay)) {
         Some((_, lost)) => format!("Put a host in the place of a lost one: postroad node re-enroll {}", lost.name),
-        None => "Start or resume the other relays, or add one: postroad token create --role relay".to_owned(),
+        None => "Start or resume the other relays, or add a host: postroad node add root@HOST".to_owned(),
     };
     let is_left = |voter: &&VoterId| state.nodes.contains_key(&voter.relay());
     let is_lost =

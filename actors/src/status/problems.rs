@@ -93,7 +93,7 @@ pub(super) fn configuration(collector: &mut ProblemCollector<'_>, node: &NodeCon
     let state = addresses::node(&node.registry).and_then(|handle| handle.published());
     let Some(refusal) = state.and_then(|(state, _)| state.configured.refusal.clone()) else { return };
     let message = format!("the cluster has refused this node's configured address or failure domain: {refusal}");
-    let hint = "Change [relay] advertised or [domain] in its configuration, and restart it";
+    let hint = "Change [relay] advertised or [domain] in its configuration, and run there: postroad node reload";
     collector.add_own(at_once(Severity::AtRisk, "CONFIGURATION_REFUSED"), "configuration", message, hint);
 }
 

@@ -19,7 +19,7 @@ use crate::{
 
 /// What to do before the only control node can go or hand over.
 pub const PROMOTE_ANOTHER: &str = "Promote another first, on its host: postroad control promote NAME --authority FILE; \
-                                   to invite one: postroad token create --role control";
+                                   to add one: postroad node add root@HOST";
 
 const NOT_REACHED_YET: &str = "no node has reached its address yet";
 

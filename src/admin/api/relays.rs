@@ -160,8 +160,8 @@ impl ApiState {
             Some(Relay { connected: Some(false), .. }) => {
                 let message = format!("{verb} needs the relay, and {name} is not connected to the control nodes");
                 Err(Failure::refused(code::RELAY_NOT_CONNECTED, message).hint(format!(
-                    "Start it on its host, and run the command again in a few seconds: postroad node; if it runs \
-                     already, see why: postroad relay show {name}"
+                    "See whether it runs, and how to start it: postroad status, on {name}. If it runs already, see why: \
+                     postroad relay show {name}"
                 )))
             }
             _ => Err(Failure::unreachable(format!(

@@ -30,8 +30,8 @@ const AFTERWARDS: &str =
     "Afterwards, open a new connection, since old ones hide a refusal, and check again: postroad diagnose";
 
 const ON_CONTROL: &str = "fewer than two independent relays run off the control nodes, so heavy traffic can slow the \
-                          control plane. A small fleet can accept this. For a busy one, add two relays on other hosts: \
-                          postroad relay add NAME --advertise HOST:PORT";
+                          control plane. A small fleet can accept this. For a busy one, make two other nodes relays: \
+                          postroad node role NAME relay --advertise HOST:9443";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]

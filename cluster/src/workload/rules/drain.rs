@@ -73,8 +73,8 @@ pub(crate) fn check_removal(records: &WorkloadRecords, node: NodeId, name: &Name
                 format!("{name} votes on which node runs the workload {workload}"),
                 format!(
                     "If its host was reinstalled, let it return: postroad node re-enroll {name}. Otherwise a relay that \
-                     does not vote yet must take over; if there is none: postroad token create --role relay. Then \
-                     drain this one: postroad relay drain {name}"
+                     does not vote yet must take over; if there is none: postroad node role NAME relay --advertise \
+                     HOST:9443. Then drain this one: postroad relay drain {name}"
                 ),
             ));
         }

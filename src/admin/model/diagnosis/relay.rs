@@ -60,6 +60,8 @@ pub(super) struct RelayFacts<'a> {
     distrust: Option<&'a Problem>,
     /// The problem, if its worker keeps ending.
     restarts: Option<&'a Problem>,
+    /// Without a leader, no node can be enrolled.
+    has_leader: bool,
     now: WallTime,
 }
 
@@ -99,6 +101,7 @@ impl<'a> RelayFacts<'a> {
                 problem.code == "RELAY_DISTRUSTS_CLUSTER" && problem.subject.strip_prefix("relay ") == Some(&relay.name)
             }),
             restarts: restarts(overview, &relay.name),
+            has_leader: overview.problems.iter().all(|problem| problem.code != "CONTROL_NO_LEADER"),
             now: overview.now,
         }
     }
@@ -123,6 +126,9 @@ impl<'a> RelayFacts<'a> {
     /// What gives the relay an identity that the cluster accepts again (RP-56).
     fn new_identity(&self) -> String {
         let name = &self.relay.name;
+        if !self.has_leader {
+            return "Give the control nodes a leader first, and check again".to_owned();
+        }
         if self.relay.local {
             return format!("Enrol it again, which keeps its name and place: postroad node re-enroll {name}");
         }
