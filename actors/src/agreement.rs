@@ -5,7 +5,7 @@ use std::pin::Pin;
 use postroad_cluster::{
     capabilities::CapabilityAction,
     command::{Action, Command},
-    id::Version,
+    id::{Name, NodeId, Version},
     refusal::Refusal,
     sealed::Sealed,
     state::ClusterState,
@@ -19,7 +19,7 @@ use crate::context::NodeContext;
 
 pub(crate) type Asking<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// What a control node does for a capability that has secrets, whether or not it leads.
+/// What a control node does for another capability, whether or not it leads.
 pub(crate) trait ControlPlane: Send + Sync {
     /// Has the leader commit an action, and returns the version of the state after it.
     fn propose(&self, action: CapabilityAction) -> Asking<'_, Result<Version, Refusal>>;
@@ -29,6 +29,9 @@ pub(crate) trait ControlPlane: Send + Sync {
 
     /// Fetches the keys that this node lacks, and returns whether it has all of them.
     fn fetch_keys(&self) -> Asking<'_, bool>;
+
+    /// Asks a node for the last lines of its replica. There are none if it does not answer, or runs an earlier release.
+    fn last_output(&self, node: NodeId, workload: Name) -> Asking<'_, Vec<String>>;
 }
 
 /// Notifies the actor of the term in which this node leads, and of what `state_changed` takes from the agreed state

@@ -180,6 +180,7 @@ components! { |node, opened|
     workload: Workloads = Workloads::new(
         node,
         opened.judging.clone(),
+        control.clone(),
         Arc::clone(&relays),
         opened.replica_runner,
         opened.replicas,

@@ -81,6 +81,7 @@ use self::{
 };
 use crate::{
     addresses::{self, PLACEMENTS, SPARE_VOTERS, VOTERS},
+    agreement::ControlPlane,
     component::{Component, StatusInput},
     context::NodeContext,
     ports::{
@@ -104,6 +105,7 @@ pub struct Workloads {
     node: Arc<NodeContext>,
     /// The member of the Raft group, on control nodes.
     consensus: Option<Consensus>,
+    control: Arc<dyn ControlPlane>,
     /// How voters are reached.
     relays: Arc<dyn RelayCaller>,
     /// This node's connections to workloads.
@@ -135,9 +137,11 @@ impl fmt::Debug for Workloads {
 impl Workloads {
     /// `runner` is there if this host runs workloads; `found` are the replicas that it runs already, and
     /// `recorded` the workloads of whose data it has a record.
+    #[allow(clippy::too_many_arguments, reason = "the list of components is the only caller")]
     pub(crate) fn new(
         node: Arc<NodeContext>,
         consensus: Option<Consensus>,
+        control: Arc<dyn ControlPlane>,
         relays: Arc<impl RelayCaller + LinkCarrier + 'static>,
         runner: Option<Arc<dyn ReplicaRunner>>,
         found: Vec<FoundReplica>,
@@ -159,6 +163,7 @@ impl Workloads {
             commands: Commands::new(node.wall()),
             node,
             consensus,
+            control,
             relays,
             routing,
             replicas,
@@ -216,6 +221,12 @@ impl Workloads {
     #[doc(hidden)]
     pub fn timed_output(&self, workload: &Name, place: OutputPlace) -> TimedOutputFuture {
         self.replicas.timed_output(workload, place)
+    }
+
+    /// The few lines of that output which explain a failure, without the workload's secrets.
+    #[doc(hidden)]
+    pub async fn last_output(&self, workload: &Name) -> Vec<String> {
+        self.failures.last_output(&self.node, &self.replicas, workload).await
     }
 
     /// Starts a command in this node's replica, with its streams.
@@ -319,9 +330,9 @@ impl Component for Workloads {
     fn children(self: &Arc<Self>) -> Vec<ChildSpec> {
         let mut children = Vec::new();
         if let Some(consensus) = self.consensus.clone() {
-            let node = Arc::clone(&self.node);
+            let handler = PlannerHandler::new(Arc::clone(&self.node), consensus, Arc::clone(&self.control));
             children.push(ChildSpec::actor("planner", Restart::Permanent, move |_| {
-                Ok((Planner::default(), PlannerHandler::new(Arc::clone(&node), consensus.clone())))
+                Ok((Planner::default(), handler.clone()))
             }));
         }
         children.extend(

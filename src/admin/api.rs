@@ -36,6 +36,7 @@ mod leave;
 mod links;
 mod lookup;
 mod media;
+mod names;
 mod nodes;
 mod output;
 mod process;

@@ -212,6 +212,7 @@ endpoints! {
     // Status
     STATUS_SHOW: Fixed, GET "status", () => Status;
     LEADER: Fixed, GET "leader", () => LeaderFacts;
+    CONTACT_PAGE: Fixed, GET "console/contact", () => crate::status::contact::Contact;
     PROBLEMS_PAGE: Fixed, GET "console/problems", () => Vec<Problem>;
 
     // Tokens
@@ -234,6 +235,7 @@ endpoints! {
     WORKLOAD_ADD: Fixed, POST "workloads", WorkloadAdd => Workload;
     WORKLOAD_SHOW: Named, GET "console/workloads/{name}", () => Workload;
     WORKLOAD_OUTPUT: Named, GET "console/workloads/{name}/output", () => WorkloadOutput;
+    WORKLOAD_LAST_OUTPUT: Named, GET "console/workloads/{name}/last-output", () => Vec<String>;
     WORKLOAD_HISTORY: Named, GET "console/rollouts/{name}", () => WorkloadHistory;
     WORKLOAD_HISTORY_WITH_OUTPUT: Named, GET "console/rollouts/{name}/output", () => WorkloadHistory;
     WORKLOAD_ROLLBACK: Named, POST "workloads/{name}/rollback", WorkloadRollback => Workload;

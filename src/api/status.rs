@@ -3,6 +3,8 @@
 pub mod alert;
 pub mod balancer;
 pub mod certificate;
+#[doc(hidden)]
+pub mod contact;
 pub mod control;
 pub mod health;
 pub mod media;

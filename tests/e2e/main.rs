@@ -48,6 +48,7 @@ mod support {
 
 mod accidents;
 mod addresses;
+mod advice;
 mod alert;
 mod alone;
 mod balancer_mariadb;

@@ -13,7 +13,7 @@ use postroad_cluster::{
         releases::{Announced, Announcements, Releases},
         wire::update::ContentDigest,
     },
-    id::NodeId,
+    id::{Name, NodeId},
     limits::CALLS_PER_PEER_MAX,
     report::FleetReport,
 };
@@ -53,6 +53,12 @@ pub trait ApiHandler: Send + Sync {
     /// Serves a stream from a control node, in a task of its own. By default it is closed.
     #[doc(hidden)]
     fn serve_tunnel(&self, _stream: Box<dyn PeerStream>) {}
+
+    /// Reads a node's page with the last lines of its replica. By default there are none.
+    #[doc(hidden)]
+    fn last_output(&self, _node: NodeId, _workload: Name) -> Pin<Box<dyn Future<Output = Vec<String>> + Send>> {
+        Box::pin(async { Vec::new() })
+    }
 }
 
 /// What the actors of the control plane share.

@@ -113,6 +113,13 @@ impl ControlPlane for ControlContext {
     fn fetch_keys(&self) -> Asking<'_, bool> {
         Box::pin(secret_keys::fetch_missing(self))
     }
+
+    fn last_output(&self, node: NodeId, workload: Name) -> Asking<'_, Vec<String>> {
+        match self.api() {
+            Some(api) => api.last_output(node, workload),
+            None => Box::pin(async { Vec::new() }),
+        }
+    }
 }
 
 /// Has every control node that answers store the key, and more than half of the voters at least. So the key is as safe

@@ -100,15 +100,7 @@ impl Failures {
         reason: String,
     ) {
         let (at, version) = (node.wall(), replica.version);
-        let from = lock(&self.0).get(workload).and_then(|known| known.output_from);
-        let mut part = replicas.output_soon(workload, None).await.unwrap_or_default();
-        if from.is_some() {
-            // If this part ends earlier, the replica has written so much that the newest part is all its own.
-            let own = replicas.output_soon(workload, from).await;
-            part = own.filter(|own| own.position >= part.position).unwrap_or(part);
-        }
-        let last = &part.lines[part.lines.len().saturating_sub(OUTPUT_LINES_MAX)..];
-        let output = without_secrets(node, &replica.program, last);
+        let output = self.read_output(node, replicas, workload, replica).await;
         let mut all = lock(&self.0);
         let known = all.entry(workload.clone()).or_default();
         // A deployment's old slot may fail after its successor has.
@@ -119,6 +111,37 @@ impl Failures {
         known.latest = Some(ReplicaFailure { version, at, reason, output, count: before.saturating_add(1) }.bounded());
         if before == 0 {
             known.in_a_row = 0;
+        }
+    }
+
+    /// The last lines of the present replica, without its secrets.
+    async fn read_output(
+        &self,
+        node: &NodeContext,
+        replicas: &Replicas,
+        workload: &Name,
+        replica: &RunningReplica,
+    ) -> Vec<String> {
+        let from = lock(&self.0).get(workload).and_then(|known| known.output_from);
+        let mut part = replicas.output_soon(workload, None).await.unwrap_or_default();
+        if from.is_some() {
+            // If this part ends earlier, the replica has written so much that the newest part is all its own.
+            let own = replicas.output_soon(workload, from).await;
+            part = own.filter(|own| own.position >= part.position).unwrap_or(part);
+        }
+        let last = &part.lines[part.lines.len().saturating_sub(OUTPUT_LINES_MAX)..];
+        without_secrets(node, &replica.program, last)
+    }
+
+    /// The lines that led to the latest failure of the present version, or else the last ones of its replica.
+    pub(super) async fn last_output(&self, node: &NodeContext, replicas: &Replicas, workload: &Name) -> Vec<String> {
+        let failure = self.get(workload).latest.unwrap_or_default();
+        match replicas.get(workload) {
+            Some(replica) if failure.output.is_empty() || failure.version < replica.version => {
+                let output = self.read_output(node, replicas, workload, &replica).await;
+                ReplicaFailure { output, ..failure }.bounded().output
+            }
+            _ => failure.output,
         }
     }
 

@@ -1,25 +1,81 @@
 //! The actor that plans for workloads. It runs on every control node, and is idle where another one leads.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use postroad_cluster::workload::{
-    WorkloadAction,
-    planner::{Agreed, Effect, Event, Planner},
+use postroad_cluster::{
+    id::{Name, NodeId},
+    workload::{
+        WorkloadAction,
+        change::{Change, RolloutStep, Step},
+        condition::ReplicaFailure,
+        limits::FAILURES_PROPOSED_MAX,
+        planner::{Agreed, Effect, Event, Planner},
+    },
 };
 use postroad_raft::Consensus;
 use postroad_runtime::{actor::EffectHandler, handle::Handle};
 
-use crate::{agreement, context::NodeContext};
+use crate::{
+    agreement::{self, ControlPlane},
+    context::NodeContext,
+    ports::sleep,
+};
+
+/// How long a proposal waits for the output of failed replicas. Their visitors wait for the rollback meanwhile.
+const OUTPUT_WAIT: Duration = Duration::from_secs(1);
 
 /// Carries out the effects of the planning.
+#[derive(Clone)]
 pub(super) struct PlannerHandler {
     node: Arc<NodeContext>,
     consensus: Consensus,
+    control: Arc<dyn ControlPlane>,
 }
 
 impl PlannerHandler {
-    pub(super) const fn new(node: Arc<NodeContext>, consensus: Consensus) -> Self {
-        Self { node, consensus }
+    pub(super) const fn new(node: Arc<NodeContext>, consensus: Consensus, control: Arc<dyn ControlPlane>) -> Self {
+        Self { node, consensus, control }
+    }
+
+    fn propose(&self, steps: BTreeMap<Name, Step>, me: &Handle<Planner>) {
+        agreement::propose(&self.node, &self.consensus, me, WorkloadAction::Plan { steps }, Event::ProposalDone);
+    }
+
+    /// The node whose replica a step gives up without its output. A node reports output only with the failures that it
+    /// finds itself, and wrong answers or a lack of progress are found by the leader.
+    fn node_to_ask(&self, workload: &Name, step: &Step) -> Option<NodeId> {
+        match &step.change {
+            Change::Rollout(RolloutStep::ReplicaFailed { node, failure }) if failure.output.is_empty() => Some(*node),
+            Change::Rollout(RolloutStep::Stalled { node: Some(node), .. }) => {
+                let state = self.consensus.state();
+                let record = state.workloads.workloads.get(workload)?;
+                let history = record.history();
+                let rollout = history.rollout()?;
+                // Only a replica's failure can carry output. It has the same effect as a stall where a rollback follows.
+                let rolls_back = rollout.fallback.is_some() && !rollout.is_rollback();
+                let has_started = history.held.is_none() && !record.is_command_due() && record.has_current(*node);
+                (rolls_back && has_started).then_some(*node)
+            }
+            _ => None,
+        }
+    }
+
+    /// Fetches the output that the steps lack, before the rollback replaces the replicas.
+    async fn add_output(&self, steps: &mut BTreeMap<Name, Step>) {
+        let asked = steps.iter().filter_map(|(name, step)| Some((name.clone(), self.node_to_ask(name, step)?)));
+        let asked: Vec<(Name, NodeId)> = asked.take(FAILURES_PROPOSED_MAX).collect();
+        for (workload, node) in asked {
+            let output = self.control.last_output(node, workload.clone()).await;
+            let Some(Step { change: Change::Rollout(step), .. }) = steps.get_mut(&workload) else { continue };
+            let failure = match step {
+                RolloutStep::ReplicaFailed { failure, .. } => ReplicaFailure { output, ..(**failure).clone() },
+                RolloutStep::Stalled { reason, .. } if !output.is_empty() => {
+                    ReplicaFailure { at: self.node.wall(), reason: reason.clone(), output, ..ReplicaFailure::default() }
+                }
+                _ => continue,
+            };
+            *step = RolloutStep::ReplicaFailed { node, failure: Box::new(failure.bounded()) };
+        }
     }
 }
 
@@ -28,9 +84,20 @@ impl EffectHandler<Planner> for PlannerHandler {
 
     fn handle_effect(&mut self, effect: Effect, me: &Handle<Planner>) {
         match effect {
-            Effect::Propose { steps } => {
-                let action = WorkloadAction::Plan { steps };
-                agreement::propose(&self.node, &self.consensus, me, action, Event::ProposalDone);
+            Effect::Propose { mut steps } => {
+                if steps.iter().all(|(workload, step)| self.node_to_ask(workload, step).is_none()) {
+                    return self.propose(steps, me);
+                }
+                let handler = self.clone();
+                let planner = me.clone();
+                me.spawn_in_trace(async move {
+                    tokio::select! {
+                        biased;
+                        () = handler.add_output(&mut steps) => {}
+                        () = sleep(&*handler.node.clock, OUTPUT_WAIT) => {}
+                    }
+                    handler.propose(steps, &planner);
+                });
             }
             Effect::PlanAfter { after } => me.set_timer_after(after, 0, Event::PlanTimer),
         }

@@ -33,6 +33,7 @@ use tokio::{task::JoinSet, time::timeout};
 use self::survey::{ASKED_MAX, FLEET_AGE, Survey};
 use super::{
     ApiResult, ApiState, compat,
+    names::NodeNames,
     request::{ApiRequest, Route, data, serve},
     unknown,
 };
@@ -293,7 +294,9 @@ impl ApiState {
         } else {
             // What this node knows by itself needs no waiting.
             let rows = self.rows(ROWS_SECONDS);
-            status::status(self.node.components(), None, &rows, &self.seen)
+            let mut own = status::status(self.node.components(), None, &rows, &self.seen);
+            NodeNames::new(self.control()).replace_in_status(&mut own);
+            own
         };
         let fresh = Arc::new(fresh);
         *lock(&self.cache.status) = Some((context.now(), Arc::clone(&fresh)));
@@ -462,8 +465,11 @@ impl ApiState {
         }
         let core = self.me.upgrade();
         let collect = async move {
-            while let Some(Ok((node, said))) = asking.join_next().await {
+            while let Some(Ok((node, mut said))) = asking.join_next().await {
                 let Some(core) = &core else { return };
+                if let Err(reason) = &mut said {
+                    NodeNames::new(core.control()).replace_ids(reason, "");
+                }
                 core.cache.note(node, core.context().now(), said);
             }
         };

@@ -1,19 +1,33 @@
 //! The handler for what the replicas of a workload have written on this host.
 
 use postroad_actors::ports::replica::OutputPlace;
-use postroad_api::{endpoint, types::WorkloadOutput};
-use postroad_cluster::id::Name;
-use postroad_host::output::errors::Failure;
+use postroad_api::{compat::tolerant, endpoint, types::WorkloadOutput};
+use postroad_cluster::id::{Name, NodeId};
+use postroad_host::{api::exchange, output::errors::Failure};
 
 use super::{
     ApiResult, ApiState,
     request::{ApiRequest, OpenTo, Route, serve},
 };
 
-pub(super) const ROUTES: &[Route] =
-    &[serve(endpoint::WORKLOAD_OUTPUT.pattern, &ApiState::workload_output).open_to(OpenTo::Operators)];
+pub(super) const ROUTES: &[Route] = &[
+    serve(endpoint::WORKLOAD_OUTPUT.pattern, &ApiState::workload_output).open_to(OpenTo::Operators),
+    serve(endpoint::WORKLOAD_LAST_OUTPUT.pattern, &ApiState::workload_last_output).open_to(OpenTo::Operators),
+];
 
 impl ApiState {
+    async fn workload_last_output(&self, call: &ApiRequest) -> ApiResult {
+        let name: Name = call.parameter.parse().map_err(|error| Failure::usage(format!("{error}")))?;
+        Ok(endpoint::WORKLOAD_LAST_OUTPUT.answer(&self.node.components().workload.last_output(&name).await))
+    }
+
+    /// Reads that page of any node, for the leader's planner.
+    pub(super) async fn fetch_last_output(&self, node: NodeId, workload: &Name) -> Option<Vec<String>> {
+        let address = endpoint::WORKLOAD_LAST_OUTPUT.request(workload).call.address();
+        let (status, body) = self.node.service()?.get_page(node, address).await.ok()?;
+        tolerant::known(&exchange::parse(status, &body).ok()?.data).ok()
+    }
+
     /// The newest part. `after=` takes an answer's position, and `before=` its `earlier`.
     async fn workload_output(&self, call: &ApiRequest) -> ApiResult {
         let name: Name = call.parameter.parse().map_err(|error| Failure::usage(format!("{error}")))?;

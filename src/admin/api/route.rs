@@ -4,6 +4,7 @@ use postroad_host::output::errors::Failure;
 
 use super::{
     ApiResult, ApiState, compat,
+    names::NodeNames,
     request::{ApiRequest, OpenTo, Route},
 };
 
@@ -77,12 +78,32 @@ pub(super) async fn route(core: &ApiState, mut call: ApiRequest) -> ApiResult {
     let (route, parameter) = found.map(|(route, parameter)| (route, parameter.to_owned())).unzip();
     call.parameter = parameter.unwrap_or_default();
     Box::pin(core.check_key(&mut call, route.map(|route| route.pattern))).await?;
+    let mut answer = dispatch(core, route, &call).await;
+    name_nodes(core, &call, &mut answer);
+    answer
+}
+
+async fn dispatch(core: &ApiState, route: Option<&Route>, call: &ApiRequest) -> ApiResult {
     if call.page().is_some()
-        && let Some(page) = core.page_of_named_node(&call).await?
+        && let Some(page) = core.page_of_named_node(call).await?
     {
         return Ok(page);
     }
-    route.ok_or_else(|| no_route(&call))?.handler.answer(core, &call).await
+    route.ok_or_else(|| no_route(call))?.handler.answer(core, call).await
+}
+
+/// Replaces the ids of nodes in an error or in warnings. The request's own words stay.
+fn name_nodes(core: &ApiState, call: &ApiRequest, answer: &mut ApiResult) {
+    let texts = match answer {
+        Ok(output) => output.warnings.as_mut_slice(),
+        // The nodes of a database balancer have ids that its user chooses.
+        Err(failure) if failure.code.starts_with("BALANCER_") => return,
+        Err(failure) => std::slice::from_mut(&mut failure.message),
+    };
+    let names = NodeNames::new(core.control());
+    for text in texts {
+        names.replace_ids(text, &format!("{} {} {}", call.path, call.query, String::from_utf8_lossy(&call.body)));
+    }
 }
 
 fn no_route(call: &ApiRequest) -> Failure {

@@ -25,7 +25,11 @@ use postroad_api::{
     types::{CommandStart, Definition},
 };
 use postroad_cluster::{
-    health::prober::Prober, id::Name, media::view::BalancerReport, vote::Verdict, workload::view::ReplicaUsage,
+    health::prober::Prober,
+    id::{Name, NodeId},
+    media::view::BalancerReport,
+    vote::Verdict,
+    workload::view::ReplicaUsage,
 };
 use postroad_core::{
     context::{self, TraceContext, in_context},
@@ -197,6 +201,14 @@ impl service::ApiHandler for Carried {
 
     fn is_for_operators(&self, path: &str) -> bool {
         route::is_for_operators(path)
+    }
+
+    fn last_output(&self, node: NodeId, workload: Name) -> Pin<Box<dyn Future<Output = Vec<String>> + Send>> {
+        let core = self.0.upgrade();
+        Box::pin(async move {
+            let Some(core) = core else { return Vec::new() };
+            core.fetch_last_output(node, &workload).await.unwrap_or_default()
+        })
     }
 
     fn serve_tunnel(&self, stream: Box<dyn PeerStream>) {

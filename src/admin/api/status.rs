@@ -8,7 +8,7 @@ use postroad_actors::{
     relays::status::{Relays, Session},
     status::{self, Status},
 };
-use postroad_api::endpoint;
+use postroad_api::{endpoint, status::contact::Contact};
 use postroad_cluster::{
     control::wire::control::{ControlRequest, ControlResponse},
     id::NodeId,
@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     ApiResult, ApiState,
+    names::NodeNames,
     request::{ApiRequest, Route, serve},
 };
 use crate::api::compat::tolerant;
@@ -29,6 +30,7 @@ use crate::api::compat::tolerant;
 pub(super) const ROUTES: &[Route] = &[
     serve(endpoint::STATUS_SHOW.pattern, &ApiState::status_show),
     serve(endpoint::LEADER.pattern, &ApiState::leader),
+    serve(endpoint::CONTACT_PAGE.pattern, &ApiState::contact_page),
     serve(endpoint::PROBLEMS_PAGE.pattern, &ApiState::problems_page),
 ];
 
@@ -99,6 +101,32 @@ impl ApiState {
         (status, None)
     }
 
+    async fn contact_page(&self, call: &ApiRequest) -> ApiResult {
+        let contact = if timeout(FACTS_TIMEOUT, self.reaches_leader(call)).await.unwrap_or(false) {
+            Contact::Leader
+        } else if self.consensus().is_ok() {
+            Contact::NoLeader
+        } else {
+            Contact::CutOff
+        };
+        Ok(endpoint::CONTACT_PAGE.answer(&contact))
+    }
+
+    async fn reaches_leader(&self, call: &ApiRequest) -> bool {
+        if let Ok(consensus) = self.consensus() {
+            return consensus.leader().is_some() && consensus.read_index().await.is_ok();
+        }
+        if call.forwarded {
+            return false;
+        }
+        match self.of_control(&call.path).await {
+            Some(Ok(page)) => matches!(tolerant::known::<Contact>(&page.data), Ok(Contact::Leader)),
+            // A control node of an earlier release lacks the page.
+            Some(Err(_)) => true,
+            None => false,
+        }
+    }
+
     /// The problems of the fleet, without those of this node alone.
     async fn problems_page(&self, _: &ApiRequest) -> ApiResult {
         let status = self.recent_status().await;
@@ -109,7 +137,8 @@ impl ApiState {
     pub(super) async fn status(&self) -> Found {
         let facts = self.facts().await;
         let rows = self.rows(ROWS_SECONDS);
-        let found = status::status(self.node.components(), facts, &rows, &self.seen);
+        let mut found = status::status(self.node.components(), facts, &rows, &self.seen);
+        NodeNames::new(self.control()).replace_in_status(&mut found);
         self.cache.note_term(&found);
         Found(found)
     }

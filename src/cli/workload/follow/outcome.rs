@@ -10,7 +10,7 @@ use postroad_api::{
 use postroad_client::plan::{outcome::Outcome, rollout::View};
 use postroad_cluster::{
     printable::{printable, some},
-    workload::rollout::RolloutState,
+    workload::rollout::{FailureKind, RolloutState},
 };
 use serde_json::json;
 
@@ -24,6 +24,13 @@ pub(super) fn report(outcome: Outcome, view: &View, written: Option<&str>) -> Ou
     let course = rollout.map_or_else(|| "the cluster has accepted the change".to_owned(), RolloutStatus::summary);
     let mut lines = vec![printable(&format!("workload {name}: {course}")).into_owned()];
     lines.extend(written.into_iter().flat_map(text::failed_output));
+    if let Some(error) = rollout.and_then(|rollout| rollout.error.as_ref())
+        && let Some(node) = &error.node
+        && outcome == Outcome::Failed
+        && error.kind != FailureKind::Unprepared
+    {
+        lines.push(format!("See all output on that node: postroad workload logs {name} --on {node}"));
+    }
     lines.extend(workload.status.as_ref().filter(|_| outcome != Outcome::Unknown).map(serving));
     lines.extend(next_step(outcome, workload, rollout));
     let mut output = outcome.mark(Output { human: lines.join("\n"), ..answer.clone() });

@@ -1,0 +1,82 @@
+//! Advice on small fleets agrees with `setup`, and calls hosts by their names.
+
+use std::{fs, net::TcpListener, os::unix::fs::PermissionsExt as _};
+
+use rustix::process::Signal;
+use serde_json::Value;
+
+use crate::support::{hosts::Hosts, turn};
+
+fn hint<'a>(status: &'a Value, code: &str) -> Option<&'a str> {
+    status["problems"].as_array()?.iter().find(|problem| problem["code"] == code)?["hint"].as_str()
+}
+
+#[track_caller]
+fn assert_no_id(text: &str) {
+    let mut words = text.split(|sign: char| !sign.is_ascii_alphanumeric());
+    assert!(!words.any(|word| matches!(word, "n1" | "n2" | "n3")), "{text}");
+}
+
+#[test]
+fn advice_leads_from_one_host_to_three_voters_and_never_to_two() {
+    let _turn = turn::shared();
+    let mut hosts = Hosts::new(3);
+    hosts.init_cluster();
+    let advises =
+        |status: &Value, command: &str| hint(status, "CONTROL_FEW_VOTERS").is_some_and(|hint| hint.contains(command));
+    hosts.until(0, "status", |status| advises(status, "node add root@HOST root@HOST"));
+
+    // This is how `setup` leaves two hosts.
+    hosts.join_control(1, "fra-1");
+    hosts.promote(1, "fra-1").done();
+    hosts.say(0, "control demote fra-1").done();
+    let status = hosts.until(0, "status", |status| advises(status, "node add root@HOST;"));
+    assert!(!status["problems"].to_string().contains("promote"), "{}", status["problems"]);
+
+    hosts.join_control(2, "par-1");
+    for (host, name) in [(1, "fra-1"), (2, "par-1")] {
+        hosts.until(0, "status", |status| advises(status, &format!("control promote {name}")));
+        hosts.promote(host, name).done();
+    }
+    hosts.until(0, "status", |status| status["severity"] == "ok");
+}
+
+#[test]
+fn errors_and_problems_name_hosts() {
+    let _turn = turn::shared();
+    let mut hosts = Hosts::new(2);
+    hosts.init_cluster();
+    hosts.say(1, &Hosts::join(&hosts.token("node"), "web-1")).done();
+    hosts.start(1);
+    let alone = hosts.say(0, "control step-down").text;
+    assert!(alone.contains("ams-1 leads"), "{alone}");
+    let relay = hosts.until(0, "relay show ams-1", |relay| relay.to_string().contains("reached by"));
+    assert_no_id(&relay.to_string());
+    let typed = hosts.say(0, "workload stop n1").failed(3, "WORKLOAD_UNKNOWN");
+    assert!(typed.contains("n1"), "{typed}");
+
+    hosts.signal(1, Signal::TERM);
+    let status = hosts.until(0, "status", |status| hint(status, "NODE_SILENT").is_some());
+    assert_no_id(&status["problems"].to_string());
+    assert_no_id(&hosts.say(0, "workload logs app --on web-1").failed(4, "NODE_SILENT"));
+}
+
+#[test]
+fn without_a_majority_no_advice_blames_the_alerts_or_needs_a_leader() {
+    let _turn = turn::shared();
+    let mut hosts = Hosts::new(2);
+    hosts.init_cluster();
+    hosts.join_control(1, "fra-1");
+    hosts.promote(1, "fra-1").done();
+    hosts.signal(1, Signal::KILL);
+    hosts.signal(0, Signal::TERM);
+    // The former leader tries its first heartbeat when it starts, and its next one only a minute later.
+    let receiver = TcpListener::bind("127.0.0.1:0").unwrap();
+    hosts.configure(0, &format!("[alert]\nheartbeat = \"http://{}/\"\n", receiver.local_addr().unwrap()));
+    fs::set_permissions(hosts.path("postroad-0.toml"), fs::Permissions::from_mode(0o600)).unwrap();
+    hosts.start(0);
+    hosts.until(0, "actor node/notifier", |notifier| notifier.to_string().contains("cannot confirm"));
+    assert_eq!(hosts.say(0, "alert list").done()["failures"], serde_json::json!({}));
+    let status = hosts.until(0, "status", |status| hint(status, "NODE_SILENT").is_some());
+    assert!(!status["problems"].to_string().contains("re-enroll"), "{}", status["problems"]);
+}
