@@ -25,6 +25,8 @@ pub mod mounts;
 pub mod outcome;
 pub mod present;
 pub mod rollout;
+#[doc(hidden)]
+pub mod starting;
 mod step;
 #[cfg(test)]
 mod tests;

@@ -21,6 +21,7 @@ use crate::support::{
 
 mod bad_versions;
 mod before_rollout;
+mod slow_start;
 
 const NOBODY: u32 = 65_534;
 

@@ -59,7 +59,8 @@ fn a_project_on_one_host_shows_and_keeps_what_it_was_made_from() {
     };
     let before = original(&bed);
 
-    say(&bed, "adopt shop --on ams-1 --service web --port 81 --yes").failed(5, "ADOPTION_FAILED");
+    say(&bed, "adopt shop --on ams-1 --service web --port 81 --health-start-period 1 --yes")
+        .failed(5, "ADOPTION_FAILED");
     assert_eq!(original(&bed), before);
     say(&bed, "show shop").failed(3, "WORKLOAD_UNKNOWN");
 

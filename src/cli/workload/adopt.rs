@@ -39,6 +39,7 @@ use super::{
     change,
     check::{self, Report, finding},
     data::measure::{self, Subject},
+    follow::Following,
     images, mounts, urls,
 };
 use crate::cli::{Context, confirm};
@@ -213,7 +214,7 @@ pub(super) fn check(context: &Context, name: &Name, host: Option<&str>, which: &
         finding(
             "AVAILABILITY_FEW_RELAYS",
             message,
-            "Add relays: postroad token create --role relay; or use --mode available",
+            "Add hosts, whose first three are relays: postroad node add root@HOST; or use --mode available",
         )
     });
     let mut report = Report {
@@ -311,7 +312,7 @@ pub(super) fn adopt(
     draft.settle_failover(flags, None);
     mounts::provide(context, &mut draft, true)?;
     urls::publish(context, &mut draft, flags, None, Some(yes))?;
-    let output = change::add_draft(context, draft, detach)?;
+    let output = change::add_draft(context, draft, &Following { detach, timeout: None })?;
     let undo = format!("To undo: postroad workload disable {name} --on {}", found.host.node);
     Ok(Output { human: format!("{}\n{undo}", output.human), ..output })
 }

@@ -18,7 +18,7 @@ use super::{
     flags::Sending,
     follow::{Follower, Following},
     give_back, images, mounts, text, urls,
-    wait::wait,
+    wait::wait_within,
 };
 use crate::cli::{Context, certificate, confirm, options::Parsed, passphrase, read};
 
@@ -28,23 +28,23 @@ pub(super) fn add(context: &Context, name: &Name, flags: &Flags, yes: bool, deta
     mounts::provide(context, &mut draft, yes)?;
     urls::publish(context, &mut draft, flags, None, Some(yes))?;
     draft.warn_of_default_mode(flags);
-    add_draft(context, draft, detach).map(|output| with_undo(name, output))
+    add_draft(context, draft, &Following { detach, timeout: None }).map(|output| with_undo(name, output))
 }
 
 /// Adds a workload, and waits until it runs and its original has a keeper. Otherwise the original is given back.
-pub(super) fn add_draft(context: &Context, draft: Draft, detach: bool) -> Result<Output, Failure> {
+pub(super) fn add_draft(context: &Context, draft: Draft, following: &Following) -> Result<Output, Failure> {
     let answer = context.change(Wanted::Workload(&draft))?;
-    await_addition(context, draft, answer, detach)
+    await_addition(context, draft, answer, following)
 }
 
-fn await_addition(context: &Context, draft: Draft, answer: Output, detach: bool) -> Result<Output, Failure> {
+fn await_addition(context: &Context, draft: Draft, answer: Output, following: &Following) -> Result<Output, Failure> {
     let Draft { name, spec, original, mut warnings, mut done, .. } = draft;
     warnings.extend(addresses::odd_paths(&spec.from));
-    if detach {
+    if following.detach {
         return Ok(done.add_to(at_once(answer, Outcome::Detached)?).warn(warnings));
     }
     let has_https = !read::<Workload>(&answer)?.certificates.is_empty();
-    let output = waited(wait(context, &name, None, Goal::Added)?);
+    let output = waited(wait_within(context, &name, None, Goal::Added, following.timeout)?);
     if original.is_some() && output.exit.is_some() {
         return Err(give_back::undo_adoption(context, &read(&output)?));
     }
@@ -145,7 +145,7 @@ fn await_change(
         (None, _) if following.detach => at_once(answer, Outcome::Detached)?,
         (None, None) => at_once(answer, Outcome::Done)?,
         (None, Some(_)) if wanted_status.is_none() => at_once(answer, Outcome::Deferred)?,
-        (None, Some(goal)) => waited(wait(context, name, wanted_status, goal)?),
+        (None, Some(goal)) => waited(wait_within(context, name, wanted_status, goal, following.timeout)?),
     };
     // After a rollback this names only the changes that have stayed.
     let after: Workload = read(&with_exact_spec(output.clone()))?;
@@ -198,7 +198,7 @@ pub(super) fn apply(
         return await_change(context, &before, draft, answer, following, Subject::deploy);
     }
     draft.warn_of_default_mode(&flags);
-    await_addition(context, draft, answer, following.detach).map(|output| with_undo(&name, output))
+    await_addition(context, draft, answer, following).map(|output| with_undo(&name, output))
 }
 
 /// A repeated `apply` still follows the rollout that the first one began.
@@ -232,6 +232,6 @@ pub(super) fn await_rollout(context: &Context, name: &Name, timeout: Option<u32>
     let following = Following { detach: false, timeout };
     match Follower::new(context, &following).follow(answer, Subject::latest(workload.as_of))? {
         Some(output) => Ok(output),
-        None => Ok(waited(wait(context, name, None, Goal::Moved)?)),
+        None => Ok(waited(wait_within(context, name, None, Goal::Moved, timeout)?)),
     }
 }

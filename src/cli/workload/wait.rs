@@ -1,10 +1,13 @@
 //! Prints the progress and the result of a wait for a workload.
 
-use postroad_api::{Failure, Output, status::workload::WorkloadStatus, types::Workload};
+use std::time::{Duration, Instant};
+
+use postroad_api::{Failure, Output, endpoint, status::workload::WorkloadStatus, types::Workload};
 use postroad_client::plan::{
     self,
     goal::Goal,
     present,
+    starting::{start_period, starting},
     wait::{Progress, Waited},
 };
 use postroad_cluster::{id::Name, refusal::Kind, workload::limits::STOP_TIMEOUT_SECONDS_MAX};
@@ -23,9 +26,22 @@ pub(super) fn wait(
     before: Option<&WorkloadStatus>,
     goal: Goal<'_>,
 ) -> Result<Output, Failure> {
+    wait_within(context, name, before, goal, None)
+}
+
+/// Like [`wait`], for a command that has `--timeout`.
+pub(super) fn wait_within(
+    context: &Context,
+    name: &Name,
+    before: Option<&WorkloadStatus>,
+    goal: Goal<'_>,
+    timeout_seconds: Option<u32>,
+) -> Result<Output, Failure> {
+    let deadline = timeout_seconds.map(|seconds| Instant::now() + Duration::from_secs(seconds.into()));
     let printer = ProgressOutput::new(context.style, context.global.json);
+    let mut report = |progress: Progress<'_>| printer.line(describe(progress));
     let Waited { is_reached, workload, answer: mut output } =
-        plan::wait::wait(&context.client()?, name, before, goal, &mut |progress| printer.line(describe(progress)))?;
+        plan::wait::wait_until(&context.client()?, name, before, goal, deadline, &mut report)?;
     let Some(status) = &workload.status else { return Ok(output) };
     output.human = text::state(&workload);
     output.warnings.extend(kills(&workload, before, status));
@@ -37,9 +53,31 @@ pub(super) fn wait(
     } else if !is_reached {
         output.exit = Some(Kind::TimedOut);
         output.warnings.extend(unreached(status));
+        if let Some(written) = last_output(context, &workload) {
+            output.human.extend(text::failed_output(&written).iter().flat_map(|line| ["\n", line.as_str()]));
+            output.data["output"] = written.into();
+        }
         output.human.extend(text::next_step(name, status).map(|step| format!("\n{step}")));
     }
     Ok(output)
+}
+
+/// What the replica that has failed, or is not healthy, wrote last. If its node does not say, the command's next step
+/// still leads to the logs.
+fn last_output(context: &Context, workload: &Workload) -> Option<String> {
+    let status = workload.status.as_ref().filter(|status| status.is_wanted())?;
+    let halted = status.restart_error.as_ref().and_then(|error| error.node.as_ref());
+    let unhealthy = starting(workload).next().map(|replica| &replica.node);
+    let idle = status.candidates.iter().filter(|host| status.serving().all(|replica| replica.node != host.node));
+    let failed = idle.filter_map(|host| Some((host.failure.as_ref()?.0, &host.node))).max().map(|(_, node)| node);
+    let node = halted.or(unhealthy).or(failed)?;
+    let request = endpoint::WORKLOAD_LAST_OUTPUT.request(&workload.name).query("node", node.as_str());
+    let (lines, answer) = context.call(request).ok()?;
+    // With a warning, it is a copy of an earlier answer.
+    if lines.is_empty() || !answer.warnings.is_empty() {
+        return None;
+    }
+    Some(lines.join("\n"))
 }
 
 fn describe(progress: Progress<'_>) -> String {
@@ -49,6 +87,9 @@ fn describe(progress: Progress<'_>) -> String {
             let mut lines = vec![text::state(workload)];
             if awaits_stop {
                 lines.push(format!("a replica has up to {} s to stop", workload.spec.stop_timeout().as_secs()));
+            }
+            if let Some(period) = start_period(workload) {
+                lines.push(format!("a replica has a start period of {} s to become healthy", period.as_secs()));
             }
             lines.extend(workload.status.iter().flat_map(unreached));
             format!("still waiting: {}", lines.join("\n  "))

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use self::subject::Found;
 pub use self::subject::Subject;
-use super::{outcome::Outcome, present};
+use super::{outcome::Outcome, present, starting::StartTime};
 use crate::{Client, answer::read, runtime};
 
 const ASK_EVERY: Duration = Duration::from_millis(300);
@@ -83,6 +83,7 @@ pub fn follow(
 ) -> Result<Option<Followed>, Failure> {
     let mut watch = Watch::new(client, first, until)?;
     let mut ended = None;
+    let mut start_time = StartTime::default();
     let mut is_first = true;
     let outcome = loop {
         watch.view.rollout = match subject.find(&watch.view.workload) {
@@ -101,6 +102,10 @@ pub fn follow(
         let rollout = watch.view.rollout.as_ref();
         let is_late = watch.deadline.is_some_and(|deadline| Instant::now() >= deadline);
         if let Some(verdict) = rollout.and_then(|rollout| subject.verdict(rollout, workload, is_first)) {
+            // A replica may be starting long after the rollout, as after a failover.
+            if start_time.spend(workload, ASK_EVERY) {
+                ended = None;
+            }
             let is_overdue = is_late || ended.get_or_insert_with(Instant::now).elapsed() >= REPORTS_MAX;
             if let Some(outcome) = confirmed(verdict, rollout, workload, is_overdue) {
                 break outcome;

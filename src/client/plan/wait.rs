@@ -12,10 +12,11 @@ use postroad_api::{
 };
 use postroad_cluster::{id::Name, workload::limits::BEFORE_ROLLOUT_TIMEOUT};
 
-use super::{goal::Goal, present};
+use super::{goal::Goal, present, starting::StartTime};
 use crate::Client;
 
-/// How long a command waits for the next replica to reach its goal. A replica that can start does so within seconds.
+/// How long a command waits for the next replica to reach its goal, beside its start period. A node that can start
+/// one does so within seconds.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The same after a replica has failed. One that fails for some seconds will go on to fail.
@@ -75,7 +76,23 @@ pub fn wait(
     goal: Goal<'_>,
     report: &mut dyn FnMut(Progress<'_>),
 ) -> Result<Waited, Failure> {
-    let failed_before = before.and_then(WorkloadStatus::last_failure);
+    wait_until(client, name, before, goal, None, report)
+}
+
+/// Like [`wait`], but no longer than to the deadline of `--timeout`.
+#[doc(hidden)]
+pub fn wait_until(
+    client: &Client,
+    name: &Name,
+    before: Option<&WorkloadStatus>,
+    goal: Goal<'_>,
+    deadline: Option<Instant>,
+    report: &mut dyn FnMut(Progress<'_>),
+) -> Result<Waited, Failure> {
+    let mut last_failure = before.and_then(WorkloadStatus::last_failure);
+    let mut failures = 0;
+    let mut start_time = StartTime::default();
+    let mut progressed = Instant::now();
     let mut waited = Duration::ZERO;
     let mut preparing = Duration::ZERO;
     let mut last_epochs = Vec::new();
@@ -109,8 +126,16 @@ pub fn wait(
             }
             last_counts = Some(counts);
             waited = Duration::ZERO;
+            start_time = StartTime::default();
+            progressed = Instant::now();
         }
-        let is_failing = status.last_failure() > failed_before;
+        if status.last_failure() > last_failure {
+            last_failure = status.last_failure();
+            failures += 1;
+        }
+        // A single failure may be an old one, or that of a program which has started before its database.
+        let may_still_start = failures <= 1 && start_time.spend(&workload, ASK_EVERY);
+        let is_failing = failures > 0 && !may_still_start;
         let awaits_stop = counts.from_before > 0;
         let limit = if is_failing {
             FAILING_MAX
@@ -131,10 +156,11 @@ pub fn wait(
             continue;
         }
         let has_halted = goal == Goal::Replaced && status.restart_error.is_some();
-        if is_reached || has_halted || waited >= limit || is_steady && !is_preparing && status.has_no_node_left() {
+        let is_late = waited >= limit || deadline.is_some_and(|deadline| Instant::now() >= deadline);
+        if is_reached || has_halted || is_late || is_steady && !is_preparing && status.has_no_node_left() {
             return Ok(Waited { is_reached, workload, answer });
         }
-        if waited + preparing >= EXPLAINED_AFTER && !is_explained {
+        if progressed.elapsed() >= EXPLAINED_AFTER && !is_explained {
             is_explained = true;
             report(Progress::Slow { workload: &workload, awaits_stop });
         }
@@ -142,7 +168,7 @@ pub fn wait(
         // Images do not help a replica that fails.
         if is_preparing && !is_failing {
             preparing += ASK_EVERY;
-        } else {
+        } else if !may_still_start {
             waited += ASK_EVERY;
         }
     }

@@ -39,6 +39,8 @@ if os.path.exists('DIR/crashes'):
     threading.Timer(3, os._exit, [1]).start()
 class Api(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
+        if self.path != '/up' and os.environ.get('STATUS') == '500':
+            print('Traceback: no login with', os.environ.get('KEY'), flush=True)
         self.send_response(200 if self.path == '/up' else int(os.environ.get('STATUS', 200)))
         self.end_headers()
 http.server.ThreadingHTTPServer(('127.0.0.1', 8080), Api).serve_forever()
@@ -196,8 +198,28 @@ fn a_version_that_answers_with_errors_gets_its_share_and_fails_its_trial() {
         three.count(10, 500);
         hosts.say(0, "workload show api").text.contains("has halted")
     });
-    assert_eq!(restart.end().exit, 5);
+    let halted = restart.end();
+    assert!(halted.exit == 5 && halted.json["data"]["output"].to_string().contains("Traceback"), "{}", halted.text);
     eventually("the other replicas get all requests", || three.count(30, 200) == 30);
+}
+
+#[test]
+fn a_version_that_fails_by_its_answers_leaves_its_output_without_secrets() {
+    let _turn = turn::shared();
+    let Some(three) = Three::start("--on fra-1 --on par-1 --from ams-1=http://example.org") else { return };
+    let hosts = &three.0;
+    fs::write(hosts.path("key"), "sesame").unwrap();
+    hosts.say(0, &format!("secret set key --file {}", hosts.path("key").display())).done();
+    let deploy =
+        hosts.begin(0, "workload set api --env STATUS=500 --secret-env KEY=key --prove-after 600 --timeout 90");
+    eventually("the trial fails", || {
+        three.count(10, 500);
+        hosts.say(0, "workload show api").done()["status"]["rollout"]["state"] == "rolled-back"
+    });
+    for said in [deploy.end(), hosts.say(0, "workload history api")] {
+        let json = said.json.to_string();
+        assert!(json.contains("Traceback: no login with [secret]") && !json.contains("sesame"), "{json}");
+    }
 }
 
 #[test]

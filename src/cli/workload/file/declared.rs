@@ -28,7 +28,7 @@ use super::super::{
     Following, change, images, mounts, order,
     place::{Choice, is_afar},
     urls,
-    wait::wait,
+    wait::wait_within,
 };
 use crate::cli::{Context, options::file::Source, passphrase};
 
@@ -204,7 +204,7 @@ impl Prepared {
         urls::publish(context, &mut draft, &flags, before.as_ref(), asks.then_some(false))?;
         match before {
             Some(before) => change::set_draft(context, &before, draft, following, Subject::deploy),
-            None => change::add_draft(context, draft, following.detach),
+            None => change::add_draft(context, draft, following),
         }
     }
 }
@@ -226,7 +226,7 @@ pub(in crate::cli) fn link(
     if before.rollouts.len() > 1 {
         change::await_rollout(context, name, following.timeout)
     } else {
-        wait(context, name, None, Goal::Added).map(change::waited)
+        wait_within(context, name, None, Goal::Added, following.timeout).map(change::waited)
     }
 }
 

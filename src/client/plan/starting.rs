@@ -1,0 +1,57 @@
+//! How long a command waits for replicas that run and are not healthy yet: as long as their nodes do.
+
+use std::time::Duration;
+
+use postroad_api::{status::workload::ReplicaStatus, types::Workload};
+use postroad_cluster::workload::{
+    check::START_PERIOD_SECONDS,
+    condition::{STRANGER, ServiceReport},
+};
+
+/// How long a command waits for the services of a project, before its start period. The node gives their order of
+/// start 10 minutes, and the last service then has its own check to pass.
+const SERVICES_MAX: Duration = Duration::from_mins(15);
+
+/// The time that a wait has spent on starting replicas.
+#[derive(Default)]
+pub(super) struct StartTime {
+    of_services: Duration,
+    of_period: Duration,
+}
+
+impl StartTime {
+    /// Counts a pause of the wait, if a replica is starting and has time left for that. Returns whether it did.
+    pub(super) fn spend(&mut self, workload: &Workload, pause: Duration) -> bool {
+        let Some(period) = start_period(workload) else { return false };
+        let mut services = starting(workload).flat_map(|replica| &replica.services);
+        if self.of_services < SERVICES_MAX && services.any(is_coming_up) {
+            self.of_services += pause;
+            return true;
+        }
+        self.of_period += pause;
+        self.of_period <= period
+    }
+}
+
+/// The workload's start period, if a replica is starting now.
+pub fn start_period(workload: &Workload) -> Option<Duration> {
+    // Time does not help a replica whose port another program holds.
+    starting(workload).find(|replica| !replica.failed_check.as_ref().is_some_and(|why| why.starts_with(STRANGER)))?;
+    let chosen = workload.spec.check.as_ref().and_then(|check| check.start_period_seconds);
+    Some(Duration::from_secs(chosen.unwrap_or(START_PERIOD_SECONDS).into()))
+}
+
+/// The replicas that are wanted, and have yet to pass their health check.
+pub fn starting(workload: &Workload) -> impl Iterator<Item = &ReplicaStatus> {
+    let replicas = workload.status.iter().filter(|status| status.is_wanted()).flat_map(|status| &status.replicas);
+    replicas.filter(|replica| !replica.is_stopping() && (replica.obstacle.is_some() || replica.next_slot.is_some()))
+}
+
+/// Whether a service holds up its project's start period. Nodes report its state only in words.
+fn is_coming_up(service: &ServiceReport) -> bool {
+    match service.state.as_str() {
+        "is healthy" | "has finished" | "is being restarted" => false,
+        "runs" => service.is_one_off,
+        state => !service.has_trouble && !state.contains("cannot start"),
+    }
+}

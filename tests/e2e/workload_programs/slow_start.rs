@@ -1,0 +1,36 @@
+//! Commands wait for a replica for as long as its node does.
+
+use std::{thread::sleep, time::Duration};
+
+use super::Server;
+use crate::support::{hosts::THIS_PROGRAM, turn};
+
+/// Commands give up after 30 s in which no replica is starting.
+const SLOW_START: Duration = Duration::from_secs(40);
+
+#[test]
+fn commands_wait_for_the_start_period_unless_they_have_a_timeout() {
+    let _turn = turn::shared();
+    let server = Server::start("");
+    let hosts = &server.hosts;
+    let serve = format!("exec '{THIS_PROGRAM}' demo --web-server {}", server.port);
+    server.write("app.sh", &format!("echo recovering\nuntil rm ready 2>/dev/null; do sleep 0.2; done\n{serve}\n"));
+    server.write("ready", "");
+    server.add("/bin/sh app.sh", &["--drain", "0"]).unwrap();
+    hosts.say(0, "workload wait app").done();
+    hosts.say(0, "workload stop app").done();
+
+    let start = hosts.begin(0, "workload start app");
+    hosts.until(0, "workload show app", |app| app["status"]["copies"][0]["failed_check"].is_string());
+    let wait = hosts.begin(0, "workload wait app");
+    let impatient = hosts.begin(0, "workload set app --on any --timeout 2");
+    sleep(SLOW_START);
+    server.write("ready", "");
+    let ends = [start.end(), wait.end()];
+    let impatient = impatient.end();
+    hosts.say(0, "workload stop app").done();
+    for end in ends {
+        end.done();
+    }
+    assert!(impatient.exit == 5 && impatient.json["data"]["output"] == "recovering", "{}", impatient.text);
+}
