@@ -14,18 +14,22 @@ use std::{
 };
 
 use clap::Args;
-use postroad_api::types::deploy_key::DeployKey;
+use postroad_api::{endpoint, status::contact::Contact, types::deploy_key::DeployKey};
 use postroad_client::remote::GREETING;
 use postroad_cluster::id::Name;
 use postroad_core::collect::Collect as _;
 use postroad_host::output::{errors::Failure, result::Output};
 use rustix::net::{Shutdown, shutdown};
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
 use super::{Context, deploy_key};
 
 /// The console is on this host, and answers at once or never.
 const CONSOLE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A node waits 2 s for its leader, and then says that it has none.
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Connect standard input and output to this host's node; commands on other machines run this over ssh
 #[derive(Debug, Args)]
@@ -75,11 +79,24 @@ impl Command {
 
     fn api(&self, context: &Context) -> Result<(OwnedFd, Value), Failure> {
         let stream = api(context)?;
+        let contact = contact(context)?;
         if let Some(name) = self.key.clone() {
             deploy_key::limit(&stream, &DeployKey { name, workloads: self.workload.iter().cloned().collect_set() })?;
         }
-        Ok((stream.into(), json!({})))
+        Ok((stream.into(), json!({ "contact": contact })))
     }
+}
+
+/// How well this host's node can answer for its cluster. It is null for a node of an earlier release.
+fn contact(context: &Context) -> Result<Value, Failure> {
+    let client = context.client()?;
+    let request = endpoint::CONTACT_PAGE.request();
+    context.block_on(async {
+        Ok(match timeout(CONTACT_TIMEOUT, client.fetch(&request)).await {
+            Ok(answer) => answer.map(|page| page.data).unwrap_or_default(),
+            Err(_) => json!(Contact::Silent),
+        })
+    })
 }
 
 /// `io::copy` would splice, which holds a pipe's lock while it waits for a socket.
@@ -107,7 +124,7 @@ fn api(context: &Context) -> Result<UnixStream, Failure> {
 /// One connection to the console, and the scheme of its address.
 fn console(context: &Context) -> Result<(OwnedFd, Value), Failure> {
     let (stream, scheme) = own_console(context)?;
-    Ok((stream.into(), json!({ "scheme": scheme })))
+    Ok((stream.into(), json!({ "scheme": scheme, "contact": contact(context)? })))
 }
 
 /// A connection to the console of this host's node, and `http` or `https`.

@@ -217,8 +217,13 @@ impl Context {
             return Ok(Client::new(socket.clone(), start).noting(self.changed.clone()));
         }
         let config = self.locate_node()?;
-        let start = Advice::new(file.as_ref(), data.as_ref(), &config).start();
-        Ok(Client::new(config.api.socket, start).noting(self.changed.clone()))
+        let advice = Advice::new(file.as_ref(), data.as_ref(), &config);
+        let client = if file.is_some() || data.is_some() || route::has_own_node() {
+            Client::new(config.api.socket, advice.start())
+        } else {
+            Client::without_node(config.api.socket, advice.first_steps())
+        };
+        Ok(client.noting(self.changed.clone()))
     }
 }
 

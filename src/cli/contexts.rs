@@ -18,7 +18,7 @@ use super::{Context, context::route};
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad context list\n\n\
                         A context is a list of a cluster's hosts. On a machine without a node, commands go to the \
-                        first host of the current context that answers. --context and POSTROAD_CONTEXT choose another.")]
+                        current context, by a host that has a leader. --context and POSTROAD_CONTEXT choose another.")]
 pub struct Command {
     #[command(subcommand)]
     verb: Verb,

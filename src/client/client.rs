@@ -54,13 +54,28 @@ pub struct Client {
 impl Client {
     /// A client of the node behind `socket`, which is started by `start`.
     pub const fn new(socket: PathBuf, start: String) -> Self {
-        Self { connector: Connector::Socket { path: socket, start }, last_change: None }
+        Self { connector: Connector::Socket { path: socket, start, hint: None }, last_change: None }
     }
 
     /// A client of the node on the first of these hosts that answers. Its clones share their connections.
     #[doc(hidden)]
     pub fn over_ssh(targets: Vec<Target>) -> Self {
         Self { connector: Connector::Ssh(Arc::new(Remote::new(targets, &["postroad", "connect"]))), last_change: None }
+    }
+
+    /// Has a client over ssh remember its host: see [`Remote::remember_in`].
+    #[doc(hidden)]
+    pub fn remember_in(&self, file: PathBuf) {
+        if let Some(remote) = self.connector.remote() {
+            remote.remember_in(file);
+        }
+    }
+
+    /// A client of a socket for which there is no node to start. `hint` says what to do instead.
+    #[doc(hidden)]
+    pub const fn without_node(socket: PathBuf, hint: String) -> Self {
+        let connector = Connector::Socket { path: socket, start: String::new(), hint: Some(hint) };
+        Self { connector, last_change: None }
     }
 
     /// The host that has answered last, unless the client uses a socket.

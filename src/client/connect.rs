@@ -19,6 +19,8 @@ pub(crate) enum Connector {
         path: PathBuf,
         /// The command that starts the node, for the hint when it does not run.
         start: String,
+        /// The whole hint, where there is no node to start.
+        hint: Option<String>,
     },
     /// Other hosts, over ssh.
     Ssh(Arc<Remote>),
@@ -28,9 +30,9 @@ impl Connector {
     /// A connection for one request, with the process that carries it.
     pub(crate) async fn connect(&self) -> Result<(UnixStream, Option<Login>), Failure> {
         match self {
-            Self::Socket { path, start } => match connect_socket(path).await {
+            Self::Socket { path, start, hint } => match connect_socket(path).await {
                 Ok(stream) => Ok((stream, None)),
-                Err(error) => Err(absent(path, start, &error)),
+                Err(error) => Err(absent(path, hint.clone().unwrap_or_else(|| format!("Start it: {start}")), &error)),
             },
             Self::Ssh(remote) => remote.connect().await.map(|(stream, login)| (stream, Some(login))),
         }
@@ -78,7 +80,7 @@ async fn connect_socket(path: &Path) -> io::Result<UnixStream> {
     UnixStream::connect(path).await
 }
 
-fn absent(socket: &Path, start: &str, error: &io::Error) -> Failure {
+fn absent(socket: &Path, hint: String, error: &io::Error) -> Failure {
     let socket = socket.display();
     let message = match error.kind() {
         ErrorKind::NotFound => format!("no node runs here: {socket} does not exist"),
@@ -88,5 +90,5 @@ fn absent(socket: &Path, start: &str, error: &io::Error) -> Failure {
         }
         _ => format!("could not connect to {socket}: {error}"),
     };
-    Failure::unreachable(message).hint(format!("Start it: {start}"))
+    Failure::unreachable(message).hint(hint)
 }

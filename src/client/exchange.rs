@@ -66,7 +66,15 @@ pub(crate) async fn exchange(
         return Ok(None);
     }
     let tag = response.headers().get(header::ETAG).and_then(|tag| tag.to_str().ok()).unwrap_or_default().to_owned();
-    Ok(Some((envelope::parse(response.status().as_u16(), response.body())?, tag)))
+    let answer = envelope::parse(response.status().as_u16(), response.body());
+    let is_doubtful = match &answer {
+        Ok(output) => method == "GET" && !output.warnings.is_empty(),
+        Err(failure) => failure.kind.may_help_elsewhere(),
+    };
+    if is_doubtful && let Some(remote) = connector.remote() {
+        remote.doubt();
+    }
+    Ok(Some((answer?, tag)))
 }
 
 /// Sends a request whose success turns its connection into a stream of another protocol.

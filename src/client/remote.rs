@@ -1,15 +1,18 @@
-//! Connections to a node's API through `postroad connect` on the first host of a list that answers.
+//! Connections to a node's API through `postroad connect` on a host of a list, if possible one that reaches a leader.
+
+mod memory;
 
 use std::{
     env, fs,
     io::{self, ErrorKind, IsTerminal as _, Read as _},
     os::{fd::OwnedFd, unix::net::UnixStream as StdStream},
+    path::PathBuf,
     process::{Child, Command, ExitStatus},
     sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
-use postroad_api::{Failure, envelope};
+use postroad_api::{Failure, envelope, status::contact::Contact};
 use serde_json::Value;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader},
@@ -17,6 +20,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
+use self::memory::Memory;
 use crate::ssh::{Target, last_words};
 
 /// Begins the line that `postroad connect` writes first. The rest is an envelope of the API: data if the node's bytes
@@ -34,6 +38,12 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The same where ssh may ask somebody for a passphrase or about a host key. sshd waits no longer.
 const ASKED_LOGIN_TIMEOUT: Duration = Duration::from_mins(2);
+
+/// How long a command that has a host without a leader tries further ones. It is enough to pass two dead hosts.
+const SEARCH_MAX: Duration = Duration::from_secs(15);
+
+/// How long a greeting holds, whatever the answers say. A command that polls must not log in for each request.
+const GREETING_HOLDS: Duration = Duration::from_secs(3);
 
 /// How much of ssh's standard error is kept for an error.
 const STDERR_BYTES_MAX: usize = 4 << 10;
@@ -72,6 +82,10 @@ struct State {
     idle: Vec<(StdStream, Login)>,
     /// Why each target that was passed over did not answer.
     skipped: Vec<(usize, String)>,
+    /// When the current target was chosen, unless it was doubted since. Further logins stay with it, because a job or
+    /// an upload lives on one node.
+    chosen: Option<Instant>,
+    memory: Memory,
 }
 
 /// The ssh process behind a connection. It ends when this is dropped.
@@ -85,6 +99,11 @@ pub struct Login {
 }
 
 impl Login {
+    /// A host of an earlier release does not say, and is taken as it comes.
+    fn contact(&self) -> Contact {
+        serde_json::from_value(self.greeting["contact"].clone()).unwrap_or(Contact::Leader)
+    }
+
     /// Leaves the process to end when its connection is closed.
     pub(crate) fn detach(mut self) {
         self.child = None;
@@ -107,6 +126,16 @@ impl Remote {
         Self { targets, words, dialing: tokio::sync::Mutex::default(), state: Mutex::default() }
     }
 
+    /// Begins with the host that this file names, and writes to it which one is chosen.
+    #[doc(hidden)]
+    pub fn remember_in(&self, file: PathBuf) {
+        let memory = Memory::read(file);
+        let mut state = self.state();
+        state.first = self.targets.iter().position(|target| target.as_str() == memory.target).unwrap_or(0);
+        state.current = state.first;
+        state.memory = memory;
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -126,21 +155,35 @@ impl Remote {
         state.skipped.iter().filter(|(index, _)| *index != state.current).map(|(_, why)| why.clone()).collect()
     }
 
-    /// An unused connection, or a new one to the first target whose node runs. Nothing has been sent when this fails.
+    /// An unused connection, or a new one to the first target that reaches a leader, or else to the best one whose
+    /// node runs. Nothing has been sent when this fails.
     pub async fn connect(&self) -> Result<(UnixStream, Login), Failure> {
         let _dialing = self.dialing.lock().await;
         if let Some(open) = self.take_idle() {
             return Ok(open);
         }
-        let (first, mut failures) = (self.state().first, Vec::new());
+        let first = self.state().first;
+        let mut failures = Vec::new();
+        let mut best: Option<(UnixStream, Login)> = None;
+        let mut search_began: Option<Instant> = None;
         for index in (first..self.targets.len()).chain(0..first) {
+            if search_began.is_some_and(|began| began.elapsed() >= SEARCH_MAX) {
+                break;
+            }
             // Before the wait, so that it holds too if the caller loses patience.
             self.pass_over(index);
             match dial(&self.targets[index], self.words, index).await {
-                Ok(open) => {
-                    let mut state = self.state();
-                    (state.first, state.current) = (index, index);
-                    return Ok(open);
+                Ok((stream, login)) if self.ends_search(&login) => {
+                    self.choose(&login);
+                    return Ok((stream, login));
+                }
+                Ok((stream, login)) => {
+                    let lack = if login.contact() == Contact::Silent { "does not answer" } else { "reaches no leader" };
+                    self.skip(index, &format!("the node on {} {lack}", self.targets[index]));
+                    search_began.get_or_insert_with(Instant::now);
+                    if best.as_ref().is_none_or(|(_, other)| login.contact() < other.contact()) {
+                        best = Some((stream, login));
+                    }
                 }
                 Err(failure) => {
                     self.skip(index, &failure.message);
@@ -148,11 +191,40 @@ impl Remote {
                 }
             }
         }
+        if let Some(((stream, login), began)) = best.zip(search_began) {
+            self.choose(&login);
+            self.state().memory.pause_search(began.elapsed());
+            return Ok((stream, login));
+        }
         if failures.len() == 1 {
             return Err(failures.remove(0));
         }
         let each: Vec<String> = failures.iter().map(|failure| format!("\n  {failure}")).collect();
         Err(Failure::unreachable(format!("no host of the context answers:{}", each.concat())))
+    }
+
+    fn ends_search(&self, login: &Login) -> bool {
+        let state = self.state();
+        let is_current = login.index == state.current;
+        let is_paused = state.memory.is_search_paused() && login.contact() != Contact::Silent;
+        login.contact() == Contact::Leader || is_current && (state.chosen.is_some() || is_paused)
+    }
+
+    fn choose(&self, login: &Login) {
+        let mut state = self.state();
+        state.first = login.index;
+        state.current = login.index;
+        state.chosen = Some(Instant::now());
+        state.memory.note_choice(self.targets[login.index].as_str(), login.contact() == Contact::Leader);
+    }
+
+    /// Has the next request choose its host anew, since an answer suggests that this one has lost its leader.
+    pub(crate) fn doubt(&self) {
+        let mut state = self.state();
+        if self.targets.len() > 1 && state.chosen.is_some_and(|chosen| chosen.elapsed() >= GREETING_HOLDS) {
+            state.chosen = None;
+            state.idle.clear();
+        }
     }
 
     fn take_idle(&self) -> Option<(UnixStream, Login)> {
@@ -194,11 +266,12 @@ impl Remote {
         state.skipped.push((index, why.to_owned()));
     }
 
-    /// Whether to ask the next host, because this one has done nothing: it is no control node. `asked` has those that
-    /// have said so to this request.
+    /// Whether to ask the next host, because this one has done nothing: it is no control node, or none yet. `asked`
+    /// has those that have said so to this request.
     pub(crate) fn passes_on(&self, failure: &Failure, asked: &mut Vec<usize>) -> bool {
         let current = self.state().current;
-        if failure.code != "NOT_CONTROL" || self.targets.len() == 1 || asked.contains(&current) {
+        let needs_control = matches!(&*failure.code, "NOT_CONTROL" | "NOT_CERTIFIED");
+        if !needs_control || self.targets.len() == 1 || asked.contains(&current) {
             return false;
         }
         asked.push(current);

@@ -1,5 +1,6 @@
 //! Commands on a machine that runs no node, over a real sshd.
 
+mod choice;
 mod laptop;
 
 use std::{env::consts::ARCH, fs, io::Write as _, net::TcpListener, process::Stdio};

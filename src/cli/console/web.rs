@@ -31,6 +31,12 @@ pub(super) fn open(context: &Context) -> Result<Output, Failure> {
         return Ok(Output::new(json!({ "url": url }), format!("The console is at {url}")));
     };
     let remote = Arc::new(Remote::new(hosts.targets(), &["postroad", "connect", "--console"]));
+    if hosts.named.is_none()
+        && let Some(saved) = &hosts.saved
+        && let Some(file) = saved.memory_file()
+    {
+        remote.remember_in(file);
+    }
     context.block_on(async {
         let (_, login) = remote.connect().await?;
         let target = remote.current().map(ToString::to_string).unwrap_or_default();

@@ -71,7 +71,11 @@ impl Hosts {
     }
 
     fn new(saved: Option<Saved>, all: Vec<Target>) -> Self {
-        Self { saved, client: Client::over_ssh(all.clone()), all, named: None }
+        let client = Client::over_ssh(all.clone());
+        if let Some(file) = saved.as_ref().and_then(Saved::memory_file) {
+            client.remember_in(file);
+        }
+        Self { saved, client, all, named: None }
     }
 
     /// The hosts of a saved context, or of a list of targets.

@@ -18,6 +18,9 @@ const BYTES_MAX: u64 = 1 << 20;
 /// The file with the name of the current context.
 const CURRENT: &str = "current";
 
+/// The extension of the file that names the host to try first.
+const MEMORY: &str = "last";
+
 /// How the operator's machine reaches one cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Saved {
@@ -89,6 +92,11 @@ impl Saved {
         write(&directory()?.join(CURRENT), &format!("{}\n", self.name))
     }
 
+    /// Where commands note which of the hosts they have chosen.
+    pub(crate) fn memory_file(&self) -> Option<PathBuf> {
+        Some(file(&self.name).ok()?.with_extension(MEMORY))
+    }
+
     pub(crate) fn targets(&self) -> Vec<Target> {
         self.hosts.iter().map(|host| host.target.clone()).collect()
     }
@@ -142,6 +150,8 @@ fn absent(message: String) -> Failure {
 /// change another cluster.
 pub(crate) fn remove(name: &Name) -> Result<(), Failure> {
     let path = file(name)?;
+    // A context that was never used has no such file.
+    let _ = fs::remove_file(path.with_extension(MEMORY));
     fs::remove_file(&path).map_err(|error| unwritable(&path, &error))
 }
 

@@ -82,6 +82,16 @@ impl Advice {
         command
     }
 
+    /// What to do on a machine that has neither a node nor a context.
+    pub(crate) fn first_steps(&self) -> String {
+        let steps = "To create a cluster on your servers: postroad setup CLUSTER root@HOST. To use one that exists: \
+                     postroad context add NAME root@HOST";
+        if self.service == Service::Roots {
+            return format!("To reach this host's service, run the command with sudo. {steps}");
+        }
+        steps.to_owned()
+    }
+
     /// The first entries of a list of next steps.
     pub(crate) fn start_steps(&self) -> String {
         let postroad = self.postroad();

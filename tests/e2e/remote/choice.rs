@@ -1,0 +1,73 @@
+//! Which host a command on a laptop asks.
+
+use std::fs;
+
+use rustix::process::{Signal, kill_process};
+
+use super::{
+    answering, cluster,
+    laptop::{Laptop, NAMES},
+};
+use crate::support::{fleet::eventually, hosts::Hosts, turn};
+
+#[test]
+fn a_fresh_laptop_is_told_how_to_get_a_cluster() {
+    let hosts = Hosts::new(1);
+    let Some(laptop) = Laptop::beside(&hosts) else { return };
+    for line in ["status", "workload list", "node list"] {
+        let error = laptop.say(line).failed(4, "NOT_REACHABLE");
+        assert!(error.contains("postroad setup") && error.contains("postroad context add"), "{error}");
+    }
+}
+
+#[test]
+fn a_host_that_hangs_is_passed_over_and_a_damaged_note_of_that_does_no_harm() {
+    let _turn = turn::shared();
+    let Some((hosts, laptop)) = cluster() else { return };
+    fs::write(laptop.path(".config/postroad/contexts/harbour.last"), b"\xff gone").unwrap();
+    assert_eq!(answering(&laptop, ""), "ams-1");
+    let worker = hosts.worker(1);
+    kill_process(worker, Signal::STOP).unwrap();
+    let said = laptop.say("--context fra-1,ams-1 token create --role node");
+    // Its supervisor may have replaced it by now.
+    let _ = kill_process(worker, Signal::CONT);
+    assert!(said.exit == 0 && said.text.contains("the node on fra-1 does not answer"), "{}", said.text);
+}
+
+#[test]
+fn the_host_that_reaches_the_leader_is_asked_and_then_asked_first() {
+    let _turn = turn::shared();
+    let Some(mut hosts) = Hosts::apart(NAMES.len()) else { return };
+    let Some(laptop) = Laptop::beside(&hosts) else { return };
+    hosts.init_cluster();
+    for (host, name) in NAMES.iter().enumerate().skip(1) {
+        hosts.join_control(host, name);
+        hosts.promote(host, name).done();
+    }
+    laptop.say("context add harbour ams-1 fra-1 par-1").done();
+    let await_leader = |hosts: &Hosts, host| {
+        eventually("it has a leader", || hosts.say(host, "setting list").json["warnings"] == serde_json::json!([]));
+    };
+    let tokens = || laptop.say("token list").done()["tokens"].as_array().unwrap().len();
+    let before = tokens();
+
+    hosts.networks().plug(0, false);
+    await_leader(&hosts, 1);
+    let said = laptop.say("token create --role node");
+    assert!(said.exit == 0 && said.text.contains("the node on ams-1 reaches no leader"), "{}", said.text);
+    laptop.logins();
+    assert_eq!(tokens(), before + 1);
+    assert_eq!(laptop.logins(), ["fra-1"]);
+
+    hosts.networks().plug(0, true);
+    hosts.signal(1, Signal::TERM);
+    await_leader(&hosts, 2);
+    assert_eq!(answering(&laptop, ""), "par-1");
+    laptop.logins();
+    assert_eq!(answering(&laptop, ""), "par-1");
+    assert_eq!(laptop.logins(), ["par-1"]);
+
+    // Without any leader, a node still says what it knows.
+    hosts.signal(0, Signal::TERM);
+    assert_eq!(answering(&laptop, ""), "par-1");
+}
