@@ -111,7 +111,7 @@ pub struct NodeSettings {
     pub resources: Option<Arc<dyn resources::ResourceMeter>>,
     /// Relays that this node never dials; for tests.
     pub blocked_relays: BTreeSet<String>,
-    /// The largest QUIC packet that this node's circuits send, in bytes without our header.
+    /// The largest QUIC packet that this node's circuits send, in bytes without our header; for tests.
     pub packet_bytes_max: u32,
     /// How much a flow sends within a second until it gets a lane; for tests.
     pub lane_after_bytes: u64,

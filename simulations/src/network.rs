@@ -15,6 +15,7 @@ mod address;
 mod binding;
 mod condition;
 mod host;
+mod mtu;
 mod processor;
 pub mod tcp;
 pub mod udp;
@@ -23,6 +24,7 @@ mod workers;
 pub use self::{address::Host, condition::PathCondition, host::SimNetwork, processor::Processor};
 use self::{
     binding::{Bound, bound},
+    mtu::PathMtus,
     processor::{Processes, Work},
 };
 
@@ -57,6 +59,8 @@ enum InFlight {
 pub(crate) struct Inner {
     rng: StdRng,
     default: PathCondition,
+    /// They take the place of the default's, and outlast faults.
+    mtus: Option<PathMtus>,
     conditions: BTreeMap<(Host, Host), PathCondition>,
     path_free_at: BTreeMap<(Host, Host), Instant>,
     /// The same for TCP, which has a share of its own: its senders would hold back before they starve everybody else.
@@ -122,6 +126,7 @@ impl VirtualNetwork {
         let inner = Inner {
             rng: StdRng::seed_from_u64(seed),
             default,
+            mtus: None,
             conditions: BTreeMap::new(),
             path_free_at: BTreeMap::new(),
             tcp_free_at: BTreeMap::new(),
@@ -197,6 +202,11 @@ impl VirtualNetwork {
     #[must_use]
     pub fn condition(&self, from: Host, to: Host) -> PathCondition {
         self.lock().condition(from, to)
+    }
+
+    /// Gives each direction of each path an MTU of its own.
+    pub(crate) fn draw_mtus(&self, seed: u64) {
+        self.lock().mtus = Some(PathMtus::draw(seed));
     }
 
     /// Resets every condition to the default.
@@ -341,6 +351,8 @@ impl Inner {
     fn condition(&self, from: Host, to: Host) -> PathCondition {
         self.conditions.get(&(from, to)).copied().unwrap_or(if from == to {
             PathCondition { delay: Duration::ZERO, jitter: Duration::ZERO, ..PathCondition::default() }
+        } else if let Some(mtus) = &self.mtus {
+            PathCondition { payload_bytes_max: mtus.payload_bytes_max(from, to), ..self.default }
         } else {
             self.default
         })

@@ -172,6 +172,7 @@ impl Life {
         let (raft, votes) = RaftCheck::new(findings.clone(), log.clone());
         let condition = PathCondition { icmp: !scenario.seed.is_multiple_of(2), ..PathCondition::default() };
         let world = World::new(scenario.seed, condition, Some(raft.clone()));
+        world.fabric.draw_mtus(scenario.seed);
         let datagrams = Arc::new(AtomicU64::new(0));
         let (to, count) = (log.clone(), Arc::clone(&datagrams));
         world.fabric.observe(Box::new(move |at, from, target, bytes, lost| {

@@ -118,7 +118,7 @@ pub struct Link {
 /// Circuits to other nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fabric {
-    /// The largest packet that is sent, in bytes of QUIC: 1,200 to 1,436.
+    /// The largest packet that is sent, in bytes of QUIC. It is always 1,200, whatever the key says.
     pub packet_bytes_max: u32,
 }
 
@@ -443,9 +443,7 @@ fn config(settings: &[Setting]) -> Config {
             proxy_protocol_from: sources(text(settings, "link", "proxy_protocol_from")),
             allowed_targets: text(settings, "link", "allowed_targets").expect(CHECKED).parse().expect(CHECKED),
         },
-        fabric: Fabric {
-            packet_bytes_max: (number(settings, "fabric", "packet_bytes_max") as u32).min(CIRCUIT_PACKET_BYTES),
-        },
+        fabric: Fabric { packet_bytes_max: CIRCUIT_PACKET_BYTES },
         log: Log {
             format: if text(settings, "log", "format") == Some("json") { LogFormat::Json } else { LogFormat::Human },
             level: text(settings, "log", "level").expect(CHECKED).to_owned(),

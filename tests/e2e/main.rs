@@ -26,6 +26,7 @@ mod support {
     pub(crate) mod media_peers;
     pub(crate) mod mysql_node;
     pub(crate) mod namespace;
+    pub(crate) mod narrow;
     pub(crate) mod networks;
     pub(crate) mod patroni;
     pub(crate) mod ports;
@@ -90,6 +91,7 @@ mod links;
 mod mcp;
 mod media;
 mod media_commands;
+mod narrow_paths;
 mod pool;
 mod ports;
 mod probes;

@@ -15,10 +15,13 @@ mod support {
     pub(crate) mod hosts;
     pub(crate) mod mariadb;
     pub(crate) mod mysql_node;
+    pub(crate) mod narrow;
     pub(crate) mod networks;
     pub(crate) mod patroni;
     pub(crate) mod ports;
     pub(crate) mod postgres;
+    #[path = "../benches/support/process.rs"]
+    pub(crate) mod process;
     pub(crate) mod programs;
     pub(crate) mod servers;
     pub(crate) mod site;
@@ -59,6 +62,7 @@ mod ingress_load;
 mod keepers;
 mod mounts;
 mod moved_projects;
+mod narrow_paths;
 mod one_host;
 mod outage;
 mod package;

@@ -3,7 +3,7 @@
 
 use std::{
     fs,
-    net::Ipv4Addr,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     path::PathBuf,
     process::{Child, Command, Stdio},
     time::{Duration, Instant},
@@ -32,6 +32,8 @@ pub(crate) const THIS_PROGRAM: &str = env!("CARGO_BIN_EXE_postroad");
 pub(crate) struct Hosts {
     directory: tempfile::TempDir,
     networks: Option<Namespaces>,
+    /// The addresses that nodes use in place of their hosts' usual ones.
+    pub(crate) ips: Vec<IpAddr>,
     /// The program that is installed on each host.
     pub(crate) programs: Vec<PathBuf>,
     /// For each host a program that runs its arguments there, if a host is more than its network.
@@ -90,7 +92,7 @@ impl Hosts {
         fs::write(directory.path().join("postroad.toml"), "").unwrap();
         let programs = vec![THIS_PROGRAM.into(); count];
         let nodes = (0..count).map(|_| None).collect();
-        Self { directory, networks: None, programs, launchers: Vec::new(), ports, nodes }
+        Self { directory, networks: None, ips: Vec::new(), programs, launchers: Vec::new(), ports, nodes }
     }
 
     /// Hosts with a network each; nothing where this process may not make any.
@@ -115,11 +117,12 @@ impl Hosts {
     }
 
     pub(crate) fn address(&self, host: usize) -> String {
-        format!("{}:{}", self.ip(host), self.ports[host])
+        SocketAddr::new(self.ip(host), self.ports[host]).to_string()
     }
 
-    fn ip(&self, host: usize) -> Ipv4Addr {
-        if self.networks.is_some() { Networks::address(host) } else { Ipv4Addr::LOCALHOST }
+    fn ip(&self, host: usize) -> IpAddr {
+        let usual = if self.networks.is_some() { Networks::address(host) } else { Ipv4Addr::LOCALHOST };
+        self.ips.get(host).copied().unwrap_or(usual.into())
     }
 
     /// The program on one host, with nothing of this machine's environment.
@@ -139,7 +142,7 @@ impl Hosts {
         command.env_clear().env("HOME", self.directory.path()).env("POSTROAD_CONFIG", config);
         command
             .env("POSTROAD_LISTEN_RELAY", self.address(host))
-            .env("POSTROAD_LISTEN_OUTBOUND", format!("{}:0", self.ip(host)));
+            .env("POSTROAD_LISTEN_OUTBOUND", SocketAddr::new(self.ip(host), 0).to_string());
         for part in ["HOST", "POWER", "NETWORK"] {
             command.env(format!("POSTROAD_DOMAIN_{part}"), format!("{}-{host}", part.to_lowercase()));
         }

@@ -211,7 +211,7 @@ fn too_small(collector: &mut ProblemCollector<'_>, status: &Status) {
     let relays: BTreeSet<_> = channels.filter(|it| it.candidate && it.too_small).map(|it| &it.name).collect_set();
     for relay in relays {
         let message = format!("relay {relay} drops full-size packets, so circuits use it only as a last resort");
-        let hint = "Look for a smaller MTU on the path to it, or lower fabric.packet_bytes_max on both nodes";
+        let hint = "Raise the MTU of the paths between that relay and both nodes to 1280 or more";
         collector.add_own(lasting(Severity::AtRisk, "PACKETS_TOO_LARGE"), format!("relay {relay}"), message, hint);
     }
 }

@@ -2,13 +2,13 @@
 
 use core::time::Duration;
 
-/// A circuit's QUIC packet at its largest: 1,500 bytes of Ethernet less 40 of IPv6, 8 of UDP and 16 of
-/// our header. IPv4 would carry 20 more, but a path may change its family.
-pub const CIRCUIT_PACKET_BYTES: u32 = 1_436;
+/// A circuit's QUIC packet at its largest: the least that QUIC allows. With 40 bytes of IPv6, 8 of UDP and 16 of
+/// our header, it fits an MTU of 1,280.
+pub const CIRCUIT_PACKET_BYTES: u32 = 1_200;
 
 /// How often a circuit's driver may go on at once when it has more to send: quinn sends up to 20 datagrams a turn, and
-/// the 40 of two turns leave as one send, which fits 45 full ones.
-pub const DRIVER_TURNS: usize = 2;
+/// one read of a flow fills 48. They leave as one send, which fits 53 full ones.
+pub const DRIVER_TURNS: usize = 3;
 
 /// How long a removed circuit may still send, so that its connection's close packet leaves.
 pub const CIRCUIT_LINGER: Duration = Duration::from_millis(100);
@@ -137,8 +137,8 @@ pub const PATH_PROBE_PAIRS: usize = 7;
 /// The circuit's relay is given up after this many lost probes in a row, about 0.6 s after the first of them.
 pub const PATH_PROBE_MISSES_MAX: u32 = 5;
 
-/// The size of probes where the circuit's own never comes back: what every QUIC path carries.
-pub const PATH_PROBE_SMALL_BYTES: u32 = 1_200;
+/// The size of probes where the circuit's own never comes back: with our header, that of a session's packets.
+pub const PATH_PROBE_SMALL_BYTES: u32 = 1_184;
 
 /// A relay is too small for a circuit's packets after this many probes of full size were lost while small ones came
 /// back; one or two may just be lost.
@@ -160,7 +160,7 @@ pub const RESEND_BUFFER_BYTES_MAX: usize = 8 << 20;
 pub const RESEND_BUFFER_AGE: Duration = Duration::from_millis(200);
 
 /// Minimum of datagrams sent again in a millisecond: about 190 Mbit/s, a burst that every network can handle.
-pub const RESEND_DATAGRAMS_PER_MS: usize = 16;
+pub const RESEND_DATAGRAMS_PER_MS: usize = 20;
 
 /// Datagrams that wait inside a node's socket because one received buffer held packets of several circuits.
 pub const SOCKET_QUEUE_DATAGRAMS: usize = 1_024;
@@ -177,7 +177,7 @@ pub const FLOWS_PER_CIRCUIT: u32 = 20_000;
 /// Bytes that one circuit may have sent and not yet acknowledged, over all its flows.
 pub const CIRCUIT_SEND_WINDOW_BYTES: u64 = 16 << 20;
 
-/// The first congestion window of a circuit and after each move: some 45 packets, what large sites send at once.
+/// The first congestion window of a circuit and after each move: some 55 packets, what large sites send at once.
 pub const CIRCUIT_FIRST_WINDOW_BYTES: u64 = 64 << 10;
 
 /// A transfer slows down where its packets wait in queues for longer. Some modems queue for seconds, and the pings of sessions

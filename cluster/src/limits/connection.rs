@@ -10,9 +10,13 @@ pub const UDP_BUFFER_BYTES: usize = 4 << 20;
 /// The largest UDP payload over IPv4; a larger send fails.
 pub const UDP_PAYLOAD_BYTES_MAX: usize = 65_507;
 
-/// How many payloads of that size quinn makes room for in each of the 32 buffers of an endpoint: a kernel joins
-/// segments up to one such payload, however many they are. With room for each segment it would be 134 MB.
-pub const RECEIVE_PAYLOADS: usize = 1;
+/// How many packets quinn makes room for in each of the 32 buffers of an endpoint: a kernel joins segments up to the
+/// largest UDP payload, however many they are.
+pub const RECEIVE_PAYLOADS: usize = UDP_PAYLOAD_BYTES_MAX.div_ceil(super::circuit::CIRCUIT_PACKET_BYTES as usize);
+
+/// The largest TCP segment between two nodes: with 40 bytes of IPv6 and 20 of TCP, it fits an MTU of 1,280.
+#[doc(hidden)]
+pub const TCP_SEGMENT_BYTES: u32 = 1_220;
 
 /// Requests that one end of a connection may have open, and that the other answers at a time; a peer with more is
 /// stuck.

@@ -18,7 +18,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError, atomic::AtomicUsize},
 };
 
-use postroad_cluster::limits::{ACCEPT_QUEUE_MAX, UDP_PAYLOAD_BYTES_MAX};
+use postroad_cluster::limits::{ACCEPT_QUEUE_MAX, CIRCUIT_PACKET_BYTES};
 use postroad_core::{
     level::Level,
     time::{Clock, Entropy},
@@ -202,8 +202,8 @@ pub(crate) fn endpoint_config(entropy: &dyn Entropy, secret: &[u8; 32]) -> Endpo
     entropy.fill(&mut seed);
     // The fixed bit distinguishes QUIC from channel packets on the same port.
     config.rng_seed(Some(seed)).grease_quic_bit(false);
-    // Each receive buffer has this size: whatever a kernel joins fits.
-    config.max_udp_payload_size(UDP_PAYLOAD_BYTES_MAX as u16).expect("QUIC allows up to 65,527 bytes");
+    // Nodes of earlier releases send larger packets unless the handshake names this limit.
+    config.max_udp_payload_size(CIRCUIT_PACKET_BYTES as u16).expect("QUIC allows 1,200 bytes");
     config
 }
 

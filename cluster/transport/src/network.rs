@@ -146,6 +146,16 @@ pub trait Network: Send + Sync + fmt::Debug + 'static {
     /// The same from a local address of the caller's choice, for connections that may be many and short: what only long
     /// ones need is left to [`TcpWrite::lasts`].
     fn tcp_connect_from(&self, source: Option<IpAddr>, address: SocketAddr) -> Pending<TcpStream>;
+    /// Connects to another node, with segments that fit every path in both directions.
+    #[doc(hidden)]
+    fn tcp_connect_to_node(&self, source: Option<IpAddr>, address: SocketAddr) -> Pending<TcpStream> {
+        self.tcp_connect_from(source, address)
+    }
+    /// Listens for other nodes. It limits the segments too, because nodes of earlier releases do not.
+    #[doc(hidden)]
+    fn tcp_listen_for_nodes(&self, address: SocketAddr) -> io::Result<Arc<dyn TcpListener>> {
+        self.tcp_listen(address)
+    }
     /// A pipe that halves of this network fill and drain; `None` where bytes have to be copied, or while the pool is
     /// empty.
     fn pipe(&self) -> Option<Pipe> {

@@ -1,11 +1,19 @@
-//! Paths that do not carry packets of full size cost no flow.
+//! Packets fit every path with an MTU of 1,280, and a relay behind a narrower one costs no flow.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering},
+};
 
 use postroad_simulations::network::PathCondition;
 
 use crate::support::{Fleet, Flow, receive, run, seconds, send, until, within};
 
 /// A UDP payload that is enough for sessions and small probes, and not for a circuit's full packets.
-const NARROW_BYTES: usize = 1_300;
+const NARROW_BYTES: usize = 1_200;
+
+/// The UDP payload of an MTU of 1,280 over IPv6.
+const SMALLEST_MTU_BYTES: usize = 1_232;
 
 /// Sends so many bytes over a flow, and verifies them.
 async fn transfer(flow: &mut Flow, bytes: usize) {
@@ -39,20 +47,64 @@ fn a_relay_that_begins_to_lose_full_packets_costs_no_flow() {
     });
 }
 
-// With no other relay QUIC falls back to small packets inside the circuit.
 #[test]
-fn the_only_relay_that_begins_to_lose_full_packets_costs_no_flow() {
+fn a_fleet_works_where_every_path_has_the_smallest_mtu() {
+    run(|| async {
+        let condition = PathCondition { payload_bytes_max: SMALLEST_MTU_BYTES, ..PathCondition::default() };
+        let mut fleet = Fleet::new(123, condition, 2).await;
+        let lost = count_losses(&fleet);
+        let mut flow = fleet.open().await;
+        for bytes in [100, 2_000, 200_000] {
+            transfer(&mut flow, bytes).await;
+        }
+        assert_eq!(lost.load(Ordering::Relaxed), 0);
+    });
+}
+
+// What was sent into the dead relay leaves the resend buffer as it was encrypted for the wide path.
+#[test]
+fn a_failover_to_a_narrower_path_loses_no_packet_for_its_size() {
+    for icmp in [false, true] {
+        run(move || async move {
+            let mut fleet = Fleet::new(123, PathCondition { icmp, ..PathCondition::default() }, 2).await;
+            let mut flow = fleet.open().await;
+            let wide = fleet.current_relay();
+            for relay in fleet.relays.iter().filter(|relay| **relay != wide) {
+                fleet.narrow(*relay, SMALLEST_MTU_BYTES);
+            }
+            let lost = count_losses(&fleet);
+            transfer(&mut flow, 200_000).await;
+            fleet.crash(wide);
+            transfer(&mut flow, 200_000).await;
+            assert_ne!(fleet.current_relay(), wide);
+            assert_eq!(lost.load(Ordering::Relaxed), 0, "ICMP {icmp}");
+        });
+    }
+}
+
+#[test]
+fn the_only_path_narrows_while_it_is_in_use() {
     run(|| async {
         let mut fleet = Fleet::new(123, PathCondition::default(), 0).await;
-        tokio::time::sleep(seconds(10)).await;
         let mut flow = fleet.open().await;
         transfer(&mut flow, 200_000).await;
-        fleet.narrow(fleet.relays[0], NARROW_BYTES);
-        let began = tokio::time::Instant::now();
-        transfer(&mut flow, 1_000_000).await;
-        assert!(began.elapsed() < seconds(15), "{:?}", began.elapsed());
-        within("it goes on", seconds(2), flow.echo()).await;
-        let mut new = fleet.open().await;
-        transfer(&mut new, 1_000_000).await;
+        let lost = count_losses(&fleet);
+        fleet.narrow(fleet.relays[0], SMALLEST_MTU_BYTES);
+        transfer(&mut flow, 200_000).await;
+        assert_eq!(lost.load(Ordering::Relaxed), 0);
+
+        // This is too little for any QUIC, so the packets go on over TCP.
+        fleet.narrow(fleet.relays[0], 1_000);
+        transfer(&mut flow, 200_000).await;
     });
+}
+
+/// Counts the datagrams that paths drop from now on. In these worlds they drop only what is too large.
+fn count_losses(fleet: &Fleet) -> Arc<AtomicUsize> {
+    let lost = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&lost);
+    fleet.world.fabric.observe(Box::new(move |_, _, _, _, is_lost| {
+        counter.fetch_add(usize::from(is_lost), Ordering::Relaxed);
+    }));
+    lost
 }

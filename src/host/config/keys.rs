@@ -13,7 +13,7 @@ mod workload;
 pub use postroad_api::closest_match;
 use postroad_cluster::{
     id::Name,
-    limits::{CIRCUIT_PACKET_BYTES, FLOW_WAIT_DEFAULT_SECONDS, FLOW_WAIT_SECONDS_MAX},
+    limits::{FLOW_WAIT_DEFAULT_SECONDS, FLOW_WAIT_SECONDS_MAX},
 };
 
 pub(super) use self::kind::split_public_keys;
@@ -32,10 +32,6 @@ const QUIC_PACKET_BYTES_MIN: u64 = 1_200;
 
 /// The largest `fabric.packet_bytes_max` that files written for earlier releases may have.
 const PACKET_BYTES_ACCEPTED_MAX: u64 = 8_936;
-
-/// The default of `fabric.packet_bytes_max` as text.
-const PACKET_BYTES_MAX_DEFAULT: &str = "1436";
-const _: () = assert!(CIRCUIT_PACKET_BYTES == 1_436, "the text above is the same number");
 
 /// Every key, in the order of the example file.
 pub const KEYS: &[Key] = &[
@@ -169,11 +165,10 @@ pub const KEYS: &[Key] = &[
         section: "fabric",
         name: "packet_bytes_max",
         kind: Kind::Number { min: QUIC_PACKET_BYTES_MIN, max: PACKET_BYTES_ACCEPTED_MAX },
-        default: Some(PACKET_BYTES_MAX_DEFAULT),
+        default: Some("1200"),
         example: "1200",
-        summary: "The largest QUIC packet sent to another node, in bytes. Over IPv6, headers add 64 bytes. A value \
-                  above 1436 counts as 1436.",
-        reason: "1,436 bytes fit an MTU of 1,500; a smaller MTU needs less, and QUIC needs at least 1,200",
+        summary: "This key has no effect. Packets between nodes always fit an MTU of 1,280.",
+        reason: "earlier releases accepted these sizes, and the key has no effect any more",
     },
     Key {
         section: "log",

@@ -3,6 +3,7 @@
 mod answering;
 mod icmp;
 mod namespace;
+mod node_tcp;
 mod option;
 #[doc(hidden)]
 pub mod receive;
@@ -64,6 +65,19 @@ impl Network for SystemNetwork {
                 None => tried(&error, format_args!("connect to TCP {address}")),
             })
         })
+    }
+
+    fn tcp_connect_to_node(&self, source: Option<IpAddr>, address: SocketAddr) -> Pending<TcpStream> {
+        Box::pin(async move {
+            let connected = node_tcp::connect(source, address).await;
+            connected.map_err(|error| tried(&error, format_args!("connect to TCP {address}")))
+        })
+    }
+
+    fn tcp_listen_for_nodes(&self, address: SocketAddr) -> io::Result<Arc<dyn TcpListener>> {
+        let listener =
+            node_tcp::listen(address).map_err(|error| tried(&error, format_args!("listen on TCP {address}")))?;
+        Ok(Arc::new(listener))
     }
 
     fn pipe(&self) -> Option<Pipe> {

@@ -159,7 +159,7 @@ impl ListedLane {
     fn dial(&self) -> Pending<TcpStream> {
         let node = &self.context.node;
         let source = Some(node.settings.outbound.ip()).filter(|source| !source.is_unspecified());
-        node.network.tcp_connect_from(source, self.channel.address)
+        node.network.tcp_connect_to_node(source, self.channel.address)
     }
 
     async fn connect(&self) -> Result<TcpStream, OpenError> {

@@ -134,7 +134,7 @@ async fn fill_lane(
 
 async fn connect(context: &RelaysContext, channel: UsableChannel, token: LaneToken) -> io::Result<TcpStream> {
     let source = Some(context.node.settings.outbound.ip()).filter(|source| !source.is_unspecified());
-    let mut tcp = context.node.network.tcp_connect_from(source, channel.address).await?;
+    let mut tcp = context.node.network.tcp_connect_to_node(source, channel.address).await?;
     greet_for_lane(&mut *tcp.write, token).await?;
     Ok(tcp)
 }

@@ -274,6 +274,6 @@ async fn an_endpoint_has_room_for_one_payload_in_each_receive_buffer() {
     let relay = SwitchSocket::new(Arc::clone(&bench.narrow) as Arc<dyn UdpSocket>);
     let payload_bytes = endpoint_config(&NoEntropy, &[0; 32]).get_max_udp_payload_size() as usize;
     for payloads in [bench.socket.max_receive_segments(), relay.max_receive_segments()] {
-        assert_eq!(payloads * payload_bytes, UDP_PAYLOAD_BYTES_MAX);
+        assert_eq!(payloads, UDP_PAYLOAD_BYTES_MAX.div_ceil(payload_bytes));
     }
 }

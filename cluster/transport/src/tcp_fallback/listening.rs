@@ -187,7 +187,7 @@ impl Shared {
 /// Listens on TCP for as long as the socket is there.
 async fn listen(shared: Arc<Shared>, network: Arc<dyn Network>) {
     loop {
-        let opened = shared.udp.local_address().and_then(|address| network.tcp_listen(address));
+        let opened = shared.udp.local_address().and_then(|address| network.tcp_listen_for_nodes(address));
         let failure = opened.as_ref().err().map(ToString::to_string);
         if let Some(reason) = failure.as_ref().filter(|_| shared.streams().failure.is_none()) {
             tracing::warn!(reason, "nodes whose networks block UDP cannot reach this one");

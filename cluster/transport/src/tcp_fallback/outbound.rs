@@ -264,7 +264,7 @@ async fn connect(shared: Arc<Shared>, address: SocketAddr, attempt: u64) {
 async fn open(shared: &Shared, address: SocketAddr) -> Option<TcpStream> {
     let source = shared.udp.local_address().ok().map(|local| local.ip()).filter(|local| !local.is_unspecified());
     let opened = async {
-        let mut tcp = shared.network.tcp_connect_from(source, address).await.ok()?;
+        let mut tcp = shared.network.tcp_connect_to_node(source, address).await.ok()?;
         tcp.write.lasts();
         stream::greet(&mut *tcp.write).await.ok().map(|()| tcp)
     };

@@ -64,7 +64,7 @@ pub(super) struct Inner {
     /// Datagrams that wait for more while a driver runs.
     held: Option<Entry>,
     pub(super) counters: CircuitCounters,
-    /// When a packet was last sent that is larger than every path must carry.
+    /// When a packet was last sent that is larger than those of a session.
     pub(super) large_packet_sent: Option<MonotonicTime>,
     pub(super) reason: Option<MoveReason>,
     pub(super) choice: String,
