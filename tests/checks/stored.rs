@@ -4,9 +4,15 @@ use std::{
     fs,
     path::{Path, PathBuf},
     process::Command,
+    sync::Arc,
 };
 
 use postroad_admin::console::actions::{ActionFiles, Role};
+use postroad_copier::{Site, files::Files};
+use postroad_host::system::{
+    clock::BootClock,
+    files::{SystemFiles, SystemThreads},
+};
 use postroad_services::workload::message::KeeperRecord;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -37,6 +43,27 @@ fn console_tokens_of_earlier_releases_stay_valid() {
         let holder = files.authenticate(facts["console_token"].as_str().unwrap(), Role::Act).unwrap();
         assert_eq!(holder.as_str(), "ann");
     }
+}
+
+/// A host that cannot read this file has lost the workload's data.
+#[tokio::test]
+async fn the_records_of_the_copier_of_earlier_releases_are_read() {
+    let mut read = 0;
+    for (_, nodes) in releases() {
+        for (node, is_standby) in [("db-1", false), ("web-1", true)] {
+            let directory = nodes.path().join(node).join("copies/wiki");
+            if !directory.exists() {
+                continue;
+            }
+            let files: Arc<dyn Files> = Arc::new(SystemFiles::new(Some(directory), Vec::new()).unwrap());
+            let mut site = Site::new(Arc::new(SystemThreads), Arc::new(BootClock::start().unwrap()));
+            let record = site.record(&files).await.unwrap().unwrap();
+            assert_eq!(record.role == postroad_copier::Role::Standby, is_standby, "{record:?}");
+            assert_eq!(record.copy.map(|copy| (copy.files, copy.bytes)), Some((1, 8)), "{record:?}");
+            read += 1;
+        }
+    }
+    assert!(read >= 2);
 }
 
 /// By these files an upgraded node finds the replicas that still run.

@@ -6,4 +6,5 @@ mod bank;
 mod copies;
 mod disk;
 mod power;
+mod previous;
 mod promotions;

@@ -166,7 +166,7 @@ fn every_control_node_reaches_every_replica() {
 #[test]
 fn an_earlier_node_or_keeper_refuses_clearly_and_its_output_is_read() {
     let _turn = turn::shared();
-    let mut hosts = hosts_of(Release::Previous, 2);
+    let mut hosts = hosts_of(Release::Third, 2);
     runs_workloads(&hosts, 1);
     hosts.init_cluster();
     join(&mut hosts, 1, "web-1", "node");

@@ -9,6 +9,7 @@ mod support {
     pub(crate) mod balancer;
     pub(crate) mod browser;
     pub(crate) mod containers;
+    pub(crate) mod data_hosts;
     pub(crate) mod datacenter;
     pub(crate) mod deploys;
     pub(crate) mod engines;

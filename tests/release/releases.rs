@@ -13,16 +13,21 @@ pub(crate) enum Release {
     /// It reads level 1.
     Second,
     /// It reads level 2.
-    Previous,
+    Third,
+    /// It reads level 3.
+    Fourth,
     This,
 }
 
 impl Release {
+    pub(crate) const PREVIOUS: Self = Self::Fourth;
+
     pub(crate) fn program(self) -> PathBuf {
         let commit = match self {
             Self::First => "eb353e5",
             Self::Second => "ce361c7",
-            Self::Previous => "28d9111",
+            Self::Third => "28d9111",
+            Self::Fourth => "982b678",
             Self::This => return THIS_PROGRAM.into(),
         };
         let directory = env::var_os("POSTROAD_RELEASES").expect("run these tests by .ci/run release");

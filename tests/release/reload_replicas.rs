@@ -134,9 +134,15 @@ fn a_replica_of_the_second_release_runs_on_through_a_reload() {
 }
 
 #[test]
+fn a_replica_of_the_third_release_runs_on_through_a_reload() {
+    let _turn = turn::shared();
+    assert_replica_runs_on(Release::Third);
+}
+
+#[test]
 fn a_replica_of_the_previous_release_runs_on_through_a_reload() {
     let _turn = turn::shared();
-    assert_replica_runs_on(Release::Previous);
+    assert_replica_runs_on(Release::PREVIOUS);
 }
 
 fn assert_replica_runs_on(release: Release) {

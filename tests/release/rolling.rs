@@ -2,6 +2,7 @@
 
 use std::process::Stdio;
 
+use postroad_core::level::Level;
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -133,16 +134,26 @@ fn control_nodes_are_upgraded_last_and_a_plain_node_goes_back() {
 #[test]
 fn a_fleet_of_the_previous_release_is_upgraded_and_goes_back_at_its_level() {
     let _turn = turn::alone();
-    let mut fleet = Fleet::of(Release::Previous);
+    upgrade_and_go_back(Release::PREVIOUS, 3);
+}
+
+#[test]
+fn a_fleet_of_the_third_release_is_upgraded_and_goes_back_at_its_level() {
+    let _turn = turn::alone();
+    upgrade_and_go_back(Release::Third, 2);
+}
+
+fn upgrade_and_go_back(release: Release, level: u64) {
+    let mut fleet = Fleet::of(release);
     change_release(&mut fleet, WEB, Release::This);
     upgrade_controls(&mut fleet);
     change_release(&mut fleet, DB, Release::This);
     fleet.change_everything(2);
     let is_upgraded = |node: &Value| node["release"] == postroad::boot::RELEASE;
     let list = fleet.hosts.until(0, "node list", |list| list["nodes"].as_array().unwrap().iter().all(is_upgraded));
-    assert_eq!((list["level"].as_u64(), highest_level(&list)), (Some(2), Some(3)));
+    assert_eq!((list["level"].as_u64(), highest_level(&list)), (Some(level), Some(u64::from(Level::NEWEST.0))));
     for host in [0, DB] {
-        change_release(&mut fleet, host, Release::Previous);
+        change_release(&mut fleet, host, release);
     }
     fleet.elect(0);
     fleet.change_everything(2);

@@ -25,7 +25,7 @@ const CONTROL: usize = 0;
 const WEB: usize = 1;
 
 /// The version to which the tests of updates lead.
-const NEXT: &str = "0.3.1";
+const NEXT: &str = "0.4.1";
 
 /// The space of the small disk beyond what a release must leave free.
 const SPARE_BYTES: u64 = 4 << 20;
@@ -141,7 +141,7 @@ fn an_update_is_repeated_for_a_node_that_has_lost_it_and_is_restored_paused_aban
     hosts.start(WEB);
     hosts.until(CONTROL, "status", |status| {
         let problems = status["problems"].to_string();
-        problems.contains("UPDATE_NODE_BEHIND") && problems.contains("since the update to 0.3.1: web-1")
+        problems.contains("UPDATE_NODE_BEHIND") && problems.contains("since the update to 0.4.1: web-1")
     });
     hosts.say(CONTROL, &start).done();
     until_releases(&hosts, [NEXT; 2]);
@@ -165,7 +165,7 @@ fn an_update_is_repeated_for_a_node_that_has_lost_it_and_is_restored_paused_aban
     let abandoned = hosts.command(CONTROL, &["update", "abandon", "--yes"]).output().unwrap();
     let said = String::from_utf8_lossy(&abandoned.stdout);
     assert!(said.contains("is abandoned: 0 of 2 nodes done; the release runs on web-1"), "{abandoned:?}");
-    assert_eq!(hosts.say(CONTROL, "update confirm --yes").done()["level"], 3);
+    assert_eq!(hosts.say(CONTROL, "update confirm --yes").done()["level"], postroad_core::level::Level::NEWEST.0);
     hosts.say(CONTROL, "update restore --yes").failed(3, "UPDATE_FINAL");
     let audit = hosts.say(CONTROL, "audit").done().to_string();
     assert!(["has finished", "was abandoned", "was confirmed"].iter().all(|line| audit.contains(line)), "{audit}");

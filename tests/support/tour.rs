@@ -45,11 +45,18 @@ pub(crate) struct Program {
     /// Whether it is the second release, which lacks some routes of the first.
     is_second: bool,
     is_third: bool,
+    is_fourth: bool,
 }
 
 impl Program {
     pub(crate) fn own() -> Self {
-        Self { path: env!("CARGO_BIN_EXE_postroad").into(), is_first: false, is_second: false, is_third: false }
+        Self {
+            path: env!("CARGO_BIN_EXE_postroad").into(),
+            is_first: false,
+            is_second: false,
+            is_third: false,
+            is_fourth: false,
+        }
     }
 
     pub(crate) fn at(path: PathBuf) -> Self {
@@ -61,6 +68,7 @@ impl Program {
             is_first,
             is_second: !is_first && version.ends_with(b" 0.1.0\n"),
             is_third: version.ends_with(b" 0.2.0\n"),
+            is_fourth: version.starts_with(b"postroad 0.3.0"),
         }
     }
 
@@ -212,6 +220,7 @@ impl Tour {
             (step.needs_second && is_first)
                 || (step.needs_third && is_before_third)
                 || (step.needs_fourth && (self.of_nodes.is_third || self.of_commands.is_third))
+                || (step.needs_fifth && (self.of_nodes.is_fourth || self.of_commands.is_fourth))
                 || (step.is_lost_in_second && self.of_nodes.is_second)
         };
         script::section(section).into_iter().filter(|step| !is_lacking(step)).collect()

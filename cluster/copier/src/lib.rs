@@ -24,6 +24,8 @@ mod send;
 mod site;
 mod standby;
 mod stored;
+#[cfg(test)]
+mod tests;
 mod walk;
 mod wire;
 mod work;

@@ -33,6 +33,8 @@ pub(crate) struct Step {
     pub(crate) needs_third: bool,
     /// Whether the first three releases do.
     pub(crate) needs_fourth: bool,
+    /// Whether the first four releases do.
+    pub(crate) needs_fifth: bool,
     pub(crate) node: String,
     pub(crate) line: String,
     /// A pointer into the JSON, and the text of the value that it waits for; without a text, any value but null.
@@ -53,6 +55,7 @@ impl Step {
         step.is_lost_in_second = text.starts_with('-');
         step.needs_third = text.starts_with('*');
         step.needs_fourth = text.starts_with("**");
+        step.needs_fifth = text.starts_with("***");
         for part in parts {
             match part.split(' ').collect::<Vec<_>>()[..] {
                 ["until", pointer] => step.until = Some((pointer.to_owned(), None)),

@@ -6,11 +6,12 @@ use postroad_actors::{identity::NodeIdentity, relays::StoredSetbacks, setup::Set
 use postroad_cluster::{
     balancer::database::memory::Memory,
     control::wire::raft::LogRecord,
+    health::view::HealthView,
     id::{Name, NodeId, Role},
     limits::POLICY_LEASE_RENEW_INTERVAL,
     relays::revocation::SignedRevocations,
     state::ClusterState,
-    workload::lease::voter::VoteRecord,
+    workload::{lease::voter::VoteRecord, spare::voter::SpareVotes},
 };
 use postroad_core::codec;
 use postroad_runtime::inspect::ROWS_SECONDS;
@@ -273,6 +274,8 @@ fn every_row_of_the_databases_is_read() {
                     "voted" => votes += codec::decode::<VoteRecord>(&bytes).map(|_| 1).unwrap(),
                     "balancer" => memories.push(codec::decode::<Memory>(&bytes).unwrap()),
                     "setbacks" => assert!(!serde_json::from_slice::<Vec<StoredSetbacks>>(&bytes).unwrap().is_empty()),
+                    "spares" => drop(codec::decode::<SpareVotes>(&bytes).unwrap()),
+                    "health" => assert_eq!(codec::decode::<HealthView>(&bytes).unwrap().targets.len(), 1),
                     // The tests above prove these: no link and no workload runs without them.
                     "accepted" | "asked" | "signed" => {}
                     other => panic!("{release:?}: no test reads the row {other} of {name}"),

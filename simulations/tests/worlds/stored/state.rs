@@ -7,6 +7,7 @@ use postroad_cluster::{
     setting::Setting,
     state::ClusterState,
     workload::{
+        data::Origin,
         policy::Policy,
         record::{FailoverSpeed, WorkloadRecord},
     },
@@ -65,9 +66,25 @@ pub(super) fn assert_whole(state: &ClusterState, release: Release) {
         assert!(state.alerts.open.values().any(|alert| alert.notified.is_some()), "{:?}", state.alerts);
     }
     if release.format >= 2 {
-        assert_eq!((state.level, links[0].is_reserved, links[1].is_reserved), (Level(2), false, true));
+        assert_eq!((state.level, links[0].is_reserved, links[1].is_reserved), (Level(release.format), false, true));
         assert_secret_and_history(state);
     }
+    if release.format >= 3 {
+        assert_data_and_spares(state);
+    }
+}
+
+fn assert_data_and_spares(state: &ClusterState) {
+    let workloads = &state.workloads.workloads;
+    let wiki = &workloads[&name("wiki")];
+    assert_eq!(wiki.spec.data.directories, ["/srv/pages"]);
+    assert_eq!(wiki.spec.data.copy_every_seconds, Some(20));
+    assert_eq!(wiki.spec.request_buffer_bytes, Some(2 << 20));
+    let ownership = wiki.ownership.as_ref().unwrap();
+    assert_eq!((ownership.owner, ownership.standby), (DB, Some(WEB)));
+    assert!(matches!(ownership.origin, Origin::Moved(_)), "{ownership:?}");
+    assert!(!workloads[&name("pinned")].has_lease());
+    assert_eq!(workloads[&name("several")].spares.voters, [AMS_1, AMS_2, FRA].into());
 }
 
 fn assert_servers(state: &ClusterState) {
@@ -92,6 +109,9 @@ fn assert_workloads(state: &ClusterState, release: Release) {
     let workloads = &state.workloads.workloads;
     let mut expected = vec!["available", "pinned", "secretive", "several", "stopped", "strict"];
     expected.retain(|name| release.format >= 2 || *name != "secretive");
+    if release.format >= 3 {
+        expected.push("wiki");
+    }
     assert_eq!(names(workloads.keys()), expected);
     let strict = Policy { failback_delay_seconds: Some(300), ..Policy::STRICT };
     let several = Policy { replicas: 2, max_surge: 1, ..Policy::STRICT };
