@@ -5,3 +5,4 @@ mod copier;
 mod freeze;
 mod moves;
 mod status;
+mod users;

@@ -120,6 +120,12 @@ pub trait Files: Send + Sync + fmt::Debug + 'static {
         Ok(())
     }
 
+    /// Fails if the host does not allow this owner, mode or attributes in this place. It changes nothing.
+    #[doc(hidden)]
+    fn check_allowed(&self, _place: Place<'_>, _about: &About, _attributes: &Attributes) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Puts the names in a directory on the disk.
     fn sync_directory(&self, place: Place<'_>) -> io::Result<()>;
 

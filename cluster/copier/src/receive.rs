@@ -281,6 +281,7 @@ impl Intake {
     /// What fails only when the journal is applied would leave neither generation.
     fn try_item(&mut self, disk: &Disk, key: &Key, item: &Item) -> Result<(), Error> {
         let Some(about) = described(item) else { return Ok(()) };
+        disk.at("store", key.place(), |files| files.check_allowed(key.place(), &about, &item.attributes))?;
         let bits = u64::BITS - about.stamp.size.leading_zeros();
         if !self.tried.insert((key.root, item.user, item.group, bits, item.attributes.clone())) {
             return Ok(());

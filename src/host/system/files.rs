@@ -1,8 +1,10 @@
 //! The real files of a workload. Containers choose the names in them and change those while they are read, so every path is
 //! resolved by the kernel within its root, to a descriptor that opens nothing. All else is done through that descriptor.
 
+mod confined;
 mod metadata;
 mod open;
+mod user;
 
 use std::{
     ffi::OsStr,
@@ -25,6 +27,8 @@ use rustix::{
     time::{ClockId, clock_gettime},
 };
 
+#[doc(hidden)]
+pub use self::{confined::ConfinedFiles, user::FileUser};
 use self::{
     metadata::{about, in_proc, nanoseconds, stat},
     open::OpenFile,

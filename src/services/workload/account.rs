@@ -22,7 +22,7 @@ pub(super) struct Account {
 pub(super) struct Identity {
     pub(super) user: u32,
     pub(super) group: u32,
-    groups: Vec<u32>,
+    pub(super) groups: Vec<u32>,
 }
 
 impl Identity {

@@ -1,8 +1,10 @@
 //! The node's port to the data of workloads on this host: where it is, and whether it can be copied soundly.
 //!
 //! - `fitness`: the paths and file systems that are refused
+//! - `rights`: the user whose rights the copier has
 
 mod fitness;
+mod rights;
 
 use std::{
     env::consts::ARCH,
@@ -27,7 +29,7 @@ use postroad_cluster::{
 use postroad_copier::{Error, estimate, files::Files, ports::Threads};
 use postroad_host::system::{
     clock::BootClock,
-    files::{SystemFiles, SystemThreads},
+    files::{ConfinedFiles, FileUser, SystemFiles, SystemThreads},
 };
 use tokio::{task::spawn_blocking, time::timeout};
 
@@ -54,10 +56,15 @@ const OPEN_MAX: Duration = Duration::from_mins(1);
 pub(super) struct SystemData {
     /// The node's data directory.
     node: PathBuf,
+    /// The host's `workload.run`. A host that has turned it off still has its records.
+    is_host: bool,
+    /// The host's `workload.users`.
+    pub(super) allowed_users: Option<Vec<String>>,
     pub(super) engine: Option<SystemEngine>,
 }
 
 /// A root, as this host has it.
+#[derive(Clone)]
 struct Found {
     root: DataRoot,
     /// Without symbolic links.
@@ -97,9 +104,23 @@ fn make_directory(path: &Path, mode: u32) -> io::Result<()> {
     File::open(parent)?.sync_all()
 }
 
+/// Makes the directory above a root, with the rights that the copier has for that root.
+fn make_parent(path: &Path, user: Option<&FileUser>) -> io::Result<()> {
+    let Some(user) = user else { return make_directory(path, 0o755) };
+    user.act(|| make_directory(path, 0o755)).map_err(|error| {
+        let advice = "Create the data's directory on this host, and give it to that user";
+        io::Error::other(format!("the user {} cannot make {}: {error}. {advice}", user.user, path.display()))
+    })
+}
+
 impl SystemData {
-    pub(super) fn new(node: &Path) -> Self {
-        Self { node: node.canonicalize().unwrap_or_else(|_| node.to_owned()), engine: None }
+    pub(super) fn new(node: &Path, is_host: bool) -> Self {
+        Self {
+            node: node.canonicalize().unwrap_or_else(|_| node.to_owned()),
+            is_host,
+            allowed_users: None,
+            engine: None,
+        }
     }
 
     fn own(&self, name: &str) -> PathBuf {
@@ -111,8 +132,32 @@ impl SystemData {
         self.engine.as_ref().ok_or_else(|| Error::Unsound(advice.to_owned()))
     }
 
+    /// The user whose rights the copier has for the data of this program, if not the node's.
+    async fn user_for(&self, program: &ProgramSpec) -> Result<Option<FileUser>, Error> {
+        let Some(allowed) = self.allowed_users.clone() else { return Ok(None) };
+        if program.workload_kind().needs_engine() {
+            // The limit does not apply to containers, provided that the host allows those.
+            self.engine()?;
+            return Ok(None);
+        }
+        let settings = program.settings.clone();
+        on_disk(move || Ok(rights::for_process(&settings, &allowed))).await?
+    }
+
+    /// A measurement names no user, so it may read what any workload on this host could.
+    async fn users_for_measuring(&self) -> Result<Vec<Option<FileUser>>, Error> {
+        match self.allowed_users.clone() {
+            Some(allowed) if self.engine.is_none() => on_disk(move || Ok(rights::for_each_user(&allowed))).await,
+            _ => Ok(vec![None]),
+        }
+    }
+
     /// Finds a root, and judges its place. It makes nothing.
     async fn find(&self, workload: &Name, root: &DataRoot) -> Result<Found, Error> {
+        if !self.is_host {
+            let advice = "this host runs no workloads. Set run under [workload] in its postroad.toml";
+            return Err(Error::Unsound(advice.to_owned()));
+        }
         let volume = match root {
             DataRoot::Volume(name) => self.engine()?.volume(name).await.map_err(engine_failed)?,
             DataRoot::Path(path) => Volume::Bound(path.into()),
@@ -200,7 +245,12 @@ impl SystemData {
         Ok(format!("{ARCH} with the user {user} and the group {group}"))
     }
 
-    async fn files(&self, own: Option<PathBuf>, all: Vec<Found>) -> Result<Arc<dyn Files>, Error> {
+    async fn files(
+        &self,
+        own: Option<PathBuf>,
+        all: Vec<Found>,
+        user: Option<FileUser>,
+    ) -> Result<Arc<dyn Files>, Error> {
         let empty = self.own(EMPTY);
         on_disk(move || {
             own.iter().try_for_each(|own| make_directory(own, 0o700))?;
@@ -208,7 +258,11 @@ impl SystemData {
                 make_directory(&empty, 0o700)?;
             }
             let roots = all.into_iter().map(|found| (name(&found.root), found.path)).collect();
-            Ok(Arc::new(SystemFiles::new(own, roots)?) as Arc<dyn Files>)
+            let files = SystemFiles::new(own, roots)?;
+            Ok(match user {
+                Some(user) => Arc::new(ConfinedFiles::new(files, user)) as Arc<dyn Files>,
+                None => Arc::new(files),
+            })
         })
         .await
     }
@@ -217,6 +271,7 @@ impl SystemData {
         let refuse =
             |all: &[Found]| all.iter().find_map(|it| it.refusal.clone()).map(Error::Unsound).map_or(Ok(()), Err);
         let (mut all, mut platform) = (self.find_all(&workload, &roots).await?, String::new());
+        let user = if all.is_empty() { None } else { self.user_for(&program).await? };
         if purpose != DataPurpose::Look && !all.is_empty() {
             let needs_engine = program.workload_kind().needs_engine();
             let running = self.check_users(&workload, &mut all, &[], needs_engine).await?;
@@ -237,9 +292,10 @@ impl SystemData {
                 return Err(Error::Failed(format!("{} was removed as soon as it was made", name(&found.root))));
             }
             let above: Vec<PathBuf> = all.iter().filter_map(|found| found.path.parent().map(Path::to_owned)).collect();
-            on_disk(move || above.iter().try_for_each(|path| make_directory(path, 0o755))).await?;
+            let user = user.clone();
+            on_disk(move || above.iter().try_for_each(|path| make_parent(path, user.as_ref()))).await?;
         }
-        Ok(OpenData { files: self.files(Some(self.own(workload.as_str())), all).await?, platform })
+        Ok(OpenData { files: self.files(Some(self.own(workload.as_str())), all, user).await?, platform })
     }
 
     async fn measure_now(&self, Measure { workload, roots, original }: Measure) -> Result<Measured, Error> {
@@ -257,7 +313,14 @@ impl SystemData {
             fit.extend((is_there && found.refusal.is_none()).then_some(found));
         }
         let clock = BootClock::start().map_err(|error| Error::Failed(format!("could not start a clock: {error}")))?;
-        match estimate(&self.files(None, fit).await?, &*self.threads(), &clock).await {
+        let mut estimated = Err(Error::Unsound("workload.users names no user that this host has".to_owned()));
+        for user in self.users_for_measuring().await? {
+            estimated = estimate(&self.files(None, fit.clone(), user).await?, &*self.threads(), &clock).await;
+            if estimated.is_ok() {
+                break;
+            }
+        }
+        match estimated {
             Ok(found) => {
                 let fit = measured.roots.iter_mut().filter(|root| root.is_there && root.refusal.is_none());
                 fit.zip(found.roots).for_each(|(root, figures)| (root.files, root.bytes) = figures);

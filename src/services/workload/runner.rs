@@ -81,12 +81,13 @@ impl SystemReplicaRunner {
                 format!("could not make the directory for replicas of workloads in {}: {error}", data.display());
             Failure::failed("COPIES", message).hint("Check its owner and the disk")
         });
-        opened.map(|replicas| Self { replicas, is_host, allowed_users: None, data: SystemData::new(data) })
+        opened.map(|replicas| Self { replicas, is_host, allowed_users: None, data: SystemData::new(data, is_host) })
     }
 
-    /// Starts only replicas whose user is among these, which are the host's `workload.users`.
+    /// Starts replicas and copies their data only as these users, which are the host's `workload.users`.
     #[must_use]
-    pub fn allowing(self, allowed_users: Option<Vec<String>>) -> Self {
+    pub fn allowing(mut self, allowed_users: Option<Vec<String>>) -> Self {
+        self.data.allowed_users.clone_from(&allowed_users);
         Self { allowed_users, ..self }
     }
 

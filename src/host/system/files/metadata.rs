@@ -139,10 +139,13 @@ pub(super) fn describe(found: &OwnedFd, wanted: &About, attributes: &Attributes)
     if has_mode {
         unix::chmod(&path, Mode::from_raw_mode(wanted.mode))?;
     }
-    let modified = wanted.stamp.modified;
+    set_modified(found, wanted.stamp.modified)
+}
+
+pub(super) fn set_modified(found: &OwnedFd, modified: i64) -> io::Result<()> {
     let times = Timestamps {
         last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
         last_modification: Timespec { tv_sec: modified.div_euclid(SECOND), tv_nsec: modified.rem_euclid(SECOND) },
     };
-    Ok(unix::utimensat(CWD, &path, &times, AtFlags::empty())?)
+    Ok(unix::utimensat(CWD, in_proc(found), &times, AtFlags::empty())?)
 }

@@ -1,0 +1,171 @@
+//! The files of a process on a host that limits its users. The copier reaches them with the rights of the process's user.
+//!
+//! It uses the node's rights for three things that ordinary data needs, and that give the user no access to anything: the
+//! group of the user's own files, the time of files that the user may write, and seeing that `lost+found` is empty.
+
+use std::{io, os::fd::OwnedFd};
+
+use postroad_copier::files::{About, Attributes, File, Files, New, Place, Root, Space};
+use rustix::fs::{self as unix, Access, AtFlags, CWD, Gid};
+
+use super::{
+    SystemFiles,
+    metadata::{self, about, in_proc, stat},
+    user::FileUser,
+};
+
+const SET_USER: u32 = 0o4000;
+const SET_GROUP: u32 = 0o2000;
+
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct ConfinedFiles {
+    files: SystemFiles,
+    user: FileUser,
+}
+
+impl ConfinedFiles {
+    pub const fn new(files: SystemFiles, user: FileUser) -> Self {
+        Self { files, user }
+    }
+
+    fn refusal(&self) -> io::Error {
+        let FileUser { user, group, .. } = &self.user;
+        let advice = format!(
+            "workload.users limits copies to the rights of the user {user}. Give the data's directory to that user on \
+             each host: mkdir -p, then chown -R {user}:{group}"
+        );
+        io::Error::new(io::ErrorKind::PermissionDenied, advice)
+    }
+
+    /// Works on the data as the user, and on the copier's own directory as the node.
+    fn act<T>(&self, root: Root, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        if root == Root::Own {
+            return work();
+        }
+        self.user.act(|| match work() {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Err(self.refusal()),
+            result => result,
+        })
+    }
+
+    /// Whether such a file is the user's own, and gives nobody a group that the user lacks.
+    fn is_own(&self, file: &About) -> bool {
+        file.user == self.user.user && (file.mode & SET_GROUP == 0 || self.user.is_in(file.group))
+    }
+
+    /// Refuses every change to the metadata of somebody else's file, but for the new time that a write would give it.
+    fn check_foreign(&self, root: Root, found: &OwnedFd, wanted: &About, attributes: &Attributes) -> io::Result<()> {
+        let present = about(&stat(found, c"")?);
+        let rights = |file: &About| (file.kind, file.user, file.group, file.mode);
+        self.act(root, || {
+            if rights(&present) != rights(wanted) || metadata::attributes(found)? != *attributes {
+                return Err(self.refusal());
+            }
+            if present.stamp.modified != wanted.stamp.modified {
+                unix::accessat(CWD, in_proc(found), Access::WRITE_OK, AtFlags::EACCESS)?;
+            }
+            Ok(())
+        })
+    }
+}
+
+impl Files for ConfinedFiles {
+    fn roots(&self) -> &[String] {
+        self.files.roots()
+    }
+
+    fn now(&self) -> i64 {
+        self.files.now()
+    }
+
+    fn about(&self, place: Place<'_>) -> io::Result<Option<About>> {
+        self.act(place.root, || self.files.about(place))
+    }
+
+    fn list(&self, place: Place<'_>) -> io::Result<Vec<(Vec<u8>, About)>> {
+        // Data that has a disk to itself has this directory of root's.
+        if place.path == b"lost+found" && self.files.list(place).is_ok_and(|entries| entries.is_empty()) {
+            return Ok(Vec::new());
+        }
+        self.act(place.root, || self.files.list(place))
+    }
+
+    fn link_target(&self, place: Place<'_>) -> io::Result<Vec<u8>> {
+        self.act(place.root, || self.files.link_target(place))
+    }
+
+    fn attributes(&self, place: Place<'_>) -> io::Result<Attributes> {
+        self.act(place.root, || self.files.attributes(place))
+    }
+
+    fn open(&self, place: Place<'_>) -> io::Result<Box<dyn File>> {
+        self.act(place.root, || self.files.open(place))
+    }
+
+    fn open_to_write(&self, place: Place<'_>) -> io::Result<Box<dyn File>> {
+        let file = self.act(place.root, || self.files.open_to_write(place))?;
+        let present = file.about()?;
+        // The node writes through the descriptor, and the kernel does not clear these bits when root writes.
+        if present.mode & (SET_USER | SET_GROUP) != 0 && !self.is_own(&present) {
+            return Err(self.refusal());
+        }
+        Ok(file)
+    }
+
+    fn make(&self, place: Place<'_>, new: New<'_>) -> io::Result<()> {
+        self.act(place.root, || self.files.make(place, new))
+    }
+
+    fn remove(&self, place: Place<'_>) -> io::Result<()> {
+        self.act(place.root, || self.files.remove(place))
+    }
+
+    fn rename(&self, root: Root, from: &[u8], to: &[u8]) -> io::Result<()> {
+        self.act(root, || self.files.rename(root, from, to))
+    }
+
+    fn describe(&self, place: Place<'_>, wanted: &About, attributes: &Attributes) -> io::Result<()> {
+        let found = self.act(place.root, || self.files.find(place))?;
+        let present = about(&stat(&found, c"")?);
+        if present.user != self.user.user || !self.is_own(wanted) {
+            self.check_foreign(place.root, &found, wanted, attributes)?;
+            return metadata::set_modified(&found, wanted.stamp.modified);
+        }
+        // `chown -R USER` leaves files in root's group, which the user could not give them.
+        if present.group != wanted.group {
+            unix::chownat(&found, c"", None, Some(Gid::from_raw(wanted.group)), AtFlags::EMPTY_PATH)?;
+        }
+        self.act(place.root, || metadata::describe(&found, wanted, attributes))
+    }
+
+    fn try_describe(&self, root: Root, wanted: &About, attributes: &Attributes) -> io::Result<()> {
+        // `check_allowed` judges the owner.
+        let own = About { user: self.user.user, group: self.user.group, ..*wanted };
+        self.act(root, || self.files.try_describe(root, &own, attributes))
+    }
+
+    fn check_allowed(&self, place: Place<'_>, wanted: &About, attributes: &Attributes) -> io::Result<()> {
+        let present = self.about(place)?;
+        if self.is_own(wanted) && present.is_none_or(|file| file.user == self.user.user) {
+            return Ok(());
+        }
+        if present.is_none() {
+            return Err(self.refusal());
+        }
+        let found = self.act(place.root, || self.files.find(place))?;
+        self.check_foreign(place.root, &found, wanted, attributes)
+    }
+
+    fn sync_directory(&self, place: Place<'_>) -> io::Result<()> {
+        self.files.sync_directory(place)
+    }
+
+    fn sync(&self, root: Root) -> io::Result<()> {
+        self.files.sync(root)
+    }
+
+    fn space(&self, root: Root) -> io::Result<Space> {
+        self.files.space(root)
+    }
+}

@@ -1,0 +1,68 @@
+//! Gives one thread of a node that runs as root the rights of another user, so that the kernel judges each access.
+
+use std::io;
+
+use rustix::{
+    process::{Gid, Uid, getegid, geteuid, getgroups},
+    thread::{
+        CapabilitySet, CapabilitySets, capabilities, set_capabilities, set_thread_groups, set_thread_res_gid,
+        set_thread_res_uid,
+    },
+};
+
+/// The numbers of a user, its group and its supplementary groups.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct FileUser {
+    pub user: u32,
+    pub group: u32,
+    pub groups: Vec<u32>,
+}
+
+impl FileUser {
+    /// Does the work with this user's rights alone. Other threads keep their rights.
+    pub fn act<T>(&self, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        let groups: Vec<Gid> = self.groups.iter().copied().map(Gid::from_raw).collect();
+        let own_groups = getgroups()?;
+        let own_capabilities = capabilities(None)?;
+        set_thread_groups(&groups)?;
+        let _own = OwnRights { user: geteuid(), group: getegid(), groups: own_groups, capabilities: own_capabilities };
+        // The real and the saved user stay, so the thread can return, and the user's programs cannot signal it.
+        set_thread_res_gid(None, Gid::from_raw(self.group), None)?;
+        set_thread_res_uid(None, Uid::from_raw(self.user), None)?;
+        // A service's secure bits can keep the kernel from clearing these with the change of user.
+        set_capabilities(None, CapabilitySets { effective: CapabilitySet::empty(), ..own_capabilities })?;
+        work()
+    }
+
+    pub(super) fn is_in(&self, group: u32) -> bool {
+        group == self.group || self.groups.contains(&group)
+    }
+}
+
+/// Gives the thread its rights back when it is dropped, also after a panic.
+struct OwnRights {
+    user: Uid,
+    group: Gid,
+    groups: Vec<Gid>,
+    capabilities: CapabilitySets,
+}
+
+impl OwnRights {
+    fn restore(&self) -> rustix::io::Result<()> {
+        set_thread_res_uid(None, self.user, None)?;
+        set_capabilities(None, self.capabilities)?;
+        set_thread_res_gid(None, self.group, None)?;
+        set_thread_groups(&self.groups)
+    }
+}
+
+impl Drop for OwnRights {
+    fn drop(&mut self) {
+        if let Err(error) = self.restore() {
+            // The thread returns to a pool, where it would make the node's own files as that user.
+            tracing::error!(%error, "a thread could not return to the node's user, so the worker ends");
+            std::process::abort();
+        }
+    }
+}

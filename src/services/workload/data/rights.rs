@@ -1,0 +1,34 @@
+//! Whose rights the copier has on a host that sets `workload.users`. Without a user, it has those of the node.
+
+use nix::unistd::{Gid, Uid};
+use postroad_cluster::workload::settings::ProcessSettings;
+use postroad_copier::Error;
+use postroad_host::system::files::FileUser;
+
+use crate::workload::account::{Account, Identity};
+
+fn find_user(settings: &ProcessSettings, allowed: &[String]) -> Result<Option<FileUser>, Error> {
+    let account = Account::find(settings, Some(allowed), (Uid::effective(), Gid::effective()))
+        .map_err(|error| Error::Unsound(format!("{error}. {}", error.hint())))?;
+    Ok(account.identity.map(|Identity { user, group, groups }| FileUser { user, group, groups }))
+}
+
+/// The rights for the data of a process. It fails if the host does not allow the process's user.
+pub(super) fn for_process(settings: &ProcessSettings, allowed: &[String]) -> Result<Option<FileUser>, Error> {
+    let user = find_user(settings, allowed)?;
+    let allows_nodes_user = find_user(&ProcessSettings::default(), allowed).is_ok();
+    Ok(if allows_nodes_user { None } else { user })
+}
+
+/// The rights of each allowed user that this host has.
+pub(super) fn for_each_user(allowed: &[String]) -> Vec<Option<FileUser>> {
+    let mut all = Vec::new();
+    for entry in allowed {
+        let mut names = entry.splitn(2, ':').map(str::to_owned);
+        let settings = ProcessSettings { user: names.next(), group: names.next(), ..ProcessSettings::default() };
+        if let Ok(user) = find_user(&settings, allowed) {
+            all.push(user);
+        }
+    }
+    all
+}

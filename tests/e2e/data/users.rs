@@ -1,0 +1,110 @@
+//! The copier keeps to what a host's own configuration allows. Each host's `/srv` is a temporary directory.
+
+use std::{
+    fs::{self, Permissions},
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown},
+    path::Path,
+};
+
+use crate::support::{
+    data_hosts::{DATA, DataHosts},
+    turn,
+};
+
+const FRA: usize = 1;
+const PAR: usize = 2;
+const NOBODY: u32 = 65_534;
+
+fn set_mode(path: &Path, mode: u32) {
+    fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
+}
+
+fn allow_only_nobody(fleet: &DataHosts, host: usize) {
+    fleet.bed.configure(host, "users = \"nobody\"\n");
+    fleet.hosts().say(host, "node reload").done();
+}
+
+/// Runs a process of nobody's on fra-1, and waits until par-1 has a copy that was made with root's rights.
+fn copy_without_limits(fleet: &DataHosts) {
+    let run = fleet.program("app", "#!/bin/sh\nmktemp -p /srv/data\nexec sleep 1000\n");
+    let options = "--user nobody --on fra-1 --on par-1 --copy-every 2 --max-pause 10";
+    fleet.hosts().say(0, &format!("workload add app --run {run} --data-in {DATA} {options}")).done();
+    fleet.hosts().until(0, "workload data app", |data| data["copy"].is_object());
+}
+
+#[track_caller]
+fn await_trouble(fleet: &DataHosts, parts: &[&str]) {
+    fleet.hosts().until(0, "workload data app", |data| {
+        let troubles = data["troubles"].to_string();
+        parts.iter().all(|part| troubles.contains(part))
+    });
+}
+
+#[test]
+fn files_of_root_are_neither_read_nor_discarded() {
+    let _turn = turn::shared();
+    let Some(fleet) = DataHosts::start() else { return };
+    let data = fleet.create_data(FRA);
+    set_mode(&data, 0o755);
+    fs::write(data.join("ledger"), "old").unwrap();
+    set_mode(&data.join("ledger"), 0o600);
+    copy_without_limits(&fleet);
+
+    allow_only_nobody(&fleet, FRA);
+    fs::write(data.join("ledger"), "new").unwrap();
+    await_trouble(&fleet, &["ledger", "workload.users"]);
+
+    allow_only_nobody(&fleet, PAR);
+    let discarding = fleet.hosts().begin(0, "workload data app --discard par-1 --yes");
+    await_trouble(&fleet, &["cannot remove", "workload.users"]);
+    assert_eq!(fs::read_to_string(fleet.data(PAR).join("ledger")).unwrap(), "old");
+
+    chown(fleet.data(PAR), Some(NOBODY), None).unwrap();
+    fleet.hosts().say(PAR, "node reload").done();
+    fleet.bed.eventually("what nobody may delete is discarded", || !fleet.data(PAR).join("ledger").exists());
+    discarding.end();
+}
+
+#[test]
+fn an_earlier_copy_still_moves_and_no_setuid_file_of_root_arrives() {
+    let _turn = turn::shared();
+    let Some(fleet) = DataHosts::start() else { return };
+    let data = fleet.create_data(FRA);
+    fs::write(data.join("readme"), "of root").unwrap();
+    fs::create_dir(data.join("lost+found")).unwrap();
+    set_mode(&data.join("lost+found"), 0o700);
+    copy_without_limits(&fleet);
+    allow_only_nobody(&fleet, PAR);
+
+    let staged = data.with_file_name("staged");
+    for (name, user, mode) in [("setuid", 0, 0o4755), ("setgid", NOBODY, 0o2755)] {
+        fs::write(&staged, "text").unwrap();
+        chown(&staged, Some(user), Some(0)).unwrap();
+        set_mode(&staged, mode);
+        fs::rename(&staged, data.join(name)).unwrap();
+        await_trouble(&fleet, &[name, "workload.users"]);
+        assert!(!fleet.data(PAR).join(name).exists());
+        fs::remove_file(data.join(name)).unwrap();
+    }
+
+    fs::write(data.join("rows"), "of nobody").unwrap();
+    chown(data.join("rows"), Some(NOBODY), Some(0)).unwrap();
+    allow_only_nobody(&fleet, FRA);
+    fleet.hosts().say(0, "workload move app par-1").done();
+    let rows = fs::metadata(fleet.data(PAR).join("rows")).unwrap();
+    assert_eq!((rows.uid(), rows.gid(), rows.len()), (NOBODY, 0, 9));
+    fleet.hosts().say(0, "workload move app fra-1").done();
+}
+
+#[test]
+fn a_host_that_no_longer_runs_workloads_takes_no_copy() {
+    let _turn = turn::shared();
+    let Some(fleet) = DataHosts::start() else { return };
+    let data = fleet.create_data(FRA);
+    copy_without_limits(&fleet);
+    fleet.hosts().configure(PAR, "");
+    fleet.hosts().say(PAR, "node reload").done();
+    fs::write(data.join("later"), "text").unwrap();
+    await_trouble(&fleet, &["this host runs no workloads"]);
+    assert!(!fleet.data(PAR).join("later").exists());
+}
