@@ -27,6 +27,7 @@ mod capability;
 pub mod changes;
 mod epochs;
 pub mod forced;
+mod former_control;
 mod hooks;
 mod level;
 mod link;

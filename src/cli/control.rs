@@ -194,6 +194,7 @@ fn recover(context: &Context, lost: &[String], yes: bool) -> Result<Output, Fail
             human.extend(["\n  ", &again]);
         }
     }
+    human.push_str("\n\nUnused tokens are revoked. If a lost host was stolen, give every secret a new value.");
     let lost: Vec<&str> = recovered.lost.iter().map(|(name, _)| name.as_str()).collect();
     Ok(Output::new(json!({ "cluster": recovered.cluster, "lost": lost }), human))
 }

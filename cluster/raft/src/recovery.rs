@@ -123,6 +123,8 @@ impl StoppedMember {
         if self.state.time > wall.after(CLOCK_AHEAD_MAX) {
             self.state.apply(next(), command(Action::TimeReset));
         }
+        // The lost hosts have what proves each token, and perhaps the only record that one was used or revoked.
+        self.state.revoke_open_tokens(self.state.time.max(wall));
         let mut left = Vec::new();
         for node in lost {
             let refused = self.state.apply(next(), command(Action::NodeRemove { node })).refusal().cloned();

@@ -3,7 +3,7 @@
 use postroad_core::{collect::Collect, time::WallTime};
 
 pub use self::report::ForcedRemoval;
-use super::{Change, ClusterState, audit::RemovalLine, capability::hooks_by_stage};
+use super::{Change, ClusterState, audit::RemovalLine, capability::hooks_by_stage, former_control};
 use crate::{
     capability::Entry,
     id::{Generation, LinkId, Name, NodeId, Version},
@@ -23,7 +23,10 @@ impl ClusterState {
     #[must_use]
     pub fn forced_removal(&self, node: NodeId) -> ForcedRemoval {
         let entry = Entry { version: Version(self.version.0 + 1), at: self.time };
-        ForcedRemoval { changes: self.clone().remove_with_dependants(entry, node), ..self.known_to(node) }
+        // What a host has read does not depend on the level, although what the log does about it does.
+        let mut newest = self.clone();
+        newest.level = self.level.max(former_control::LEVEL);
+        ForcedRemoval { changes: self.clone().remove_with_dependants(entry, node), ..newest.known_to(node) }
     }
 
     fn known_to(&self, node: NodeId) -> ForcedRemoval {
@@ -52,13 +55,15 @@ impl ClusterState {
 
     /// Removes and revokes a node, and returns what that changes beside it.
     pub(super) fn remove_with_dependants(&mut self, entry: Entry, node: NodeId) -> Vec<String> {
+        let was_control = self.counts_as_control(node);
         let mut changes = self.take_off_links(entry, node);
         for hooks in hooks_by_stage() {
             changes.append(&mut hooks.take_node_off(self, entry, node));
         }
         self.nodes.remove(&node);
+        self.issuers.remove(&node);
         // The log of a control node holds what proves each token.
-        if self.issuers.remove(&node).is_some() && self.revoke_open_tokens(entry.at) {
+        if was_control && self.revoke_open_tokens(entry.at) {
             changes.push("all unused tokens are revoked".to_owned());
         }
         self.revoke_node(node);
@@ -101,7 +106,8 @@ impl ClusterState {
     }
 
     /// Returns whether there were any.
-    pub(super) fn revoke_open_tokens(&mut self, now: WallTime) -> bool {
+    #[doc(hidden)]
+    pub fn revoke_open_tokens(&mut self, now: WallTime) -> bool {
         let mut has_revoked = false;
         for token in self.tokens.values_mut().filter(|token| token.is_open(now)) {
             (token.revoked, has_revoked) = (Some(now), true);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use postroad_core::{collect, level::Level};
 
-use super::{Change, ClusterState, NodeRecord};
+use super::{Change, ClusterState, NodeRecord, former_control};
 use crate::{
     command::implied_roles,
     id::{Name, NodeId, Role},
@@ -90,7 +90,12 @@ impl ClusterState {
             let hint = format!("Have other relays take its place first: postroad relay drain {name}");
             return Err(Refusal::new(code::RELAY_NOT_DRAINED, message, hint));
         }
+        let mut line = format!("{name} has the role {role} now");
         if role != Role::Control {
+            let is_demotion = known.roles.contains(&Role::Control) && self.counts_as_control(node);
+            if is_demotion && self.level >= former_control::LEVEL {
+                line = former_control::demotion_line(node, &line);
+            }
             self.issuers.remove(&node);
         }
         let record = self.node_mut(node)?;
@@ -104,6 +109,6 @@ impl ClusterState {
         record.awaits_promotion &= role == Role::Control;
         record.policy_ends = record.policy_ends.filter(|_| role == Role::Relay);
         (record.roles, record.advertised) = (roles, advertised);
-        Ok(Change::made(format!("{name} has the role {role} now")))
+        Ok(Change::made(line))
     }
 }

@@ -11,6 +11,7 @@ use postroad_cluster::{
     id::{NodeId, Role},
     state::{ClusterState, NodeRecord},
 };
+use postroad_core::level::Level;
 use serde_json::json;
 
 use super::{
@@ -111,6 +112,13 @@ impl ApiState {
         // A leader of level 1 would take a forwarded request for an ordinary removal.
         state.check_level(action.needs_level())?;
         let mut output = endpoint::FORCED_REMOVAL.answer(&state.forced_removal(node));
+        // Below level 4 the removal itself leaves the tokens that a former control node knows.
+        if state.level < Level(4) && state.is_former_control(node) {
+            let now = self.context().wall();
+            for (token, _) in state.tokens.iter().filter(|(_, token)| token.is_open(now)) {
+                self.propose(Action::TokenRevoke { token: *token }).await?;
+            }
+        }
         if record.roles.contains(&Role::Control) {
             self.remove_control_forced(call, node).await?;
         } else {

@@ -35,7 +35,7 @@ impl Hooks for Certificate {
         for (_, record) in state.certificates.hosts.iter_mut().filter(|(host, _)| known.contains(*host)) {
             record.replace_now();
         }
-        if state.issuers.contains_key(&node) {
+        if state.counts_as_control(node) {
             state.certificates.retire_account();
         }
         if !state.certificates.is_enabled || known.is_empty() {
@@ -55,7 +55,7 @@ impl Hooks for Certificate {
 
 /// The host names whose private keys a node could read.
 fn hosts_known_to(state: &ClusterState, node: NodeId) -> BTreeSet<String> {
-    let is_control = state.issuers.contains_key(&node);
+    let is_control = state.counts_as_control(node);
     let served = state.secure_hosts(Some(node));
     let mut known = BTreeSet::new();
     for (host, record) in &state.certificates.hosts {

@@ -31,7 +31,7 @@ impl Hooks for Workload {
     }
 
     fn note_known_to(&self, state: &ClusterState, node: NodeId, known: &mut ForcedRemoval) {
-        let is_control = state.issuers.contains_key(&node);
+        let is_control = state.counts_as_control(node);
         // Any node can become a candidate of a workload without a list, by reporting that it runs workloads.
         let may_run = |record: &WorkloadRecord| {
             record.spec.on.is_empty() || record.spec.on.contains(&node) || record.hosts().any(|host| host == node)

@@ -192,3 +192,37 @@ fn values_that_only_a_history_names_give_way_before_the_limit_refuses() {
     assert_eq!(fleet.keys_kept()[..2], [3, 100]);
     assert_eq!(fleet.code(set("other-more", 201, VALUE_BYTES_MAX, false)), code::TOO_MANY);
 }
+
+/// A fleet with a secret that only control nodes know, an open token, and the second control node 2.
+fn with_second_control(level: Level) -> Fleet {
+    let mut fleet = Fleet::new();
+    fleet.state.level = level;
+    fleet.done(set("db", 1, 8, true));
+    fleet.done(create(9, &[Role::Node]));
+    fleet.done(Action::NodeRole { node: NodeId(2), role: Role::Control, advertised: None });
+    fleet.done(Action::IssuerAdd { node: NodeId(2), issuer: issuer(102) });
+    fleet
+}
+
+#[test]
+fn a_demoted_control_node_is_removed_as_a_control_node_however_long_ago_that_was() {
+    let mut fleet = with_second_control(Level::NEWEST);
+    fleet.done(Action::NodeRole { node: NodeId(2), role: Role::Relay, advertised: None });
+    for _ in 0..crate::limits::AUDIT_LINES_MAX {
+        fleet.quick(Action::AuditNote { who: name("ann"), what: "step down".into(), reason: "a test".into() });
+    }
+    assert_eq!(fleet.state.forced_removal(NodeId(2)).secrets, [name("db")].into());
+    assert!(fleet.state.forced_removal(NodeId(3)).secrets.is_empty());
+    fleet.done(Action::NodeRemoveForced { node: NodeId(2) });
+    assert_eq!(fleet.code(enrol(9, enrolment("new", 9, None))), code::TOKEN_REVOKED);
+}
+
+#[test]
+fn at_level_3_the_secrets_of_a_demoted_node_are_named_and_the_log_applies_as_it_did() {
+    let mut fleet = with_second_control(Level(3));
+    fleet.done(Action::NodeRole { node: NodeId(2), role: Role::Relay, advertised: None });
+    assert_eq!(fleet.state.audit.last().unwrap().what, "fra-1 has the role relay now");
+    assert_eq!(fleet.state.forced_removal(NodeId(2)).secrets, [name("db")].into());
+    fleet.done(Action::NodeRemoveForced { node: NodeId(2) });
+    assert!(fleet.state.audit.last().unwrap().what.ends_with("its certificates revoked"));
+}
