@@ -18,6 +18,10 @@ use crate::{
     time::MonotonicTime,
 };
 
+/// The error with which an actor ends when an operator restarts it. That is no crash, so it counts towards no limit.
+#[doc(hidden)]
+pub const OPERATOR_RESTART: &str = "restarted by an operator";
+
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Child {
     id: String,
@@ -156,7 +160,8 @@ impl Supervision {
             self.restarts.pop_front();
         }
         let Some(child) = self.children.get_mut(&place) else { return };
-        if self.restarts.len() >= SUPERVISION_RESTARTS_MAX {
+        let is_crash = !matches!(&exit, Exit::Failed(error) if error == OPERATOR_RESTART);
+        if is_crash && self.restarts.len() >= SUPERVISION_RESTARTS_MAX {
             let reason = format!(
                 "gave up after {SUPERVISION_RESTARTS_MAX} restarts in {} s: {} {}",
                 SUPERVISION_WINDOW.as_secs(),
@@ -170,8 +175,10 @@ impl Supervision {
             self.end(Ending::Fail(reason));
             return;
         }
-        self.restarts.push_back(turn.now);
-        child.failures_in_a_row = child.failures_in_a_row.saturating_add(1);
+        if is_crash {
+            self.restarts.push_back(turn.now);
+            child.failures_in_a_row = child.failures_in_a_row.saturating_add(1);
+        }
         let backoff = backoff(turn, child.failures_in_a_row, child.run);
         let at = turn.now.saturating_add(backoff);
         child.phase = Phase::Waiting { until: at };

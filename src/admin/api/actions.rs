@@ -14,7 +14,7 @@ use postroad_cluster::{
     },
     state::THE_CLUSTER,
 };
-use postroad_core::collect::StableSort;
+use postroad_core::{collect::StableSort, supervision::OPERATOR_RESTART};
 use postroad_host::{api::exchange, output::errors::Failure};
 use postroad_runtime::inspect::Status;
 use postroad_transport::node_socket::CircuitKey;
@@ -36,9 +36,6 @@ pub(super) const ROUTES: &[Route] = &[
     serve(endpoint::MOVE_CIRCUIT.pattern, &ApiState::move_circuit).open_to(OpenTo::ControlNodes),
     serve(endpoint::RETRY_MOVES.pattern, &ApiState::retry_moves).open_to(OpenTo::ControlNodes),
 ];
-
-/// The error of an actor that is restarted by an operator.
-const WHY: &str = "restarted by an operator";
 
 /// How long an actor keeps running so that the answer to a control node can be sent.
 const ANSWER_FIRST: Duration = Duration::from_millis(200);
@@ -102,8 +99,7 @@ impl ApiState {
     fn restart_for_another(&self, path: &str) -> ApiResult {
         if self.acts {
             let directory = self.context().registry.clone();
-            let view = directory.view(path).ok_or_else(|| self.no_actor(path))?;
-            if !matches!(view.status, Status::Alive | Status::Busy) {
+            if !matches!(self.status_of_supervised(path)?, Status::Alive | Status::Busy) {
                 return Err(down(path));
             }
             let told = data(json!({ "actor": path, "node": self.context().name }));
@@ -112,7 +108,7 @@ impl ApiState {
             tokio::spawn(async move {
                 sleep(ANSWER_FIRST).await;
                 // If it has stopped meanwhile, it restarts anyway.
-                let _ = directory.fail(&path, WHY);
+                let _ = directory.fail(&path, OPERATOR_RESTART);
             });
             return Ok(told);
         }
@@ -124,8 +120,19 @@ impl ApiState {
         .hint(format!("Start {name} with console.act = \"on\"")))
     }
 
+    /// Refuses the root of the tree. No supervisor would start it again, so the worker would end with its connections.
+    fn status_of_supervised(&self, path: &str) -> Result<Status, Failure> {
+        let view = self.context().registry.view(path).ok_or_else(|| self.no_actor(path))?;
+        if view.supervisor.is_none() {
+            return Err(Failure::usage(format!("{path} is the root of all actors, so it cannot be restarted alone"))
+                .hint("Replace the whole worker, which keeps its connections: postroad node reload"));
+        }
+        Ok(view.status)
+    }
+
     fn restart_here(&self, path: &str) -> ApiResult {
-        match self.context().registry.fail(path, WHY) {
+        self.status_of_supervised(path)?;
+        match self.context().registry.fail(path, OPERATOR_RESTART) {
             Some(true) => Ok(data(json!({ "actor": path, "node": self.context().name }))),
             Some(false) => Err(down(path)),
             None => Err(self.no_actor(path)),

@@ -1,0 +1,75 @@
+//! A former control node is removed as a control node, and an operator's restart of an actor is no crash.
+
+use std::fs;
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use crate::support::{
+    fleet::{self, act, eventually},
+    hosts::Hosts,
+    ports::free_port,
+    turn,
+};
+
+/// The control nodes ams-1 and fra-1, with a secret that no workload uses, and an unused token.
+fn two_controls() -> (Hosts, Value) {
+    let mut hosts = Hosts::new(3);
+    hosts.init_cluster();
+    hosts.join_control(1, "fra-1");
+    hosts.promote(1, "fra-1").done();
+    fs::write(hosts.path("value"), "hush").unwrap();
+    hosts.say(0, &format!("secret set db --file {}", hosts.path("value").display())).done();
+    let token = hosts.token("node");
+    (hosts, token)
+}
+
+#[test]
+fn the_forced_removal_of_a_demoted_node_names_every_secret_and_revokes_tokens() {
+    let _turn = turn::shared();
+    let (hosts, token) = two_controls();
+    hosts.say(0, "node role fra-1 relay").done();
+    assert_eq!(hosts.say(0, "node remove fra-1 --force --yes").done()["secrets"], json!(["db"]));
+    hosts.say(2, &Hosts::join(&token, "web-1")).failed(3, "TOKEN_REVOKED");
+}
+
+#[test]
+fn a_recovery_revokes_tokens_and_the_forced_removal_of_a_lost_node_names_every_secret() {
+    let _turn = turn::shared();
+    let (mut hosts, token) = two_controls();
+    let ends = format!("--from fra-1=127.0.0.1:{} --to ams-1=127.0.0.1:{}", free_port(), free_port());
+    hosts.say(0, &format!("link add db {ends}")).done();
+    hosts.signal(1, Signal::KILL);
+    hosts.signal(0, Signal::TERM);
+    hosts.say(0, "control recover --lost fra-1 --yes").done();
+    hosts.start(0);
+    hosts.token("node");
+    let joined = hosts.say(2, &Hosts::join(&token, "web-1"));
+    assert_eq!(hosts.say(0, "node remove fra-1 --force --yes").done()["secrets"], json!(["db"]));
+    joined.failed(3, "TOKEN_REVOKED");
+}
+
+#[test]
+fn restarts_from_the_console_never_end_the_worker() {
+    let _turn = turn::shared();
+    let mut hosts = Hosts::new(1);
+    let address = format!("127.0.0.1:{}", free_port());
+    hosts.configure(0, &format!("[console]\nlisten = \"{address}\"\nact = \"on\"\n"));
+    hosts.init_cluster();
+    let console = format!("http://{address}");
+    let made = hosts.say(0, "console --make-token ann --role act").done();
+    let form = format!("do=restart&reason=a+test&token={}", made["token"].as_str().unwrap());
+    let worker = hosts.worker(0);
+    // The limit is the supervisor's, so it makes no difference which of its children are restarted.
+    for count in 1..=8 {
+        eventually("the actor is restarted", || act(&console, &format!("{form}&what=node/control")).0 == 303);
+        eventually("the restart is in its history", || {
+            assert_eq!(hosts.worker(0), worker);
+            fleet::json(&console, "/actor/node/control")["data"]["actor"]["restarts"] == count
+        });
+    }
+    let (status, answer) = act(&console, &format!("{form}&what=node"));
+    assert!(status == 400 && answer.contains("node reload"), "{answer}");
+    assert_eq!(hosts.worker(0), worker);
+    assert!(!hosts.say(0, "status").text.contains("times within a minute"));
+}
