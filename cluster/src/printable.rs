@@ -18,6 +18,58 @@ pub fn printable(text: &str) -> Cow<'_, str> {
     }
 }
 
+/// The code at the start of a text, if it sets a colour. `grep` and `gcc` end each colour by erasing the rest of the line.
+fn leading_colour(text: &str) -> Option<&str> {
+    let code = text.strip_prefix("\x1b[")?;
+    let end = code.trim_start_matches(|letter: char| letter.is_ascii_digit() || matches!(letter, ';' | ':'));
+    let rest = end.strip_prefix(['m', 'K'])?;
+    Some(&text[..text.len() - rest.len()])
+}
+
+/// The text without colours, and with `·` for other control characters. The `kept` characters and colour codes stay.
+#[doc(hidden)]
+#[must_use]
+pub fn plain_except<'a>(text: &'a str, kept: &[&str]) -> Cow<'a, str> {
+    if !text.chars().any(controls) {
+        return Cow::Borrowed(text);
+    }
+    let mut plain = String::with_capacity(text.len());
+    let mut rest = text;
+    while let Some(letter) = rest.chars().next() {
+        let colour = leading_colour(rest);
+        let piece = colour.unwrap_or(&rest[..letter.len_utf8()]);
+        if !controls(letter) || kept.contains(&piece) {
+            plain.push_str(piece);
+        } else if colour.is_none() {
+            plain.push('·');
+        }
+        rest = &rest[piece.len()..];
+    }
+    Cow::Owned(plain)
+}
+
+/// One line that is safe to print, with its tabs and without its colours. [`printable`] cannot do that, because it also
+/// decides what the log accepts and stores.
+#[doc(hidden)]
+#[must_use]
+pub fn plain_line(line: &str) -> Cow<'_, str> {
+    plain_except(line, &["\t"])
+}
+
+/// The same for text of several lines.
+#[doc(hidden)]
+#[must_use]
+pub fn plain_text(text: &str) -> Cow<'_, str> {
+    plain_except(text, &["\t", "\n"])
+}
+
+/// The same for a sentence or a table's cell, where a tab becomes a space.
+#[doc(hidden)]
+#[must_use]
+pub fn plain_words(text: &str) -> String {
+    plain_line(text).replace('\t', " ")
+}
+
 /// The text as it may be shown, and no longer than `max` characters.
 #[must_use]
 pub fn cleaned(text: &str, max: usize) -> String {
@@ -29,9 +81,9 @@ pub fn cleaned(text: &str, max: usize) -> String {
 #[doc(hidden)]
 #[must_use]
 pub fn shortened(reason: &str, max: usize) -> String {
-    let reason = printable(reason);
+    let reason = plain_words(reason);
     if reason.len() <= max {
-        return reason.into_owned();
+        return reason;
     }
     let begins_sentence = |at: &usize| reason[at + 2..].starts_with(char::is_uppercase);
     let split = reason.rmatch_indices(". ").map(|(at, _)| at).find(begins_sentence);
@@ -114,6 +166,18 @@ mod tests {
                 assert!(shortened(&text, max).len() <= max, "{text} in {max}");
             }
         }
+    }
+
+    #[test]
+    fn tabs_stay_and_colours_go_whole() {
+        for (written, shown) in [
+            ("a\tb \x1b[32mINFO\x1b[0m 東京", "a\tb INFO 東京"),
+            ("\x1b[38;2;1;2;3m\x1b[Kmatch\x1b[m\x1b[4:3m", "match"),
+            ("\x1b\x1b[0m[2J\r\n\u{9b}\x1b[3", "·[2J····[3"),
+        ] {
+            assert_eq!(plain_line(written), shown);
+        }
+        assert_eq!(plain_except("\x1b[31ma\x1b[8mb", &["\x1b[31m"]), "\x1b[31mab");
     }
 
     #[test]

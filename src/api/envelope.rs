@@ -2,7 +2,10 @@
 
 use std::borrow::Cow;
 
-use postroad_cluster::{printable::printable, refusal::Kind};
+use postroad_cluster::{
+    printable::{plain_line, printable},
+    refusal::Kind,
+};
 use serde_json::Value;
 
 use crate::{Failure, Output};
@@ -45,12 +48,12 @@ pub fn parse(status: u16, body: &[u8]) -> Result<Output, Failure> {
     Ok(Output { data, warnings, trace, ..Output::default() })
 }
 
-/// Replaces what would control a terminal. Answers quote what any node of the fleet has reported, and all that commands
-/// and consoles show of it comes through here.
+/// Makes each string one plain line. Answers quote what any node of the fleet has reported, and once that is part of a
+/// command's text, its line ends and colours could not be told from the command's own.
 fn make_printable(value: &mut Value) {
     match value {
         Value::String(text) => {
-            if let Cow::Owned(clean) = printable(text) {
+            if let Cow::Owned(clean) = plain_line(text) {
                 *text = clean;
             }
         }

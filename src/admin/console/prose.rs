@@ -1,6 +1,6 @@
 //! Sentences in lines that fit a terminal.
 
-use postroad_cluster::printable::printable;
+use postroad_cluster::printable::plain_words;
 use postroad_host::output::table::COLUMNS_MAX;
 
 /// The text in lines of at most [`COLUMNS_MAX`] columns. The first begins with `mark`, which may have colours, and the
@@ -12,7 +12,7 @@ pub fn wrap(mark: &str, text: &str) -> Vec<String> {
     };
     let indent: usize = mark.split('\x1b').enumerate().map(shown).sum();
     let (mut lines, mut line, mut width) = (Vec::new(), mark.to_owned(), indent);
-    for piece in pieces(&printable(text)) {
+    for piece in pieces(&plain_words(text)) {
         let length = piece.chars().count();
         if width > indent && width + 1 + length > COLUMNS_MAX {
             lines.push(std::mem::replace(&mut line, " ".repeat(indent)));

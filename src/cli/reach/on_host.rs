@@ -12,7 +12,7 @@ use std::{
 use clap::ArgMatches;
 use nix::unistd::Uid;
 use postroad_client::ssh::{Target, last_words};
-use postroad_cluster::printable::printable;
+use postroad_cluster::printable::plain_text;
 use postroad_host::{
     input,
     output::{errors::Failure, result::Output},
@@ -92,7 +92,7 @@ fn after_mark(bytes: &[u8]) -> Option<Vec<u8>> {
     let text = String::from_utf8_lossy(bytes);
     let (_, rest) = text.split_once(&format!("{MARK}\n"))?;
     // The host does not get to control this terminal.
-    Some(rest.split('\n').map(printable).collect::<Vec<_>>().join("\n").into_bytes())
+    Some(plain_text(rest).into_owned().into_bytes())
 }
 
 /// Runs this command line on a host. Its output and exit status become this command's.

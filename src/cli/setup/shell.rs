@@ -7,7 +7,7 @@ use std::{
 };
 
 use postroad_client::ssh::{Target, last_words};
-use postroad_cluster::printable::printable;
+use postroad_cluster::printable::{plain_line, plain_text};
 use postroad_host::output::errors::Failure;
 
 use super::{facts::Facts, program::Program, wanted::Seen};
@@ -20,7 +20,7 @@ pub(super) const AGAIN: &str = "Run the same command again: it goes on from here
 /// Writes a line for the operator while the command runs.
 pub(super) fn say(text: &str) {
     // Nobody may be listening, and the work goes on.
-    let _ = writeln!(io::stderr(), "{text}");
+    let _ = writeln!(io::stderr(), "{}", plain_text(text));
 }
 
 /// Does the same for each item, several at a time.
@@ -80,7 +80,7 @@ pub(super) fn failed(target: &Target, what: &str, stderr: &[u8]) -> Failure {
     /// A package manager's reason and a node's last words fit.
     const LINES: usize = 12;
     let text = String::from_utf8_lossy(stderr);
-    let lines: Vec<_> = text.lines().filter(|line| !line.trim().is_empty()).map(printable).collect();
+    let lines: Vec<_> = text.lines().filter(|line| !line.trim().is_empty()).map(plain_line).collect();
     let reason = lines[lines.len().saturating_sub(LINES)..].join("\n  ");
     let reason = if reason.is_empty() { "the command was ended, and gave no reason" } else { &reason };
     Failure::failed("SETUP_FAILED", format!("could not {what} on {target}:\n  {reason}"))

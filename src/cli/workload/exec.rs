@@ -12,7 +12,11 @@ use postroad_client::{
     Client,
     plan::{jobs, present},
 };
-use postroad_cluster::{id::Name, printable::printable, refusal::Kind};
+use postroad_cluster::{
+    id::Name,
+    printable::{plain_line, printable},
+    refusal::Kind,
+};
 use postroad_host::output::{errors::Failure, result::Output};
 use postroad_trust::SecretValue;
 use serde_json::json;
@@ -168,9 +172,7 @@ fn write(mut stream: impl Write + IsTerminal, text: &str) -> io::Result<()> {
 
 /// The text with its lines and tabs, and without what would control a terminal.
 fn for_terminal(text: &str) -> String {
-    text.lines()
-        .flat_map(|line| [line.split('\t').map(printable).collect::<Vec<_>>().join("\t"), "\n".to_owned()])
-        .collect()
+    text.lines().flat_map(|line| [plain_line(line), "\n".into()]).collect()
 }
 
 #[cfg(test)]

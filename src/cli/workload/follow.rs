@@ -190,7 +190,7 @@ impl Printer {
             now.entry(node.clone()).or_insert_with(|| "no replica is reported".to_owned());
         }
         for (node, line) in now.iter().filter(|(node, line)| self.placements.get(*node) != Some(*line)) {
-            self.output.line(printable(&format!("  {node}: {line}")));
+            self.output.line(format!("  {node}: {line}"));
         }
         self.placements = now;
         self.preparing = status.preparing.iter().map(|(node, _)| node.clone()).collect();

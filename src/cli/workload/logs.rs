@@ -12,7 +12,7 @@ use clap::Args;
 use postroad_actors::ports::replica::OutputPlace;
 use postroad_api::{endpoint, status::workload::WorkloadStatus, types::WorkloadOutput};
 use postroad_client::plan::present;
-use postroad_cluster::{id::Name, printable::printable, refusal::Kind};
+use postroad_cluster::{id::Name, printable::plain_line, refusal::Kind};
 use postroad_core::time::WallTime;
 use postroad_host::output::{errors::Failure, format::now, result::Output};
 use postroad_services::workload::{output_log, replicas::output_file};
@@ -177,7 +177,7 @@ impl Logs {
         };
         let mut part = read(OutputPlace::Newest)?;
         let warnings = self.filter().select(&mut part, |before| read(OutputPlace::Before(before.to_owned())));
-        let lines: Vec<_> = part.lines.iter().map(|line| printable(line)).collect();
+        let lines: Vec<_> = part.lines.iter().map(|line| plain_line(line)).collect();
         let warning =
             "it is unknown where the workload runs now: these lines are only from this host's replicas".to_owned();
         let data = json!({ "logs": [{ "lines": lines, "times": part.times }] });

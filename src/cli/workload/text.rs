@@ -4,7 +4,7 @@ use postroad_api::{
     status::workload::{RolloutStatus, WorkloadState, WorkloadStatus},
     types::{Workload, WorkloadSpec},
 };
-use postroad_cluster::{id::Name, printable::printable, workload::container::original::AdoptionState};
+use postroad_cluster::{id::Name, printable::plain_line, workload::container::original::AdoptionState};
 
 /// A state with its reason, in a sentence.
 pub(super) fn state(workload: &Workload) -> String {
@@ -79,7 +79,7 @@ pub(super) fn failed_output(output: &str) -> Vec<String> {
     if output.is_empty() {
         return vec!["There is no output of a failed replica".to_owned()];
     }
-    let lines = output.lines().map(|line| format!("  | {}", printable(line)));
+    let lines = output.lines().map(|line| format!("  | {}", plain_line(line)));
     ["The last output before the failure:".to_owned()].into_iter().chain(lines).collect()
 }
 

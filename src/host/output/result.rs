@@ -1,13 +1,18 @@
 //! The result of a command: text for people or JSON for scripts, and the exit status.
 
 use std::{
-    fmt::Display,
+    borrow::Cow,
+    fmt::{Display, Write as _},
     io::{self, IsTerminal, Write},
     process::ExitCode,
 };
 
 pub use postroad_api::Output;
-use postroad_cluster::refusal::Kind;
+use postroad_cluster::{
+    printable::{plain_except, plain_text, printable},
+    refusal::Kind,
+};
+use serde_json::Value;
 
 use super::errors::Failure;
 
@@ -49,6 +54,12 @@ impl Style {
         self.paint("2", text)
     }
 
+    /// The text without anything that controls a terminal, apart from line ends, tabs and this style's own colours.
+    pub(super) fn make_safe(self, text: &str) -> Cow<'_, str> {
+        const OWN: [&str; 8] = ["\n", "\t", "\x1b[0m", "\x1b[1m", "\x1b[2m", "\x1b[31m", "\x1b[32m", "\x1b[33m"];
+        if self.colour { plain_except(text, &OWN) } else { plain_text(text) }
+    }
+
     fn paint(self, code: &str, text: impl Display) -> String {
         if self.colour { format!("\x1b[{code}m{text}\x1b[0m") } else { text.to_string() }
     }
@@ -63,15 +74,15 @@ pub fn print(result: &Result<Output, Failure>, json: bool) -> ExitCode {
     };
     let exit = ExitCode::from(exit.map_or(0, Kind::exit_status));
     let written = match result {
-        Ok(output) if json => line(io::stdout(), &output.envelope().to_string()),
-        Err(failure) if json => line(io::stdout(), &failure.envelope().to_string()),
+        Ok(output) if json => line(io::stdout(), &safe_json(&output.envelope())),
+        Err(failure) if json => line(io::stdout(), &safe_json(&failure.envelope())),
         Ok(output) => output
             .warnings
             .iter()
-            .try_for_each(|warning| line(io::stderr(), &format!("warning: {warning}")))
-            .and_then(|()| line(io::stdout(), &output.human))
+            .try_for_each(|warning| line(io::stderr(), &format!("warning: {}", plain_text(warning))))
+            .and_then(|()| line(io::stdout(), &for_stdout(&output.human)))
             .and_then(|()| line(io::stdout(), &follow(output))),
-        Err(failure) => line(io::stderr(), &failure.to_string()),
+        Err(failure) => line(io::stderr(), &plain_text(&failure.to_string())),
     };
     match written {
         // The reader has closed the pipe, as `head` does.
@@ -85,6 +96,24 @@ pub fn print(result: &Result<Output, Failure>, json: bool) -> ExitCode {
     }
 }
 
+/// A pipe gets the text as it is, because it may be a file that is read again, such as an export.
+fn for_stdout(text: &str) -> Cow<'_, str> {
+    if io::stdout().is_terminal() { Style::of_terminal().make_safe(text) } else { Cow::Borrowed(text) }
+}
+
+/// JSON must escape only the first 32 control characters. This escapes the others too, which changes no value.
+fn safe_json(value: &Value) -> String {
+    let mut json = String::new();
+    for letter in value.to_string().chars() {
+        if matches!(printable(letter.encode_utf8(&mut [0; 4])), Cow::Borrowed(_)) {
+            json.push(letter);
+        } else {
+            let _ = write!(json, "\\u{:04x}", u32::from(letter));
+        }
+    }
+    json
+}
+
 /// How to follow a change, for people at a terminal; scripts find the trace in the JSON.
 fn follow(output: &Output) -> String {
     let trace = output.trace.filter(|_| io::stdout().is_terminal() && !output.human.is_empty());
@@ -96,12 +125,17 @@ pub fn print_usage_error(error: &clap::Error, json: bool) -> ExitCode {
     if let Some(failure) = std::error::Error::source(error).and_then(|source| source.downcast_ref::<Failure>()) {
         return print(&Err(failure.clone()), json);
     }
-    if !json || !error.use_stderr() {
-        // Clap chooses the stream of each; a closed pipe is no error.
+    if !error.use_stderr() {
+        // A closed pipe is no error.
         let _ = error.print();
-        return if error.use_stderr() { Kind::Usage.exit_status().into() } else { ExitCode::SUCCESS };
+        return ExitCode::SUCCESS;
     }
     let text = error.to_string();
+    if !json {
+        // The error quotes arguments, which may be file names that a shell has expanded.
+        let _ = line(io::stderr(), &plain_text(&text));
+        return Kind::Usage.exit_status().into();
+    }
     let first = text.lines().next().unwrap_or_default();
     let failure = Failure::usage(first.strip_prefix("error: ").unwrap_or(first)).hint("postroad --help");
     print(&Err(failure), true)

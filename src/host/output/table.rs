@@ -1,6 +1,6 @@
 //! A table in text, with aligned columns.
 
-use postroad_cluster::printable::printable;
+use postroad_cluster::printable::plain_words;
 use unicode_width::UnicodeWidthStr as _;
 
 use super::result::Style;
@@ -48,7 +48,7 @@ impl Table {
 
     /// Adds a row; cells that are missing stay empty.
     pub fn row(&mut self, cells: impl IntoIterator<Item = impl Into<String>>) {
-        let mut row: Vec<String> = cells.into_iter().map(|cell| printable(&cell.into()).into_owned()).collect();
+        let mut row: Vec<String> = cells.into_iter().map(|cell| plain_words(&cell.into())).collect();
         row.resize(self.heading.len(), String::new());
         self.rows.push(row);
     }

@@ -11,6 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use postroad_cluster::printable::plain_words;
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     io::{Errno, ioctl_fionbio},
@@ -111,10 +112,11 @@ fn last_line(tail: &[u8], secret_lines: &[String]) -> Option<String> {
     // The first line of a full tail may begin in the middle of a secret.
     let whole = text.lines().skip(usize::from(tail.len() == TAIL_BYTES));
     let line = whole.map(str::trim).filter(|line| !line.is_empty()).last()?;
-    if secret_lines.iter().any(|secret| line.contains(secret.as_str())) {
+    let plain = plain_words(line);
+    if secret_lines.iter().any(|secret| line.contains(secret.as_str()) || plain.contains(secret.as_str())) {
         return Some("its output is not shown, because it contains a secret".to_owned());
     }
-    Some(line.chars().map(|letter| if letter.is_control() { ' ' } else { letter }).take(LINE_CHARS_MAX).collect())
+    Some(plain.chars().take(LINE_CHARS_MAX).collect())
 }
 
 /// The check's process. It answers when nothing of the command is left.
@@ -137,7 +139,7 @@ mod tests {
     #[test]
     fn the_last_line_is_short_plain_and_without_secrets() {
         let line = |text: &str| last_line(text.as_bytes(), &["hush".to_owned()]);
-        assert_eq!(line("hush\n\x1b[1mrefused\r\n\n").as_deref(), Some(" [1mrefused"));
+        assert_eq!(line("hush\n\x1b[1mrefused\r\n\n").as_deref(), Some("refused"));
         assert_eq!(line(&"ü".repeat(500)), Some("ü".repeat(LINE_CHARS_MAX)));
         assert!(line("wrong password hush").is_some_and(|line| !line.contains("hush")));
         assert_eq!((line(" \n"), line(&"x".repeat(TAIL_BYTES))), (None, None));

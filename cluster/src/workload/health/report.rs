@@ -2,12 +2,13 @@
 
 use core::fmt;
 
-use postroad_core::{codec::Since, recording::unless_shown, time::WallTime};
+use postroad_core::{codec::Since, level::Level, recording::unless_shown, time::WallTime};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    capability::ClusterInfo,
     id::Version,
-    printable::cleaned,
+    printable::{cleaned, plain_line},
     workload::limits::{END_BYTES_MAX, SERVICE_BYTES_MAX, SERVICE_STATE_BYTES_MAX},
 };
 
@@ -117,7 +118,7 @@ impl ReplicaFailure {
     pub fn bounded(self) -> Self {
         let mut bytes = 0;
         let lines = self.output.iter().rev().take(OUTPUT_LINES_MAX);
-        let lines = lines.map(|line| cleaned(&line.replace('\t', " "), LINE_CHARS_MAX));
+        let lines = lines.map(|line| plain_line(line).chars().take(LINE_CHARS_MAX).collect::<String>());
         let fits = |line: &String| {
             bytes += line.len();
             bytes <= OUTPUT_BYTES_MAX
@@ -125,6 +126,16 @@ impl ReplicaFailure {
         let mut output: Vec<String> = lines.take_while(fits).collect();
         output.reverse();
         Self { reason: cleaned(&self.reason, END_BYTES_MAX), output, ..self }
+    }
+
+    /// The same as an entry of the log stores it. Below level 4, tabs and colours are replaced as older releases do it.
+    pub(crate) fn bounded_for_log(mut self, cluster: &dyn ClusterInfo) -> Self {
+        if cluster.check_level(Level(4)).is_err() {
+            for line in &mut self.output {
+                *line = cleaned(&line.replace('\t', " "), LINE_CHARS_MAX);
+            }
+        }
+        self.bounded()
     }
 }
 

@@ -248,7 +248,7 @@ pub(super) fn advance(
     match step {
         RolloutStep::Proven(number) => prove(known, entry, number),
         RolloutStep::ReplicaFailed { node, failure } => {
-            let found = failure.bounded();
+            let found = failure.bounded_for_log(cluster);
             let failure = Failure { kind: FailureKind::Replica, node: Some(node), at: found.at, reason: found.reason };
             fail(known, entry, failure, found.output.join("\n"), cluster)
         }
@@ -399,7 +399,7 @@ fn end_command(
         CommandOutcome::Failed(_) if !known.is_wanted() => None,
         CommandOutcome::Failed(found) => {
             reopen(known, entry);
-            let (found, kind) = (found.bounded(), FailureKind::BeforeRollout);
+            let (found, kind) = (found.bounded_for_log(cluster), FailureKind::BeforeRollout);
             let failure = Failure { kind, node: Some(run.node), at: entry.at, reason: found.reason };
             fail(known, entry, failure, found.output.join("\n"), cluster)
         }

@@ -1,6 +1,6 @@
 //! The content of a cell, a title or a line: parts of plain text, each with how it is shown. Nothing here is markup.
 
-use postroad_cluster::printable::printable;
+use postroad_cluster::printable::plain_words;
 use postroad_core::trace::TraceId;
 
 use crate::model::query::Query;
@@ -290,7 +290,7 @@ impl Cell {
     /// The parts that text outputs show, without what would control a terminal.
     pub fn spans(&self) -> impl Iterator<Item = (String, CellStyle)> {
         let narrow = self.parts.iter().filter(|part| part.shown != Shown::Wide && !part.text.is_empty());
-        narrow.map(|part| (printable(&part.text).into_owned(), part.style))
+        narrow.map(|part| (plain_words(&part.text), part.style))
     }
 
     /// The same without styles.

@@ -1,6 +1,7 @@
 //! The grids of one workload's history: what its nodes do now, its rollouts, and its revisions.
 
 use postroad_actors::workload::status::{RolloutStatus, WorkloadStatus};
+use postroad_cluster::printable::plain_text;
 use postroad_host::output::format::relative_time;
 
 use super::{Fold, Grid, Layout, State, cell};
@@ -28,7 +29,9 @@ pub fn placements(history: &WorkloadHistory) -> Grid {
 }
 
 pub fn rollouts(history: &WorkloadHistory) -> Grid {
-    let course = |RolloutRecord { rollout, output, .. }: &RolloutRecord| {
+    let course = |RolloutRecord { rollout, output, output_lines, .. }: &RolloutRecord| {
+        // In another node's answer, only the list still has the ends of the lines.
+        let written = if output_lines.is_empty() { output.clone() } else { Some(output_lines.join("\n")) };
         let note = match output.as_deref() {
             _ if rollout.error.is_none() && rollout.rollback_error.is_none() => None,
             None => Some("Only control nodes and operators' nodes show the output of replicas."),
@@ -38,7 +41,7 @@ pub fn rollouts(history: &WorkloadHistory) -> Grid {
         let fold = note.map(|note| Fold {
             key: format!("output {}", rollout.id),
             items: vec![cell(note).dim()],
-            preformatted: output.clone().filter(|output| !output.is_empty()),
+            preformatted: written.filter(|text| !text.is_empty()).map(|text| plain_text(&text).into_owned()),
         });
         cell(rollout.summary()).layout(Layout::Wrap).fold(fold)
     };
