@@ -125,6 +125,12 @@ pub trait ClusterInfo {
         false
     }
 
+    /// Whether the cluster has agreed that nodes do not reach this relay.
+    #[doc(hidden)]
+    fn is_unreachable(&self, _relay: NodeId) -> bool {
+        false
+    }
+
     /// Whether the cluster has gone on from a backup since that version.
     #[doc(hidden)]
     fn is_restored_since(&self, _version: Version) -> bool {

@@ -26,6 +26,7 @@ pub use crate::deprecated::in_workload_status::*;
 mod containers;
 mod data;
 mod loss;
+mod outage;
 mod replica;
 mod room;
 mod spares;
@@ -103,6 +104,9 @@ impl View<'_> {
         }
         status.data = self.data(name, record, &status);
         self.find_spares(record, &mut status);
+        if record.has_lease() && record.is_wanted() && self.input.knows_fleet() {
+            (status.would_step_in, status.needs_control) = self.lease_without_control(record, &status);
+        }
         let serving = status.serving().count() as u32;
         status.state = match record.lease.wanted {
             _ if self.input.present.is_none() => WorkloadState::Unknown,

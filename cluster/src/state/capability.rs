@@ -133,6 +133,10 @@ impl ClusterInfo for ClusterState {
         self.nodes.get(&relay).is_some_and(|record| record.roles.contains(&Role::Relay) && !record.ready)
     }
 
+    fn is_unreachable(&self, relay: NodeId) -> bool {
+        self.nodes.get(&relay).is_some_and(|record| record.is_unreachable)
+    }
+
     fn is_restored_since(&self, version: Version) -> bool {
         self.restore.as_ref().is_some_and(|restore| version < restore.version)
     }

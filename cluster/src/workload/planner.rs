@@ -120,6 +120,10 @@ pub struct Agreed {
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub pending: BTreeSet<NodeId>,
+    /// The relays that nodes no longer reach.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<4>")]
+    pub unreachable: BTreeSet<NodeId>,
 }
 
 /// A node, as far as it matters here.
@@ -213,6 +217,7 @@ impl Agreed {
             workloads: records.workloads.clone(),
             controls: nodes.keys().copied().filter(|it| cluster.check_role(*it, Role::Control).is_ok()).collect_set(),
             pending: nodes.keys().copied().filter(|node| cluster.is_pending(*node)).collect_set(),
+            unreachable: nodes.keys().copied().filter(|node| cluster.is_unreachable(*node)).collect_set(),
             nodes,
             allows_strict_placement: cluster.check_level(Level(3)).is_ok(),
         }

@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use postroad_core::{collect::Collect, level::Level};
+use postroad_core::{
+    collect::{Collect, StableSort},
+    level::Level,
+};
 
 use self::refusals::{check_at_rest, name_of, unknown};
 use super::{
@@ -18,7 +21,6 @@ use super::{
 };
 use crate::{
     capability::{Applied, ClusterInfo, Entry, holds},
-    failure_domain::FailureDomain,
     id::{Name, NodeId, Role, Version},
     refusal::{Refusal, code},
 };
@@ -181,8 +183,7 @@ fn voters_version(version: Version) -> u32 {
 
 /// Nobody has promised anything yet, so any relays will do.
 fn first_voters(cluster: &dyn ClusterInfo) -> Result<BTreeSet<VoterId>, Refusal> {
-    let relays: Vec<(NodeId, &FailureDomain)> =
-        cluster.domains().into_iter().filter(|(node, _)| cluster.check_role(*node, Role::Relay).is_ok()).collect();
+    let mut relays = all_relays(cluster);
     if relays.len() < VOTERS_MIN {
         return Err(Refusal::new(
             code::AVAILABILITY_FEW_RELAYS,
@@ -192,13 +193,38 @@ fn first_voters(cluster: &dyn ClusterInfo) -> Result<BTreeSet<VoterId>, Refusal>
                 relays.len()
             ),
             if cluster.check_level(Level(3)).is_ok() {
-                "Add relays: postroad token create --role relay; or name only one node in --on, which needs no lease"
+                "Add hosts: postroad node add TARGET; or invite a relay by hand: postroad token create --role relay; \
+                 or name only one node in --on, which needs no lease"
             } else {
                 "Add relays: postroad token create --role relay"
             },
         ));
     }
-    Ok(voters::first(&relays).into_iter().map(VoterId::of).collect_set())
+    let chosen = if cluster.check_level(Level(4)).is_ok() {
+        // A lease without a live majority could neither start nor change its voters, so doubtful relays only fill up.
+        let is_doubtful = |id| cluster.is_pending(id) || cluster.is_unreachable(id) || cluster.is_draining(id);
+        let sound = relays.iter().filter(|relay| !is_doubtful(relay.id)).count();
+        relays.stable_sort_by_key(|relay| (cluster.is_unreachable(relay.id), is_doubtful(relay.id)));
+        relays.truncate(sound.max(VOTERS_MIN));
+        voters::choose(&relays)
+    } else {
+        voters::choose_below_level_4(&relays)
+    };
+    Ok(chosen.iter().map(|relay| VoterId::of(relay.id)).collect_set())
+}
+
+fn all_relays(cluster: &dyn ClusterInfo) -> Vec<voters::Relay<'_>> {
+    let nodes = cluster.domains();
+    let controls: Vec<_> = nodes.iter().filter(|(node, _)| cluster.check_role(*node, Role::Control).is_ok()).collect();
+    let mut relays = Vec::new();
+    for &(id, domain) in &nodes {
+        if cluster.check_role(id, Role::Relay).is_ok() {
+            let is_on_control =
+                controls.iter().any(|(control, other)| *control == id || voters::share_a_host(domain, other));
+            relays.push(voters::Relay { id, domain, is_on_control });
+        }
+    }
+    relays
 }
 
 pub(super) fn set(

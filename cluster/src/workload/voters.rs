@@ -1,22 +1,106 @@
-//! Which relays vote on a workload: few, and such that no one failure takes two of them.
+//! Chooses the relays that vote on a lease or on spares. A majority of them should outlive the loss of any one failure
+//! domain, and the loss of all control nodes.
+
+use core::cmp::Reverse;
 
 use super::limits::{VOTERS_MAX, VOTERS_MIN};
 use crate::{
     failure_domain::{FailureDomain, Independence},
-    id::NodeId,
+    id::{Name, NodeId},
 };
 
-/// How many voters a workload has where so many relays may vote.
-pub(super) const fn count_wanted(relays: usize) -> usize {
-    if relays >= VOTERS_MAX { VOTERS_MAX } else { VOTERS_MIN }
+/// A relay that could vote.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Relay<'a> {
+    pub(super) id: NodeId,
+    pub(super) domain: &'a FailureDomain,
+    /// Whether it is a control node, or shares a host with one.
+    pub(super) is_on_control: bool,
 }
 
-/// The best relay to add to these voters: the one that shares a failure domain with the fewest of them.
-pub(super) fn next<'a>(
-    voters: &[&FailureDomain],
-    relays: impl IntoIterator<Item = (NodeId, &'a FailureDomain)>,
-) -> Option<(NodeId, &'a FailureDomain)> {
-    relays.into_iter().min_by_key(|(relay, domain)| (shared_with(domain, voters), *relay))
+/// How good a set of voters is. The lower rank is better, and the fields are in their order of precedence.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rank {
+    /// Whether the loss of one host, of one power supply, and of one network would leave no majority.
+    single_points: [bool; 3],
+    /// How many further voters may fail while the control nodes are down. `None` means that no majority is left then.
+    margin_without_control: Reverse<Option<usize>>,
+    count: Reverse<usize>,
+    on_control: usize,
+}
+
+pub(super) fn rank(voters: &[Relay<'_>]) -> Rank {
+    let on_control = voters.iter().filter(|voter| voter.is_on_control).count();
+    Rank {
+        single_points: [
+            has_single_point(voters, |domain| domain.host.as_ref()),
+            has_single_point(voters, |domain| domain.power.as_ref()),
+            has_single_point(voters, |domain| domain.network.as_ref()),
+        ],
+        margin_without_control: Reverse((voters.len() - on_control).checked_sub(majority(voters.len()))),
+        count: Reverse(voters.len()),
+        on_control,
+    }
+}
+
+pub(super) const fn majority(voters: usize) -> usize {
+    voters / 2 + 1
+}
+
+fn has_single_point(voters: &[Relay<'_>], part: fn(&FailureDomain) -> Option<&Name>) -> bool {
+    voters.iter().filter_map(|voter| part(voter.domain)).any(|lost| {
+        let left = voters.iter().filter(|voter| part(voter.domain) != Some(lost));
+        left.count() < majority(voters.len())
+    })
+}
+
+/// The best three or five voters among these relays, or all of them if there are fewer than three.
+///
+/// The log applies this function, so a change of its results needs a new format level.
+pub(super) fn choose<'a>(relays: &[Relay<'a>]) -> Vec<Relay<'a>> {
+    let spread = pick(relays, |relay, shared| (shared, usize::from(relay.is_on_control)));
+    let off_control = pick(relays, |relay, shared| (usize::from(relay.is_on_control), shared));
+    let mut choices = Vec::new();
+    for order in [&spread, &off_control] {
+        choices.extend(order.get(..VOTERS_MIN));
+        choices.extend(order.get(..VOTERS_MAX));
+    }
+    choices.into_iter().min_by_key(|voters| rank(voters)).unwrap_or(relays).to_vec()
+}
+
+/// The first voters of a lease below format level 4, where control nodes of earlier releases apply the same log.
+pub(super) fn choose_below_level_4<'a>(relays: &[Relay<'a>]) -> Vec<Relay<'a>> {
+    let mut chosen = pick(relays, |_, shared| (shared, 0));
+    if chosen.len() < VOTERS_MAX {
+        chosen.truncate(VOTERS_MIN);
+    }
+    chosen
+}
+
+/// Whether a change to the `best` voters would gain nothing.
+pub(super) fn are_as_good(present: &[Relay<'_>], best: &[Relay<'_>]) -> bool {
+    matches!(present.len(), VOTERS_MIN | VOTERS_MAX) && rank(present) <= rank(best)
+}
+
+/// Picks up to five relays, the cheapest first. `cost` is told how much a relay shares with those picked before it.
+fn pick<'a>(relays: &[Relay<'a>], cost: fn(&Relay<'_>, usize) -> (usize, usize)) -> Vec<Relay<'a>> {
+    let mut picked: Vec<Relay<'a>> = Vec::new();
+    while picked.len() < VOTERS_MAX {
+        let domains: Vec<&FailureDomain> = picked.iter().map(|relay| relay.domain).collect();
+        let left = relays.iter().filter(|relay| !contains(&picked, relay.id));
+        let cheapest = left.min_by_key(|relay| (cost(relay, shared_with(relay.domain, &domains)), relay.id));
+        let Some(cheapest) = cheapest else { break };
+        picked.push(*cheapest);
+    }
+    picked
+}
+
+pub(super) fn contains(relays: &[Relay<'_>], node: NodeId) -> bool {
+    relays.iter().any(|relay| relay.id == node)
+}
+
+pub(super) fn share_a_host(one: &FailureDomain, other: &FailureDomain) -> bool {
+    one.host.is_some() && one.host == other.host
 }
 
 /// How much a node has in common with others.
@@ -33,33 +117,42 @@ fn shared(one: &FailureDomain, other: &FailureDomain) -> usize {
     10 * names + usize::from(one.zone.is_some() && one.zone == other.zone)
 }
 
-/// The voters of a new workload.
-pub(super) fn first(relays: &[(NodeId, &FailureDomain)]) -> Vec<NodeId> {
-    let mut chosen: Vec<(NodeId, &FailureDomain)> = Vec::new();
-    while chosen.len() < count_wanted(relays.len()) {
-        let domains: Vec<&FailureDomain> = chosen.iter().map(|(_, domain)| *domain).collect();
-        let left = relays.iter().copied().filter(|(relay, _)| !chosen.iter().any(|(known, _)| known == relay));
-        let Some(best) = next(&domains, left) else { break };
-        chosen.push(best);
-    }
-    chosen.into_iter().map(|(relay, _)| relay).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::id::Name;
+
+    /// A relay for each letter, which names its host. The first ones are control nodes.
+    fn chosen(hosts: &str, controls: u64, chooser: for<'a> fn(&[Relay<'a>]) -> Vec<Relay<'a>>) -> Vec<u64> {
+        let domain = |host: char| FailureDomain {
+            host: host.to_string().parse().ok(),
+            zone: if host == 'z' { "de" } else { "nl" }.parse().ok(),
+            ..FailureDomain::default()
+        };
+        let domains: Vec<FailureDomain> = hosts.chars().map(domain).collect();
+        let relay = |(id, domain)| Relay { id: NodeId(id), domain, is_on_control: id <= controls };
+        let relays: Vec<Relay<'_>> = (1..).zip(&domains).map(relay).collect();
+        chooser(&relays).iter().map(|relay| relay.id.0).collect()
+    }
 
     #[test]
     fn voters_share_no_host_where_there_are_others() {
-        let domain = |host: &str, zone: &str| {
-            let name = |text: &str| text.parse::<Name>().ok();
-            FailureDomain { host: name(host), zone: name(zone), ..FailureDomain::default() }
-        };
-        let domains = [domain("a", "nl"), domain("a", "nl"), domain("b", "nl"), domain("c", "de")];
-        let relays: Vec<_> = (1..).map(NodeId).zip(&domains).collect();
-        assert_eq!(first(&relays), [1, 4, 3].map(NodeId), "another zone comes first, then another host");
-        assert_eq!(first(&relays[..3]), [1, 3, 2].map(NodeId), "two on one host are better than too few");
-        assert_eq!(first(&relays[..2]).len(), 2);
+        assert_eq!(chosen("aabz", 0, choose), [1, 4, 3], "another zone comes first, then another host");
+        assert_eq!(chosen("aab", 0, choose), [1, 3, 2], "two on one host are better than too few");
+        assert_eq!(chosen("aa", 0, choose), [1, 2]);
+    }
+
+    #[test]
+    fn av50_most_voters_are_off_the_control_nodes_where_the_fleet_allows_it() {
+        assert_eq!(chosen("abcde", 3, choose), [4, 5, 1]);
+        assert_eq!(chosen("abcdef", 3, choose), [4, 5, 6]);
+        assert_eq!(chosen("abcdefg", 3, choose), [4, 5, 6, 7, 1]);
+        assert_eq!(chosen("abcde", 5, choose), [1, 2, 3, 4, 5]);
+        assert_eq!(chosen("abcdd", 3, choose), [4, 1, 2, 3, 5], "no single host gets the majority");
+    }
+
+    #[test]
+    fn older_levels_keep_their_voters() {
+        assert_eq!(chosen("abcdef", 3, choose_below_level_4), [1, 2, 3, 4, 5]);
+        assert_eq!(chosen("aabz", 3, choose_below_level_4), [1, 4, 3]);
     }
 }

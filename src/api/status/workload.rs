@@ -62,10 +62,10 @@ pub struct WorkloadStatus {
     pub candidates: Vec<CandidateStatus>,
     /// The node that gets a replica if one is lost.
     pub next: Option<String>,
-    /// The spares that would replace a lost replica without a lease while all control nodes are down, in their order.
+    /// The spares that would replace a lost replica while all control nodes are down, in their order.
     #[serde(default)]
     pub would_step_in: Vec<String>,
-    /// Why a replacement needs the control nodes, where it does.
+    /// Why a replacement needs the control nodes, where it does. With a lease, it says what happens without them.
     #[serde(default)]
     pub needs_control: Option<String>,
     /// What a replica takes of its host: its limits, or else the most that one uses.
@@ -150,6 +150,18 @@ impl WorkloadStatus {
         self.voters.len() / 2 + 1
     }
 
+    /// How many voters may fail before its replica stops; `None` unless one runs under a lease. A relay that the
+    /// replica's node does not reach supports nobody, and does not count.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn spare_votes(&self) -> Option<u64> {
+        if self.voters.is_empty() || self.replicas.is_empty() || !self.is_wanted() {
+            return None;
+        }
+        let supporting = self.voters.iter().filter(|voter| voter.supports.is_some()).count();
+        Some(supporting.saturating_sub(self.majority()) as u64)
+    }
+
     /// The healthy replicas, which get connections.
     pub fn serving(&self) -> impl Iterator<Item = &ReplicaStatus> {
         self.replicas.iter().filter(|replica| replica.obstacle.is_none())
@@ -184,6 +196,9 @@ impl WorkloadStatus {
     #[doc(hidden)]
     #[must_use]
     pub fn without_control(&self) -> Option<String> {
+        if !self.voters.is_empty() {
+            return None;
+        }
         let spares = self.would_step_in.join(", then ");
         let steps_in =
             (!spares.is_empty()).then(|| format!("without control nodes, relays let a spare step in: {spares}"));

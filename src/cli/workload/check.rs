@@ -162,7 +162,19 @@ pub(super) fn promises(workload: &Workload) -> Vec<String> {
         Mode::Strict => lease_promises(workload),
     };
     promises.extend(workload.status.as_ref().and_then(WorkloadStatus::without_control));
+    promises.extend(workload.status.as_ref().and_then(lease_without_control));
     promises
+}
+
+/// Whether a workload with a lease outlives the control nodes. Nodes of earlier releases do not say.
+fn lease_without_control(status: &WorkloadStatus) -> Option<String> {
+    if status.voters.is_empty() {
+        return None;
+    }
+    if status.would_step_in.is_empty() {
+        return Some(format!("without control nodes {}", status.needs_control.as_ref()?));
+    }
+    Some(format!("it outlives the control nodes, and without them it can fail over to {}", some(&status.would_step_in)))
 }
 
 /// The promises of strict mode, which follow from the terms of the lease.
@@ -228,17 +240,18 @@ fn findings(workload: &Workload, status: &WorkloadStatus) -> Vec<Obstacle> {
         add("AVAILABILITY_NO_SPARE", "no other node could run it now".to_owned(), hint);
     }
     for (node, left) in &status.single_points {
-        let hint = if status.voters.is_empty() || status.data.is_some() {
-            "Run three reachable control nodes, each on its own host: postroad token create --role control"
+        let hint = if status.unreached.is_empty() {
+            "A takeover needs three separate hosts. Bring back any that is down, or add one: postroad node add TARGET"
+                .to_owned()
         } else {
-            "Run three reachable relays, each on its own host: postroad token create --role relay"
+            format!("Bring back {}: postroad status", some(status.unreached.iter().map(|(node, _)| node)))
         };
         let message = if status.data.is_some() {
             format!("no standby could be promoted if the host of {node} died: {left}")
         } else {
             format!("nothing would take over a replica on {node} if its host died: {left}")
         };
-        add("AVAILABILITY_SINGLE_POINT", message, hint.to_owned());
+        add("AVAILABILITY_SINGLE_POINT", message, hint);
     }
     if let Some((original, problem)) = status.original.as_ref().and_then(|it| Some((it, it.problem.as_ref()?))) {
         let message = format!("its original {} on {}: {problem}", original.name, original.node);

@@ -15,7 +15,7 @@ impl View<'_> {
             return (Vec::new(), None);
         }
         let (agreed, all) = (&self.planner.agreed, record.spares.voters.len());
-        let is_apart = |node: &NodeId| !agreed.controls.contains(node);
+        let is_apart = |node: &NodeId| !self.planner.is_on_control(*node);
         let spares: Vec<String> = self.ready_spares(record).filter(is_apart).map(|it| self.input.name(it)).collect();
         let (left, needed) = (self.spare_voters(record, is_apart), all / 2 + 1);
         let why = if !agreed.allows_strict_placement {

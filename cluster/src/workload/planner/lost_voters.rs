@@ -5,7 +5,6 @@ use postroad_core::time::MonotonicTime;
 
 use super::Planner;
 use crate::{
-    failure_domain::FailureDomain,
     id::{Name, NodeId},
     workload::{
         change::Change,
@@ -34,9 +33,8 @@ impl Planner {
         {
             return None;
         }
-        let fit = self.agreed.nodes.iter().filter(|(node, facts)| facts.may_vote && self.is_heard(now, **node));
-        let relays: Vec<(NodeId, &FailureDomain)> = fit.map(|(node, facts)| (*node, &facts.domain)).collect();
-        let chosen = || voters::first(&relays).into_iter().map(VoterId::of).collect();
+        let relays = self.relays_in_service(|relay| self.is_heard(now, relay));
+        let chosen = || voters::choose(&relays).iter().map(|relay| VoterId::of(relay.id)).collect();
         (relays.len() >= VOTERS_MIN).then(|| Change::VotersReplaced(chosen()))
     }
 }

@@ -9,7 +9,6 @@ use postroad_core::{collect::Collect, time::MonotonicTime};
 
 use super::{Planner, rollout_steps::staying};
 use crate::{
-    failure_domain::FailureDomain,
     id::{Name, NodeId},
     workload::{
         change::Change,
@@ -43,27 +42,13 @@ impl Planner {
         if record.spares.nodes.is_empty() { self.next_with_rollout(now, name, record) } else { None }
     }
 
-    /// The best relays to vote on spares; none if there are too few. Those of control nodes only fill the places that
-    /// are left, since they are down when the votes are needed.
+    /// The best relays to vote on spares; none if there are too few.
     pub(super) fn spare_voters(&self, now: MonotonicTime) -> BTreeSet<NodeId> {
-        let fit = self.agreed.nodes.iter().filter(|(node, _)| self.may_vote(now, **node));
-        let (mut controls, others): (Vec<(NodeId, &FailureDomain)>, Vec<_>) =
-            fit.map(|(node, facts)| (*node, &facts.domain)).partition(|(node, _)| self.agreed.controls.contains(node));
-        if !self.agreed.allows_strict_placement {
+        let relays = self.relays_in_service(|relay| !self.is_gone(now, relay));
+        if !self.agreed.allows_strict_placement || relays.len() < VOTERS_MIN {
             return BTreeSet::new();
         }
-        let mut chosen = voters::first(&others);
-        while chosen.len() < VOTERS_MIN {
-            let domains: Vec<&FailureDomain> = chosen.iter().map(|node| &self.agreed.nodes[node].domain).collect();
-            let Some((next, _)) = voters::next(&domains, controls.iter().copied()) else { return BTreeSet::new() };
-            controls.retain(|(node, _)| *node != next);
-            chosen.push(next);
-        }
-        chosen.into_iter().collect_set()
-    }
-
-    fn may_vote(&self, now: MonotonicTime, node: NodeId) -> bool {
-        self.agreed.nodes.get(&node).is_some_and(|facts| facts.may_vote) && !self.is_gone(now, node)
+        voters::choose(&relays).iter().map(|relay| relay.id).collect_set()
     }
 
     /// Whether the present voters are as good as the `best`. Where too few relays are fit, they stay while they exist.
@@ -71,10 +56,9 @@ impl Planner {
         if best.is_empty() {
             return present.iter().all(|voter| self.agreed.nodes.contains_key(voter));
         }
-        let on_controls = |voters: &BTreeSet<NodeId>| voters.intersection(&self.agreed.controls).count();
-        present.len() >= best.len()
-            && on_controls(present) <= on_controls(best)
-            && present.iter().all(|voter| self.may_vote(now, *voter))
+        let fit = self.relays_in_service(|relay| present.contains(&relay) && !self.is_gone(now, relay));
+        let best = self.relays_in_service(|relay| best.contains(&relay));
+        fit.len() == present.len() && voters::are_as_good(&fit, &best)
     }
 
     fn most_voters(&self, name: &Name, record: &WorkloadRecord, say: impl Fn(&SpareVotes) -> bool) -> bool {

@@ -16,6 +16,7 @@ use crate::{
 mod placements;
 mod rollout;
 mod room;
+mod voter_moves;
 
 /// A cluster whose first nodes are relays, and whose nodes all run workloads.
 struct Fleet {

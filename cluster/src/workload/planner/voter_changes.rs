@@ -1,19 +1,16 @@
-//! The voters of a lease change one at a time, as relays come and go.
+//! The voters of a lease move towards the best ones, one at a time, as relays come and go.
 
-use std::collections::BTreeMap;
-
-use postroad_core::{collect::Collect, time::MonotonicTime};
+use postroad_core::time::MonotonicTime;
 
 use super::Planner;
 use crate::{
-    failure_domain::FailureDomain,
     id::{Name, NodeId},
     workload::{
         change::Change,
         lease::{Terms, VoterId},
-        limits::VOTERS_WAIT,
+        limits::{REPORT_PAUSE, VOTERS_MIN, VOTERS_WAIT},
         record::WorkloadRecord,
-        voters,
+        voters::{self, Relay},
     },
 };
 
@@ -23,30 +20,94 @@ impl Planner {
         self.agreed.nodes.get(&relay).is_some_and(|facts| !facts.may_vote)
     }
 
-    /// The next voter to add or remove. A majority must know the last change, and every earlier promise must have
-    /// expired.
+    /// Whether a node is a control node, or shares a host with one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_on_control(&self, node: NodeId) -> bool {
+        let Some(facts) = self.agreed.nodes.get(&node) else { return false };
+        let mut controls = self.agreed.controls.iter().filter_map(|control| self.agreed.nodes.get(control));
+        self.agreed.controls.contains(&node)
+            || controls.any(|control| voters::share_a_host(&control.domain, &facts.domain))
+    }
+
+    /// Whether the relays that report now would give a lease a majority off the control nodes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn could_vote_without_control(&self) -> bool {
+        let best = voters::choose(&self.relays_in_service(|relay| self.may_become_voter(MonotonicTime::ZERO, relay)));
+        let off_control = best.iter().filter(|relay| !relay.is_on_control).count();
+        off_control >= voters::majority(best.len().max(VOTERS_MIN))
+    }
+
+    pub(super) fn relays_in_service(&self, is_wanted: impl Fn(NodeId) -> bool) -> Vec<Relay<'_>> {
+        let mut relays = Vec::new();
+        for (&id, facts) in &self.agreed.nodes {
+            if facts.may_vote && is_wanted(id) {
+                relays.push(Relay { id, domain: &facts.domain, is_on_control: self.is_on_control(id) });
+            }
+        }
+        relays
+    }
+
+    /// A relay behind a closed port reports to the leader, but no holder could ask it.
+    fn may_become_voter(&self, now: MonotonicTime, relay: NodeId) -> bool {
+        self.is_heard(now, relay) && !self.agreed.pending.contains(&relay) && !self.agreed.unreachable.contains(&relay)
+    }
+
+    /// The next voter to add or remove.
     pub(super) fn change_of_voters(&self, now: MonotonicTime, name: &Name, record: &WorkloadRecord) -> Option<Change> {
+        if !self.may_change_voters(now, name, record) {
+            return None;
+        }
+        let present: Vec<NodeId> = record.lease.voters.iter().map(|voter| voter.relay()).collect();
+        let fit = self.relays_in_service(|relay| present.contains(&relay) && !self.is_gone(now, relay));
+        let usable = self.relays_in_service(|relay| voters::contains(&fit, relay) || self.may_become_voter(now, relay));
+        let best = voters::choose(&usable);
+        let needs_repair = fit.len() < present.len();
+        if !needs_repair && voters::are_as_good(&fit, &best) {
+            return None;
+        }
+
+        let working = self.working_voters(now, name, record);
+        if present.len() <= best.len().max(VOTERS_MIN) {
+            let next = best.iter().find(|relay| !present.contains(&relay.id))?;
+            // A mere improvement must not depend on a relay that the holder has never asked.
+            let is_safe = needs_repair || working.len() >= voters::majority(present.len() + 1);
+            return is_safe.then_some(Change::VoterAdded(VoterId::of(next.id)));
+        }
+
+        let surplus = present.iter().copied().filter(|relay| !voters::contains(&best, *relay));
+        let leaving = surplus.min_by_key(|relay| {
+            let others: Vec<Relay<'_>> = fit.iter().copied().filter(|other| other.id != *relay).collect();
+            (voters::contains(&fit, *relay), working.contains(relay), voters::rank(&others))
+        })?;
+        // A mere improvement gives up a working voter only when all others work.
+        let left = present.len() - 1;
+        let needed = if needs_repair { voters::majority(left) } else { left };
+        let is_safe = !working.contains(&leaving) || working.len() > needed;
+        is_safe.then_some(Change::VoterRemoved(VoterId::of(leaving)))
+    }
+
+    /// A majority must know the last change, and every earlier promise must have expired. The holder must not have
+    /// missed a report, since it loses its replica if it does not learn of the new voters.
+    fn may_change_voters(&self, now: MonotonicTime, name: &Name, record: &WorkloadRecord) -> bool {
         // The terms may have been longer a moment ago.
-        let waits = Terms::SLOW.duration + VOTERS_WAIT;
+        let wait = Terms::SLOW.duration + VOTERS_WAIT;
         let stored = self.progress.get(name).and_then(|known| known.stored_since);
-        if stored.is_none_or(|since| now.duration_since(since) < waits) {
-            return None;
+        stored.is_some_and(|since| now.duration_since(since) >= wait)
+            && self.runner(now, name, record).is_none_or(|holder| self.silence(now, holder) < REPORT_PAUSE)
+    }
+
+    /// The voters that report, and that support the replica if one runs.
+    fn working_voters(&self, now: MonotonicTime, name: &Name, record: &WorkloadRecord) -> Vec<NodeId> {
+        let runner = self.runner(now, name, record);
+        let mut working = Vec::new();
+        for voter in &record.lease.voters {
+            let supports = self.vote(name, *voter).is_some_and(|vote| vote.holder == runner && !vote.left.is_zero());
+            if self.is_heard(now, voter.relay()) && (supports || runner.is_none()) {
+                working.push(voter.relay());
+            }
         }
-        let nodes = self.agreed.nodes.iter().filter(|(node, facts)| facts.may_vote && !self.is_gone(now, **node));
-        let fit: BTreeMap<NodeId, &FailureDomain> = nodes.map(|(node, facts)| (*node, &facts.domain)).collect_map();
-        let present = &record.lease.voters;
-        let wanted = voters::count_wanted(fit.len());
-        let unfit = present.iter().find(|voter| !fit.contains_key(&voter.relay()));
-        if present.len() > wanted {
-            return unfit.or_else(|| present.last()).copied().map(Change::VoterRemoved);
-        }
-        if unfit.is_none() && present.len() == wanted {
-            return None;
-        }
-        let domains: Vec<&FailureDomain> =
-            present.iter().filter_map(|voter| fit.get(&voter.relay()).copied()).collect();
-        let others = fit.iter().filter(|(relay, _)| !present.contains(&VoterId::of(**relay)));
-        let (next, _) = voters::next(&domains, others.map(|(relay, domain)| (*relay, *domain)))?;
-        Some(Change::VoterAdded(VoterId::of(next)))
+        working
     }
 }

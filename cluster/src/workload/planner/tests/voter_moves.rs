@@ -1,0 +1,58 @@
+//! The voters of a running workload leave the control nodes, and never at the cost of its replica.
+
+use super::*;
+
+/// The first three relays are control nodes.
+fn fleet(relays: u64, voters: u64) -> Fleet {
+    let mut fleet = Fleet::new(relays, relays, workload(1..=voters));
+    fleet.planner.agreed.controls = (1..=3).map(NodeId).collect();
+    fleet
+}
+
+/// Applies each change until none follows, and returns the voters.
+fn settle(fleet: &mut Fleet, silent: &[u64]) -> Vec<u64> {
+    for _ in 0..12 {
+        let change = fleet.after(60, silent, 1, HELD);
+        let record = fleet.record();
+        record.former_voters = record.lease.voters.clone();
+        match change {
+            Some(Change::VoterAdded(voter)) => assert!(record.lease.voters.insert(voter)),
+            Some(Change::VoterRemoved(voter)) => assert!(record.lease.voters.remove(&voter)),
+            Some(other) => panic!("{other:?}"),
+            None => return record.lease.voters.iter().map(|voter| voter.0).collect(),
+        }
+        assert!((3..=6).contains(&record.lease.voters.len()));
+        record.lease.revision += 1;
+    }
+    panic!("the voters never come to rest");
+}
+
+#[test]
+fn av50_voters_move_off_the_control_nodes() {
+    for voters in [3, 5] {
+        assert_eq!(settle(&mut fleet(5, voters), &[]), [1, 4, 5]);
+        assert_eq!(settle(&mut fleet(6, voters), &[]), [4, 5, 6]);
+        assert_eq!(settle(&mut fleet(9, voters), &[]), [4, 5, 6, 7, 8]);
+    }
+}
+
+#[test]
+fn no_vote_moves_to_a_relay_that_is_silent_or_unreached() {
+    let mut fleet = fleet(6, 3);
+    fleet.planner.agreed.pending.insert(NodeId(4));
+    fleet.planner.agreed.unreachable.insert(NodeId(5));
+    assert_eq!(settle(&mut fleet, &[6]), [1, 2, 3]);
+}
+
+#[test]
+fn no_working_voter_is_given_up_while_another_is_away() {
+    assert_eq!(settle(&mut fleet(5, 5), &[5]), [1, 2, 3, 4, 5]);
+}
+
+#[test]
+fn one_missed_report_of_the_holder_halts_the_move() {
+    let mut fleet = fleet(6, 3);
+    assert_eq!(fleet.after(32, &[], 1, HELD), None);
+    assert_eq!(fleet.after(100, &[1], 1, HELD), None);
+    assert_eq!(fleet.after(1, &[], 1, HELD), Some(Change::VoterAdded(VoterId(4))));
+}
