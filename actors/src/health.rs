@@ -7,6 +7,7 @@
 mod judge;
 mod prober;
 mod problems;
+mod staleness;
 pub mod status;
 
 use std::{

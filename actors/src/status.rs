@@ -11,7 +11,7 @@ use std::{
 };
 
 pub use postroad_api::status::node::{ActorDown, ActorWarning, Actors, AnsweringNode, CanLose, Renewals, Status};
-use postroad_api::status::problem::worst;
+use postroad_api::status::{problem::worst, workload::WorkloadStatus};
 use postroad_cluster::{
     id::{Name, NodeId, Version},
     node::Certificate,
@@ -66,6 +66,7 @@ pub fn status(components: &Components, facts: Option<LeaderFacts>, rows: &[Actor
     let (renewals, actors) = (renewals(node), actors(node, rows));
     let mut collector = ProblemCollector::new(seen, now);
     parts.problems(&input, &mut collector);
+    components.health.report_staleness(&mut collector);
     problems::renewals(&mut collector, &renewals, now);
     problems::snapshot(&mut collector, node);
     problems::clock(&mut collector, node.clock.ahead());
@@ -89,7 +90,7 @@ pub fn status(components: &Components, facts: Option<LeaderFacts>, rows: &[Actor
         severity: worst(&problems),
         can_lose: CanLose {
             controls: control.group.as_ref().map(ControlView::can_lose),
-            relays: relays.relays.can_lose(),
+            relays: workload.iter().filter_map(WorkloadStatus::spare_votes).fold(relays.relays.can_lose(), u64::min),
         },
         problems,
         nodes: control.nodes,

@@ -5,6 +5,8 @@ mod route;
 mod server;
 mod watch;
 
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
 use postroad_api::{
     endpoint,
@@ -15,7 +17,7 @@ use postroad_cluster::{health::server::VerdictEvent, id::Name, printable::some, 
 use postroad_core::collect::StableSort;
 use postroad_host::output::{
     errors::Failure,
-    format::{count, plural, relative_time, time_of_day},
+    format::{count, duration, plural, relative_time, time_of_day},
     result::{Output, Style},
     table::Table,
 };
@@ -62,7 +64,7 @@ impl Command {
         match &self.verb {
             None => {
                 let (page, output) = context.call(endpoint::HEALTH_PAGE.request())?;
-                Ok(Output { human: overview(&page, context.style), ..output })
+                Ok(Output { human: mark_if_stale(&overview(&page, context.style), &output), ..output })
             }
             Some(Verb::Explain { name }) => explain::run(context, name),
             Some(Verb::Events) => {
@@ -73,6 +75,13 @@ impl Command {
             Some(Verb::Route(command)) => command.run(context),
         }
     }
+}
+
+/// Adds a badge to the first line of a text, if the verdicts in the node's answer are stale (MH-24).
+fn mark_if_stale(text: &str, answer: &Output) -> String {
+    let Some(seconds) = answer.data["stale_seconds"].as_u64() else { return text.to_owned() };
+    let (first, rest) = text.split_at(text.find('\n').unwrap_or(text.len()));
+    format!("{first} [stale: {} old]{rest}", duration(Duration::from_secs(seconds)))
 }
 
 fn paint(state: ServerState, style: Style) -> String {
@@ -197,7 +206,7 @@ fn events(page: &Mesh, style: Style) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::{collections::BTreeMap, time::Duration};
+    use std::collections::BTreeMap;
 
     use postroad_api::status::health::{HostReport, Sight};
     use postroad_cluster::{

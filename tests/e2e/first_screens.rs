@@ -80,6 +80,11 @@ fn three_hosts_that_can_lose_any_one_are_ok() {
     assert_eq!((exit, text.lines().count()), (Some(0), 6), "{text}");
     assert!(line_of(&text, "shop").contains(" running ") && line_of(&text, "shop").ends_with(URL), "{text}");
     screen(&hosts, &["status", "--verbose"], |text| text.contains("3 of 3 voters"));
+    // The console shows this page. The loss of a second relay would end the lease.
+    hosts.until(0, "diagnose", |found| {
+        let page = &found["overview"];
+        page["sentence"] == "ok. It survives the loss of any one host." && page["can_lose"]["relays"] == 1
+    });
     assert_eq!(hosts.say(0, "alert list").done()["open"], json!([]));
 
     let (_, text) = screen(&hosts, &["diagnose"], |text| text.contains("13 checks passed"));
@@ -95,6 +100,20 @@ fn three_hosts_that_can_lose_any_one_are_ok() {
     for name in ["shop", "db"] {
         hosts.say(0, &format!("workload stop {name}")).done();
     }
+}
+
+#[test]
+fn a_workload_that_is_down_is_not_said_to_survive() {
+    let _turn = turn::shared();
+    let hosts = fleet();
+    std::fs::write(hosts.path("api"), "#!/bin/sh\nexit 1\n").unwrap();
+    hosts.say(0, "workload restart shop");
+    let (_, text) = screen(&hosts, &["status"], |text| line_of(text, "shop").contains(" down "));
+    assert!(!text.contains("survives"), "{text}");
+    let verdict = "No healthy replica of shop is known to run, even without a further loss.";
+    screen(&hosts, &["status"], |text| text.contains(verdict));
+    hosts.until(0, "diagnose", |found| found["overview"]["sentence"].as_str().unwrap().ends_with(verdict));
+    hosts.say(0, "workload stop shop").done();
 }
 
 #[test]

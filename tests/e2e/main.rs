@@ -66,6 +66,7 @@ mod console_acting;
 mod containers;
 mod contract;
 mod control_names;
+mod control_outage;
 mod data;
 mod demo;
 mod demo_media;

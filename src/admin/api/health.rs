@@ -12,7 +12,7 @@ use postroad_cluster::{
     id::Name,
     vote::Verdict,
 };
-use postroad_host::output::errors::Failure;
+use postroad_host::output::{errors::Failure, result::Output};
 use postroad_raft::Consensus;
 
 use super::{
@@ -46,7 +46,7 @@ impl ApiState {
             });
         };
         if let Some(mesh) = self.judged(with_past) {
-            return Ok(endpoint::HEALTH_PAGE.answer(&mesh));
+            return Ok(self.mark_if_stale(endpoint::HEALTH_PAGE.answer(&mesh)));
         }
         if let Some(Ok(page)) = self.get_from_leader(&format!("/api/leader/health?past={}", u8::from(with_past))).await
         {
@@ -54,13 +54,24 @@ impl ApiState {
         }
         let warning = "the leader did not answer: these are the states that the cluster last agreed on, without the \
                        latest probe results";
-        Ok(endpoint::HEALTH_PAGE.answer(&self.mesh(consensus, with_past)).warn([warning.to_owned()]))
+        let page = self.mark_if_stale(endpoint::HEALTH_PAGE.answer(&self.mesh(consensus, with_past)));
+        Ok(page.warn([warning.to_owned()]))
+    }
+
+    /// Adds the age of stale verdicts to an answer. A finer unit than seconds would give each answer a new `ETag`, so
+    /// that no client could wait for a change.
+    fn mark_if_stale(&self, mut output: Output) -> Output {
+        if let Some((age, warning)) = self.node.components().health.staleness() {
+            output.data["stale_seconds"] = age.as_secs().into();
+            output.warnings.push(warning);
+        }
+        output
     }
 
     /// The same for other control nodes, if this node leads.
     async fn judged_health(&self, call: &ApiRequest) -> ApiResult {
         let mesh = self.judged(call.filters().get("past") == "1");
-        mesh.map(|mesh| endpoint::JUDGED_HEALTH.answer(&mesh))
+        mesh.map(|mesh| self.mark_if_stale(endpoint::JUDGED_HEALTH.answer(&mesh)))
             .ok_or_else(|| Failure::unreachable("this node does not lead"))
     }
 

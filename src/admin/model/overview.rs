@@ -11,7 +11,7 @@ pub use postroad_api::page::overview::{LastReport, NodeCard, Overview};
 use postroad_cluster::id::{NodeId, Role};
 use postroad_core::{collect::StableSort, time::WallTime};
 
-use super::{alerts, fleet_checks::lints, incidents::incidents};
+use super::{alerts, fleet_checks::lints, incidents::incidents, survival};
 
 /// A percentile of the stalls, as text.
 pub fn within(stall: &Stall, percent: u64) -> String {
@@ -29,6 +29,7 @@ fn plural(count: u64, one: &str) -> String {
 }
 
 /// The state in one sentence: severity, worst problem, and what may still be lost.
+#[deprecated(note = "these counts say nothing of workloads; use `Overview::sentence`")]
 pub fn sentence(severity: Severity, can_lose: CanLose, problems: &[Problem]) -> String {
     let relays = plural(can_lose.relays, "relay");
     let lose = match can_lose.controls {
@@ -37,12 +38,16 @@ pub fn sentence(severity: Severity, can_lose: CanLose, problems: &[Problem]) -> 
         None if can_lose.relays == 0 => "cannot lose any relay".to_owned(),
         None => format!("can lose {relays}"),
     };
+    format!("{}; {lose}", describe_state(severity, problems))
+}
+
+/// The severity and the worst problem.
+fn describe_state(severity: Severity, problems: &[Problem]) -> String {
+    let severity = severity.as_str();
     match &incidents(problems)[..] {
-        [] => format!("{}; {lose}", severity.as_str()),
-        [worst] => format!("{}: {}; {lose}", severity.as_str(), worst.cause.message),
-        [worst, more @ ..] => {
-            format!("{}: {}, and {} more; {lose}", severity.as_str(), worst.cause.message, words(more.len() as u64))
-        }
+        [] => severity.to_owned(),
+        [worst] => format!("{severity}: {}", worst.cause.message),
+        [worst, more @ ..] => format!("{severity}: {}, and {} more", worst.cause.message, words(more.len() as u64)),
     }
 }
 
@@ -85,12 +90,18 @@ pub fn overview(
     problems.extend(seen.filter(|lint| !is_known(lint)));
     problems.stable_sort_by(|one, other| other.severity.cmp(&one.severity).then(one.since.cmp(&other.since)));
     let health = problems.iter().map(|problem| problem.severity).max().unwrap_or_default();
+    let verdict = match &status.control {
+        Some(control) if status.flows.fleet.is_some() => {
+            survival::verdict(control, &status.relays, &status.workloads).1
+        }
+        _ => survival::UNKNOWN.to_owned(),
+    };
     Overview {
         cluster: status.cluster.to_string(),
         node: status.node.name.to_string(),
         now,
         severity: health,
-        sentence: sentence(health, status.can_lose, &problems),
+        sentence: format!("{}. {verdict}", describe_state(health, &problems)),
         can_lose: status.can_lose,
         problems,
         control: status.control,
@@ -112,6 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[expect(deprecated, reason = "programs may still call it")]
     fn the_sentence_says_what_may_still_be_lost() {
         let lose = |controls, relays| CanLose { controls, relays };
         assert_eq!(

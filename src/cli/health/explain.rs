@@ -20,7 +20,7 @@ use postroad_host::{
 };
 use serde_json::json;
 
-use super::{missed, paint};
+use super::{mark_if_stale, missed, paint};
 use crate::cli::Context;
 
 pub(super) fn run(context: &Context, name: &Name) -> Result<Output, Failure> {
@@ -31,8 +31,11 @@ pub(super) fn run(context: &Context, name: &Name) -> Result<Output, Failure> {
         return Err(Failure::not_found("SERVER_UNKNOWN", format!("there is no server {name}{near}"))
             .hint("See them all: postroad health"));
     };
-    let data = json!({ "now": page.now, "judged_by": page.judged_by, "server": server });
-    Ok(Output { data, human: text(&page, server, context.style), ..output })
+    let mut data = json!({ "now": page.now, "judged_by": page.judged_by, "server": server });
+    if let Some(age) = output.data.get("stale_seconds") {
+        data["stale_seconds"] = age.clone();
+    }
+    Ok(Output { data, human: mark_if_stale(&text(&page, server, context.style), &output), ..output })
 }
 
 pub(super) fn text(page: &Mesh, server: &ServerHealth, style: Style) -> String {

@@ -10,7 +10,7 @@ use postroad_api::{
 use postroad_cluster::{health::route::RouteServer, id::Name};
 use postroad_host::output::{errors::Failure, result::Output, table::Table};
 
-use super::watch;
+use super::{mark_if_stale, watch};
 use crate::cli::Context;
 
 /// List routes and their servers, and keep a server list current for nginx, HAProxy and others
@@ -47,7 +47,7 @@ impl Command {
                 let (ServedRoute { route, servers }, mut output) = context.call(endpoint::ROUTE_SHOW.request(route))?;
                 let mut routes = BTreeMap::new();
                 routes.insert(route, servers);
-                output.human = table(&routes).render_whole(context.style);
+                output.human = table(&routes, &output).render_whole(context.style);
                 Ok(output)
             }
             Verb::Watch(watch) => watch.run(context),
@@ -60,17 +60,18 @@ fn list(context: &Context) -> Result<Output, Failure> {
     output.human = if routes.is_empty() {
         "no server has a route yet; give it one: postroad health server set NAME --route ROUTE".to_owned()
     } else {
-        table(&routes).render_whole(context.style)
+        table(&routes, &output).render_whole(context.style)
     };
     Ok(output)
 }
 
-fn table(routes: &BTreeMap<String, Vec<RouteServer>>) -> Table {
+fn table(routes: &BTreeMap<String, Vec<RouteServer>>, answer: &Output) -> Table {
     let mut table = Table::new(["route", "server", "address", "state"]);
     for (route, servers) in routes {
         let mut route = route.clone();
         for server in servers {
-            table.row([std::mem::take(&mut route), server.name.to_string(), server.address.clone(), state(server)]);
+            let state = mark_if_stale(&state(server), answer);
+            table.row([std::mem::take(&mut route), server.name.to_string(), server.address.clone(), state]);
         }
     }
     table

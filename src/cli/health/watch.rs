@@ -16,7 +16,7 @@ use std::{
 use clap::Args;
 use postroad_api::{endpoint, types::ServedRoute};
 use postroad_client::Client;
-use postroad_cluster::{health::route::RouteServer, id::Name, refusal::Kind};
+use postroad_cluster::{health::route::RouteServer, id::Name, printable::printable, refusal::Kind};
 use postroad_host::output::{errors::Failure, result::Output};
 use rustix::{
     fs::{MemfdFlags, memfd_create},
@@ -109,6 +109,8 @@ struct Progress {
     again: Option<(Instant, Duration)>,
     /// Why the node did not answer last, so that it is said once.
     silent: Option<String>,
+    /// Whether the last answer had stale verdicts, so that it is said once.
+    is_stale: bool,
 }
 
 impl Watch {
@@ -168,6 +170,13 @@ impl Watch {
         let Some((output, tag)) = answer else { return Ok(()) };
         let newest: ServedRoute = read(&output)?;
         progress.tag = tag;
+        let is_stale = output.data["stale_seconds"].is_u64();
+        if is_stale && !progress.is_stale {
+            warn(&printable(&output.warnings.join("; ")));
+        } else if progress.is_stale && !is_stale {
+            warn("the verdicts on servers are current again");
+        }
+        progress.is_stale = is_stale;
         if newest.servers.is_empty() {
             // A route without servers does not exist: whatever this means, clients keep what they have (MH-21).
             return Err(Failure::failed("ROUTE_EMPTY", format!("the node knows no server of route {}", self.route)));

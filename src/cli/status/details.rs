@@ -83,7 +83,7 @@ pub(super) fn internals(status: &Status) -> Vec<Line> {
 }
 
 fn can_lose_line(status: &Status) -> String {
-    let controls = status.can_lose.controls.map(|count| plural(count, "more control node") + ", ");
+    let controls = status.can_lose.controls.map(|count| plural(count, "more control node") + " or ");
     controls.unwrap_or_default() + &plural(status.can_lose.relays, "more relay")
 }
 

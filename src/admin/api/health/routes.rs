@@ -16,7 +16,7 @@ impl ApiState {
         let health = &self.node.components().health;
         let routes =
             health.routes().into_iter().filter_map(|name| Some((name.to_string(), health.route(&name)?))).collect();
-        Ok(endpoint::ROUTE_LIST.answer(&RouteList { routes }))
+        Ok(self.mark_if_stale(endpoint::ROUTE_LIST.answer(&RouteList { routes })))
     }
 
     pub(super) async fn route_show(&self, call: &ApiRequest) -> ApiResult {
@@ -28,7 +28,7 @@ impl ApiState {
             let names = names.iter().map(Name::as_str);
             unknown("ROUTE_UNKNOWN", "route", text, names, "See them all: postroad health route list")
         })?;
-        Ok(endpoint::ROUTE_SHOW.answer(&ServedRoute { route: text.clone(), servers }))
+        Ok(self.mark_if_stale(endpoint::ROUTE_SHOW.answer(&ServedRoute { route: text.clone(), servers })))
     }
 
     /// A node that has just joined knows no route yet, which is not the same as that there is none.

@@ -1,0 +1,46 @@
+//! Only the leader judges servers. A node that hears no leader goes on serving the last verdicts, and says how old they
+//! are (MH-24).
+
+use std::time::Duration;
+
+use postroad_api::format::duration;
+use postroad_cluster::limits::{POLICY_STALE_AFTER, REPORT_STALE};
+use postroad_runtime::locks::lock;
+
+use super::Health;
+use crate::problem::{ProblemCollector, Severity, at_once};
+
+impl Health {
+    /// The age of this node's verdicts and a warning about it, if they are stale.
+    #[doc(hidden)]
+    pub fn staleness(&self) -> Option<(Duration, String)> {
+        let snapshot = self.node.snapshot()?;
+        let has_servers = self.consensus.as_ref().is_some_and(|group| !group.state().health.servers.is_empty());
+        if !has_servers && snapshot.content.health.routes.is_empty() {
+            return None;
+        }
+        let confirmed = *lock(&self.node.connections.confirmed_report);
+        let (age, limit) = match confirmed {
+            Some(at) => (self.node.now().duration_since(at), REPORT_STALE),
+            // A node that has restarted has only its snapshot to go by, which a leader renews every minute.
+            None => (self.node.wall().since(snapshot.header.issued), POLICY_STALE_AFTER),
+        };
+        if age < limit {
+            return None;
+        }
+        let warning = format!(
+            "the verdicts on servers are stale: {} old, since {} hears no leader. A server that has failed meanwhile \
+             is still in its routes and in DNS",
+            duration(age),
+            self.node.name
+        );
+        Some((age, warning))
+    }
+
+    pub(crate) fn report_staleness(&self, collector: &mut ProblemCollector<'_>) {
+        if let Some((_, warning)) = self.staleness() {
+            let hint = "Make sure that most control nodes run, and that this node reaches them";
+            collector.add_own(at_once(Severity::AtRisk, "SERVER_VERDICTS_STALE"), "servers", warning, hint);
+        }
+    }
+}

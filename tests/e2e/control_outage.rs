@@ -1,0 +1,114 @@
+//! What goes on while all control nodes are dead, and what people are told about it.
+
+use std::{
+    net::TcpListener,
+    thread::sleep,
+    time::{Duration, Instant},
+};
+
+use rustix::process::Signal;
+
+use crate::support::{
+    hosts::{Hosts, PATIENCE},
+    ports::free_port,
+    turn,
+    workloads::{NAMES, SERVER, ask, cluster_on},
+};
+
+/// Repeats a command until it prints this text, and returns all that it has printed.
+#[track_caller]
+fn until_printed(hosts: &Hosts, host: usize, line: &str, wanted: &str) -> String {
+    let words: Vec<&str> = line.split(' ').collect();
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        let output = hosts.command(host, &words).output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        if text.contains(wanted) {
+            println!("$ postroad {line}\n{text}");
+            return text;
+        }
+        assert!(Instant::now() < deadline, "{line} never prints {wanted:?}:\n{text}");
+        sleep(Duration::from_millis(200));
+    }
+}
+
+/// Three control nodes and two plain nodes, as `setup` makes them.
+fn five_hosts() -> Hosts {
+    let mut hosts = cluster_on(Hosts::new(5), SERVER);
+    for (host, name) in NAMES.iter().enumerate().skip(1) {
+        hosts.join_control(host, name);
+        hosts.promote(host, name).done();
+    }
+    for host in [3, 4] {
+        hosts.configure(host, "[workload]\nrun = \"on\"\n");
+        hosts.say(host, &Hosts::join(&hosts.token("node"), &format!("web-{host}"))).done();
+        hosts.start(host);
+    }
+    hosts.until(0, "status", |status| status["relays"]["ready"] == 3);
+    hosts
+}
+
+/// Returns the port of the workload.
+fn add_workload(hosts: &Hosts) -> u16 {
+    let port = free_port();
+    let options = format!("--on web-3 --on web-4 --port {port} --env PORT={port} --prove-after 1");
+    hosts.say(0, &format!("workload add api --run {} {options}", hosts.path("api").display())).done();
+    hosts.say(0, "workload wait api").done();
+    port
+}
+
+#[test]
+fn check_names_the_hosts_that_should_become_relays() {
+    let _turn = turn::shared();
+    let hosts = five_hosts();
+    add_workload(&hosts);
+    let text = until_printed(&hosts, 0, "workload check api", "postroad node role web-4 relay");
+    assert!(text.contains("without control nodes it stops, since 0 of 3"), "{text}");
+    hosts.say(0, "workload stop api").done();
+}
+
+#[test]
+fn av50_a_strict_replica_outlives_three_control_nodes() {
+    let _turn = turn::shared();
+    let mut hosts = five_hosts();
+    for host in [3, 4] {
+        hosts.say(0, &format!("node role web-{host} relay --advertise {}", hosts.address(host))).done();
+    }
+    hosts.until(0, "status", |status| status["relays"]["ready"] == 5);
+    let port = add_workload(&hosts);
+    let epoch = ask(port).expect("the replica answers");
+    let check = hosts.say(0, "workload check api").text;
+    for host in 0..3 {
+        hosts.signal(host, Signal::KILL);
+    }
+    // A lease that is not renewed ends after 8 s.
+    sleep(Duration::from_secs(10));
+    assert_eq!(ask(port), Some(epoch));
+    assert!(check.contains("without control nodes it keeps running"), "{check}");
+}
+
+#[test]
+fn mh24_every_view_says_how_old_stale_verdicts_are() {
+    let _turn = turn::shared();
+    let mut hosts = five_hosts();
+    let server = TcpListener::bind("127.0.0.1:0").unwrap();
+    hosts.say(0, &format!("health server add shop --address {} --route web", server.local_addr().unwrap())).done();
+    assert!(!until_printed(&hosts, 3, "health route show web", " ok").contains("stale"));
+    for host in [1, 2] {
+        hosts.signal(host, Signal::KILL);
+    }
+    drop(server);
+    for host in [0, 3] {
+        for line in ["health route show web", "health route list", "health", "health explain shop"] {
+            until_printed(&hosts, host, line, " [stale: ");
+        }
+        for line in ["status", "health route watch web --once"] {
+            until_printed(&hosts, host, line, "the verdicts on servers are stale: ");
+        }
+    }
+    assert!(hosts.say(3, "health route show web").done()["stale_seconds"].as_u64() >= Some(15));
+    hosts.start(1);
+    for host in [0, 1, 3] {
+        hosts.until(host, "health route show web", |route| route["stale_seconds"].is_null());
+    }
+}
