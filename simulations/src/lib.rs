@@ -22,6 +22,7 @@
 //! | `checks.rs`       | the properties of every world, one in each file                           |
 //! | `run.rs`          | one world from its scenario to its report, in a thread of its own         |
 //! | `balancer.rs`     | a world of its own: database balancers over nodes that fail over          |
+//! | `growth.rs`       | a world of its own: a fleet that grows, and loses its control nodes       |
 //! | `mesh.rs`         | a mesh of many servers that probe each other, without the rest of a node    |
 //! | `lease.rs`        | the lease of one workload among voters, nodes and keepers                 |
 //! | `scale.rs`        | a fleet of any size, and what its traffic, changes and failures cost      |
@@ -42,6 +43,8 @@ mod deprecated;
 pub mod disk;
 pub mod event_log;
 pub mod faults;
+#[doc(hidden)]
+pub mod growth;
 pub mod lanes;
 pub mod lease;
 pub mod mesh;

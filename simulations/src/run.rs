@@ -3,6 +3,7 @@
 mod cluster;
 mod commands;
 mod data;
+mod growth;
 mod orders;
 mod panics;
 mod reloads;
@@ -105,6 +106,8 @@ fn in_thread(scenario: Scenario, keeps: bool) -> Report {
         life.report()
     });
     report.took = processor_time();
+    drop(runtime);
+    growth::run(&mut report);
     report
 }
 

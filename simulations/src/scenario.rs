@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     deploys::{Deploy, Kind, OUTAGE},
     faults::{Fault, Mishap, ScheduledFault},
+    growth::Growth,
     mutation::Mutation,
     orders::Orders,
     owners::DataEvent,
@@ -129,6 +130,10 @@ pub struct Scenario {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub orders: Option<Orders>,
+    /// The growing fleet that runs after this world, if any.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub growth: Option<Growth>,
 }
 
 impl Scenario {
@@ -225,12 +230,14 @@ impl Scenario {
             seconds += OUTAGE.as_secs() + 2;
         }
         faults.sort_by_key(|timed| timed.at_ms);
-        Self { seed, seconds, flows: FLOWS, faults, mutation, orders: Orders::draw(seed).filter(|_| !is_upgraded) }
+        let orders = if is_upgraded { None } else { Orders::draw(seed) };
+        let growth = if mutation.is_some() { None } else { Growth::draw(seed) };
+        Self { seed, seconds, flows: FLOWS, faults, mutation, orders, growth }
     }
 
     #[must_use]
     pub const fn without_faults(seed: u64, seconds: u64) -> Self {
-        Self { seed, seconds, flows: FLOWS, faults: Vec::new(), mutation: None, orders: None }
+        Self { seed, seconds, flows: FLOWS, faults: Vec::new(), mutation: None, orders: None, growth: None }
     }
 
     /// The workloads that it updates.
@@ -285,6 +292,9 @@ impl Scenario {
             serde_json::from_str(text).map_err(|error| format!("the scenario cannot be read: {error}"))?;
         if scenario.seconds > 3_600 || scenario.flows > 1_000 || scenario.faults.len() > 1_000 {
             return Err("a scenario has at most 3600 seconds, 1000 flows and 1000 faults".to_owned());
+        }
+        if scenario.growth.is_some_and(|growth| !growth.is_sound()) {
+            return Err("a growing fleet has 3 to 8 hosts, and names no others".to_owned());
         }
         match scenario.faults.iter().find(|timed| !timed.fault.is_sound()) {
             Some(timed) => Err(format!("the fault at {} ms names a host beyond {}", timed.at_ms, HOSTS - 1)),

@@ -20,6 +20,7 @@ mod flows;
 mod following;
 mod full_disk;
 mod grant_key;
+mod growth;
 mod handover;
 mod health;
 mod hostile;

@@ -351,7 +351,7 @@ pub(crate) const ORDER: &[Order] = &[
             "alert replicas probe lanes update",
             "event_log world",
             "deploys orders",
-            "owners",
+            "growth owners",
             "faults traffic visitors",
             "checks scenario",
             "balancer report",

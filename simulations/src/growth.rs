@@ -1,0 +1,239 @@
+//! A world of its own: a fleet grows in the order of `setup` and `node add`, with every setting at its default. Then
+//! all its control nodes die, and a strict workload must outlive them wherever the fleet allows it (AV-50).
+
+use std::time::Duration;
+
+use postroad_actors::{
+    control::{role, status::leader_facts},
+    ports::NodeSettings,
+    problem::ProblemAges,
+    status::status,
+};
+use postroad_cluster::{
+    command::Action,
+    id::Role,
+    workload::{
+        WorkloadAction,
+        change::ReplicaOrder,
+        record::{ProgramSpec, WorkloadSpec},
+    },
+};
+use postroad_core::level::Level;
+use rand::{RngExt, SeedableRng, rngs::StdRng};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    deploys::Kind,
+    network::PathCondition,
+    world::{CONTROLS, HostPlan, PORT, World, host, is_control},
+};
+
+const NAMES: [&str; 8] = ["ams", "fra", "par", "nyc", "lon", "ber", "osl", "mad"];
+
+/// Every so many seeds have a growing fleet too.
+const GROWTH_EVERY: u64 = 10;
+
+/// The longest wait for anything: voters need up to six steps of 41 s, and a fault delays them.
+const PATIENCE: Duration = Duration::from_mins(8);
+
+/// After this time a lost lease has ended, and another node has taken it if any can.
+const TAKEOVER: Duration = Duration::from_secs(15);
+
+/// How a fleet grows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Growth {
+    /// The first three hosts become control nodes, and the others plain nodes.
+    pub hosts: usize,
+    /// How many of the plain nodes are made relays, as `workload check` advises.
+    pub relays: usize,
+    /// How many hosts the fleet has when the workload is added.
+    pub workload_at: usize,
+    /// Whether a control node reads only format level 3, so that the first voters are those of that level.
+    pub has_old_release: bool,
+    /// The host that is cut off for a while when the voters first change.
+    pub cut_off: Option<usize>,
+}
+
+impl Growth {
+    #[must_use]
+    pub fn draw(seed: u64) -> Option<Self> {
+        if seed % GROWTH_EVERY != 4 {
+            return None;
+        }
+        let mut rng = StdRng::seed_from_u64(seed ^ 0x6772_6F77_7468);
+        let relays = rng.random_range(0..=NAMES.len() - CONTROLS);
+        let hosts = rng.random_range(CONTROLS + relays..=NAMES.len());
+        Some(Self {
+            hosts,
+            relays,
+            workload_at: rng.random_range(1..=hosts),
+            has_old_release: rng.random_ratio(1, 3),
+            cut_off: rng.random_bool(0.5).then(|| rng.random_range(0..hosts)),
+        })
+    }
+
+    /// Whether it names only hosts that it has.
+    pub(crate) fn is_sound(&self) -> bool {
+        (CONTROLS..=NAMES.len()).contains(&self.hosts)
+            && self.relays <= self.hosts - CONTROLS
+            && (1..=self.hosts).contains(&self.workload_at)
+            && self.cut_off.is_none_or(|index| index < self.hosts)
+    }
+
+    /// Runs the world. Call it inside a paused current-thread runtime.
+    ///
+    /// # Errors
+    /// The promise that was broken.
+    pub async fn run(self, seed: u64) -> Result<(), String> {
+        let mut world = World::new(seed, PathCondition::default(), None);
+        self.grow(&mut world).await?;
+        let should_outlive = self.relays >= 2;
+        if should_outlive {
+            self.await_voters(&world).await?;
+        }
+        sleep(TAKEOVER).await;
+        let is_promised = is_said_to_outlive(&world)?;
+        let name = Kind::Strict.name();
+        let before = world.replicas.running(&name).ok_or("the workload does not run")?;
+        for index in 0..CONTROLS {
+            world.crash(index);
+        }
+        sleep(TAKEOVER).await;
+
+        let after = world.replicas.running(&name);
+        if after.is_some() != should_outlive || is_promised != should_outlive {
+            return Err(format!("without control nodes {after:?} runs; it was promised to run: {is_promised}"));
+        }
+        let has_lost_host = (0..CONTROLS).any(|index| host(index) == before.0);
+        if should_outlive && !has_lost_host && after != Some(before) {
+            return Err("a healthy replica was replaced when the control nodes died".to_owned());
+        }
+        world.replicas.doubles().pop().map_or(Ok(()), Err)
+    }
+
+    async fn grow(self, world: &mut World) -> Result<(), String> {
+        for index in 0..self.hosts {
+            add_default_host(world, index);
+        }
+        if self.has_old_release {
+            world.install(1, Level(3));
+        }
+        for index in 0..self.hosts {
+            if index == 0 {
+                world.init_cluster(index).await?;
+            } else {
+                world.join(index).await?;
+            }
+            // The second control node gets its vote only together with the third.
+            if index + 1 == CONTROLS {
+                world.promote(1).await?;
+                world.promote(2).await?;
+            }
+            if (CONTROLS..CONTROLS + self.relays).contains(&index) {
+                make_relay(world, index).await?;
+            }
+            if index + 1 == self.workload_at {
+                add_workload(world).await?;
+            }
+        }
+        until("a lease", || Kind::Strict.record(world).is_some_and(|record| record.has_lease())).await?;
+        if self.workload_at < CONTROLS {
+            // `status` advises this to whoever does not want to wait ten minutes for the first failover.
+            let restart = WorkloadAction::Order { name: Kind::Strict.name(), order: ReplicaOrder::Restart };
+            propose(world, Action::Capability(restart.into())).await?;
+            sleep(TAKEOVER).await;
+        }
+        Ok(())
+    }
+
+    /// Waits until most voters, and a candidate, are off the control nodes.
+    async fn await_voters(self, world: &World) -> Result<(), String> {
+        let is_off_control = |node| world.index_of(node).is_some_and(|index| !is_control(index));
+        let lease = || Kind::Strict.record(world).map(|record| record.lease);
+        let is_done = || {
+            lease().is_some_and(|lease| {
+                let off_control = lease.voters.iter().filter(|voter| is_off_control(voter.relay()));
+                off_control.count() >= lease.majority() && lease.candidates.iter().any(|node| is_off_control(*node))
+            })
+        };
+        if let Some(index) = self.cut_off {
+            let first = lease().map(|lease| lease.voters);
+            until("a change of voters", || is_done() || lease().map(|lease| lease.voters) != first).await?;
+            set_cut(world, index, true);
+            sleep(TAKEOVER).await;
+            set_cut(world, index, false);
+            sleep(TAKEOVER).await;
+        }
+        let started = world.replicas.started();
+        until("a majority of voters off the control nodes", is_done).await?;
+        if world.replicas.started() != started {
+            return Err("the replica was restarted while its voters moved".to_owned());
+        }
+        Ok(())
+    }
+}
+
+/// Adds a host without the short timeouts that other worlds have.
+fn add_default_host(world: &mut World, index: usize) {
+    let role = if is_control(index) { Role::Control } else { Role::Node };
+    world.add(HostPlan { name: NAMES[index], role });
+    world.run_workloads(index);
+    let address = host(index).ip();
+    let defaults = NodeSettings::new((address, PORT).into(), (address, 0).into());
+    let settings = &mut world.hosts[index].settings;
+    *settings = NodeSettings { domain: settings.domain.clone(), advertised: settings.advertised.clone(), ..defaults };
+}
+
+async fn make_relay(world: &mut World, index: usize) -> Result<(), String> {
+    let context = world.hosts[index].node.as_ref().ok_or("the node does not run")?.context();
+    let advertised = Some(format!("{}:{PORT}", NAMES[index]));
+    propose(world, Action::NodeRole { node: context.me, role: Role::Relay, advertised }).await?;
+    until("the new role", || role::stored(context) == Role::Relay).await?;
+    world.reload(index).await?;
+    world.hosts[index].role = Role::Relay;
+    Ok(())
+}
+
+async fn add_workload(world: &World) -> Result<(), String> {
+    let name = Kind::Strict.name();
+    let program = ProgramSpec { command: vec!["/srv/api".to_owned()], ..ProgramSpec::default() };
+    let spec = Box::new(WorkloadSpec { program, ..WorkloadSpec::default() });
+    propose(world, Action::Capability(WorkloadAction::Put { name: name.clone(), spec, changed: None }.into())).await?;
+    let is_proven = || Kind::Strict.record(world).is_some_and(|record| !record.history.is_updating());
+    until("the first replica", || world.replicas.running(&name).is_some() && is_proven()).await
+}
+
+/// What `workload check` would say.
+fn is_said_to_outlive(world: &World) -> Result<bool, String> {
+    let leader = world.leader().and_then(|index| world.hosts[index].node.as_ref()).ok_or("no node leads")?;
+    let seen = ProblemAges::default();
+    let shown = status(leader.components(), leader_facts(leader.control(), &seen), &[], &seen);
+    let workload = shown.workloads.first().ok_or("no workload is shown")?;
+    let keeps_running = workload.needs_control.as_ref().is_some_and(|fate| fate.starts_with("it keeps running"));
+    Ok(keeps_running || !workload.would_step_in.is_empty())
+}
+
+fn set_cut(world: &World, index: usize, cut: bool) {
+    for other in (0..world.hosts.len()).filter(|other| *other != index) {
+        world.fabric.set(host(index), host(other), PathCondition { cut, ..PathCondition::default() });
+        world.fabric.set(host(other), host(index), PathCondition { cut, ..PathCondition::default() });
+    }
+}
+
+async fn propose(world: &World, action: Action) -> Result<(), String> {
+    world.propose(action).await.map(drop).map_err(|refusal| refusal.to_string())
+}
+
+/// It looks often, so that a cut can begin before a change has reached every node.
+async fn until(what: &str, is_there: impl Fn() -> bool) -> Result<(), String> {
+    let deadline = Instant::now() + PATIENCE;
+    while !is_there() {
+        if Instant::now() >= deadline {
+            return Err(format!("{what} did not come within {} s", PATIENCE.as_secs()));
+        }
+        sleep(Duration::from_millis(20)).await;
+    }
+    Ok(())
+}
