@@ -201,7 +201,8 @@ pub(crate) fn start_failure(error: &StartError, config: &Config) -> Failure {
 pub(crate) fn not_joined(config: &Config) -> Failure {
     let message = format!("data directory {} belongs to no node yet", config.node.data.display());
     Failure::refused("NOT_JOINED", message).hint(
-        "Create a cluster: postroad init NAME; or join one with the command that postroad token create prints. For \
+        "Create a cluster: postroad setup CLUSTER root@HOST, or by hand postroad init NAME; or join \
+             one with the command that postroad token create prints. For \
              a host that was reinstalled, create that command with postroad node re-enroll NAME",
     )
 }

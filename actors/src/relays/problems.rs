@@ -99,7 +99,11 @@ fn independence(collector: &mut ProblemCollector<'_>, relays: &Relays, input: &S
     // RP-4
     if ready.len() == 1 {
         let message = format!("{} is the only ready relay: if its host fails, every link stops", ready[0].name);
-        let hint = "Add one on another host: postroad relay add NAME --advertise HOST:PORT";
+        let hint = if relays.list.len() > 1 {
+            "See why the others are not ready: postroad relay list"
+        } else {
+            "Add hosts, whose first three are relays: postroad node add root@HOST"
+        };
         return collector.add(at_once(Severity::AtRisk, "RELAYS_ONE"), "relays", message, hint);
     }
     // RP-3
@@ -111,7 +115,7 @@ fn independence(collector: &mut ProblemCollector<'_>, relays: &Relays, input: &S
             some(pairs)
         );
         let hint = "Postroad never guesses failure domains. Set host, power and network under [domain] in each relay's \
-             postroad.toml, and restart it. This ends once two ready relays differ in all three";
+             postroad.toml, and reload it. This ends once two ready relays differ in all three";
         return collector.add(at_once(Severity::AtRisk, "RELAYS_NOT_INDEPENDENT"), "relays", message, hint);
     }
     // RP-61. Three voters outlive any one of their hosts, so `diagnose` only notes it then. They are unknown without a
@@ -125,9 +129,8 @@ fn independence(collector: &mut ProblemCollector<'_>, relays: &Relays, input: &S
                 count => format!("the {count} ready relays off the control nodes are not known to be independent"),
             }
         );
-        let hint = "Links survive the loss of any one relay. This ends with three control nodes, or with two \
-                    relays on hosts that are not control nodes and differ in host, power and network under [domain]: \
-                    postroad relay add NAME --advertise HOST:PORT";
+        let hint = "Links survive the loss of any one relay. This ends once three control nodes vote. To add one: \
+                    postroad node add root@HOST";
         collector.add(at_once(Severity::AtRisk, "RELAYS_ON_CONTROL"), "relays", message, hint);
     }
 }

@@ -196,7 +196,7 @@ fn first_voters(cluster: &dyn ClusterInfo) -> Result<BTreeSet<VoterId>, Refusal>
                 "Add hosts: postroad node add TARGET; or invite a relay by hand: postroad token create --role relay; \
                  or name only one node in --on, which needs no lease"
             } else {
-                "Add relays: postroad token create --role relay"
+                "Add hosts: postroad node add root@HOST"
             },
         ));
     }

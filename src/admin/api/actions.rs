@@ -23,6 +23,7 @@ use tokio::{sync::Semaphore, task::JoinSet, time::sleep};
 
 use super::{
     ApiResult, ApiState,
+    names::NodeNames,
     request::{ApiRequest, OpenTo, Route, data, serve},
     types,
 };
@@ -61,11 +62,20 @@ impl ApiState {
             None if id == THE_CLUSTER => "the cluster".to_owned(),
             None => id.to_string(),
         };
+        let names = NodeNames::new(self.control());
+        let with_names = |what: &str| {
+            let mut what = what.to_owned();
+            // Other lines have an id beside its name, or quote a user.
+            if what.starts_with("relay ") {
+                names.replace_ids(&mut what, "");
+            }
+            what
+        };
         let lines = state.audit.iter().rev().take(LINES).map(|line| types::AuditEntry {
             version: line.version.0,
             at: line.at,
             by: name(line.by),
-            action: line.what.clone(),
+            action: with_names(&line.what),
         });
         Ok(endpoint::AUDIT.answer(&types::Audit { now: self.context().wall(), lines: lines.collect() }))
     }

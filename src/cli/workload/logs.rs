@@ -165,7 +165,7 @@ impl Logs {
                     "LOGS_ABSENT",
                     format!("no replica of {name} has written anything on this host"),
                 )
-                .hint("Start its node, which can ask the others: postroad node");
+                .hint("A running node can ask the other hosts. See how to start or reach one: postroad status");
             }
             Failure::failed("LOGS_UNREADABLE", format!("could not read {}: {error}", path.display()))
                 .hint("Run it as the user that runs the node")

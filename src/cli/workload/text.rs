@@ -77,7 +77,7 @@ pub(super) fn data_after_rollback(spec: &WorkloadSpec, rollout: &RolloutStatus) 
 /// The last output of a failed replica, in lines that cannot pass for the command's own.
 pub(super) fn failed_output(output: &str) -> Vec<String> {
     if output.is_empty() {
-        return vec!["There is no output of a failed replica".to_owned()];
+        return vec!["No output was kept with the failure".to_owned()];
     }
     let lines = output.lines().map(|line| format!("  | {}", plain_line(line)));
     ["The last output before the failure:".to_owned()].into_iter().chain(lines).collect()

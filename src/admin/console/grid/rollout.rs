@@ -35,7 +35,7 @@ pub fn rollouts(history: &WorkloadHistory) -> Grid {
         let note = match output.as_deref() {
             _ if rollout.error.is_none() && rollout.rollback_error.is_none() => None,
             None => Some("Only control nodes and operators' nodes show the output of replicas."),
-            Some("") => Some("The failed replica wrote no output."),
+            Some("") => Some("No output was kept with the failure."),
             Some(_) => Some("The last output before the failure:"),
         };
         let fold = note.map(|note| Fold {
