@@ -5,6 +5,7 @@
 //! - `circuit`: circuits: timeouts, probes, the resend buffer, and the socket under them
 //! - `connection`: connections and requests between two nodes
 //! - `console`: the console, traces and configuration
+//! - `credit`: how far a flow may be ahead of its reader, and what all flows of a node may hold
 //! - `fleet`: what the fleet agrees on, and what its nodes report
 //! - `flow`: flows: how they open, what they hold, and how they are measured
 //! - `handover`: how flows detach for a reload, and attach again
@@ -23,6 +24,7 @@ mod archive;
 mod circuit;
 mod connection;
 mod console;
+mod credit;
 mod fleet;
 mod flow;
 mod handover;
@@ -37,9 +39,9 @@ mod spread;
 mod store;
 mod trust;
 
-#[doc(hidden)]
-pub use self::overload::*;
 pub use self::{
     archive::*, circuit::*, connection::*, console::*, fleet::*, flow::*, handover::*, lane::*, raft::*, recovery::*,
     relay::*, session::*, splice::*, spread::*, store::*, trust::*,
 };
+#[doc(hidden)]
+pub use self::{credit::*, overload::*};

@@ -5,6 +5,8 @@ pub mod assignment;
 pub mod backoff;
 pub mod changes;
 pub mod circuit;
+#[doc(hidden)]
+pub mod credit;
 pub mod drain;
 pub mod grant;
 pub mod handover;

@@ -56,6 +56,7 @@ pub fn all(raft: &Arc<RaftCheck>) -> Vec<Box<dyn Check>> {
         Box::new(level::LevelCheck::default()),
         Box::new(relays::CircuitCheck),
         Box::new(relays::LaneCheck),
+        Box::new(relays::BudgetCheck),
         Box::new(rollouts::RolloutCheck::default()),
         Box::new(spares::SpareCheck::default()),
         Box::new(requests::RequestCheck::default()),

@@ -182,8 +182,9 @@ impl Life {
             count.fetch_add(1, Ordering::Relaxed);
             to.datagram(at, from, target, bytes, lost);
         }));
+        let has_upgrades = scenario.faults.iter().any(|timed| matches!(timed.fault, Fault::Upgrade { .. }));
         Self {
-            traffic: Traffic::new(scenario.seed, scenario.flows, log.clone()),
+            traffic: Traffic::new(scenario.seed, scenario.flows, log.clone()).with_slow_reader(!has_upgrades),
             visitors: Visitors::new(scenario.seed, scenario.workloads(), log.clone()),
             scenario,
             log,

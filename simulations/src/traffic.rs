@@ -54,6 +54,9 @@ const AGAIN: Duration = Duration::from_millis(300);
 /// Every so many seeds have readers that pause for minutes. Those worlds last twice as long.
 const LATE_READERS_EVERY: u64 = 4;
 
+/// Every so many seeds have a slow subscriber on one of their links. The number is odd, so that they meet both kinds of host.
+const SLOW_READERS_EVERY: u64 = 3;
+
 struct Shared {
     seed: u64,
     log: EventLog,
@@ -70,6 +73,8 @@ pub struct Traffic {
     tasks: BTreeMap<usize, Vec<AbortHandle>>,
     /// The hosts that have been up.
     begun: BTreeSet<usize>,
+    /// The link of a slow subscriber that has not begun yet.
+    slow_route: Option<Route>,
 }
 
 fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -89,7 +94,16 @@ impl Traffic {
             stopping: AtomicBool::new(false),
             stopped: Notify::new(),
         };
-        Self { shared: Arc::new(shared), tasks: BTreeMap::new(), begun: BTreeSet::new() }
+        Self { shared: Arc::new(shared), tasks: BTreeMap::new(), begun: BTreeSet::new(), slow_route: None }
+    }
+
+    /// Adds a slow subscriber if the seed has one. Nodes that know no credit would lose their circuit to it.
+    pub(crate) fn with_slow_reader(mut self, has_credit: bool) -> Self {
+        let Shared { seed, slots, .. } = *self.shared;
+        if has_credit && slots > 0 && seed.is_multiple_of(SLOW_READERS_EVERY) {
+            self.slow_route = Some(ROUTES[seed as usize % ROUTES.len()]);
+        }
+        self
     }
 
     /// Starts the applications of a host that runs.
@@ -107,6 +121,12 @@ impl Traffic {
                 let using = use_slot(Arc::clone(&self.shared), network.clone(), slot, route);
                 tasks.push(tokio::spawn(using).abort_handle());
             }
+        }
+        if let Some(route) = self.slow_route.take_if(|route| route.consumer == index) {
+            let shared = Arc::clone(&self.shared);
+            let network = network.clone();
+            let slot = shared.slots + ROUTES.len();
+            tasks.push(tokio::spawn(async move { run_flow(&shared, &network, slot, route).await }).abort_handle());
         }
         if is_first && self.shared.slots > 0 && self.shared.seed % LATE_READERS_EVERY == LATE_READERS_EVERY - 1 {
             for (number, route) in ROUTES.into_iter().enumerate().filter(|(_, route)| route.consumer == index) {
@@ -159,7 +179,7 @@ impl Traffic {
     /// When the last reader that pauses reads on.
     pub(crate) fn pauses_end(&self) -> Option<Instant> {
         let end = |flow: &Arc<Flow>| match flow.plan.ending {
-            Ending::ReadLate(_, pause) => Some(flow.began + pause),
+            Ending::ReadLate(_, pause) | Ending::ReadSlowly(_, pause) => Some(flow.began + pause),
             _ => None,
         };
         lock(&self.shared.flows).values().filter_map(end).max()
@@ -211,13 +231,20 @@ async fn use_slot(shared: Arc<Shared>, network: SimNetwork, slot: usize, route: 
     }
 }
 
-/// The consumer of one flow. The slots past those that are kept open have readers that pause.
+/// The consumer of one flow. The slots past those that are kept open have readers that pause, one for each link, and
+/// then a slow one.
 async fn run_flow(shared: &Arc<Shared>, network: &SimNetwork, slot: usize, route: Route) {
     let address = SocketAddr::new(host(route.consumer).ip(), route.listen);
     let Ok(stream) = network.tcp_connect(address).await else { return };
     let number = shared.opened.fetch_add(1, Ordering::SeqCst) + 1;
     let rng = &mut StdRng::seed_from_u64(shared.seed ^ number.wrapping_mul(0x9E37_79B9_7F4A_7C15));
-    let plan = if slot < shared.slots { Plan::draw(slot, rng) } else { Plan::draw_late_reader(rng) };
+    let plan = if slot < shared.slots {
+        Plan::draw(slot, rng)
+    } else if slot < shared.slots + ROUTES.len() {
+        Plan::draw_late_reader(rng)
+    } else {
+        Plan::draw_slow_reader(rng)
+    };
     let flow = Arc::new(Flow::new(number, slot, route, plan));
     lock(&shared.flows).insert(number, Arc::clone(&flow));
     shared.log.note(format_args!("flow {number} of {} opens: {}", route.name, flow.plan.ending.as_str()));

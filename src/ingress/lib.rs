@@ -5,6 +5,7 @@
 //! - `gate` decides whether a workload gets a request, by its `host` and its `path`
 //! - `headers` tells the program about the client, and `access` writes the request's line in the log
 //! - `pages` has what visitors see while nothing serves
+//! - `read_ahead` bounds what waits for slow clients
 //! - `interim`, `spelling`, `http2_body` and `grpc` are the parts of HTTP that both sides use
 //!
 //! The actor `node/ingress` opens the ports and owns the tasks that accept. It and the tries of a request are in
@@ -24,6 +25,7 @@ mod interim;
 mod pages;
 mod path;
 mod proxy;
+mod read_ahead;
 mod spelling;
 mod tls;
 mod tunnel;

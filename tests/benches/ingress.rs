@@ -1,7 +1,7 @@
 //! Compares the HTTP ingress with nginx and HAProxy, interleaved in one run on one machine. All three pass requests to
 //! the same web server over connections that they reuse, and have the same number of threads for that.
 //!
-//! `cargo bench --bench ingress` takes about seven minutes, and with `-- quick` one and a half. Arguments choose among
+//! `cargo bench --bench ingress` takes about nine minutes, and with `-- quick` three and a half. Arguments choose among
 //! these steps:
 //!
 //! | step | what it measures |
@@ -9,6 +9,7 @@
 //! | `idle` | memory for a client's connection that has had one request |
 //! | `http`, `https`, `h2` | small answers over HTTP/1.1, over HTTP/1.1 with TLS, and over HTTP/2 with TLS |
 //! | `large` | answers of 16 MiB |
+//! | `slow` | memory for 200 and 2,000 visitors at 20 kB/s, and the speed of a fast one beside them |
 //! | `logged` | as `http`, with a line in a file for each request; no other step has an access log |
 //!
 //! Results are medians over the rounds. For a replica on another node, the CPU time is that of both nodes and the relay.
@@ -29,6 +30,8 @@ mod ports;
 #[allow(dead_code, reason = "the tests need the rest")]
 #[path = "../support/skip.rs"]
 mod skip;
+#[path = "ingress/slow.rs"]
+mod slow;
 #[allow(dead_code, reason = "several benches share it, and none needs all of it")]
 mod support;
 #[path = "ingress/tools.rs"]
@@ -40,7 +43,7 @@ use support::report::Report;
 use tools::Site;
 
 /// In this order: memory that a load has freed would hide that of idle connections.
-const STEPS: [&str; 6] = ["idle", "http", "https", "h2", "large", "logged"];
+const STEPS: [&str; 7] = ["idle", "http", "https", "h2", "large", "slow", "logged"];
 
 fn main() -> ExitCode {
     support::arguments::run(&STEPS, |chosen, is_quick| {
@@ -48,6 +51,8 @@ fn main() -> ExitCode {
         for step in chosen {
             if *step == "idle" {
                 idle::measure(&site, &mut report)?;
+            } else if *step == "slow" {
+                slow::measure(&mut report)?;
             } else {
                 load::measure(&site, step, is_quick, &mut report)?;
             }

@@ -109,6 +109,7 @@ mod room;
 mod secrets;
 mod service;
 mod services;
+mod slow_readers;
 mod spares;
 mod splice;
 mod supervisor;

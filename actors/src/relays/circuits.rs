@@ -23,10 +23,14 @@ use postroad_cluster::{
     },
     snapshot::ActiveSnapshot,
 };
-use postroad_core::time::MonotonicTime;
+use postroad_core::{
+    level::Level,
+    time::{Clock, MonotonicTime},
+};
 use postroad_runtime::locks::lock;
 use postroad_transport::{
     connection::Connection,
+    credit::{Budget, CircuitCredit},
     node_socket::{CircuitKey, CircuitStatus},
 };
 use tokio::sync::Notify;
@@ -34,6 +38,9 @@ use tokio::sync::Notify;
 pub(crate) use self::circuit::Trunk;
 pub use self::circuit::{Circuit, StreamGuard};
 use super::{RelaysContext, pairs::Pairs};
+
+/// The first format level whose nodes know credit.
+const CREDIT_SINCE: Level = Level(4);
 
 /// The relay that carries a circuit now.
 pub(crate) fn current_relay(status: &CircuitStatus) -> Option<NodeId> {
@@ -52,6 +59,9 @@ pub(crate) fn round_trips<'a>(
 #[derive(Debug, Default)]
 pub struct Circuits {
     established: Mutex<BTreeMap<CircuitKey, Arc<Circuit>>>,
+    /// What their flows hold.
+    #[doc(hidden)]
+    pub budget: Budget,
     changed: Notify,
     recheck: Arc<Notify>,
     refusals: Mutex<RelayBackoff>,
@@ -81,8 +91,10 @@ impl Drop for Hold<'_> {
 }
 
 impl Circuits {
-    pub(crate) fn up(&self, key: CircuitKey, connection: Connection) -> Arc<Circuit> {
-        let circuit = Arc::new(Circuit::new(key, connection, Arc::clone(&self.recheck)));
+    pub(crate) fn up(&self, key: CircuitKey, connection: Connection, clock: Arc<dyn Clock>) -> Arc<Circuit> {
+        let knows_credit = connection.level() >= CREDIT_SINCE;
+        let credit = knows_credit.then(|| CircuitCredit::new(&self.budget, key.peer, clock));
+        let circuit = Arc::new(Circuit::new(key, connection, credit, Arc::clone(&self.recheck)));
         let replaced = lock(&self.established).insert(key, Arc::clone(&circuit));
         if let Some(replaced) = replaced {
             replaced.drain_flows();

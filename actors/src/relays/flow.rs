@@ -7,6 +7,7 @@
 //! - `admission`: tunnels that relays admit ahead of need
 //! - `opening`: which circuit takes a flow, and how it is connected at most once
 //! - `closing`: how both ends of a circuit agree that it is empty
+//! - `credit`: the streams on which both ends say how far their readers are
 //! - `lanes`: how large flows find a cheaper path; `lane_table`: what is known of them
 //! - `carrying`: a flow from its first stream to its end; `bridge`: the same where this process is its application
 //! - `leaving`, `arriving`: how a worker passes its flows on, and how the next one takes them over
@@ -25,6 +26,7 @@ mod bridge;
 mod carrying;
 pub(crate) mod closing;
 pub mod consumer;
+mod credit;
 mod departure;
 mod detaching;
 pub(super) mod images;

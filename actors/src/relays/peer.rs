@@ -198,7 +198,8 @@ impl PeerHandler {
             before.close(CloseCode::Done, "the peer dialled the circuit again");
         }
         tracing::info!(peer = %self.peer, %circuit, "circuit established");
-        let established = self.context.circuits.up(self.key(circuit), connection.clone());
+        let established =
+            self.context.circuits.up(self.key(circuit), connection.clone(), self.context.node.clock.clone());
         let (context, back, served) = (Arc::clone(&self.context), me.clone(), connection.clone());
         let serving = me.try_spawn_on(&self.context.node.io_runtime, async move {
             target::serve(context, established).await;

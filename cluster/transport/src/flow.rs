@@ -4,13 +4,15 @@
 //! its end resets both sides, and so does dropping the flow's future.
 //!
 //! A direction that has ended cleanly is delivered, even if its sender is gone by then. The sender's node stops the
-//! opposite direction and sends the rest. The reader's node takes that rest at once, so it soon knows whether an end of
+//! opposite direction and sends the rest. The reader's node takes that rest at once if it has room, so it soon knows whether an end of
 //! file or a reset follows, however slow the reader is.
 //!
 //! - `counters`: what a flow has carried; `early`: its first bytes; `end`: how it ends; `last_words`: when a reset does
 //! - `route`: which way its bytes take; `downstream`: how the other end joins them; `messages`: counts small ones
+//! - `source`, `sink`: the application's two directions, with their credit; `backlog`: what it has not taken
 //! - `tether`: how a handover takes a flow off its stream; `local_end`: the application's side meanwhile
 
+mod backlog;
 mod counters;
 mod downstream;
 mod early;
@@ -19,6 +21,8 @@ mod last_words;
 mod local_end;
 pub(crate) mod messages;
 mod route;
+mod sink;
+mod source;
 mod tether;
 
 use std::{
@@ -33,7 +37,7 @@ use std::{
 use bytes::Bytes;
 use postroad_cluster::{
     limits::{FLOW_COPY_BYTES, FLOW_READ_BYTES},
-    relays::wire::flow::ResetCode,
+    relays::{credit::Carrier, wire::flow::ResetCode},
 };
 use quinn::{RecvStream, SendStream, StoppedError, VarInt};
 use tokio::task::yield_now;
@@ -45,13 +49,7 @@ pub use self::{
     local_end::LocalEnd,
     tether::Tether,
 };
-use self::{
-    downstream::downstream,
-    end::tcp_reset,
-    last_words::LastWords,
-    local_end::{Sink, Source},
-    route::Route,
-};
+use self::{downstream::downstream, end::tcp_reset, last_words::LastWords, route::Route, sink::Sink, source::Source};
 use crate::{
     lane::{Lane, LaneSource, OpeningLane, Sending, trunk::FlowPieces},
     network::{TcpRead as _, TcpStream, TcpWrite as _},
@@ -148,7 +146,7 @@ pub fn pump_tethered<'a>(
 ) -> impl Future<Output = Pumped> + Send + 'a {
     // Outside the future, which would otherwise have room for both the whole and its halves.
     let last_words = LastWords::new(counters.clock(), counters.sent_bytes() > 0 || !first.is_empty());
-    let (mut source, mut sink) = end.split(tether, last_words);
+    let (mut source, mut sink) = end.split(tether, last_words, counters);
     // As a trait object, it is compiled in this crate, which is fully optimized, and not in its caller's.
     let pumping: Pin<Box<dyn Future<Output = Pumped> + Send + 'a>> = Box::pin(async move {
         let mut sides =
@@ -181,13 +179,13 @@ pub fn pump_tethered<'a>(
             Ok((None, None)) => None,
             Ok((Some(end), None)) => Some(end),
             // The application has had its end of file, but may not have all that came before it.
-            Err(end @ (FlowEnd::PeerReset(_) | FlowEnd::CircuitLost(_))) if sides.sink.is_shut() => Some(end),
+            Err(end @ (FlowEnd::PeerReset(_) | FlowEnd::CircuitLost(_))) if sides.sink.is_shut => Some(end),
             Ok((_, Some(end))) | Err(end) => {
                 sides.code = end.code();
                 return Pumped::Ended(end);
             }
         };
-        let goes_on = (failure.is_none() || !sides.sink.is_shut()) && poll_fn(|_| tether.poll_outcome()).await;
+        let goes_on = (failure.is_none() || !sides.sink.is_shut) && poll_fn(|_| tether.poll_outcome()).await;
         if let Some(end) = &failure {
             sides.code = end.code();
             if goes_on {
@@ -200,7 +198,7 @@ pub fn pump_tethered<'a>(
         drop(sides);
         if goes_on {
             Pumped::Detached(Box::new(LocalEnd::join(source, sink, None)))
-        } else if sink.is_shut() && failure.is_none() {
+        } else if sink.is_shut && failure.is_none() {
             Pumped::Ended(FlowEnd::Finished)
         } else {
             Pumped::Delivering(Box::new(LocalEnd::join(source, sink, failure)))
@@ -248,7 +246,9 @@ async fn upstream(
     Box::pin(async move {
         loop {
             let mut sending = Sending::new(lane, counters.sent_bytes(), source.after_bytes());
+            read.carrier = Carrier::Lane;
             let end = sending.carry(read, |bytes| counters.note_sent(bytes)).await?;
+            read.carrier = Carrier::Circuit;
             // The flow goes on while the rest of the lane arrives, so that a planned end leaves no gap.
             let next = on_stream(read, send, flow, lanes, end.needs_successor().then(|| source.open()));
             let ((), Some(next)) = tokio::try_join!(async { Ok(sending.finish().await?) }, next)? else {
@@ -283,21 +283,18 @@ async fn on_stream(
             }
             readable = poll_fn(|context| read.poll_readable(context)) => readable.map_err(|error| tcp_reset(&error))?,
         }
-        // The flow has a buffer only as long as there is something to read.
-        let mut buffer = SPARE_BUFFER.take();
         while !opening.as_ref().is_some_and(OpeningLane::is_finished) {
-            buffer.reserve_exact(route.read_bytes());
-            let count = match read.try_read_behind(&mut buffer) {
-                Ok(0) => {
-                    SPARE_BUFFER.set(buffer);
-                    drop(opening);
-                    return finish(send, &mut route, stopped).await.map(|()| None);
-                }
-                Ok(count) => count,
+            let bytes = match read_some(read, route.read_bytes()) {
+                Ok(bytes) => bytes,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => return Err(tcp_reset(&error)),
             };
-            let is_on_stream = route.send(send, take(&mut buffer)).await?;
+            let count = bytes.len();
+            if count == 0 {
+                drop(opening);
+                return finish(send, &mut route, stopped).await.map(|()| None);
+            }
+            let is_on_stream = route.send(send, bytes).await?;
             counters.note_sent(count);
             if opening.is_none() && route.earns_lane(count) {
                 opening = lanes.map(LaneSource::open);
@@ -308,7 +305,6 @@ async fn on_stream(
             }
             messages::note(count);
         }
-        SPARE_BUFFER.set(buffer);
     }
 }
 
@@ -336,12 +332,19 @@ async fn finish(
     }
 }
 
-/// Takes the buffer's content. A little is copied, so that the large buffer can be reused; much takes the buffer along.
-fn take(buffer: &mut Vec<u8>) -> Bytes {
-    if buffer.len() >= FLOW_COPY_BYTES {
-        return Bytes::from(std::mem::take(buffer));
+/// Reads what is there; nothing is the end of file. Bytes that fill little of the thread's buffer are copied out of it, since
+/// they keep their memory until they are acknowledged.
+fn read_some(source: &mut Source, bytes_max: usize) -> io::Result<Bytes> {
+    let mut buffer = SPARE_BUFFER.take();
+    if buffer.capacity() < bytes_max {
+        buffer = Vec::with_capacity(bytes_max);
     }
-    let copy = Bytes::copy_from_slice(buffer);
+    let read = source.try_read_behind(&mut buffer);
+    if buffer.len() >= FLOW_COPY_BYTES.max(buffer.capacity() / 2) {
+        return Ok(buffer.into());
+    }
+    let bytes = read.map(|_| Bytes::copy_from_slice(&buffer));
     buffer.clear();
-    copy
+    SPARE_BUFFER.set(buffer);
+    bytes
 }

@@ -20,7 +20,7 @@ use tokio::task::JoinHandle;
 
 pub(crate) use self::{
     parts::LaneError,
-    receiving::{LaneQueue, Receiving},
+    receiving::{LaneOutlet, LaneQueue, Receiving},
     sending::Sending,
 };
 pub use self::{

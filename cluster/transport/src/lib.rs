@@ -3,6 +3,8 @@
 mod address;
 pub mod congestion;
 pub mod connection;
+#[doc(hidden)]
+pub mod credit;
 mod datagram_queue;
 mod delivery;
 pub mod endpoint;

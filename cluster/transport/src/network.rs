@@ -86,6 +86,9 @@ pub trait TcpWrite: Send + 'static {
     /// The connection has existed for some seconds: the port may now set up what only long ones need, such as
     /// keepalives.
     fn lasts(&mut self) {}
+    /// Takes no further bytes while so many are unsent (`TCP_NOTSENT_LOWAT`).
+    #[doc(hidden)]
+    fn limit_unsent(&mut self, _bytes: u32) {}
     /// Makes the close of this connection a reset (`SO_LINGER` 0).
     fn reset(&mut self);
     /// Ready when the peer has reset the connection or it failed otherwise; pending on a clean half-close. It lets

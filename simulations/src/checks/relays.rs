@@ -5,6 +5,7 @@
 //! - Circuits: what was lost in a silence is sent again before anything new (quinn drops what comes too late), and a
 //!   pair has no more circuits than it may have.
 //! - Lanes: some were used, no relay could read one, no token worked twice, and none outlives its flow.
+//! - Budgets: no node's flows hold more than their budget, and all is given back when they have ended.
 //! - Sessions: no registration is lost while its session is established, neither to an old goodbye nor otherwise.
 
 use std::{
@@ -17,8 +18,8 @@ use postroad_cluster::{
     id::{LinkId, NodeId},
     invariant,
     limits::{
-        CIRCUITS_TAKEN_MAX, FLOW_EARLY_DATA_BYTES, FLOW_WAIT_DEFAULT_SECONDS, GRACE_MAX, TIMEOUT_GRACE_FACTOR,
-        TUNNEL_TIMEOUT,
+        CIRCUITS_TAKEN_MAX, FLOW_BUDGET_BYTES, FLOW_EARLY_DATA_BYTES, FLOW_WAIT_DEFAULT_SECONDS, GRACE_MAX,
+        TIMEOUT_GRACE_FACTOR, TUNNEL_TIMEOUT,
     },
     relays::{service::Relay, session::Session},
 };
@@ -34,6 +35,7 @@ use crate::{
 const FLOWS: &str = "flows";
 const CIRCUITS: &str = "circuits";
 const LANES: &str = "lanes";
+const BUDGETS: &str = "budgets";
 const SESSIONS: &str = "sessions";
 
 /// A flow may give up when no path existed for this long: its wait, less the time in which its node notices that a path
@@ -180,6 +182,29 @@ impl Check for LaneCheck {
                 input.findings.add(LANES, format!("{what}: {seen:?}"));
             }
         }
+    }
+}
+
+/// Checks what the flows of every node hold.
+pub(super) struct BudgetCheck;
+
+impl Check for BudgetCheck {
+    fn step(&mut self, input: &CheckInput<'_>) {
+        for host in &input.world.hosts {
+            let Some(node) = &host.node else { continue };
+            let relays = node.relays();
+            let has_streams = relays.circuits.all().iter().any(|circuit| circuit.is_busy());
+            let allowed = if has_streams || !relays.flows.is_empty() { FLOW_BUDGET_BYTES } else { 0 };
+            let used = relays.circuits.budget.used_bytes();
+            if used > allowed {
+                let open = relays.flows.len();
+                input.findings.add(BUDGETS, format!("{} holds {used} bytes for {open} flows", host.name));
+            }
+        }
+    }
+
+    fn end(&mut self, input: &CheckInput<'_>) {
+        self.step(input);
     }
 }
 

@@ -4,12 +4,14 @@ use std::{
     future::poll_fn,
     io::{self, IoSlice},
     sync::Arc,
+    time::Duration,
 };
 
 use postroad_transport::network::{TcpRead, TcpStream, TcpWrite};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::{
     sync::Notify,
-    time::{Instant, timeout_at},
+    time::{Instant, sleep, timeout_at},
 };
 
 use super::{
@@ -19,6 +21,12 @@ use super::{
 
 /// What an application reads at a time.
 const READ_BYTES: usize = 16 << 10;
+
+/// The time between two messages of a publisher, so that each has a packet of its own.
+const MESSAGE_INTERVAL: Duration = Duration::from_millis(3);
+
+/// What a slow reader needs for each byte: 5 kB/s.
+const SLOW_BYTE_DURATION: Duration = Duration::from_micros(200);
 
 /// How one half of an end finished.
 enum Half {
@@ -90,6 +98,9 @@ async fn both(
         let _ = timeout_at(flow.began + pause, poll_fn(|context| write.poll_closed(context))).await;
         flow.with(|state| state.last[theirs as usize] = Some(Instant::now()));
         return reading(flow, theirs, read).await;
+    }
+    if let Ending::ReadSlowly(direction, _) = flow.plan.ending {
+        return if direction == mine { publish(flow, mine, write).await } else { reading(flow, theirs, read).await };
     }
     let ended = Notify::new();
     let writing = writing(shared, flow, mine, write, &ended);
@@ -165,6 +176,20 @@ async fn writing(
     }
 }
 
+/// Writes messages of which a third are large, and closes.
+async fn publish(flow: &Flow, mine: Direction, write: &mut dyn TcpWrite) -> io::Result<()> {
+    let mut sizes = StdRng::seed_from_u64(flow.plan.rest_bytes as u64);
+    let mut sent = 0;
+    while sent < flow.plan.rest_bytes {
+        let bytes = if sizes.random_ratio(1, 3) { 1_000 } else { sizes.random_range(1..100) };
+        put(flow, mine, write, &mut vec![0; bytes]).await?;
+        sent += bytes;
+        sleep(MESSAGE_INTERVAL).await;
+    }
+    flow.with(|state| state.closed[mine as usize] = true);
+    poll_fn(|context| write.poll_shutdown(context)).await
+}
+
 /// Writes the next bytes of a direction.
 async fn put(flow: &Flow, mine: Direction, write: &mut dyn TcpWrite, buffer: &mut [u8]) -> io::Result<()> {
     let position = flow.with(|state| state.sent[mine as usize]);
@@ -210,9 +235,13 @@ async fn reading(flow: &Flow, theirs: Direction, read: &mut dyn TcpRead) -> io::
             }
             state.got[place] += count as u64;
             let since = state.last[place].replace(now).or(state.accepted);
-            let stall = since.map_or(std::time::Duration::ZERO, |since| now - since);
+            let stall = since.map_or(Duration::ZERO, |since| now - since);
             state.longest_stall = state.longest_stall.max(stall.saturating_sub(flow.plan.pace(theirs).every));
         });
+        if matches!(flow.plan.ending, Ending::ReadSlowly(_, slow_for) if now < flow.began + slow_for) {
+            sleep(SLOW_BYTE_DURATION * count as u32).await;
+            flow.with(|state| state.last[place] = Some(Instant::now()));
+        }
     }
 }
 

@@ -42,6 +42,8 @@ pub enum Ending {
     ServerReset(Duration),
     /// One end sends more than the other's socket takes, and is gone. The other reads only after this time.
     ReadLate(Direction, Duration),
+    /// One end sends thousands of messages of mixed sizes, and closes. The other reads slowly for this time.
+    ReadSlowly(Direction, Duration),
 }
 
 impl Ending {
@@ -55,6 +57,7 @@ impl Ending {
             Self::ClientReset(_) => "the consumer resets",
             Self::ServerReset(_) => "the target resets",
             Self::ReadLate(..) => "its reader pauses",
+            Self::ReadSlowly(..) => "its reader is slow",
         }
     }
 }
@@ -100,6 +103,13 @@ impl Plan {
         let direction = if rng.random_bool(0.5) { Direction::Up } else { Direction::Down };
         let ending = Ending::ReadLate(direction, Duration::from_secs(rng.random_range(70..=130)));
         Self { up: LITTLE, down: LITTLE, ending, rest_bytes: rng.random_range(300_000..500_000) }
+    }
+
+    /// A subscriber that falls far behind its publisher.
+    pub(super) fn draw_slow_reader(rng: &mut StdRng) -> Self {
+        let direction = if rng.random_bool(0.5) { Direction::Up } else { Direction::Down };
+        let ending = Ending::ReadSlowly(direction, Duration::from_secs(rng.random_range(20..=45)));
+        Self { up: LITTLE, down: LITTLE, ending, rest_bytes: rng.random_range(1_200_000..1_500_000) }
     }
 
     /// How a direction is written.

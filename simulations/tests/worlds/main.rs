@@ -5,6 +5,7 @@ mod addresses;
 mod admission;
 mod alert;
 mod archives;
+mod backpressure;
 mod balancer;
 mod balancers;
 mod circuits;

@@ -136,6 +136,8 @@ fn refusals(text: &mut Text, stats: &NodeStats) {
 }
 
 fn stalls(text: &mut Text, stats: &NodeStats) {
+    let help = "What connections use of this node's budget for bytes that their readers have not taken.";
+    text.gauge("postroad_flow_buffered_bytes", help, stats.flows.buffered_bytes);
     let help = "How long connections stalled after losing their relay or lane, by cause.";
     let mut family = text.family("postroad_flow_stall_seconds", "histogram", help);
     for stall in &stats.flows.stalls {

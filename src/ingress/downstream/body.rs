@@ -23,7 +23,11 @@ use tokio::{
 };
 
 use super::client::Client;
-use crate::{grpc, headers, http2_body::Received};
+use crate::{
+    grpc, headers,
+    http2_body::Received,
+    read_ahead::{Counted, Unwritten},
+};
 
 /// How long the rest of a refused request is read and dropped. Otherwise its connection or its stream is reset, and the
 /// client may lose the answer (RFC 9112, 9.6). Over HTTP/2, curl 7.88 does.
@@ -222,8 +226,16 @@ impl Drop for OpenRequest {
 
 /// The body of an answer. The connection asks for a frame only when the client has taken the previous ones.
 pub(crate) struct AnswerBody<B> {
-    pub(crate) body: B,
-    pub(crate) request: OpenRequest,
+    body: B,
+    request: OpenRequest,
+    /// Most answers are one small piece, and need none.
+    unwritten: Option<Arc<Unwritten>>,
+}
+
+impl<B> AnswerBody<B> {
+    pub(crate) const fn new(body: B, request: OpenRequest) -> Self {
+        Self { body, request, unwritten: None }
+    }
 }
 
 /// Data of an answer, which counts on its connection until it is written.
@@ -232,6 +244,7 @@ pub(crate) struct Piece {
     bytes: Bytes,
     /// `None` for the empty piece that ends a stream.
     client: Option<Arc<Client>>,
+    _counted: Option<Counted>,
 }
 
 impl Buf for Piece {
@@ -261,12 +274,17 @@ impl<B: Body<Data = Bytes> + Unpin> Body for AnswerBody<B> {
     type Error = B::Error;
 
     fn poll_frame(mut self: Pin<&mut Self>, waker: &mut Context<'_>) -> Poll<Option<Result<Frame<Piece>, B::Error>>> {
+        if let Some(unwritten) = &self.unwritten {
+            ready!(unwritten.poll_room(waker));
+        }
         self.request.set_untaken(false);
         let next = Pin::new(&mut self.body).poll_frame(waker);
         self.request.set_untaken(next.is_ready());
-        let piece = |bytes| {
+        let piece = |bytes: Bytes| {
+            let has_more = !self.body.is_end_stream();
+            let counted = has_more.then(|| self.unwritten.get_or_insert_default().count(bytes.len()));
             self.request.client.activity.begin_piece();
-            Piece { bytes, client: Some(Arc::clone(&self.request.client)) }
+            Piece { bytes, client: Some(Arc::clone(&self.request.client)), _counted: counted }
         };
         next.map_ok(|frame| frame.map_data(piece))
     }

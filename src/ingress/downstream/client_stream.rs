@@ -18,6 +18,7 @@ use tokio::{
 };
 
 use super::{client::Client, http2_paths::Http2Paths};
+use crate::read_ahead;
 
 /// How long a client that has closed its sending half waits for each part of its answer. A client that has given up
 /// looks the same until something is sent to it, and its request should not hold a replica for long.
@@ -99,6 +100,14 @@ impl ClientStream {
         Poll::Ready(Ok(()))
     }
 
+    /// Ready when more may be written. TLS would otherwise collect 64 KiB for each slow client of a crowd.
+    fn poll_turn(&mut self, waker: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.client.has_tls && read_ahead::is_crowded() && self.socket.as_mut().poll_flush(waker)?.is_pending() {
+            return self.note(waker, Poll::Pending, false);
+        }
+        self.poll_interim(waker)
+    }
+
     /// Notes the result of a write, or of a flush if `is_write` is false.
     fn note<T>(&mut self, waker: &Context<'_>, result: Poll<T>, is_write: bool) -> Poll<T> {
         let has_changed = self.client.activity.note_write(result.is_pending());
@@ -174,7 +183,7 @@ fn poll_read_http2(
 
 impl AsyncWrite for ClientStream {
     fn poll_write(mut self: Pin<&mut Self>, waker: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        ready!(self.poll_interim(waker))?;
+        ready!(self.poll_turn(waker))?;
         let result = self.socket.as_mut().poll_write(waker, bytes);
         self.note(waker, result, true)
     }
@@ -184,7 +193,7 @@ impl AsyncWrite for ClientStream {
         waker: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        ready!(self.poll_interim(waker))?;
+        ready!(self.poll_turn(waker))?;
         let result = self.socket.as_mut().poll_write_vectored(waker, slices);
         self.note(waker, result, true)
     }

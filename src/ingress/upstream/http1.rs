@@ -29,7 +29,12 @@ use super::{
     exchange::{Answered, BUFFER_BYTES_MAX, Content, ContentError, Unanswered},
     upload::Upload,
 };
-use crate::{downstream::body::BodyError, interim::InterimCount, spelling::Spelling};
+use crate::{
+    downstream::body::BodyError,
+    interim::InterimCount,
+    read_ahead::{self, SMALL_READ_BYTES, Streak},
+    spelling::Spelling,
+};
 
 thread_local! {
     /// Every read of a thread goes through this, and only what has come is copied out.
@@ -55,6 +60,7 @@ struct Arriving {
     exchange: Option<Exchange>,
     framing: Framing,
     pool: Option<Pool>,
+    streak: Streak,
 }
 
 /// Sends a request and waits for the head of its answer. The connection goes to `pool` once both are complete.
@@ -101,7 +107,8 @@ pub(crate) async fn exchange(
             if let Framing::Length(length) = framing {
                 exchange.stream.expect(length);
             }
-            Content::Arriving(Box::pin(Arriving { exchange: Some(exchange), framing, pool: pool.cloned() }))
+            let body = Arriving { exchange: Some(exchange), framing, pool: pool.cloned(), streak: Streak::default() };
+            Content::Arriving(Box::pin(body))
         }
     };
     Ok(response.map(|()| content))
@@ -129,7 +136,7 @@ impl Exchange {
                     }
                     interims.add(response).map_err(sent)?;
                 }
-                None => match ready!(self.poll_fill(waker)) {
+                None => match ready!(self.poll_fill(waker, &Streak::default())) {
                     Ok(true) => {}
                     Ok(false) => return Poll::Ready(Err(sent("the connection was closed before the answer"))),
                     Err(_) if self.stream.was_refused() => return Poll::Ready(Err(Unanswered::Refused)),
@@ -170,13 +177,17 @@ impl Exchange {
     }
 
     /// Reads more of the answer. Returns false at the end of the connection.
-    fn poll_fill(&mut self, waker: &mut Context<'_>) -> Poll<Result<bool, ContentError>> {
+    fn poll_fill(&mut self, waker: &mut Context<'_>, streak: &Streak) -> Poll<Result<bool, ContentError>> {
         let Self { stream, unread, .. } = self;
         if unread.len() >= BUFFER_BYTES_MAX {
             return Poll::Ready(Err("the headers of its answer are larger than 64 KiB".into()));
         }
+        let mut room = BUFFER_BYTES_MAX - unread.len();
+        if read_ahead::is_crowded() && !streak.is_fast() {
+            room = room.min(SMALL_READ_BYTES);
+        }
         SCRATCH.with_borrow_mut(|scratch| {
-            let mut buffer = ReadBuf::new(&mut scratch[unread.len()..]);
+            let mut buffer = ReadBuf::new(&mut scratch[..room]);
             ready!(Pin::new(stream).poll_read(waker, &mut buffer))?;
             *unread = [&unread[..], buffer.filled()].concat().into();
             Poll::Ready(Ok(!buffer.filled().is_empty()))
@@ -203,20 +214,22 @@ impl Body for Arriving {
         mut self: Pin<&mut Self>,
         waker: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, ContentError>>> {
-        let Self { exchange: slot, framing, pool } = &mut *self;
+        let Self { exchange: slot, framing, pool, streak } = &mut *self;
         let Some(exchange) = slot else { return Poll::Ready(None) };
+        streak.note_wanted();
         exchange.send(waker)?;
         let frame = loop {
             let frame = framing.next(&mut exchange.unread)?;
             if frame.is_some() || *framing == ENDED {
                 break frame;
             }
-            match (ready!(exchange.poll_fill(waker))?, *framing) {
+            match (ready!(exchange.poll_fill(waker, streak))?, *framing) {
                 (true, _) => {}
                 (false, Framing::UntilClose) => *framing = ENDED,
                 (false, _) => return Poll::Ready(Some(Err("the connection was closed".into()))),
             }
         };
+        streak.note_given(frame.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len));
         if let Some(exchange) = slot.take_if(|_| *framing == ENDED) {
             exchange.finish(pool.as_ref());
         }

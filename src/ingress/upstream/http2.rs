@@ -8,7 +8,10 @@ use std::{
     io,
     ops::DerefMut,
     pin::Pin,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
     task::{Context, Poll, Waker, ready},
     time::Duration,
 };
@@ -16,7 +19,7 @@ use std::{
 use bytes::Bytes;
 use h2::{
     Reason, SendStream,
-    client::{Builder, SendRequest},
+    client::{self, Builder, SendRequest},
 };
 use hyper::{
     Request, Response, Uri, Version,
@@ -32,7 +35,7 @@ use postroad_actors::workload::routing::{
 use postroad_runtime::locks::lock;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    sync::watch,
+    sync::{Semaphore, watch},
     time::sleep,
 };
 
@@ -43,10 +46,18 @@ use super::{
 use crate::{
     http2_body::{self, Received},
     interim::InterimCount,
+    read_ahead::Streak,
 };
 
 /// How much a replica may send ahead of the client: 20 MB/s over a round trip of 50 ms.
 const WINDOW_BYTES: u32 = 1 << 20;
+
+/// The same for a client that has not proven fast: the window with which HTTP/2 begins (RFC 9113, 6.9.2).
+const SMALL_WINDOW_BYTES: u32 = 65_535;
+
+/// The connections that have the large window without that proof. A quiet node loses no round trip that way, and a crowd
+/// of slow clients holds 16 MiB.
+static LARGE_WINDOWS: Semaphore = Semaphore::const_new(16);
 
 /// How long a connection that is no longer wanted has to cancel its request and to close in order.
 const CLOSE_WITHIN: Duration = Duration::from_secs(1);
@@ -61,6 +72,9 @@ pub(crate) struct Connection {
     sender: SendRequest<Bytes>,
     stream: SharedStream,
     owner: watch::Sender<()>,
+    /// It goes on over the answers of a busy connection.
+    streak: Streak,
+    is_client_fast: Arc<AtomicBool>,
 }
 
 #[derive(Clone)]
@@ -87,17 +101,33 @@ pub(crate) async fn open(
 ) -> Answered {
     let stream = SharedStream(Arc::new(Mutex::new(stream)));
     let mut builder = Builder::new();
-    builder.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES).enable_push(false);
+    builder.initial_window_size(WINDOW_BYTES).enable_push(false);
     builder.max_send_buffer_size(BUFFER_BYTES_MAX).max_header_list_size(BUFFER_BYTES_MAX as u32);
     match builder.initial_max_send_streams(STREAMS_UNKNOWN).handshake(stream.clone()).await {
         Ok((sender, running)) => {
-            let connection = Connection { sender, stream, owner: watch::Sender::new(()) };
-            // Its errors come with the answer, too.
-            connection.spawn(running);
+            let owner = watch::Sender::new(());
+            let connection =
+                Connection { sender, stream, owner, streak: Streak::default(), is_client_fast: Arc::default() };
+            connection.spawn(run(running, Arc::clone(&connection.is_client_fast)));
             exchange(connection, head, upload, interims, pool).await
         }
         Err(error) => Err(Unanswered::Unsent(Box::new(upload), error.to_string())),
     }
+}
+
+/// Runs a connection, and keeps its window at what the client's speed justifies. Its errors come with the answer, too.
+async fn run(mut connection: client::Connection<SharedStream>, is_client_fast: Arc<AtomicBool>) {
+    let permit = LARGE_WINDOWS.try_acquire();
+    let mut was_large = false;
+    poll_fn(|waker| {
+        let is_large = permit.is_ok() || is_client_fast.load(Ordering::Relaxed);
+        if is_large != was_large {
+            was_large = is_large;
+            connection.set_target_window_size(if is_large { WINDOW_BYTES } else { SMALL_WINDOW_BYTES });
+        }
+        Pin::new(&mut connection).poll(waker).map(drop)
+    })
+    .await;
 }
 
 /// Sends a request and waits for the head of its answer. The connection goes to `pool` once both are complete.
@@ -241,10 +271,13 @@ impl Body for Arriving {
         mut self: Pin<&mut Self>,
         waker: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, ContentError>>> {
-        if self.connection.is_none() {
-            return Poll::Ready(None);
+        let Self { connection: Some(connection), body, .. } = &mut *self else { return Poll::Ready(None) };
+        connection.streak.note_wanted();
+        connection.is_client_fast.store(connection.streak.is_fast(), Ordering::Relaxed);
+        let frame = ready!(Pin::new(body).poll_frame(waker)).transpose();
+        if let Ok(Some(frame)) = &frame {
+            connection.streak.note_given(frame.data_ref().map_or(0, Bytes::len));
         }
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(waker)).transpose();
         let frame = frame.map_err(|error| self.cause_of(error))?;
         if self.body.is_end_stream() || frame.as_ref().is_some_and(Frame::is_trailers) {
             self.finish();

@@ -26,7 +26,7 @@ const EDGE: usize = 1;
 const WEB: usize = 2;
 
 /// The size of a large answer.
-const LARGE_BYTES: usize = 16 << 20;
+pub(crate) const LARGE_BYTES: usize = 16 << 20;
 
 /// The web server's small answer.
 pub(crate) const PAGE: &str = "Hello from the replica.";

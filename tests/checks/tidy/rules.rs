@@ -304,7 +304,7 @@ pub(crate) const ORDER: &[Order] = &[
     Order {
         source: "cluster/transport/src/",
         layers: &[
-            "address congestion datagram_queue mutation network packet tls",
+            "address congestion credit datagram_queue mutation network packet tls",
             "delivery",
             "connection lane proxy_header refusal resend_buffer splice tcp_fallback writable",
             "flow node_socket switch",
@@ -374,7 +374,7 @@ pub(crate) const ORDER: &[Order] = &[
     Order {
         source: "src/ingress/",
         layers: &[
-            "host pages path spelling",
+            "host pages path read_ahead spelling",
             "tls",
             "access+downstream+gate+grpc+headers+http2_body+interim+proxy+tunnel+upstream",
         ],

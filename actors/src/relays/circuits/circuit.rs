@@ -16,6 +16,7 @@ use postroad_core::time::MonotonicTime;
 use postroad_runtime::locks::lock;
 use postroad_transport::{
     connection::Connection,
+    credit::{CircuitCredit, CreditFlows, FlowCredit},
     flow::Tether,
     lane::trunk::{FlowPieces, Outbox, TrunkFlows},
     node_socket::CircuitKey,
@@ -34,6 +35,8 @@ pub struct Circuit {
     recheck: Arc<Notify>,
     admission_cache: Mutex<AdmissionCache>,
     pub(crate) trunk: Mutex<Trunk>,
+    /// Absent if the other end is of a release that knows no credit.
+    pub(crate) credit: Option<Arc<CircuitCredit>>,
 }
 
 /// The trunk on which this end sends.
@@ -58,7 +61,7 @@ struct Used {
     flow_ended: Option<MonotonicTime>,
     /// The streams that carry flows, or may come to, by their numbers.
     tethers: BTreeMap<u64, Arc<Tether>>,
-    /// Streams of the other end whose pieces have overtaken them.
+    /// Streams of the other end whose pieces or notices have overtaken them.
     early: BTreeMap<u64, Arc<Tether>>,
     /// The streams that a handover has marked.
     marked: BTreeSet<u64>,
@@ -96,7 +99,8 @@ impl StreamGuard {
             return false;
         }
         used.opened_below = used.opened_below.max(stream + 1);
-        self.tied = Some((stream, Arc::clone(used.tethers.entry(stream).or_default())));
+        let tether = used.tethers.entry(stream).or_insert_with(|| self.circuit.new_tether(stream));
+        self.tied = Some((stream, Arc::clone(tether)));
         true
     }
 
@@ -135,9 +139,33 @@ impl Drop for StreamGuard {
 }
 
 impl Circuit {
-    pub(super) fn new(key: CircuitKey, connection: Connection, recheck: Arc<Notify>) -> Self {
+    pub(super) fn new(
+        key: CircuitKey,
+        connection: Connection,
+        credit: Option<Arc<CircuitCredit>>,
+        recheck: Arc<Notify>,
+    ) -> Self {
         let (used, admission_cache, trunk) = Default::default();
-        Self { key, connection, used, emptied: Notify::new(), recheck, admission_cache, trunk }
+        Self { key, connection, used, emptied: Notify::new(), recheck, admission_cache, trunk, credit }
+    }
+
+    fn new_tether(&self, stream: u64) -> Arc<Tether> {
+        let credit = self.credit.as_ref().map(|credit| FlowCredit::new(credit, stream));
+        Arc::new(Tether::with_credit(credit))
+    }
+
+    /// The tether of a stream that the other end names, unless that stream has ended or cannot have begun.
+    fn find_tether(&self, stream: u64) -> Option<Arc<Tether>> {
+        // The two lowest bits of a stream's number say who has opened it, and its kind.
+        let is_of_peer = stream % 4 == u64::from(self.connection.quinn().side().is_client());
+        let mut used = lock(&self.used);
+        if !is_of_peer || stream < used.accepted_below {
+            return used.tethers.get(&stream).cloned();
+        }
+        if (stream - used.accepted_below) / 4 > used.allowed.max(TUNNELS_WAITING_MAX as u64) {
+            return None;
+        }
+        Some(Arc::clone(used.early.entry(stream).or_insert_with(|| self.new_tether(stream))))
     }
 
     /// Lets the other end have the streams of so many flows, and [`TUNNELS_WAITING_MAX`] more.
@@ -175,7 +203,7 @@ impl Circuit {
     pub(crate) fn accept_stream(self: &Arc<Self>, stream: u64) -> Option<StreamGuard> {
         let mut used = lock(&self.used);
         used.accepted_below = stream + 1;
-        let tether = used.early.remove(&stream).unwrap_or_default();
+        let tether = used.early.remove(&stream).unwrap_or_else(|| self.new_tether(stream));
         if used.closing {
             return None;
         }
@@ -302,17 +330,19 @@ impl TrunkFlows for Circuit {
     }
 
     fn with(&self, stream: u64, act: &mut dyn FnMut(&FlowPieces) -> bool) {
-        let mut used = lock(&self.used);
-        // The two lowest bits of a stream's number say who has opened it, and its kind.
-        let is_of_peer = stream % 4 == u64::from(self.connection.quinn().side().is_client());
-        let ahead = stream.checked_sub(used.accepted_below).filter(|_| is_of_peer);
-        let tether = if ahead.is_some_and(|ahead| ahead / 4 <= used.allowed.max(TUNNELS_WAITING_MAX as u64)) {
-            Some(Arc::clone(used.early.entry(stream).or_default()))
-        } else {
-            used.tethers.get(&stream).cloned()
-        };
-        drop(used);
-        if let Some(tether) = tether.filter(|tether| act(&tether.pieces)) {
+        if let Some(tether) = self.find_tether(stream)
+            && act(&tether.pieces)
+        {
+            tether.wake();
+        }
+    }
+}
+
+impl CreditFlows for Circuit {
+    fn with_credit(&self, stream: u64, act: &mut dyn FnMut(&FlowCredit) -> bool) {
+        if let Some(tether) = self.find_tether(stream)
+            && tether.credit.as_ref().is_some_and(act)
+        {
             tether.wake();
         }
     }

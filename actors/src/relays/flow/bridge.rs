@@ -3,7 +3,7 @@
 //! The application uses the stream directly until a handover concerns it. From then on a connection in memory stands between
 //! the two, and a task carries that like any other flow. The application may be doing something else for long, so it
 //! cannot be the one that reads the stream to its end. Bulk data takes the same way, since only that task has lanes
-//! and takes the pieces of trunks.
+//! and takes the pieces of trunks. So does a slow reader, whose bytes must not pile up in the stream.
 
 use std::{
     io::{self, IoSlice},
@@ -13,16 +13,20 @@ use std::{
     time::Duration,
 };
 
-use postroad_cluster::relays::handover::Position;
+use postroad_cluster::relays::{credit::Carrier, handover::Position};
 use postroad_runtime::locks::lock;
 use postroad_transport::{
+    credit::FlowCredit,
     flow::{FlowCounters, LocalEnd},
     network::{TcpStream, memory},
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::{carrying, kept::FlowPlace, stream::Stream};
-use crate::relays::{RelaysContext, circuits::StreamGuard};
+use crate::{
+    relays::{RelaysContext, circuits::StreamGuard},
+    routed_link::BoxFuture,
+};
 
 /// The application's end. If it is dropped without a shutdown, the flow is reset.
 pub(super) struct Bridge(Arc<Mutex<Way>>);
@@ -42,6 +46,8 @@ struct Direct {
     is_shut_down: bool,
     /// Who waits to read and to write. The stream forgets them once the task waits for it.
     waiting: [Option<Waker>; 2],
+    /// Completes when the other end takes no more. It exists once a write has waited for credit.
+    stopped: Option<BoxFuture<'static, ()>>,
 }
 
 /// Woken by the stream's tether.
@@ -51,7 +57,16 @@ impl Bridge {
     pub(super) fn new(context: &Arc<RelaysContext>, number: u64, stream: Stream, guard: StreamGuard) -> Self {
         let (context, tether, position) =
             (Arc::clone(context), guard.tether().cloned(), Position { sent: 0, received: 0 });
-        let direct = Direct { context, number, stream, guard, position, is_shut_down: false, waiting: [None, None] };
+        let direct = Direct {
+            context,
+            number,
+            stream,
+            guard,
+            position,
+            is_shut_down: false,
+            waiting: [None, None],
+            stopped: None,
+        };
         let way = Arc::new(Mutex::new(Way::Direct(direct)));
         if let Some(tether) = tether {
             let watcher = Waker::from(Arc::new(Watcher(Arc::downgrade(&way))));
@@ -78,10 +93,14 @@ impl Wake for Watcher {
     fn wake(self: Arc<Self>) {
         let Some(way) = self.0.upgrade() else { return };
         let mut way = lock(&way);
-        let Way::Direct(direct) = &*way else { return };
-        if direct.guard.tether().is_some_and(|tether| tether.is_in_handover() || tether.pieces.next_offset().is_some())
-        {
+        let Way::Direct(direct) = &mut *way else { return };
+        let Some(tether) = direct.guard.tether() else { return };
+        let is_reader_slow = direct.credit().is_some_and(FlowCredit::is_reader_slow);
+        if tether.is_in_handover() || tether.pieces.next_offset().is_some() || is_reader_slow {
             way.leave_to_task();
+        } else if let Some(writer) = direct.waiting[1].take() {
+            // Credit may have come.
+            writer.wake();
         }
     }
 }
@@ -114,6 +133,10 @@ impl Direct {
         });
     }
 
+    fn credit(&self) -> Option<&FlowCredit> {
+        self.guard.tether()?.credit.as_ref()
+    }
+
     fn note_waiting<T>(&mut self, half: usize, context: &Context<'_>, polled: Poll<T>) -> Poll<T> {
         if polled.is_pending() {
             self.waiting[half].get_or_insert_with(|| context.waker().clone()).clone_from(context.waker());
@@ -130,6 +153,9 @@ impl AsyncRead for Bridge {
                 let before = buffer.filled().len();
                 let polled = AsyncRead::poll_read(Pin::new(receive), context, buffer);
                 direct.position.received += (buffer.filled().len() - before) as u64;
+                if let Some(credit) = direct.credit() {
+                    credit.note_taken(direct.position.received);
+                }
                 direct.note_waiting(0, context, polled)
             }
             Way::InMemory(tcp) => {
@@ -146,10 +172,26 @@ impl AsyncWrite for Bridge {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match &mut *lock(&self.0) {
             Way::Direct(direct) => {
+                let room = direct.credit().map_or(usize::MAX, |credit| credit.room(Carrier::Circuit));
                 let (send, _) = direct.stream.halves().ok_or(io::ErrorKind::NotConnected)?;
-                let polled = AsyncWrite::poll_write(Pin::new(send), context, bytes);
+                if room == 0 {
+                    // A stream that is stopped or lost gets no more credit. A write then says why.
+                    let stopped = direct.stopped.get_or_insert_with(|| {
+                        let stopped = send.stopped();
+                        Box::pin(async move { _ = stopped.await })
+                    });
+                    if stopped.as_mut().poll(context).is_pending() {
+                        return direct.note_waiting(1, context, Poll::Pending);
+                    }
+                    direct.stopped = None;
+                }
+                let allowed = &bytes[..bytes.len().min(room.max(1))];
+                let polled = AsyncWrite::poll_write(Pin::new(send), context, allowed);
                 let written = ready!(direct.note_waiting(1, context, polled))?;
                 direct.position.sent += written as u64;
+                if let Some(credit) = direct.credit() {
+                    credit.note_sent(written, Carrier::Circuit);
+                }
                 Poll::Ready(Ok(written))
             }
             Way::InMemory(tcp) => tcp.write.poll_write(context, &[IoSlice::new(bytes)]),

@@ -30,6 +30,7 @@ use postroad_cluster::{
 use postroad_core::{codec, collect::Collect, time::Clock as _};
 use postroad_runtime::locks::lock;
 use postroad_transport::{
+    credit::Charge,
     flow::Sender,
     lane::{Lane, LaneOwner, LaneSlot, LaneSource, OpeningLane, trunk::Outbox},
     network::{Pending, TcpStream},
@@ -126,6 +127,9 @@ impl ListedLane {
         channel: UsableChannel,
         sends: bool,
     ) -> Option<Self> {
+        if circuit.credit.as_ref().is_some_and(|credit| !credit.has_room_for_lane()) {
+            return None;
+        }
         let path = LanePath { peer: circuit.key.peer, relay: channel.relay };
         let flow = LaneFlow { circuit: circuit.key.circuit, stream };
         let number = lock(&context.flows.lanes.table).add(path, flow, sends)?;
@@ -280,6 +284,10 @@ impl LaneOwner for ListedLane {
     fn round_trip(&self) -> Option<Duration> {
         let channels = self.context.socket.usable_channels(self.circuit.key);
         channels.iter().find(|it| it.relay == self.channel.relay).map(|own| own.round_trip)
+    }
+
+    fn charge(&self) -> Option<Charge> {
+        self.circuit.credit.as_ref().map(|credit| credit.charge())
     }
 
     fn ends(&mut self, reason: LaneEnd) {

@@ -5,8 +5,8 @@ use postroad_cluster::{
     relays::wire::{
         detach::{AttachFrame, DetachFrame},
         flow::{
-            CertifiedFrame, CircuitCloseFrame, LaneFrame, LinkTestFrame, LinkTestKind, OpenFrame, RequestsFrame,
-            ResetCode, TrunkFrame,
+            CertifiedFrame, CircuitCloseFrame, CreditFrame, LaneFrame, LinkTestFrame, LinkTestKind, OpenFrame,
+            RequestsFrame, ResetCode, TrunkFrame,
         },
     },
 };
@@ -33,6 +33,8 @@ pub(super) enum FirstFrame {
     Attach(AttachFrame),
     /// The other end opens a trunk.
     Trunk,
+    /// The other end sends its notices of credit.
+    Credit,
 }
 
 impl FirstFrame {
@@ -57,6 +59,9 @@ impl FirstFrame {
         }
         if codec::decode::<TrunkFrame>(bytes).is_ok() {
             return Ok(Self::Trunk);
+        }
+        if codec::decode::<CreditFrame>(bytes).is_ok() {
+            return Ok(Self::Credit);
         }
         let test = codec::decode::<LinkTestFrame>(bytes).map_err(|_| ResetCode::NotGranted)?;
         Ok(Self::Open(test.open, Purpose::Test(test.kind)))

@@ -24,7 +24,7 @@ use postroad_transport::{
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{
-    Ending, FlowGuard, FlowView, Flows, attach, carrying, closing, detaching, images, lanes, link_test,
+    Ending, FlowGuard, FlowView, Flows, attach, carrying, closing, credit, detaching, images, lanes, link_test,
     refusal_log::refused,
     routed,
     stream::{FirstFrame, Purpose, Stream},
@@ -44,16 +44,24 @@ use crate::{
 /// Serves the streams of a circuit until it ends. A closing circuit refuses them with a code that allows a retry
 /// elsewhere.
 pub(crate) async fn serve(context: Arc<RelaysContext>, circuit: Arc<Circuit>) {
+    tokio::select! {
+        biased;
+        () = credit::send(&context, &circuit) => {}
+        () = accept_streams(&context, &circuit) => {}
+    }
+}
+
+async fn accept_streams(context: &Arc<RelaysContext>, circuit: &Arc<Circuit>) {
     let waiting = Arc::new(Semaphore::new(TUNNELS_WAITING_MAX));
     circuit.expect_flows(context.flows.kept.awaited_with(circuit.key.peer, false));
-    while let Some((permit, send, recv)) = next_stream(&circuit, &waiting).await {
+    while let Some((permit, send, recv)) = next_stream(circuit, &waiting).await {
         let number = send.id().into();
         let mut stream = Stream::new(send, recv);
         let Some(stream_guard) = circuit.accept_stream(number) else {
             stream.end(ResetCode::Closing);
             continue;
         };
-        tokio::spawn(take(Arc::clone(&context), stream_guard, stream, permit));
+        tokio::spawn(take(Arc::clone(context), stream_guard, stream, permit));
     }
 }
 
@@ -90,8 +98,8 @@ async fn take(
     if !matches!(admitted, Ok(FirstFrame::Open(_, Purpose::Connection | Purpose::Requests) | FirstFrame::Attach(_))) {
         stream_guard.untie();
     }
-    // An exchange and a trunk keep their permits, which bounds their number.
-    let _permit = matches!(admitted, Ok(FirstFrame::Detach | FirstFrame::Trunk)).then_some(permit);
+    // An exchange, a trunk and a stream of notices keep their permits, which bounds their number.
+    let _permit = matches!(admitted, Ok(FirstFrame::Detach | FirstFrame::Trunk | FirstFrame::Credit)).then_some(permit);
     let (frame, purpose) = match admitted {
         Ok(FirstFrame::Open(frame, purpose)) => (frame, purpose),
         Ok(FirstFrame::Attach(frame)) => return attach::answer(&context, stream_guard, frame, stream),
@@ -102,6 +110,11 @@ async fn take(
         Ok(FirstFrame::Closing) => {
             drop(stream_guard);
             return closing::accept_close(&circuit, stream).await;
+        }
+        Ok(FirstFrame::Credit) => {
+            // It lasts as long as the circuit, and must not keep that open.
+            drop(stream_guard);
+            return Box::pin(credit::accept(&circuit, stream)).await;
         }
         Ok(FirstFrame::Lane(frame)) => return lanes::accept(&context, stream_guard, frame, stream).await,
         Ok(FirstFrame::Trunk) => return Box::pin(trunk::accept(&context, stream_guard, stream)).await,

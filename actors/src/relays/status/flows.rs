@@ -24,6 +24,7 @@ pub(super) fn flows(context: &RelaysContext, input: &StatusInput<'_>) -> Flows {
         refused: flows.refusals.total(),
         refused_by_reason: flows.refusals.by_reason(),
         stalls: context.flows.stalls.get().causes().map(stall).collect(),
+        buffered_bytes: context.circuits.budget.used_bytes(),
         lanes: lanes(context, input),
         fleet: (!input.reports.is_empty()).then_some(reported.div_ceil(2)),
     }

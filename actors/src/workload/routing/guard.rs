@@ -94,6 +94,10 @@ impl TcpWrite for GuardedWrite {
         self.write.poll_closed(context)
     }
 
+    fn limit_unsent(&mut self, bytes: u32) {
+        self.write.limit_unsent(bytes);
+    }
+
     fn unanswered(&self) -> Option<Duration> {
         self.write.unanswered()
     }

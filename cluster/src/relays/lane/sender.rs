@@ -137,6 +137,7 @@ pub struct Sender {
     is_aborted: bool,
     /// Whether the receiver has said what it has.
     is_settled: bool,
+    has_credit: bool,
 }
 
 impl Sender {
@@ -171,7 +172,14 @@ impl Sender {
             end: None,
             is_aborted: false,
             is_settled: false,
+            has_credit: false,
         }
+    }
+
+    /// Says that credit bounds the flow on its stream too, so that a slow reader need not keep the lane.
+    #[doc(hidden)]
+    pub const fn rely_on_credit(&mut self) {
+        self.has_credit = true;
     }
 
     /// Gives acknowledgements so much longer, because the node runs late.
@@ -336,10 +344,10 @@ impl Sender {
         {
             return;
         }
-        // For an application that reads nothing, the stream would hold a second window.
+        // Without credit, the stream would hold a second window for an application that reads nothing.
         let was_busy = self.busy.is_some_and(|busy| busy >= self.interval.at);
-        if self.acknowledged - self.interval.offset < self.rate_min && !was_busy {
-            if self.acknowledged < self.sealed_before {
+        if self.acknowledged - self.interval.offset < self.rate_min && (!was_busy || self.has_credit) {
+            if self.acknowledged < self.sealed_before && !was_busy {
                 self.abort(LaneEnd::Slow, effects);
             } else {
                 self.close(LaneEnd::Idle, effects);

@@ -104,6 +104,17 @@ impl Message for TrunkFrame {
     const TAG: Option<u8> = Some(9);
 }
 
+/// The first frame of the stream on which one end sends its notices of credit. It is sent only on circuits above format
+/// level 3.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CreditFrame;
+
+impl Message for CreditFrame {
+    const NAME: &'static str = "credit frame";
+    const TAG: Option<u8> = Some(10);
+}
+
 /// The first frame of the stream by which the dialling end closes a surplus circuit, after which it opens nothing
 /// there. The other end ends that stream once nothing is open on its side either, and then opens nothing more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -14,7 +14,7 @@ use quinn::RecvStream;
 use super::{
     counters::FlowCounters,
     end::{FlowEnd, tcp_reset},
-    local_end::Sink,
+    sink::Sink,
 };
 use crate::{
     lane::{LaneError, LaneQueue, LaneSource, Receiving, trunk::FlowPieces},
@@ -42,12 +42,13 @@ pub(super) async fn downstream(
             }
             first = recv.read_chunk(usize::MAX, true) => first?,
             lane = poll_fn(|context| lanes.map_or(Poll::Pending, |it| queue.poll_at(context, it.slot(), offset))) => {
+                out.write.is_on_lane = true;
                 Receiving::new(lane, offset).carry(out.write, |bytes| counters.note_received(bytes)).await?;
                 continue;
             }
             // While there is nothing to write, a reset would go unnoticed.
             () = poll_fn(|context| out.write.poll_closed(context)) => {
-                return Err(FlowEnd::TcpReset(io::ErrorKind::ConnectionReset));
+                return Err(FlowEnd::TcpReset(out.write.failure));
             }
         };
         let Some(first) = first else {

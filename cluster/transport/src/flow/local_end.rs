@@ -5,31 +5,32 @@
 
 use std::{
     future::poll_fn,
-    io::{self, IoSlice},
-    net::SocketAddr,
+    io,
     pin::pin,
     sync::Arc,
-    task::{Context, Poll, ready},
+    task::{Poll, ready},
 };
 
-use bytes::{Buf as _, BytesMut};
-use postroad_cluster::limits::{FLOW_PENDING_BYTES_MAX, SPLICE_SILENT_TIMEOUT};
+use postroad_cluster::limits::SPLICE_SILENT_TIMEOUT;
 use postroad_core::time::Clock;
 
-use super::{end::FlowEnd, last_words::LastWords, tether::Tether};
-use crate::{
-    delivery::{Delivery, is_readable_after},
-    network::{TcpRead, TcpStream, TcpWrite},
+use super::{
+    backlog::Backlog,
+    counters::FlowCounters,
+    end::FlowEnd,
+    last_words::LastWords,
+    sink::{Pending, Sink, poll_flush, poll_shutdown_once},
+    source::Source,
+    tether::Tether,
 };
-
-/// Bytes for the application. Boxed, since nearly no flow has any.
-type Pending = Option<Box<BytesMut>>;
+use crate::{delivery::Delivery, network::TcpStream};
 
 /// An application's connection while no stream carries its flow. Dropping it resets the connection.
 #[derive(Debug)]
 pub struct LocalEnd {
     /// `None` once somebody else is responsible for it.
     tcp: Option<TcpStream>,
+    /// It is contiguous.
     pending: Pending,
     is_shut: bool,
     /// Why the other end takes no more bytes. Boxed, since every flow has room for it.
@@ -46,18 +47,19 @@ impl LocalEnd {
     /// A connection with the [`LocalEnd::pending`] and [`LocalEnd::is_shut`] that it had in an earlier worker.
     #[must_use]
     pub fn resumed(tcp: TcpStream, pending: &[u8], is_shut: bool) -> Self {
-        Self {
-            tcp: Some(tcp),
-            pending: (!pending.is_empty()).then(|| Box::new(pending.into())),
-            is_shut,
-            failure: None,
+        let mut end = Self { tcp: Some(tcp), pending: None, is_shut, failure: None };
+        if !pending.is_empty() {
+            let backlog = end.pending.get_or_insert_default();
+            backlog.push(pending);
+            backlog.make_contiguous();
         }
+        end
     }
 
     /// What the application gets before anything else.
     #[must_use]
     pub fn pending(&self) -> &[u8] {
-        self.pending.as_deref().map_or(&[], |pending| &pending[..])
+        self.pending.as_deref().map_or(&[], Backlog::front)
     }
 
     /// Whether the application has had its end of file.
@@ -111,20 +113,27 @@ impl LocalEnd {
         self.failure.take().map_or(end, |failure| *failure)
     }
 
-    pub(super) fn split(mut self, tether: &Arc<Tether>, last_words: LastWords) -> (Source, Sink) {
-        let (pending, is_shut) = (self.pending.take(), self.is_shut);
+    pub(super) fn split(
+        mut self,
+        tether: &Arc<Tether>,
+        last_words: LastWords,
+        counters: &FlowCounters,
+    ) -> (Source, Sink) {
+        let pending = self.pending.take();
+        let is_shut = self.is_shut;
         let TcpStream { peer, read, write } = self.into_tcp();
-        (
-            Source { peer, read, last_words, tether: Arc::clone(tether) },
-            Sink { write, pending, is_shut, is_readable: true, tether: Arc::clone(tether) },
-        )
+        let source = Source::new(peer, read, last_words, tether, counters);
+        (source, Sink::new(write, pending, is_shut, tether, counters))
     }
 
     pub(super) fn join(
         Source { peer, read, .. }: Source,
-        Sink { write, pending, is_shut, .. }: Sink,
+        Sink { write, mut pending, is_shut, .. }: Sink,
         failure: Option<FlowEnd>,
     ) -> Self {
+        if let Some(backlog) = &mut pending {
+            backlog.make_contiguous();
+        }
         #[cfg(feature = "mutations")]
         let pending = pending.filter(|_| !crate::mutation::drops_pending_bytes());
         #[cfg(feature = "mutations")]
@@ -137,140 +146,6 @@ impl Drop for LocalEnd {
     fn drop(&mut self) {
         if let Some(tcp) = &mut self.tcp {
             tcp.write.reset();
-        }
-    }
-}
-
-/// Ready once nothing is pending.
-fn poll_flush(write: &mut dyn TcpWrite, pending: &mut Pending, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-    while let Some(bytes) = pending {
-        match ready!(write.poll_write(context, &[IoSlice::new(bytes)]))? {
-            0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-            written if written == bytes.len() => *pending = None,
-            written => bytes.advance(written),
-        }
-    }
-    Poll::Ready(Ok(()))
-}
-
-/// Ready once the application has its end of file.
-fn poll_shutdown_once(write: &mut dyn TcpWrite, is_shut: &mut bool, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-    // Every later stream of a half-closed flow ends at once, and a second shutdown may fail.
-    if !*is_shut {
-        ready!(write.poll_shutdown(context))?;
-        *is_shut = true;
-    }
-    Poll::Ready(Ok(()))
-}
-
-/// What the application sends, up to the moment at which the flow is stopped.
-pub(super) struct Source {
-    peer: SocketAddr,
-    read: Box<dyn TcpRead>,
-    last_words: LastWords,
-    tether: Arc<Tether>,
-}
-
-impl Source {
-    fn read_by(&mut self, read: impl FnOnce(&mut dyn TcpRead) -> io::Result<usize>) -> io::Result<usize> {
-        let Self { read: socket, last_words, tether, .. } = self;
-        last_words.read(tether.was_reset(), || if tether.stops() { Ok(0) } else { read(&mut **socket) })
-    }
-}
-
-impl TcpRead for Source {
-    fn poll_readable(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let has_ended = ready!(self.last_words.poll_reset(context)) || self.tether.stops();
-        if has_ended { Poll::Ready(Ok(())) } else { self.read.poll_readable(context) }
-    }
-
-    fn try_read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.read_by(|socket| socket.try_read(buffer))
-    }
-
-    fn try_read_behind(&mut self, buffer: &mut Vec<u8>) -> io::Result<usize> {
-        self.read_by(|socket| socket.try_read_behind(buffer))
-    }
-}
-
-/// What the application gets: first what is pending. While the flow drains, what it does not take becomes pending.
-pub(super) struct Sink {
-    write: Box<dyn TcpWrite>,
-    pending: Pending,
-    is_shut: bool,
-    is_readable: bool,
-    tether: Arc<Tether>,
-}
-
-impl Sink {
-    pub(super) const fn is_shut(&self) -> bool {
-        self.is_shut
-    }
-
-    /// Whether reading on is safe after a failure: no write has taken an error that the source does not know of.
-    pub(super) const fn is_readable(&self) -> bool {
-        self.is_readable
-    }
-
-    fn note_write<T>(&mut self, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
-        match &written {
-            Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::ConnectionReset => self.tether.note_reset(),
-            Poll::Ready(Err(error)) => self.is_readable &= is_readable_after(error.kind()),
-            _ => {}
-        }
-        written
-    }
-
-    fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let flushed = poll_flush(&mut *self.write, &mut self.pending, context);
-        self.note_write(flushed)
-    }
-
-    fn keep(&mut self, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
-        let pending = self.pending.get_or_insert_default();
-        let before = pending.len();
-        if before >= FLOW_PENDING_BYTES_MAX {
-            return Poll::Pending;
-        }
-        for slice in slices {
-            pending.extend_from_slice(slice);
-        }
-        Poll::Ready(Ok(pending.len() - before))
-    }
-}
-
-impl TcpWrite for Sink {
-    fn poll_write(&mut self, context: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
-        if self.poll_flush(context)?.is_ready()
-            && let Poll::Ready(written) = self.write.poll_write(context, slices)
-        {
-            return self.note_write(Poll::Ready(written));
-        }
-        if self.tether.drains() { self.keep(slices) } else { Poll::Pending }
-    }
-
-    fn poll_shutdown(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.tether.is_marked() {
-            return Poll::Ready(Ok(()));
-        }
-        if self.poll_flush(context)?.is_ready()
-            && poll_shutdown_once(&mut *self.write, &mut self.is_shut, context)?.is_ready()
-        {
-            return Poll::Ready(Ok(()));
-        }
-        // Once the other direction has ended too, the flow only delivers.
-        if self.tether.drains() { Poll::Ready(Ok(())) } else { Poll::Pending }
-    }
-
-    fn reset(&mut self) {
-        self.write.reset();
-    }
-
-    /// The flow polls this whenever it has nothing to write, which is when pending bytes must move.
-    fn poll_closed(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        match self.poll_flush(context) {
-            Poll::Ready(Err(_)) => Poll::Ready(()),
-            _ => self.write.poll_closed(context),
         }
     }
 }

@@ -8,7 +8,7 @@ use std::{
     task::{Poll, Waker},
 };
 
-use crate::lane::trunk::FlowPieces;
+use crate::{credit::FlowCredit, lane::trunk::FlowPieces};
 
 const NAMED: u8 = 1;
 const MARKED: u8 = 2;
@@ -19,16 +19,24 @@ const ENDED: u8 = 16;
 /// A write has found the application's connection reset. The flow's two directions share nothing else.
 const RESET: u8 = 32;
 
-/// What a handover wants of the flow on one stream, and what trunks have brought for it.
+/// What a handover wants of the flow on one stream, what trunks have brought for it, and its credit.
 #[derive(Debug, Default)]
 pub struct Tether {
     flags: AtomicU8,
     flow: Mutex<Option<Waker>>,
     #[doc(hidden)]
     pub pieces: FlowPieces,
+    /// Absent if the other end is of a release that knows no credit.
+    #[doc(hidden)]
+    pub credit: Option<FlowCredit>,
 }
 
 impl Tether {
+    #[doc(hidden)]
+    pub fn with_credit(credit: Option<FlowCredit>) -> Self {
+        Self { credit, ..Self::default() }
+    }
+
     /// The other end is told of this stream, so the flow does not finish before [`Tether::stop`] or [`Tether::drain`].
     /// Returns false if it has finished already.
     pub fn name(&self) -> bool {

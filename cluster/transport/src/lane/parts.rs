@@ -14,7 +14,10 @@ use postroad_core::time::{Clock, MonotonicTime, Timer};
 use quinn::{RecvStream, SendStream};
 
 use super::record::LaneKey;
-use crate::network::{TcpRead, TcpStream, TcpWrite};
+use crate::{
+    credit::Charge,
+    network::{TcpRead, TcpStream, TcpWrite},
+};
 
 /// The node of a lane. It is dropped with the lane.
 pub trait LaneOwner: Send + Sync {
@@ -44,6 +47,12 @@ pub trait LaneOwner: Send + Sync {
     fn round_trip(&self) -> Option<Duration> {
         None
     }
+
+    /// An empty charge on the node's budget, if the flows of the lane's circuit have credit.
+    #[doc(hidden)]
+    fn charge(&self) -> Option<Charge> {
+        None
+    }
 }
 
 /// One end of a lane that its relay has joined with the other.
@@ -55,6 +64,7 @@ pub struct Lane {
     pub(super) round_trip: Duration,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) owner: Box<dyn LaneOwner>,
+    pub(super) charge: Option<Charge>,
     timer: Option<(MonotonicTime, Timer)>,
 }
 
@@ -76,7 +86,15 @@ impl Lane {
     ) -> Box<Self> {
         let key = LaneKey::new(circuit, send.id().into());
         let control = ControlStream { send, recv, unsent: Vec::new(), message: Partial::new() };
-        Box::new(Self { tcp: Some(tcp), control, key, round_trip, clock, owner, timer: None })
+        let charge = owner.charge();
+        Box::new(Self { tcp: Some(tcp), control, key, round_trip, clock, owner, charge, timer: None })
+    }
+
+    /// Counts so much of the lane's memory against the budget.
+    pub(super) fn note_memory(&mut self, bytes: usize) {
+        if let Some(charge) = &mut self.charge {
+            charge.set(bytes as u64);
+        }
     }
 
     pub(super) fn disconnect(&mut self) {

@@ -7,9 +7,12 @@ use std::{
     task::{Context, Poll, Waker, ready},
 };
 
-use postroad_cluster::relays::lane::{
-    Message,
-    receiver::{Effect, Event, Receiver, Source},
+use postroad_cluster::{
+    limits::LANE_RECEIVE_BYTES,
+    relays::lane::{
+        Message,
+        receiver::{Effect, Event, Receiver, Source},
+    },
 };
 
 use super::{
@@ -94,6 +97,12 @@ impl LaneQueue {
     }
 }
 
+/// What a lane writes its bytes to.
+pub(crate) trait LaneOutlet: TcpWrite {
+    /// The sender has said where the lane ends, and may go on on the flow's stream.
+    fn note_lane_ends(&mut self) {}
+}
+
 /// A lane that receives.
 pub(crate) struct Receiving {
     lane: Box<Lane>,
@@ -108,20 +117,21 @@ pub(crate) struct Receiving {
 
 impl Receiving {
     /// For what the application gets from `offset` on.
-    pub(crate) fn new(lane: Box<Lane>, offset: u64) -> Box<Self> {
+    pub(crate) fn new(mut lane: Box<Lane>, offset: u64) -> Box<Self> {
+        lane.note_memory(LANE_RECEIVE_BYTES);
         let mut effects = Vec::new();
         let receiver = Receiver::new(offset, &mut effects);
         Box::new(Self { lane, receiver, effects, records: RecordReader::default(), ack: Vec::new(), next_ack: None })
     }
 
     /// Gives the application all that the lane carries. `count` is told of each part.
-    pub(crate) async fn carry(&mut self, write: &mut dyn TcpWrite, count: impl Fn(usize)) -> Result<(), LaneError> {
+    pub(crate) async fn carry(&mut self, write: &mut dyn LaneOutlet, count: impl Fn(usize)) -> Result<(), LaneError> {
         self.apply();
         poll_fn(|context| {
             #[cfg(feature = "mutations")]
             self.misbehave(context, write);
             let steps = [
-                self.read_message(context)?,
+                self.read_message(context, write)?,
                 self.read_record(context)?,
                 self.write_application(context, write, &count)?,
                 self.tick(context)?,
@@ -137,11 +147,14 @@ impl Receiving {
         self.receiver.is_complete() && self.records.content().is_empty() && self.lane.control.is_flushed()
     }
 
-    fn read_message(&mut self, context: &mut Context<'_>) -> Step {
+    fn read_message(&mut self, context: &mut Context<'_>, outlet: &mut dyn LaneOutlet) -> Step {
         if self.receiver.is_complete() || self.receiver.source() == Source::ControlStream {
             return Poll::Pending;
         }
         let message = ready!(self.lane.control.poll_message(context))?;
+        if matches!(message, Message::End(_)) {
+            outlet.note_lane_ends();
+        }
         self.on(Event::Message(message))
     }
 

@@ -43,6 +43,12 @@ impl Ring {
         self.blocks.len() * BLOCK_BYTES
     }
 
+    /// The memory that it has beyond the bytes under way, which their flows have counted already.
+    pub(super) fn unfilled_bytes(&self) -> usize {
+        let held = self.blocks.front().map_or(0, |first| self.end - first.begin);
+        self.used_bytes() + self.spare.len() * BLOCK_BYTES - held as usize
+    }
+
     /// Takes no records beyond so much memory.
     pub(super) fn resize(&mut self, bytes: usize) {
         self.blocks_max = bytes / BLOCK_BYTES;

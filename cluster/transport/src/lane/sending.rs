@@ -33,7 +33,10 @@ impl Sending {
     /// For what the application writes from `offset` on.
     pub(crate) fn new(lane: Box<Lane>, offset: u64, after_bytes: u64) -> Box<Self> {
         let mut effects = Vec::new();
-        let sender = Sender::new(lane.clock.now(), offset, lane.round_trip, after_bytes, &mut effects);
+        let mut sender = Sender::new(lane.clock.now(), offset, lane.round_trip, after_bytes, &mut effects);
+        if lane.charge.is_some() {
+            sender.rely_on_credit();
+        }
         Box::new(Self { lane, sender, effects, ring: Ring::new(offset), ack: Some(Partial::new()), resends: false })
     }
 
@@ -155,6 +158,7 @@ impl Sending {
                 }
             }
         }
+        lane.note_memory(ring.unfilled_bytes());
         Ok(())
     }
 }

@@ -8,7 +8,7 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-use postroad_cluster::limits::FLOW_READ_BYTES;
+use postroad_cluster::limits::{FLOW_COPY_BYTES, FLOW_READ_BYTES};
 
 use super::{TcpRead, TcpStream, TcpWrite};
 
@@ -16,10 +16,18 @@ use super::{TcpRead, TcpStream, TcpWrite};
 #[derive(Default)]
 struct Direction {
     bytes: VecDeque<u8>,
+    /// The size of the last read. A reader that asks for little is short of memory, so no more waits for it.
+    wanted: Option<usize>,
     has_ended: bool,
     has_lost_reader: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
+}
+
+impl Direction {
+    fn bytes_max(&self) -> usize {
+        self.wanted.unwrap_or(FLOW_READ_BYTES).clamp(FLOW_COPY_BYTES, FLOW_READ_BYTES)
+    }
 }
 
 #[derive(Default)]
@@ -87,7 +95,12 @@ impl TcpRead for Reader {
                 return Err(io::ErrorKind::WouldBlock.into());
             }
             wake(&mut direction.writer);
-            direction.bytes.read(buffer)
+            direction.wanted = Some(buffer.len());
+            let count = direction.bytes.read(buffer)?;
+            if direction.bytes.is_empty() {
+                direction.bytes = VecDeque::new();
+            }
+            Ok(count)
         })
     }
 }
@@ -107,12 +120,14 @@ impl TcpWrite for Writer {
             if direction.has_ended || direction.has_lost_reader {
                 return Err(io::ErrorKind::BrokenPipe.into());
             }
-            if before == FLOW_READ_BYTES {
+            let bytes_max = direction.bytes_max();
+            if before >= bytes_max {
                 direction.writer = Some(context.waker().clone());
                 return Ok(None);
             }
+            direction.bytes.reserve_exact(bytes_max - before);
             for slice in slices {
-                let room = FLOW_READ_BYTES - direction.bytes.len();
+                let room = bytes_max - direction.bytes.len();
                 direction.bytes.extend(&slice[..slice.len().min(room)]);
             }
             wake(&mut direction.reader);

@@ -39,6 +39,9 @@ pub struct Flows {
     /// How long flows of this node have stalled since it started, by cause.
     #[serde(default)]
     pub stalls: Vec<Stall>,
+    /// What they use of this node's budget for bytes that their readers have not taken.
+    #[serde(default)]
+    pub buffered_bytes: u64,
     /// The lanes of large flows.
     #[serde(default)]
     pub lanes: Lanes,

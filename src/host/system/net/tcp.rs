@@ -295,6 +295,11 @@ impl TcpWrite for WriteHalf {
         }
     }
 
+    fn limit_unsent(&mut self, bytes: u32) {
+        // A socket that is no longer connected takes nothing anyway.
+        let _ = SockRef::from(&*self.stream).set_tcp_notsent_lowat(bytes);
+    }
+
     fn unanswered(&self) -> Option<Duration> {
         option::unacknowledged_for(&*self.stream)
     }

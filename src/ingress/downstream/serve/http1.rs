@@ -174,6 +174,6 @@ fn answer(
         if is_last && answer.status() != StatusCode::SWITCHING_PROTOCOLS {
             answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
-        Ok(answer.map(|body| AnswerBody { body, request: open }))
+        Ok(answer.map(|body| AnswerBody::new(body, open)))
     }
 }

@@ -120,7 +120,7 @@ fn respond(
         let Some((head, body)) = answer.map(|answer| completed(answer).into_parts()) else { return };
         let has_ended = body.is_end_stream();
         if let (Ok(mut stream), false) = (sender.send_response(Response::from_parts(head, ()), has_ended), has_ended) {
-            http2_body::send(&mut stream, &mut AnswerBody { body, request: open }).await;
+            http2_body::send(&mut stream, &mut AnswerBody::new(body, open)).await;
         }
     }
 }

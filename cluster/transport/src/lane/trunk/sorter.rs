@@ -12,7 +12,7 @@ use postroad_cluster::{
 };
 
 use super::{TrunkFlows, inbox::Notices};
-use crate::network::TcpWrite;
+use crate::{lane::LaneOutlet, network::TcpWrite};
 
 pub(super) struct Sorter {
     flows: Arc<dyn TrunkFlows>,
@@ -60,6 +60,8 @@ fn fill(buffer: &mut Vec<u8>, length: usize, more: &mut &[u8]) {
     buffer.extend_from_slice(taken);
     *more = rest;
 }
+
+impl LaneOutlet for Sorter {}
 
 impl TcpWrite for Sorter {
     fn poll_write(&mut self, _: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {

@@ -1,0 +1,131 @@
+use super::*;
+
+const ROUND_TRIP: Duration = Duration::from_millis(40);
+
+/// The flows from one node to another.
+#[derive(Default)]
+struct Pair {
+    now: MonotonicTime,
+    used_bytes: u64,
+    class_bytes: [u64; CLASS_COUNT],
+}
+
+impl Pair {
+    fn conditions(&self, window: &Window) -> Conditions {
+        let others_bytes = self.class_bytes[window.class()];
+        Conditions { now: self.now, round_trip: ROUND_TRIP, used_bytes: self.used_bytes, others_bytes }
+    }
+
+    fn size(&self, window: &Window) -> u64 {
+        window.size(&self.conditions(window), Carrier::Circuit)
+    }
+
+    /// Fills the window, and returns the offset that the flow asks for.
+    fn fill(&self, window: &mut Window) -> u64 {
+        let size = self.size(window);
+        window.note_sent(window.room(size), Carrier::Circuit);
+        assert!(window.must_ask(size));
+        window.ask(self.now).unwrap()
+    }
+
+    /// Sends a window, which the reader has taken after this time.
+    fn exchange(&mut self, window: &mut Window, duration: Duration) {
+        let offset = self.fill(window);
+        self.now = self.now.saturating_add(duration);
+        window.note_taken(offset, &self.conditions(window));
+    }
+
+    /// A new flow whose reader has promptly taken at least so much.
+    fn read(&mut self, bytes: u64) -> Window {
+        let mut window = Window::default();
+        while window.taken < bytes {
+            self.exchange(&mut window, ROUND_TRIP);
+        }
+        window
+    }
+
+    fn stall_after(&mut self, bytes: u64) {
+        let mut window = self.read(bytes);
+        self.fill(&mut window);
+        self.used_bytes += window.under_way() - CREDIT_BYTES_MIN;
+        self.class_bytes[window.class()] += window.class_bytes();
+    }
+}
+
+#[test]
+fn notices_keep_their_bytes() {
+    let notices = [Notice::Ask { flow: 4, offset: 258 }, Notice::Taken { flow: 4, offset: 258 }, Notice::Used(258)];
+    for (notice, [kind, flow]) in notices.into_iter().zip([[1, 4], [2, 4], [3, 0]]) {
+        let bytes = [kind, 0, 0, 0, 0, 0, 0, 0, flow, 0, 0, 0, 0, 0, 0, 1, 2];
+        assert_eq!(notice.encode(), bytes);
+        assert_eq!(Notice::decode(bytes), Ok(notice));
+    }
+    assert_eq!(Notice::decode([3; Notice::BYTES]), Err(Violation));
+    assert_eq!(Notice::decode([4; Notice::BYTES]), Err(Violation));
+}
+
+#[test]
+fn the_window_follows_the_reader() {
+    let mut pair = Pair::default();
+    let mut window = Window::default();
+    assert_eq!(pair.size(&window), CREDIT_BYTES_FIRST);
+    pair.exchange(&mut window, Duration::from_secs(100));
+    for _ in 0..3 {
+        assert_eq!(pair.size(&window), CREDIT_BYTES_SLOW, "a burst of its socket earns nothing");
+        pair.exchange(&mut window, ROUND_TRIP);
+    }
+    for _ in 0..12 {
+        pair.exchange(&mut window, ROUND_TRIP);
+    }
+    assert_eq!(pair.size(&window), u64::from(FLOW_WINDOW_BYTES));
+}
+
+#[test]
+fn a_reader_that_stops_gets_no_more_although_its_window_was_large() {
+    let mut pair = Pair::default();
+    let mut window = pair.read(10 << 20);
+    window.note_sent(100_000, Carrier::Circuit);
+    assert!(window.should_ask() && !window.must_ask(pair.size(&window)));
+    window.ask(pair.now).unwrap();
+    pair.now = pair.now.saturating_add(Duration::from_secs(1));
+    assert_eq!(window.room(pair.size(&window)), 0);
+}
+
+#[test]
+fn stalled_flows_stay_within_the_budget_and_leave_a_reader_its_window() {
+    for read_bytes in [0, 1 << 20, 5 << 20] {
+        let mut pair = Pair::default();
+        for _ in 0..20_000 {
+            pair.stall_after(read_bytes);
+        }
+        assert!(pair.used_bytes < FLOW_BUDGET_BYTES, "{read_bytes}: {}", pair.used_bytes);
+        let reader = pair.read(40 << 20);
+        assert!(pair.size(&reader) > 3 << 20, "{read_bytes}: {}", pair.size(&reader));
+    }
+}
+
+#[test]
+fn small_writes_wait_before_quinn_would_end_the_circuit() {
+    let pair = Pair::default();
+    let mut window = Window::default();
+    while window.room(pair.size(&window)) > 0 {
+        window.note_sent(1, Carrier::Circuit);
+        if window.must_ask(pair.size(&window)) {
+            window.ask(pair.now);
+        }
+    }
+    assert_eq!(window.under_way(), 1_024);
+}
+
+#[test]
+fn a_peer_can_neither_take_more_than_was_sent_nor_close_a_window() {
+    let mut pair = Pair::default();
+    let mut window = Window::default();
+    let offset = pair.fill(&mut window);
+    window.note_taken(offset - 1, &pair.conditions(&window));
+    assert_eq!(window.under_way(), offset);
+    window.note_taken(u64::MAX, &pair.conditions(&window));
+    assert_eq!(window.taken, offset);
+    pair.used_bytes = u64::MAX;
+    assert_eq!(pair.size(&window), CREDIT_BYTES_MIN);
+}

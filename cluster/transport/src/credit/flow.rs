@@ -1,0 +1,194 @@
+//! The credit of one flow on one stream: what this end may send, and what it tells the other end of its own reader.
+
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
+    time::Duration,
+};
+
+use postroad_cluster::{
+    limits::{CREDIT_ASKS_MAX, CREDIT_BYTES_MIN},
+    relays::{
+        credit::{Carrier, Conditions, Notice, Window},
+        lane::Violation,
+    },
+};
+
+use super::{
+    budget::{Charge, replace_term},
+    circuit::CircuitCredit,
+};
+
+/// One end of a flow. Its offsets are those of the flow's counters.
+#[derive(Debug)]
+pub struct FlowCredit {
+    circuit: Arc<CircuitCredit>,
+    /// The number of the flow's stream.
+    flow: u64,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    window: Window,
+    /// The size that the window had at the last look.
+    size: u64,
+    charge: Charge,
+    /// What the application on this host has taken.
+    taken: u64,
+    /// The open questions of the other end.
+    asks: VecDeque<u64>,
+    /// The oldest of them at the last review.
+    reviewed_ask: Option<u64>,
+    is_reader_slow: bool,
+    awaits_review: bool,
+}
+
+impl FlowCredit {
+    pub fn new(circuit: &Arc<CircuitCredit>, flow: u64) -> Self {
+        let state = State {
+            window: Window::default(),
+            size: CREDIT_BYTES_MIN,
+            charge: circuit.charge(),
+            taken: 0,
+            asks: VecDeque::new(),
+            reviewed_ask: None,
+            is_reader_slow: false,
+            awaits_review: false,
+        };
+        Self { circuit: Arc::clone(circuit), flow, state: Mutex::new(state) }
+    }
+
+    /// How many bytes this end may send now. After a zero, the flow is woken when that may have changed.
+    pub fn room(&self, carrier: Carrier) -> usize {
+        let state = &mut *self.lock();
+        state.size = state.window.size(&self.conditions(&state.window), carrier);
+        self.ask_if_due(state);
+        state.window.room(state.size) as usize
+    }
+
+    /// Counts bytes that this end sends.
+    pub fn note_sent(&self, bytes: usize, carrier: Carrier) {
+        let state = &mut *self.lock();
+        self.change_window(state, |window| window.note_sent(bytes as u64, carrier));
+        self.ask_if_due(state);
+    }
+
+    /// The application on this host has taken everything before this offset.
+    pub fn note_taken(&self, offset: u64) {
+        let state = &mut *self.lock();
+        state.taken = state.taken.max(offset);
+        self.answer_if_due(state);
+    }
+
+    /// Whether the application on this host has ever let the other end wait from one review to the next.
+    pub fn is_reader_slow(&self) -> bool {
+        self.lock().is_reader_slow
+    }
+
+    pub(crate) fn skip_to(&self, offset: u64) {
+        self.change_window(&mut self.lock(), |window| window.skip_to(offset));
+    }
+
+    pub(crate) fn charge(&self) -> Charge {
+        self.circuit.charge()
+    }
+
+    /// This node's use of its budget, as the flow sees it.
+    pub(crate) fn used_bytes(&self) -> u64 {
+        self.circuit.account.used_bytes()
+    }
+
+    pub(super) fn receive_ask(&self, offset: u64) -> Result<(), Violation> {
+        let state = &mut *self.lock();
+        if state.asks.len() >= CREDIT_ASKS_MAX {
+            return Err(Violation);
+        }
+        state.asks.push_back(offset);
+        self.answer_if_due(state);
+        self.plan_review(state);
+        Ok(())
+    }
+
+    pub(super) fn receive_answer(&self, offset: u64) {
+        let state = &mut *self.lock();
+        let conditions = self.conditions(&state.window);
+        self.change_window(state, |window| window.note_taken(offset, &conditions));
+        self.plan_review(state);
+    }
+
+    /// Does what was put off. Returns whether the flow is to be woken, because its reader has turned out to be slow.
+    pub(super) fn review(&self) -> bool {
+        let state = &mut *self.lock();
+        state.awaits_review = false;
+        if state.window.should_ask() {
+            self.ask(state);
+        }
+        let oldest = state.asks.front().copied();
+        let has_waited = oldest.is_some() && oldest == state.reviewed_ask;
+        state.reviewed_ask = oldest;
+        state.is_reader_slow |= has_waited;
+        self.plan_review(state);
+        has_waited
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn conditions(&self, window: &Window) -> Conditions {
+        let class_bytes = self.circuit.account.classes[window.class()].load(Ordering::Relaxed);
+        Conditions {
+            now: self.circuit.clock.now(),
+            round_trip: Duration::from_micros(self.circuit.round_trip_us.load(Ordering::Relaxed)),
+            used_bytes: self.circuit.used_bytes(),
+            others_bytes: class_bytes.saturating_sub(window.class_bytes()),
+        }
+    }
+
+    /// Changes the window, and with it the sums that it is part of.
+    fn change_window(&self, state: &mut State, change: impl FnOnce(&mut Window)) {
+        let classes = &self.circuit.account.classes;
+        let window = &mut state.window;
+        replace_term(&classes[window.class()], window.class_bytes(), 0);
+        change(window);
+        replace_term(&classes[window.class()], 0, window.class_bytes());
+        state.charge.set(window.under_way().saturating_sub(CREDIT_BYTES_MIN));
+    }
+
+    fn ask_if_due(&self, state: &mut State) {
+        if state.window.must_ask(state.size) {
+            self.ask(state);
+        }
+        self.plan_review(state);
+    }
+
+    fn ask(&self, state: &mut State) {
+        if let Some(offset) = state.window.ask(self.circuit.clock.now()) {
+            self.circuit.tell(Notice::Ask { flow: self.flow, offset });
+        }
+    }
+
+    fn answer_if_due(&self, state: &mut State) {
+        let taken = state.taken;
+        if state.asks.front().is_some_and(|offset| *offset <= taken) {
+            state.asks.retain(|offset| *offset > taken);
+            self.circuit.tell(Notice::Taken { flow: self.flow, offset: taken });
+        }
+    }
+
+    /// A flow that is idle, or known to be stalled, needs no timer.
+    fn plan_review(&self, state: &mut State) {
+        let may_be_slow = !state.asks.is_empty() && !state.is_reader_slow;
+        if !state.awaits_review && (may_be_slow || state.window.should_ask()) {
+            state.awaits_review = true;
+            self.circuit.review_later(self.flow);
+        }
+    }
+}
+
+impl Drop for FlowCredit {
+    fn drop(&mut self) {
+        self.change_window(&mut self.lock(), |window| *window = Window::default());
+    }
+}

@@ -1,0 +1,89 @@
+//! The two streams of a circuit that carry notices of credit, one in each direction.
+
+use std::{mem, sync::atomic::Ordering};
+
+use postroad_cluster::{
+    limits::{CREDIT_ASK_DELAY, CREDIT_USAGE_STEP_BYTES},
+    relays::credit::Notice,
+};
+use quinn::{Connection, RecvStream, SendStream};
+
+use super::{circuit::CircuitCredit, flow::FlowCredit};
+
+/// The flows of a circuit.
+pub trait CreditFlows: Send + Sync {
+    /// Calls `act` with the credit of the flow on a stream, unless that has ended or cannot have begun. Wakes the flow if
+    /// `act` returns true.
+    fn with_credit(&self, stream: u64, act: &mut dyn FnMut(&FlowCredit) -> bool);
+}
+
+/// Sends this end's notices until the stream fails.
+pub async fn send_notices(
+    credit: &CircuitCredit,
+    circuit: &Connection,
+    send: &mut SendStream,
+    flows: &dyn CreditFlows,
+) {
+    // Otherwise they would take turns with the bytes of every flow. A stream that has ended fails at its first write.
+    let _ = send.set_priority(1);
+    tokio::select! {
+        biased;
+        () = review_flows(credit, flows) => {}
+        () = write_notices(credit, circuit, send) => {}
+    }
+}
+
+async fn review_flows(credit: &CircuitCredit, flows: &dyn CreditFlows) {
+    loop {
+        credit.has_reviews.notified().await;
+        credit.clock.sleep_until(credit.clock.now().saturating_add(CREDIT_ASK_DELAY)).await;
+        let reviews = mem::take(&mut credit.work().reviews);
+        for flow in reviews {
+            flows.with_credit(flow, &mut FlowCredit::review);
+        }
+    }
+}
+
+async fn write_notices(credit: &CircuitCredit, circuit: &Connection, send: &mut SendStream) {
+    let mut told_used = 0;
+    loop {
+        credit.has_notices.notified().await;
+        let mut notices = mem::take(&mut credit.work().notices);
+        let used = credit.account.used_bytes();
+        if used.abs_diff(told_used) >= CREDIT_USAGE_STEP_BYTES {
+            told_used = used;
+            notices.extend(Notice::Used(used).encode());
+        }
+        if notices.is_empty() {
+            continue;
+        }
+        credit.round_trip_us.store(circuit.rtt().as_micros() as u64, Ordering::Relaxed);
+        if send.write_chunk(notices.into()).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Gives the flows the other end's notices, until the stream ends or one of them breaks the protocol.
+pub async fn receive_notices(credit: &CircuitCredit, receive: &mut RecvStream, flows: &dyn CreditFlows) {
+    let mut encoded = [0; Notice::BYTES];
+    let mut outcome = Ok(());
+    while outcome.is_ok() && receive.read_exact(&mut encoded).await.is_ok() {
+        match Notice::decode(encoded) {
+            Ok(Notice::Ask { flow, offset }) => {
+                flows.with_credit(flow, &mut |flow| {
+                    outcome = flow.receive_ask(offset);
+                    false
+                });
+                // A stalled reader causes no answer, and the sender must still learn that the budget is filling.
+                credit.has_notices.notify_one();
+            }
+            Ok(Notice::Taken { flow, offset }) => flows.with_credit(flow, &mut |flow| {
+                flow.receive_answer(offset);
+                true
+            }),
+            Ok(Notice::Used(bytes)) => credit.peer_used.store(bytes, Ordering::Relaxed),
+            Err(violation) => outcome = Err(violation),
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! What the application sends. A flow's stream, trunk and lanes all read it here, so here the flow waits for credit.
+
+use std::{
+    io,
+    net::SocketAddr,
+    sync::Arc,
+    task::{Context, Poll, ready},
+};
+
+use postroad_cluster::relays::credit::Carrier;
+
+use super::{counters::FlowCounters, last_words::LastWords, tether::Tether};
+use crate::network::TcpRead;
+
+/// It ends when the application does, or when a handover stops the flow.
+pub(super) struct Source {
+    pub(super) peer: SocketAddr,
+    pub(super) read: Box<dyn TcpRead>,
+    /// Which way the bytes take that are read next.
+    pub(super) carrier: Carrier,
+    /// Whether the last read has found the window full.
+    awaits_credit: bool,
+    last_words: LastWords,
+    tether: Arc<Tether>,
+}
+
+impl Source {
+    pub(super) fn new(
+        peer: SocketAddr,
+        read: Box<dyn TcpRead>,
+        last_words: LastWords,
+        tether: &Arc<Tether>,
+        counters: &FlowCounters,
+    ) -> Self {
+        if let Some(credit) = &tether.credit {
+            credit.skip_to(counters.sent_bytes());
+        }
+        Self { peer, read, carrier: Carrier::Circuit, awaits_credit: false, last_words, tether: Arc::clone(tether) }
+    }
+
+    /// `read` is told how many bytes it may take.
+    fn read_by(&mut self, read: impl FnOnce(&mut dyn TcpRead, usize) -> io::Result<usize>) -> io::Result<usize> {
+        let Self { read: socket, carrier, awaits_credit, last_words, tether, .. } = self;
+        last_words.read(tether.was_reset(), || {
+            if tether.stops() {
+                return Ok(0);
+            }
+            let Some(credit) = &tether.credit else { return read(&mut **socket, usize::MAX) };
+            let room = credit.room(*carrier);
+            *awaits_credit = room == 0;
+            if room == 0 {
+                return Err(io::ErrorKind::WouldBlock.into());
+            }
+            let count = read(&mut **socket, room)?;
+            credit.note_sent(count, *carrier);
+            Ok(count)
+        })
+    }
+}
+
+impl TcpRead for Source {
+    fn poll_readable(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if ready!(self.last_words.poll_reset(context)) || self.tether.stops() {
+            return Poll::Ready(Ok(()));
+        }
+        // The tether wakes the task when credit comes.
+        if self.awaits_credit && self.tether.credit.as_ref().is_some_and(|credit| credit.room(self.carrier) == 0) {
+            return Poll::Pending;
+        }
+        self.read.poll_readable(context)
+    }
+
+    fn try_read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.read_by(|socket, room| {
+            let length = buffer.len().min(room);
+            socket.try_read(&mut buffer[..length])
+        })
+    }
+
+    fn try_read_behind(&mut self, buffer: &mut Vec<u8>) -> io::Result<usize> {
+        self.read_by(|socket, room| {
+            // A read fills the buffer's capacity. A new buffer is cheaper than zeroing a part of this one.
+            if buffer.capacity() - buffer.len() > room {
+                let mut smaller = Vec::with_capacity(buffer.len() + room);
+                smaller.extend_from_slice(buffer);
+                *buffer = smaller;
+            }
+            socket.try_read_behind(buffer)
+        })
+    }
+}

@@ -1,0 +1,138 @@
+//! Slow and stalled readers: they get every byte, hold a bounded part of their nodes' memory, and harm no other flow.
+
+use postroad_cluster::limits::{CREDIT_BYTES_MIN, FLOW_BUDGET_BYTES};
+use postroad_core::level::Level;
+use postroad_simulations::network::PathCondition;
+use tokio::{
+    task::JoinSet,
+    time::{Duration, Instant, sleep},
+};
+
+use crate::support::{Fleet, Flow, fill, ms, receive, run, seconds, send, until, within};
+
+/// What the sockets of a flow's two applications hold in one direction.
+const SOCKETS_BYTES: usize = 2 * (256 << 10);
+
+/// A round trip through a relay takes 40 ms.
+fn far_apart() -> PathCondition {
+    PathCondition { delay: ms(10), jitter: ms(0), ..PathCondition::default() }
+}
+
+/// What the receiving node and the sending node use of their budgets.
+fn buffered(fleet: &Fleet) -> [u64; 2] {
+    [fleet.web, fleet.db].map(|host| fleet.node(host).relays().circuits.budget.used_bytes())
+}
+
+async fn download(flow: &mut Flow, bytes: usize) -> Duration {
+    let began = Instant::now();
+    let both =
+        async { tokio::join!(send(&mut *flow.far.write, 7, 0, bytes), receive(&mut *flow.near.read, 7, 0, bytes)) };
+    let (_, received) = within("the download", seconds(30), both).await;
+    assert_eq!(received, Ok(()));
+    began.elapsed()
+}
+
+/// Opens flows whose readers stop after so many bytes. Returns each with what its sender has written beyond that.
+async fn stall(fleet: &mut Fleet, count: usize, after_bytes: usize) -> Vec<(Flow, usize)> {
+    let mut stalling = JoinSet::new();
+    for _ in 0..count {
+        let mut flow = fleet.open().await;
+        stalling.spawn(async move {
+            let reading = receive(&mut *flow.near.read, 7, 0, after_bytes);
+            let (sent, received) = tokio::join!(fill(&mut *flow.far.write, 7, 0), reading);
+            assert_eq!(received, Ok(()));
+            (flow, sent - after_bytes)
+        });
+    }
+    stalling.join_all().await
+}
+
+/// Sends messages of mixed sizes to a reader that pauses meanwhile, and returns whether it gets them all.
+async fn outlasts_a_pause(fleet: &mut Fleet) -> bool {
+    let Flow { mut near, mut far, .. } = fleet.open().await;
+    let sizes = [1_000, 40, 40].repeat(1_500);
+    let bytes = sizes.iter().sum();
+    tokio::spawn(async move {
+        let mut offset = 0;
+        for size in sizes {
+            send(&mut *far.write, 7, offset, size).await.ok()?;
+            offset += size;
+            sleep(ms(1)).await;
+        }
+        std::future::pending::<Option<()>>().await
+    });
+    sleep(seconds(10)).await;
+    within("the messages", seconds(20), receive(&mut *near.read, 7, 0, bytes)).await.is_ok()
+}
+
+#[test]
+fn a_subscriber_that_pauses_gets_every_message_and_its_circuit_lives() {
+    run(|| async {
+        let mut fleet = Fleet::new(620, far_apart(), 0).await;
+        let mut other = fleet.open().await;
+        assert!(outlasts_a_pause(&mut fleet).await);
+        within("the other flow", seconds(1), other.echo()).await;
+        until("idle flows hold nothing", seconds(5), || buffered(&fleet) == [0, 0]).await;
+    });
+}
+
+#[test]
+fn stalled_readers_hold_what_the_budgets_count_and_no_transfer_waits_for_them() {
+    const TRANSFER_BYTES: usize = 40 << 20;
+    for (count, after_bytes) in [(120, 0), (20, 1 << 20)] {
+        run(move || async move {
+            let mut fleet = Fleet::new(621, far_apart(), 1).await;
+            let alone = download(&mut fleet.open().await, TRANSFER_BYTES).await;
+            let mut stalled = stall(&mut fleet, count, after_bytes).await;
+            until("stalled flows give up their lanes", seconds(5), || !fleet.node(fleet.db).relays().flows.has_lanes())
+                .await;
+
+            // The applications know what is between them, whatever the nodes count.
+            let in_nodes = stalled.iter().map(|(_, unread)| (unread - SOCKETS_BYTES) as u64);
+            let held: u64 = in_nodes.map(|bytes| bytes.saturating_sub(CREDIT_BYTES_MIN)).sum();
+            let [at_reader, at_sender] = buffered(&fleet);
+            assert_eq!(at_reader, held);
+            assert!((held..FLOW_BUDGET_BYTES / 6).contains(&at_sender), "{held}, {at_sender}");
+
+            let mut reader = fleet.open().await;
+            let beginning = download(&mut reader, 5 << 20).await;
+            let beside = download(&mut reader, TRANSFER_BYTES).await;
+            assert!(beginning < seconds(2) && beside < alone * 11 / 10, "{beginning:?}, {beside:?}, {alone:?} alone");
+
+            for (flow, unread) in stalled.iter_mut().step_by(2) {
+                let rest = receive(&mut *flow.near.read, 7, after_bytes, *unread);
+                assert_eq!(within("the rest", seconds(5), rest).await, Ok(()));
+            }
+            drop(stalled);
+            until("all is given back", seconds(5), || buffered(&fleet) == [0, 0]).await;
+        });
+    }
+}
+
+#[test]
+fn a_stalled_flow_outlives_reloads_and_still_counts() {
+    run(|| async {
+        let mut fleet = Fleet::new(622, PathCondition::default(), 1).await;
+        let (mut flow, unread) = stall(&mut fleet, 1, 0).await.remove(0);
+        sleep(seconds(3)).await;
+        let [before, _] = buffered(&fleet);
+        assert!(before > 1 << 20, "{before}");
+        for host in [fleet.web, fleet.db] {
+            assert_eq!(fleet.world.reload(host).await.unwrap().reset, 0);
+            until("the backlog counts", seconds(3), || buffered(&fleet)[0] >= before).await;
+        }
+        assert_eq!(within("the rest", seconds(5), receive(&mut *flow.near.read, 7, 0, unread)).await, Ok(()));
+        until("all is given back", seconds(5), || buffered(&fleet) == [0, 0]).await;
+    });
+}
+
+#[test]
+fn a_peer_without_credit_is_held_back_by_its_stream() {
+    run(|| async {
+        // The second of the three hosts is the consumer.
+        let mut fleet = Fleet::prepared(623, PathCondition::default(), 0, |world| world.install(1, Level(3))).await;
+        let (mut flow, unread) = stall(&mut fleet, 1, 0).await.remove(0);
+        assert!(unread < 8 << 20, "{unread}");
+        assert_eq!(within("the rest", seconds(5), receive(&mut *flow.near.read, 7, 0, unread)).await, Ok(()));
+    });
+}
