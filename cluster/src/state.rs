@@ -122,6 +122,10 @@ pub struct NodeRecord {
     /// Of a control node: whether it is known never to have had the right to sign.
     #[serde(default, with = "Since::<3>")]
     pub awaits_promotion: bool,
+    /// Whether it has been a control node and has taken another role. Its host may still have every secret.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<4>")]
+    pub was_demoted: bool,
 }
 
 /// A one-time token.

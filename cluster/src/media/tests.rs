@@ -100,6 +100,7 @@ impl Cluster {
             policy_ends: None,
             is_unreachable: false,
             awaits_promotion: false,
+            was_demoted: false,
         };
         let nodes = (1..=5).map(|number| (NodeId(number), node(number))).collect();
         let state = ClusterState { nodes, ..ClusterState::default() };

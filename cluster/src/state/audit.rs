@@ -77,12 +77,11 @@ impl ClusterState {
     /// Removes the oldest audit lines of the authors that are `meant`, until one more makes `max` at most. A compromised
     /// node must not push out what others did.
     fn make_room(&mut self, max: usize, meant: impl Fn(&Self, NodeId) -> bool) {
-        let kept = self.demotions_to_keep();
         let mut audit = core::mem::take(&mut self.audit);
         let count = audit.iter().filter(|line| meant(self, line.by)).count();
         let mut surplus = (count + 1).saturating_sub(max);
         audit.retain(|line| {
-            let goes = surplus > 0 && meant(self, line.by) && !kept.contains(&line.version);
+            let goes = surplus > 0 && meant(self, line.by);
             surplus -= usize::from(goes);
             !goes
         });

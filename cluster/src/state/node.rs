@@ -41,6 +41,7 @@ impl NodeRecord {
             policy_ends: None,
             is_unreachable: false,
             awaits_promotion: false,
+            was_demoted: false,
         }
     }
 

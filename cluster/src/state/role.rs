@@ -90,12 +90,8 @@ impl ClusterState {
             let hint = format!("Have other relays take its place first: postroad relay drain {name}");
             return Err(Refusal::new(code::RELAY_NOT_DRAINED, message, hint));
         }
-        let mut line = format!("{name} has the role {role} now");
+        let is_demoted = role != Role::Control && self.level >= former_control::LEVEL && self.counts_as_control(node);
         if role != Role::Control {
-            let is_demotion = known.roles.contains(&Role::Control) && self.counts_as_control(node);
-            if is_demotion && self.level >= former_control::LEVEL {
-                line = former_control::demotion_line(node, &line);
-            }
             self.issuers.remove(&node);
         }
         let record = self.node_mut(node)?;
@@ -108,7 +104,8 @@ impl ClusterState {
         // Nothing records whether it has had the right to sign before.
         record.awaits_promotion &= role == Role::Control;
         record.policy_ends = record.policy_ends.filter(|_| role == Role::Relay);
+        record.was_demoted |= is_demoted;
         (record.roles, record.advertised) = (roles, advertised);
-        Ok(Change::made(line))
+        Ok(Change::made(format!("{name} has the role {role} now")))
     }
 }

@@ -895,6 +895,7 @@ fn the_largest_state_fits_one_message() {
         policy_ends: Some(far),
         is_unreachable: true,
         awaits_promotion: true,
+        was_demoted: true,
     };
     let listen = "[ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff]:65535".to_owned();
     let consumers = |link: usize| (0..LINK_CONSUMERS_MAX / LINKS_MAX).map(move |node| NodeId((link + node) as u64));

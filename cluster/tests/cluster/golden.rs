@@ -64,8 +64,8 @@ use postroad_cluster::{
         wire::{
             detach::{AttachFrame, DetachFrame, DetachMessage},
             flow::{
-                CertifiedFrame, CircuitCloseFrame, LaneFrame, LinkTestFrame, LinkTestKind, OpenFrame, RequestsFrame,
-                TrunkFrame,
+                CertifiedFrame, CircuitCloseFrame, CreditFrame, LaneFrame, LinkTestFrame, LinkTestKind, OpenFrame,
+                RequestsFrame, TrunkFrame,
             },
             session::{NodeRequest, NodeResponse, RelayRequest, RelayResponse},
         },
@@ -918,6 +918,7 @@ fn state(golden: &mut Golden) {
         policy_ends: None,
         is_unreachable: false,
         awaits_promotion: false,
+        was_demoted: false,
     };
     let token = TokenRecord {
         verifier: VerifierBytes([5; 32]),
@@ -1166,6 +1167,7 @@ fn sessions_and_flows(golden: &mut Golden) {
     golden.check("flow.link_test", &LinkTestFrame { open, kind: LinkTestKind::Sink });
     golden.check("flow.circuit_close", &CircuitCloseFrame);
     golden.check_since(Level(3), "flow.trunk", &TrunkFrame);
+    golden.check_since(Level(4), "flow.credit", &CreditFrame);
     golden.check("flow.detach", &DetachFrame);
     for (name, message) in [
         ("flow.detach.holding", DetachMessage::Holding { opened_below: 9 }),

@@ -35,7 +35,9 @@ use postroad_cluster::{
         revocation::RevocationList,
         wire::{
             detach::{AttachFrame, DetachFrame, DetachMessage},
-            flow::{CertifiedFrame, CircuitCloseFrame, LaneFrame, LinkTestFrame, RequestsFrame, TrunkFrame},
+            flow::{
+                CertifiedFrame, CircuitCloseFrame, CreditFrame, LaneFrame, LinkTestFrame, RequestsFrame, TrunkFrame,
+            },
             session::{NodeRequest, NodeResponse, RelayRequest, RelayResponse},
         },
     },
@@ -96,7 +98,7 @@ impl<'de> Deserialize<'de> for Shapes {
             ControlRequest, ControlResponse, DirectoryRequest, DirectoryResponse, JoinRequest, JoinResponse,
             NodeRequest, NodeResponse, RelayRequest, RelayResponse, Grant, RevocationList, FlowRecord,
             AttachFrame, CertifiedFrame, CircuitCloseFrame, DetachFrame, DetachMessage, LaneFrame, LinkTestFrame, RequestsFrame,
-            TrunkFrame,
+            TrunkFrame, CreditFrame,
             BalancerRecord, BalancerView, BalancerReport, Memory, Predecessor,
             AlertRecords, AlertView, AlertReport,
             CertificateRecords, CertificateView, CertificateReport,

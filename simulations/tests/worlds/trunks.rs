@@ -14,7 +14,7 @@ use std::{
 use postroad_actors::{ports::handover::Stragglers, relays::status::Lanes};
 use postroad_cluster::{
     command::Action,
-    limits::{FLOW_WINDOW_BYTES, LANE_ACK_DELAY, TRUNK_FLOW_WINDOW_BYTES},
+    limits::{CREDIT_BYTES_FIRST, LANE_ACK_DELAY, TRUNK_FLOW_WINDOW_BYTES},
     relays::drain::Phase,
 };
 use postroad_core::level::Level;
@@ -267,8 +267,8 @@ fn a_reader_that_pauses_holds_up_no_other_flow_and_bounds_its_sender() {
         let waiting = fill(&mut *far.write, 5, 0).await;
         shut(&mut *far.write).await;
         // A megabyte is in the sockets of the two applications and in reads under way.
-        let windows = TRUNK_FLOW_WINDOW_BYTES as usize + FLOW_WINDOW_BYTES as usize;
-        assert!((windows..windows + (1 << 20)).contains(&waiting), "{waiting}");
+        let window = CREDIT_BYTES_FIRST as usize;
+        assert!((window / 2..window + (1 << 20)).contains(&waiting), "{waiting}");
         busy_trunk(&fleet).await;
         let (slowest, _) = clients.stop().await;
         assert!(slowest <= ms(100), "{slowest:?}");

@@ -125,6 +125,7 @@ fn record(name: Name, roles: BTreeSet<Role>, domain: FailureDomain) -> NodeRecor
         policy_ends: None,
         is_unreachable: false,
         awaits_promotion: false,
+        was_demoted: false,
     }
 }
 

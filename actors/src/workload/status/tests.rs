@@ -91,6 +91,7 @@ fn member(number: u64, is_on_shared_host: bool) -> NodeRecord {
         policy_ends: None,
         is_unreachable: false,
         awaits_promotion: false,
+        was_demoted: false,
     }
 }
 
