@@ -66,14 +66,14 @@ impl Notice {
 }
 
 /// Flows whose readers have taken about equally much since their last pause. A flow competes only within its class, so
-/// one that goes on reading leaves the stalled ones behind.
+/// one that goes on reading leaves the stalled ones behind. The sizes are in bytes.
 struct Class {
     /// What a reader must have taken.
-    after_bytes: u64,
+    after: u64,
     /// The window of a flow that is alone in the class.
-    window_bytes: u64,
+    window: u64,
     /// The window halves each time that the other flows of the class have this much more under way.
-    halving_bytes: u64,
+    halving: u64,
 }
 
 const WINDOW_BYTES_MAX: u64 = LANE_WINDOW_BYTES_MAX as u64;
@@ -83,19 +83,19 @@ pub const CLASS_COUNT: usize = 5;
 
 /// Slow readers stay in the first class. It reaches the slow window after five halvings, and so holds about 20 MiB.
 const CLASSES: [Class; CLASS_COUNT] = [
-    Class { after_bytes: 0, window_bytes: CREDIT_BYTES_FIRST, halving_bytes: 4 << 20 },
-    Class { after_bytes: FAST_READER_BYTES, window_bytes: 8 << 20, halving_bytes: 4 << 20 },
-    Class { after_bytes: 4 << 20, window_bytes: WINDOW_BYTES_MAX, halving_bytes: 8 << 20 },
-    Class { after_bytes: 32 << 20, window_bytes: WINDOW_BYTES_MAX, halving_bytes: 8 << 20 },
-    Class { after_bytes: 256 << 20, window_bytes: WINDOW_BYTES_MAX, halving_bytes: 16 << 20 },
+    Class { after: 0, window: CREDIT_BYTES_FIRST, halving: 4 << 20 },
+    Class { after: FAST_READER_BYTES, window: 8 << 20, halving: 4 << 20 },
+    Class { after: 4 << 20, window: WINDOW_BYTES_MAX, halving: 8 << 20 },
+    Class { after: 32 << 20, window: WINDOW_BYTES_MAX, halving: 8 << 20 },
+    Class { after: 256 << 20, window: WINDOW_BYTES_MAX, halving: 16 << 20 },
 ];
 
 impl Class {
     /// The window beside flows that have so much under way. It falls linearly between two halvings.
     fn window_beside(&self, others_bytes: u64) -> u64 {
-        let halvings = (others_bytes / self.halving_bytes).min(32);
-        let window = self.window_bytes >> halvings;
-        window - window * (others_bytes % self.halving_bytes) / (2 * self.halving_bytes)
+        let halvings = (others_bytes / self.halving).min(32);
+        let window = self.window >> halvings;
+        window - window * (others_bytes % self.halving) / (2 * self.halving)
     }
 }
 
@@ -179,7 +179,7 @@ impl Window {
     /// The number of its class.
     #[must_use]
     pub fn class(&self) -> usize {
-        CLASSES.iter().rposition(|class| class.after_bytes <= self.streak).unwrap_or(0)
+        CLASSES.iter().rposition(|class| class.after <= self.streak).unwrap_or(0)
     }
 
     /// What it counts for in its class. Slow readers count for nothing once they have caught up with their first window.
