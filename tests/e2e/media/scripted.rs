@@ -206,6 +206,37 @@ fn a_viewer_that_reads_nothing_holds_its_relay_back() {
     });
 }
 
+/// Sends an object in a packet of its own.
+async fn write_packet(connection: &quinn::Connection, sender: &mut Sender, object: Vec<u8>) {
+    let frames = connection.stats().frame_tx.stream;
+    let written = sender.write(&mut [object.into()]).await;
+    assert_eq!(written, Ok(()), "{:?}", connection.close_reason());
+    while connection.stats().frame_tx.stream == frames && connection.close_reason().is_none() {
+        tokio::task::yield_now().await;
+    }
+}
+
+#[test]
+fn small_objects_are_read_ahead_only_within_the_window_of_their_session() {
+    let _turn = turn::shared();
+    scene(async |scene| {
+        let (_viewer, asked) = scene.subscribe().await;
+        let connection = &asked.session.connection;
+        let mut sender = begin(&asked.session, subgroup(7, 0, "")).await;
+        let mut sent = 0;
+        while timeout(Duration::from_secs(1), write_packet(connection, &mut sender, vec![9; 450])).await.is_ok() {
+            sent += 450;
+            assert!(sent < 3 << 20, "the relay is not held back");
+        }
+        let writing = async {
+            sender.write(&mut [vec![9; 4 << 20].into()]).await.unwrap();
+            sender.finish();
+        };
+        let ((), read) = tokio::join!(writing, read_all(scene.stream().await));
+        assert!(read.unwrap().len() > sent + (4 << 20));
+    });
+}
+
 #[test]
 fn small_objects_wait_for_a_viewer_that_pauses() {
     let _turn = turn::shared();
@@ -219,13 +250,7 @@ fn small_objects_wait_for_a_viewer_that_pauses() {
         for (index, length) in lengths.into_iter().enumerate() {
             let object = vec![index as u8; length];
             expected.extend_from_slice(&object);
-            let frames = connection.stats().frame_tx.stream;
-            let written = sender.write(&mut [object.into()]).await;
-            assert_eq!(written, Ok(()), "{:?}", connection.close_reason());
-            // Each object gets a packet of its own.
-            while connection.stats().frame_tx.stream == frames && connection.close_reason().is_none() {
-                tokio::task::yield_now().await;
-            }
+            write_packet(connection, &mut sender, object).await;
         }
         sender.finish();
         let read = read_all(scene.stream().await).await;
