@@ -18,7 +18,7 @@ pub const FLOW_EARLY_DATA_BYTES: usize = 16 << 10;
 pub const FLOW_WINDOW_BYTES: u32 = 4 << 20;
 
 /// Bytes that one read of a flow's socket takes at most; the buffer exists only while there is something to read. It
-/// fills the 40 packets that a circuit's driver sends at once.
+/// fills 48 packets, which a circuit's driver sends at once.
 pub const FLOW_READ_BYTES: usize = 55_808;
 
 /// Reads smaller than this are copied, so that a small message does not hold a large buffer until it is acknowledged.

@@ -14,10 +14,10 @@ use postroad_transport::network::TcpStream;
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::tcp::{SystemListener, connect_socket};
-use crate::system::handover::kept::OWN_NAMESPACE;
 
 pub(super) async fn connect(source: Option<IpAddr>, address: SocketAddr) -> io::Result<TcpStream> {
-    let socket = create_socket(address)?;
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+    limit_segments(&socket, address)?;
     if let Some(source) = source {
         // Otherwise one address could have no more connections than ports, whatever the number of relays.
         setsockopt(&socket, IpBindAddressNoPort, &true)?;
@@ -27,15 +27,17 @@ pub(super) async fn connect(source: Option<IpAddr>, address: SocketAddr) -> io::
 }
 
 pub(super) fn listen(address: SocketAddr) -> io::Result<SystemListener> {
-    SystemListener::bind_within(OWN_NAMESPACE, address, || create_socket(address))
+    // After a reload this is the socket of the last worker, which may have been of an earlier release.
+    let listener = SystemListener::bind(address)?;
+    limit_segments(&listener.socket(), address)?;
+    Ok(listener)
 }
 
 /// The handshake announces the limit, so it binds the other end too.
-fn create_socket(address: SocketAddr) -> io::Result<Socket> {
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+fn limit_segments(socket: &Socket, address: SocketAddr) -> io::Result<()> {
     // Loopback has no hop that the kernel does not know.
     if !address.ip().to_canonical().is_loopback() {
         socket.set_tcp_mss(TCP_SEGMENT_BYTES)?;
     }
-    Ok(socket)
+    Ok(())
 }

@@ -65,6 +65,10 @@ impl SystemListener {
         set_options(&socket)?;
         Ok(Self { listener: Arc::new(tokio::net::TcpListener::from_std(socket.into())?), _keeping: keeping })
     }
+
+    pub(super) fn socket(&self) -> SockRef<'_> {
+        SockRef::from(&*self.listener)
+    }
 }
 
 impl TcpListener for SystemListener {
