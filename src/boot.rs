@@ -33,7 +33,7 @@ use postroad_cluster::{
 };
 use postroad_core::{level::Level, time::Clock};
 use postroad_host::{
-    config::{Config, Loaded, http},
+    config::{Config, Loaded},
     output::{errors::Failure, shell::quoted_path},
     system::{
         certificate::{CertificateFiles, ServerCertificate},
@@ -266,7 +266,7 @@ pub fn run(loaded: &Loaded) -> Result<(), Failure> {
         // First, since opening a large store takes seconds in which SIGTERM would end the process at once.
         let (orders, started) = (Orders::new()?, Started::new(loaded));
         let opened = open(&loaded.config, &carriage)?;
-        run_until_stopped(loaded, opened, orders, &started).await
+        run_until_stopped(&loaded.config, opened, orders, &started).await
     });
     result.map_err(|failure| {
         // The unit does not restart a node that was refused, but the process that holds these may end at any moment.
@@ -291,12 +291,11 @@ pub(crate) fn raise_open_files() {
 
 /// Runs a node whose directory is open, from start to stop.
 async fn run_until_stopped(
-    loaded: &Loaded,
+    config: &Config,
     opened: OpenedNode,
     mut orders: Orders,
     started: &Started,
 ) -> Result<(), Failure> {
-    let config = &loaded.config;
     // Sockets and files of a node are closed to other users.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
     raise_open_files();
@@ -349,7 +348,7 @@ async fn run_until_stopped(
         worker::warn(format!("DNS queries are not answered: health.dns_listen {address} is in use or not permitted"));
     }
     let admin = roles.serve(&node).await;
-    let requests = HttpServer::start_behind(&config.http, &http::proxy_protocol_from(&loaded.settings), &node);
+    let requests = HttpServer::start(&config.http, &node);
     let media = MediaPort::start(&config.media, &config.node.data, &node);
     worker::note_ports(ports::configured(config));
     worker::ready();

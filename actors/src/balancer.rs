@@ -105,6 +105,9 @@ pub struct BalancerConfig {
     pub language: Language,
     /// The maximum of open connections.
     pub capacity: usize,
+    /// How long a node may be stale before its read connections are closed; for ever if none.
+    #[doc(hidden)]
+    pub stale_grace: Option<Duration>,
 }
 
 /// What a standalone balancer is started with.
@@ -353,7 +356,7 @@ impl EffectHandler<DatabaseBalancer> for DatabaseHandler {
         for listener in &self.shared.frontends {
             me.spawn(serve::accept(Arc::clone(&self.shared), Arc::clone(listener)));
         }
-        if let Some(grace) = self.shared.config.probes.stale_grace() {
+        if let Some(grace) = self.shared.config.stale_grace {
             me.spawn(close_stale_reads(Arc::clone(&self.shared), me.clone(), grace));
         }
         Some(Event::Started)

@@ -178,6 +178,7 @@ fn setup(host: Host, probes: SimProbes, settings: Settings) -> BalancerConfig {
         source: None,
         proxy_protocol: false,
         proxy_protocol_from: TrustedSources::default(),
+        stale_grace: None,
         protocol: Protocol::Mysql,
         language: Language::En,
         capacity: 1_000,

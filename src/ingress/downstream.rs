@@ -21,3 +21,5 @@ pub(super) mod listener;
 pub(super) mod ports;
 mod proxy_protocol;
 mod serve;
+#[cfg(test)]
+mod tests;

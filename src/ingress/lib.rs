@@ -34,10 +34,7 @@ mod upstream;
 use std::{sync::Arc, time::Duration};
 
 use postroad_actors::{start::NodeHandle, workload::routing::IngressSetup};
-use postroad_cluster::{
-    balancer::proxy_header::TrustedSources,
-    workload::listeners::{Listeners, Port},
-};
+use postroad_cluster::workload::listeners::{Listeners, Port};
 use postroad_host::{config::http::Http, output::errors::Failure};
 
 #[doc(hidden)]
@@ -87,12 +84,6 @@ pub struct HttpServer {
 impl HttpServer {
     /// Opens the ports that are configured, as soon as each can be.
     pub fn start(config: &Http, node: &Arc<NodeHandle>) -> Self {
-        Self::start_behind(config, &TrustedSources::default(), node)
-    }
-
-    /// The same behind TCP balancers, which begin each connection with a PROXY header.
-    #[doc(hidden)]
-    pub fn start_behind(config: &Http, balancers: &TrustedSources, node: &Arc<NodeHandle>) -> Self {
         let plain = config.listen.map(|address| Port { address, has_tls: false });
         let secure = config.listen_tls.map(|address| Port { address, has_tls: true });
         let wanted: Vec<Port> = plain.into_iter().chain(secure).collect();
@@ -109,7 +100,9 @@ impl HttpServer {
         let tls_port = config.redirect_port.unwrap_or_else(|| config.listen_tls.map_or(443, |listen| listen.port()));
         let policy = Arc::new(ClientPolicy::new(config.limits, config.trusted_proxies.clone(), tls_port, config.logs));
         let open = Arc::new(OpenConnections::new());
-        let listener = |port: &Port| HttpListener::new(*port, balancers, &certificates.served, &proxy, &policy, &open);
+        let listener = |port: &Port| {
+            HttpListener::new(*port, &config.proxy_protocol_from, &certificates.served, &proxy, &policy, &open)
+        };
         let ports = Arc::new(HttpPorts { listeners: wanted.iter().map(listener).collect(), certificates });
         let listeners = Listeners::new(&wanted, mistake.map(|failure| failure.message));
         if let Err(reason) = node.components().workload.routing.start_ingress(listeners, ports.clone()) {

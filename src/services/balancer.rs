@@ -113,8 +113,7 @@ fn check_writable(place: &Path, is_directory: bool) -> io::Result<()> {
 }
 
 /// The settings of a balancer on its host, for at most so many connections.
-fn setup(config: Config, mut probes: SystemProbes, capacity: usize) -> BalancerConfig {
-    probes.stale_grace = config.stale_grace;
+fn setup(config: Config, probes: SystemProbes, capacity: usize) -> BalancerConfig {
     BalancerConfig {
         protocol: config.probe.engine.protocol(),
         probes: Arc::new(probes),
@@ -126,6 +125,7 @@ fn setup(config: Config, mut probes: SystemProbes, capacity: usize) -> BalancerC
         proxy_protocol_from: config.proxy_protocol_from,
         language: config.language,
         capacity,
+        stale_grace: config.stale_grace,
     }
 }
 

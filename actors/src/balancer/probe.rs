@@ -6,7 +6,6 @@ use std::{
     net::SocketAddr,
     pin::Pin,
     sync::Arc,
-    time::Duration,
 };
 
 use postroad_cluster::balancer::database::evidence::{LeaderLock, ProbeResult};
@@ -37,10 +36,4 @@ pub trait DatabaseProbes: Send + Sync + fmt::Debug + 'static {
     /// Names the chosen primary. The position of a replica counts only transactions that this node has.
     #[doc(hidden)]
     fn set_primary(&self, _node: &str) {}
-
-    /// How long these probes may find a node stale before its read connections are closed; for ever if none.
-    #[doc(hidden)]
-    fn stale_grace(&self) -> Option<Duration> {
-        None
-    }
 }

@@ -25,6 +25,9 @@ pub struct Http {
     pub error_pages: Option<PathBuf>,
     /// The proxies that say who their clients are.
     pub trusted_proxies: TrustedSources,
+    /// The TCP balancers whose connections begin with a PROXY header.
+    #[doc(hidden)]
+    pub proxy_protocol_from: TrustedSources,
     /// Whether a failed PUT or DELETE is sent again.
     pub repeats_writes: bool,
     /// Whether a connection to a replica carries one request after the other.
@@ -75,12 +78,6 @@ fn limits(settings: &[Setting]) -> HttpLimits {
     }
 }
 
-/// The TCP balancers whose connections begin with a PROXY header.
-#[doc(hidden)]
-pub fn proxy_protocol_from(settings: &[Setting]) -> TrustedSources {
-    sources(text(settings, "http", "proxy_protocol_from"))
-}
-
 pub(super) fn read(settings: &[Setting]) -> Http {
     let of = |name| text(settings, "http", name);
     let address = |name| of(name).map(|text| text.parse().expect("the key's kind was checked"));
@@ -93,6 +90,7 @@ pub(super) fn read(settings: &[Setting]) -> Http {
         key: of("key").map(PathBuf::from),
         error_pages: of("error_pages").map(PathBuf::from),
         trusted_proxies: sources(of("trusted_proxies")),
+        proxy_protocol_from: sources(of("proxy_protocol_from")),
         repeats_writes: of("repeat_writes") == Some("on"),
         reuses_connections: of("reuse_connections") == Some("on"),
         interim_answers: match of("interim_answers") {

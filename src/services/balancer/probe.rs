@@ -32,7 +32,7 @@ mod tls;
 use std::{
     net::SocketAddr,
     sync::{Arc, Mutex, atomic::AtomicBool},
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use postroad_actors::balancer::probe::{DatabaseProbe, DatabaseProbes, LockFuture, ProbeFuture};
@@ -58,13 +58,12 @@ use self::{
 pub struct SystemProbes {
     settings: Arc<Mutex<Arc<ProbeSettings>>>,
     primary_log: Arc<PrimaryLog>,
-    pub(super) stale_grace: Option<Duration>,
 }
 
 impl SystemProbes {
     /// Probes with these `settings`.
     pub fn new(settings: ProbeSettings) -> Self {
-        Self { settings: Arc::new(Mutex::new(Arc::new(settings))), primary_log: Arc::default(), stale_grace: None }
+        Self { settings: Arc::new(Mutex::new(Arc::new(settings))), primary_log: Arc::default() }
     }
 
     /// Uses another password from now on, for new connections; returns whether it is another one. Nodes that have
@@ -95,10 +94,6 @@ impl DatabaseProbes for SystemProbes {
 
     fn set_primary(&self, node: &str) {
         self.primary_log.choose(node);
-    }
-
-    fn stale_grace(&self) -> Option<Duration> {
-        self.stale_grace
     }
 }
 

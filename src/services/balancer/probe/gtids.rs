@@ -4,8 +4,11 @@ use std::{collections::BTreeMap, ops::RangeInclusive};
 
 #[derive(Debug)]
 pub(super) enum Gtids {
-    /// The numbers of each source, which is a server's UUID and a tag. The server lists them in rising order.
-    Mysql(BTreeMap<String, Vec<RangeInclusive<u64>>>),
+    Mysql {
+        server: String,
+        /// The numbers of each source, which is a server's UUID and a tag. The server lists them in rising order.
+        sources: BTreeMap<(String, String), Vec<RangeInclusive<u64>>>,
+    },
     Mariadb {
         server: u64,
         /// The last transaction of each domain.
@@ -25,8 +28,8 @@ pub(super) struct Gtid {
 
 impl Gtids {
     /// Reads a set such as `UUID:1-123:130,UUID:1-7:TAG:1-2`.
-    pub(super) fn parse_mysql(set: &str) -> Option<Self> {
-        let mut sources: BTreeMap<String, Vec<RangeInclusive<u64>>> = BTreeMap::new();
+    pub(super) fn parse_mysql(server: &str, set: &str) -> Option<Self> {
+        let mut sources: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for element in elements(set) {
             let mut parts = element.split(':').map(str::trim);
             let uuid = parts.next()?;
@@ -41,10 +44,10 @@ impl Gtids {
                 if numbers.is_empty() {
                     return None;
                 }
-                sources.entry(format!("{uuid}:{tag}")).or_default().push(numbers);
+                sources.entry((uuid.to_owned(), tag.to_owned())).or_default().push(numbers);
             }
         }
-        Some(Self::Mysql(sources))
+        Some(Self::Mysql { server: server.to_owned(), sources })
     }
 
     /// Reads lists such as `0-1-123,1-1-7`.
@@ -54,16 +57,20 @@ impl Gtids {
 
     pub(super) fn count(&self) -> u64 {
         match self {
-            Self::Mysql(sources) => sum(sources.values().flatten().map(|numbers| overlap(numbers, numbers))),
+            Self::Mysql { sources, .. } => sum(sources.values().flatten().map(|numbers| overlap(numbers, numbers))),
             Self::Mariadb { position, .. } => sum(position.iter().map(|last| last.number)),
         }
     }
 
     /// Counts only what the primary has too. Transactions of another source, or local ones, would hide a lag.
+    /// Those that began at the primary always count, because it may have written them since it was probed.
     pub(super) fn count_shared_with(&self, primary: &Self) -> u64 {
         match (self, primary) {
-            (Self::Mysql(applied), Self::Mysql(written)) => {
-                sum(written.iter().filter_map(|(source, numbers)| Some(count_common(numbers, applied.get(source)?))))
+            (Self::Mysql { sources: applied, .. }, Self::Mysql { server, sources: written }) => {
+                sum(applied.iter().filter_map(|(source, numbers)| {
+                    let of_primary = if source.0 == *server { numbers } else { written.get(source)? };
+                    Some(count_common(numbers, of_primary))
+                }))
             }
             (Self::Mariadb { known: applied, .. }, Self::Mariadb { server, position, known }) => {
                 sum(position.iter().map(|last| reached_in_domain(applied, *server, *last, known)))
@@ -76,10 +83,9 @@ impl Gtids {
 /// How far a replica has come in the domain of the primary's `last` transaction. Numbers rise only for each server, and
 /// unrelated servers share the domain 0 by default, so only servers whose transactions the primary has are counted.
 fn reached_in_domain(applied: &[Gtid], primary: u64, last: Gtid, of_primary: &[Gtid]) -> u64 {
-    // A new primary may have written its first transaction since it was probed.
-    let own = Gtid { server: primary, ..last };
-    let mut reached = 0;
-    for written in of_primary.iter().chain([&own]) {
+    let own = applied.iter().filter(|gtid| gtid.domain == last.domain && gtid.server == primary);
+    let mut reached = own.map(|gtid| gtid.number).max().unwrap_or_default();
+    for written in of_primary {
         if written.domain != last.domain || written.number > last.number {
             continue;
         }
@@ -131,12 +137,14 @@ mod tests {
 
     #[test]
     fn a_replica_of_mysql_counts_only_what_its_primary_has() {
-        let primary = Gtids::parse_mysql("a:1-5:9:nightly:1-3,\nb:1-2").unwrap();
+        let primary = Gtids::parse_mysql("p", "a:1-5:9:nightly:1-3,\nb:1-2").unwrap();
         assert_eq!(primary.count(), 11);
-        for (applied, shared) in [("", 0), ("a:1-3,c:1-900", 3), ("a:1:3-20,b:1-900", 7), ("a:_x:1-9:nightly:2-9", 2)] {
-            assert_eq!(Gtids::parse_mysql(applied).unwrap().count_shared_with(&primary), shared, "{applied}");
+        for (applied, shared) in
+            [("", 0), ("a:1-3,c:1-900", 3), ("p:1-20", 20), ("a:1:3-20,b:1-900", 7), ("a:_x:1-9:nightly:2-9", 2)]
+        {
+            assert_eq!(Gtids::parse_mysql("r", applied).unwrap().count_shared_with(&primary), shared, "{applied}");
         }
-        assert!(Gtids::parse_mysql("a:5-1").is_none());
+        assert!(Gtids::parse_mysql("p", "a:5-1").is_none());
     }
 
     #[test]
@@ -145,7 +153,7 @@ mod tests {
         let primary = Gtids::parse_mariadb("2", "0-2-120,7-1-4", "0-1-100,0-2-120,7-1-4").unwrap();
         assert_eq!(primary.count(), 124);
         for (applied, shared) in
-            [("", 0), ("0-2-125,7-2-5", 124), ("0-2-110,3-9-900", 110), ("0-9-900,0-2-110", 110), ("0-1-900", 100)]
+            [("", 0), ("0-2-125,7-2-5", 130), ("0-2-110,3-9-900", 110), ("0-9-900,0-2-110", 110), ("0-1-900", 100)]
         {
             let replica = Gtids::parse_mariadb("3", applied, applied).unwrap();
             assert_eq!(replica.count_shared_with(&primary), shared, "{applied}");

@@ -37,7 +37,7 @@ const MARIADB: &str = "@@global.gtid_current_pos AS written, @@global.gtid_slave
 /// The columns of MySQL.
 const MYSQL: &str =
     "@@global.gtid_executed AS written, @@global.gtid_executed AS replayed, @@global.gtid_mode AS counts,
-       @@global.offline_mode AS offline,
+       @@global.offline_mode AS offline, @@global.server_uuid AS uuid,
        (SELECT COUNT(*) FROM information_schema.processlist WHERE user = 'system user') AS replicating";
 
 /// The name by which a replica of MariaDB streams: it may not ask from whom.
@@ -78,7 +78,7 @@ const MYSQL_DIALECT: Dialect = Dialect {
     log: |version| if release(version) >= (8, 2, 0) { "SHOW BINARY LOG STATUS" } else { "SHOW MASTER STATUS" },
     list: |version| if release(version) >= (8, 0, 22) { "SHOW REPLICAS" } else { "SHOW SLAVE HOSTS" },
     sources: Some(|version| if release(version) >= (8, 0, 22) { "SHOW REPLICA STATUS" } else { "SHOW SLAVE STATUS" }),
-    gtids: |_, set| Gtids::parse_mysql(set),
+    gtids: |row, set| Gtids::parse_mysql(text(row, "uuid").unwrap_or_default(), set),
 };
 
 /// The numbers that a version begins with: `8.0.36-28` is (8, 0, 36).
