@@ -287,7 +287,7 @@ fn both_ends_see_what_they_see_over_a_plain_connection() {
     compare_ways(play_scripts);
 }
 
-fn play_scripts(ways: [Way<'_>; 5], workers: [Pid; 3]) -> Vec<String> {
+fn play_scripts(ways: &[Way<'_>; 5], workers: [Pid; 3]) -> Vec<String> {
     let scripts: Vec<_> = (0..SEEDS).map(Script::draw).collect();
     let sockets: Vec<_> = scripts.iter().map(|_| ways.map(|(_, address, accept)| connect(address, accept))).collect();
     for worker in workers {

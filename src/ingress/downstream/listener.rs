@@ -129,7 +129,7 @@ impl HttpListener {
             };
             match accepted {
                 Ok((tcp, peer)) if self.balancers.contains(peer.ip()) => {
-                    self.spawn_behind_balancer(tcp, peer, tls.clone(), member)
+                    self.spawn_behind_balancer(tcp, peer, tls.clone(), member);
                 }
                 Ok((tcp, peer)) => self.spawn_client(tcp, peer.ip(), tls.clone(), member),
                 Err(error) => {
