@@ -126,6 +126,18 @@ pub trait Files: Send + Sync + fmt::Debug + 'static {
         Ok(())
     }
 
+    /// Fails if the host does not allow the removal of this place with all that it holds. It changes nothing.
+    #[doc(hidden)]
+    fn check_removable(&self, _place: Place<'_>) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Fails if the host does not allow `place` as another name of the file `existing`. It changes nothing.
+    #[doc(hidden)]
+    fn check_linkable(&self, _place: Place<'_>, _existing: &[u8]) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Puts the names in a directory on the disk.
     fn sync_directory(&self, place: Place<'_>) -> io::Result<()>;
 

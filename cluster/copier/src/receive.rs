@@ -12,7 +12,7 @@ use crate::{
     journal,
     limits::{BLOCK, ENTRY_ROOM, INDEX_WEIGHT_MAX, WRITE_BACK_BYTES},
     mutation::{CopyFault, is_planted},
-    operation::{Batch, Block, HOLE, Hash, Item, Key, Operation, Seen, hash, trimmed},
+    operation::{Batch, Block, HOLE, Hash, Item, Key, Operation, Seen, Shape, hash, trimmed},
     ports::Pending,
     record::{Finished, State},
     room::{self, Room},
@@ -272,7 +272,11 @@ impl Intake {
                     let entry = if self.index.item(key).is_none() { ENTRY_ROOM } else { 0 };
                     self.apply(disk, operation, &[], entry + item.bytes() as u64)?;
                 }
-                _ => self.apply(disk, operation, &[], 0)?,
+                Operation::Remove(key) => {
+                    disk.at("remove", key.place(), |files| files.check_removable(key.place()))?;
+                    self.apply(disk, operation, &[], 0)?;
+                }
+                Operation::Cut(..) => self.apply(disk, operation, &[], 0)?,
             }
         }
         Ok(())
@@ -280,6 +284,9 @@ impl Intake {
 
     /// What fails only when the journal is applied would leave neither generation.
     fn try_item(&mut self, disk: &Disk, key: &Key, item: &Item) -> Result<(), Error> {
+        if let Shape::Link { first } = &item.shape {
+            return disk.at("make", key.place(), |files| files.check_linkable(key.place(), first));
+        }
         let Some(about) = described(item) else { return Ok(()) };
         disk.at("store", key.place(), |files| files.check_allowed(key.place(), &about, &item.attributes))?;
         let bits = u64::BITS - about.stamp.size.leading_zeros();

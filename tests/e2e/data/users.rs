@@ -97,6 +97,33 @@ fn an_earlier_copy_still_moves_and_no_setuid_file_of_root_arrives() {
 }
 
 #[test]
+fn a_standby_refuses_what_it_could_not_apply_and_takes_an_empty_lost_and_found() {
+    let _turn = turn::shared();
+    let Some(fleet) = DataHosts::start() else { return };
+    let data = fleet.create_data(FRA);
+    fs::create_dir(data.join("old")).unwrap();
+    fs::write(data.join("old/file"), "of root").unwrap();
+    copy_without_limits(&fleet);
+    allow_only_nobody(&fleet, PAR);
+
+    let outside = data.with_file_name("outside");
+    fs::create_dir(&outside).unwrap();
+    set_mode(&outside, 0o700);
+    fs::rename(&outside, data.join("lost+found")).unwrap();
+    let is_roots = || fs::metadata(fleet.data(PAR).join("lost+found")).is_ok_and(|found| found.uid() == 0);
+    fleet.bed.eventually("lost+found arrives", is_roots);
+
+    fs::hard_link(data.join("old/file"), data.join("second")).unwrap();
+    await_trouble(&fleet, &["second", "workload.users"]);
+    fs::write(data.join("a-row"), "of nobody").unwrap();
+    chown(data.join("a-row"), Some(NOBODY), None).unwrap();
+    fs::rename(data.join("old"), &outside).unwrap();
+    fs::remove_file(data.join("second")).unwrap();
+    await_trouble(&fleet, &["cannot remove", "workload.users"]);
+    assert!(fleet.data(PAR).join("old/file").exists() && !fleet.data(PAR).join("a-row").exists());
+}
+
+#[test]
 fn a_host_that_no_longer_runs_workloads_takes_no_copy() {
     let _turn = turn::shared();
     let Some(fleet) = DataHosts::start() else { return };

@@ -1,11 +1,11 @@
 //! The files of a process on a host that limits its users. The copier reaches them with the rights of the process's user.
 //!
 //! It uses the node's rights for three things that ordinary data needs, and that give the user no access to anything: the
-//! group of the user's own files, the time of files that the user may write, and seeing that `lost+found` is empty.
+//! group of the user's own files, the time of files that the user may write, and an empty `lost+found`.
 
 use std::{io, os::fd::OwnedFd};
 
-use postroad_copier::files::{About, Attributes, File, Files, New, Place, Root, Space};
+use postroad_copier::files::{About, Attributes, File, Files, Kind, New, Place, Root, Space};
 use rustix::fs::{self as unix, Access, AtFlags, CWD, Gid};
 
 use super::{
@@ -16,6 +16,7 @@ use super::{
 
 const SET_USER: u32 = 0o4000;
 const SET_GROUP: u32 = 0o2000;
+const STICKY: u32 = 0o1000;
 
 #[doc(hidden)]
 #[derive(Debug)]
@@ -52,6 +53,32 @@ impl ConfinedFiles {
     /// Whether such a file is the user's own, and gives nobody a group that the user lacks.
     fn is_own(&self, file: &About) -> bool {
         file.user == self.user.user && (file.mode & SET_GROUP == 0 || self.user.is_in(file.group))
+    }
+
+    /// Whether this is the empty directory of root's that data has if it has a disk to itself.
+    fn is_lost_and_found(&self, place: Place<'_>, wanted: &About, attributes: &Attributes) -> bool {
+        let is_as_made = (wanted.kind, wanted.user, wanted.group, wanted.mode) == (Kind::Directory, 0, 0, 0o700);
+        if place.path != b"lost+found" || !is_as_made || !attributes.is_empty() {
+            return false;
+        }
+        match self.files.list(place) {
+            Ok(entries) => entries.is_empty(),
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        }
+    }
+
+    /// Refuses the removal of one name, as the kernel would. The user can make a directory of their own writable.
+    fn check_unlink(&self, place: Place<'_>, entry: &About) -> io::Result<()> {
+        let (parent, _) = self.files.parent(place)?;
+        let directory = about(&stat(&parent, c"")?);
+        if directory.user == self.user.user {
+            return Ok(());
+        }
+        if directory.mode & STICKY != 0 && entry.user != self.user.user {
+            return Err(self.refusal());
+        }
+        let rights = Access::WRITE_OK | Access::EXEC_OK;
+        self.act(place.root, || Ok(unix::accessat(CWD, in_proc(&parent), rights, AtFlags::EACCESS)?))
     }
 
     /// Refuses every change to the metadata of somebody else's file, but for the new time that a write would give it.
@@ -128,6 +155,9 @@ impl Files for ConfinedFiles {
     fn describe(&self, place: Place<'_>, wanted: &About, attributes: &Attributes) -> io::Result<()> {
         let found = self.act(place.root, || self.files.find(place))?;
         let present = about(&stat(&found, c"")?);
+        if present.kind == Kind::Directory && self.is_lost_and_found(place, wanted, attributes) {
+            return metadata::describe(&found, wanted, attributes);
+        }
         if present.user != self.user.user || !self.is_own(wanted) {
             self.check_foreign(place.root, &found, wanted, attributes)?;
             return metadata::set_modified(&found, wanted.stamp.modified);
@@ -146,6 +176,9 @@ impl Files for ConfinedFiles {
     }
 
     fn check_allowed(&self, place: Place<'_>, wanted: &About, attributes: &Attributes) -> io::Result<()> {
+        if self.is_lost_and_found(place, wanted, attributes) {
+            return Ok(());
+        }
         let present = self.about(place)?;
         if self.is_own(wanted) && present.is_none_or(|file| file.user == self.user.user) {
             return Ok(());
@@ -155,6 +188,30 @@ impl Files for ConfinedFiles {
         }
         let found = self.act(place.root, || self.files.find(place))?;
         self.check_foreign(place.root, &found, wanted, attributes)
+    }
+
+    fn check_removable(&self, place: Place<'_>) -> io::Result<()> {
+        let Some(entry) = self.about(place)? else { return Ok(()) };
+        let mut left = vec![(place.path.to_vec(), entry)];
+        while let Some((path, entry)) = left.pop() {
+            let place = Place { root: place.root, path: &path };
+            self.check_unlink(place, &entry)?;
+            if entry.kind != Kind::Directory {
+                continue;
+            }
+            for (name, entry) in self.list(place)? {
+                let below = if path.is_empty() { name } else { [&path[..], b"/", &name].concat() };
+                left.push((below, entry));
+            }
+        }
+        Ok(())
+    }
+
+    /// Linux lets no user link a file of another, unless they may write it (`fs.protected_hardlinks`).
+    fn check_linkable(&self, place: Place<'_>, existing: &[u8]) -> io::Result<()> {
+        let Some(file) = self.about(Place { path: existing, ..place })? else { return Ok(()) };
+        let is_linked = self.about(place)?.is_some_and(|present| present.stamp.inode == file.stamp.inode);
+        if is_linked || file.user == self.user.user { Ok(()) } else { Err(self.refusal()) }
     }
 
     fn sync_directory(&self, place: Place<'_>) -> io::Result<()> {
