@@ -284,7 +284,7 @@ fn compare_ways(compare: impl FnOnce([Way<'_>; 5], [Pid; 3]) -> Vec<String>) {
 #[test]
 fn both_ends_see_what_they_see_over_a_plain_connection() {
     let _turn = turn::shared();
-    compare_ways(play_scripts);
+    compare_ways(|ways, workers| play_scripts(&ways, workers));
 }
 
 fn play_scripts(ways: &[Way<'_>; 5], workers: [Pid; 3]) -> Vec<String> {
