@@ -18,7 +18,7 @@ use postroad_cluster::{
     report::FleetReport,
     state::ClusterState,
 };
-use postroad_core::time::WallTime;
+use postroad_core::{supervision::OPERATOR_RESTART, time::WallTime};
 use postroad_raft::Consensus;
 use postroad_runtime::inspect::{self, ActorRow, RestartView};
 use postroad_trust::Fingerprint;
@@ -199,7 +199,8 @@ fn warning(row: &ActorRow, now: WallTime, restarts: &impl Fn(&str) -> Vec<Restar
     }
     if row.restarts >= STORM as u64 {
         let lately = |it: &&RestartView| now.since(WallTime(it.wall_ms)) < Duration::from_mins(1);
-        let history = restarts(&row.path);
+        let mut history = restarts(&row.path);
+        history.retain(|restart| restart.error != OPERATOR_RESTART);
         let count = history.iter().filter(lately).count();
         let last = history.last().map(|restart| restart.error.as_str()).unwrap_or_default();
         if count >= STORM {
