@@ -189,6 +189,12 @@ impl Circuits {
 }
 
 impl RelaysContext {
+    /// Whether a circuit has flows, and no relay to carry them.
+    pub(crate) fn has_stranded_flows(&self, key: CircuitKey) -> bool {
+        self.circuits.get(key).is_some_and(|circuit| circuit.has_flows())
+            && self.socket.status(key).is_ok_and(|status| status.stranded)
+    }
+
     /// Why new flows of a link avoid a relay, if they do.
     pub(crate) fn exclusion(&self, relay: NodeId, link: LinkId) -> Option<RelayExclusion> {
         if self.session(relay).is_none() {

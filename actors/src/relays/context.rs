@@ -99,6 +99,7 @@ pub struct RelaySession {
     /// Its shortest round trip since the last lasting change, which jitter does not move.
     pub distance: Duration,
     pub(super) leases: Arc<LeaseCalls>,
+    pub(super) began: MonotonicTime,
 }
 
 impl RelayCaller for RelaysContext {

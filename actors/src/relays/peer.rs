@@ -13,7 +13,7 @@ use std::{
 
 use postroad_cluster::{
     id::{Challenge, CircuitId, NodeId, Role},
-    limits::{CALL_TIMEOUT, DIAL_TIMEOUT},
+    limits::{CALL_TIMEOUT, CHANNEL_RETRY_MAX, DIAL_TIMEOUT},
     relays::{
         circuit::MoveReason,
         handover::retry_pause,
@@ -114,8 +114,12 @@ impl PeerHandler {
             let answer = loop {
                 let answer = session.connection.call::<NodeRequest, NodeResponse>(&request, CALL_TIMEOUT).await;
                 let now = context.node.now();
-                // Flows stand still until a peer's next worker has its session. The usual backoff would add to that.
-                if !matches!(answer, Ok(NodeResponse::Refused(_))) || !context.circuits.is_returning(peer, now) {
+                // After a restart of the peer's worker or of the only relay, flows stand still until the peer has its
+                // session. The usual backoff would add to that.
+                let is_relay_new = now.duration_since(session.began) < CHANNEL_RETRY_MAX;
+                let is_peer_due = context.circuits.is_returning(peer, now)
+                    || is_relay_new && context.has_stranded_flows(CircuitKey { peer, circuit });
+                if !matches!(answer, Ok(NodeResponse::Refused(_))) || !is_peer_due {
                     break answer;
                 }
                 sleep(&*context.node.clock, retry_pause(now.duration_since(began))).await;

@@ -208,8 +208,10 @@ impl SessionHandler {
         }
         tracing::info!(relay = %self.relay, %address, "session established");
         let distance = connection.quinn().rtt();
-        self.pings.begin(self.context.node.now(), distance);
-        let session = RelaySession { connection, address, round_trip_us: None, distance, leases: Arc::default() };
+        let began = self.context.node.now();
+        self.pings.begin(began, distance);
+        let session =
+            RelaySession { connection, address, round_trip_us: None, distance, leases: Arc::default(), began };
         self.context.session_up(self.relay, session);
         for peer in addresses::peers(&self.context.node.registry) {
             let _ = peer.send(peer::Event::RelayUp { relay: self.relay });
