@@ -155,17 +155,6 @@ pub enum TokenHolder {
     Again { node: NodeId, host: Option<String> },
 }
 
-impl TokenHolder {
-    /// Who has used the token, and when.
-    #[must_use]
-    pub const fn used(&self) -> Option<&TokenUse> {
-        match self {
-            Self::Used(used) => Some(used),
-            Self::Anyone | Self::Named(_) | Self::Again { .. } => None,
-        }
-    }
-}
-
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenUse {
     /// The node that joined by it.

@@ -15,6 +15,17 @@ use crate::{
 
 const MAKE_ANOTHER: &str = "Create a new token: postroad token create --role node";
 
+impl TokenHolder {
+    /// Who has used the token, and when.
+    #[must_use]
+    pub const fn used(&self) -> Option<&TokenUse> {
+        match self {
+            Self::Used(used) => Some(used),
+            Self::Anyone | Self::Named(_) | Self::Again { .. } => None,
+        }
+    }
+}
+
 impl TokenRecord {
     /// How to create a similar one. The first role implies the others.
     fn make_another(&self) -> String {

@@ -1,3 +1,5 @@
+//! How windows follow their readers, alone and beside crowds that stall.
+
 use super::*;
 
 const ROUND_TRIP: Duration = Duration::from_millis(40);
