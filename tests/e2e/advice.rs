@@ -5,7 +5,7 @@ use std::{fs, net::TcpListener, os::unix::fs::PermissionsExt as _};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::support::{hosts::Hosts, turn};
+use crate::support::{fleet::eventually, hosts::Hosts, turn};
 
 fn hint<'a>(status: &'a Value, code: &str) -> Option<&'a str> {
     status["problems"].as_array()?.iter().find(|problem| problem["code"] == code)?["hint"].as_str()
@@ -65,17 +65,14 @@ fn errors_and_problems_name_hosts() {
 fn without_a_majority_no_advice_blames_the_alerts_or_needs_a_leader() {
     let _turn = turn::shared();
     let mut hosts = Hosts::new(2);
+    let receiver = TcpListener::bind("127.0.0.1:0").unwrap();
+    hosts.configure(0, &format!("[alert]\nheartbeat = \"http://{}/\"\n", receiver.local_addr().unwrap()));
+    fs::set_permissions(hosts.path("postroad-0.toml"), fs::Permissions::from_mode(0o600)).unwrap();
     hosts.init_cluster();
     hosts.join_control(1, "fra-1");
     hosts.promote(1, "fra-1").done();
     hosts.signal(1, Signal::KILL);
-    hosts.signal(0, Signal::TERM);
-    // The former leader tries its first heartbeat when it starts, and its next one only a minute later.
-    let receiver = TcpListener::bind("127.0.0.1:0").unwrap();
-    hosts.configure(0, &format!("[alert]\nheartbeat = \"http://{}/\"\n", receiver.local_addr().unwrap()));
-    fs::set_permissions(hosts.path("postroad-0.toml"), fs::Permissions::from_mode(0o600)).unwrap();
-    hosts.start(0);
-    hosts.until(0, "actor node/notifier", |notifier| notifier.to_string().contains("cannot confirm"));
+    eventually("a heartbeat is withheld", || hosts.say(0, "actor node/notifier").text.contains("cannot confirm"));
     assert_eq!(hosts.say(0, "alert list").done()["failures"], serde_json::json!({}));
     let status = hosts.until(0, "status", |status| hint(status, "NODE_SILENT").is_some());
     assert!(!status["problems"].to_string().contains("re-enroll"), "{}", status["problems"]);

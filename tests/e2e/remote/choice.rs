@@ -12,6 +12,7 @@ use crate::support::{fleet::eventually, hosts::Hosts, turn};
 
 #[test]
 fn a_fresh_laptop_is_told_how_to_get_a_cluster() {
+    let _turn = turn::shared();
     let hosts = Hosts::new(1);
     let Some(laptop) = Laptop::beside(&hosts) else { return };
     for line in ["status", "workload list", "node list"] {
