@@ -155,7 +155,9 @@ impl Files for ConfinedFiles {
     fn describe(&self, place: Place<'_>, wanted: &About, attributes: &Attributes) -> io::Result<()> {
         let found = self.act(place.root, || self.files.find(place))?;
         let present = about(&stat(&found, c"")?);
-        if present.kind == Kind::Directory && self.is_lost_and_found(place, wanted, attributes) {
+        // The user may have swapped the name since it was opened, so only their own directory may change its rights.
+        let may_change = present.user == self.user.user || (present.user, present.group, present.mode) == (0, 0, 0o700);
+        if present.kind == Kind::Directory && may_change && self.is_lost_and_found(place, wanted, attributes) {
             return metadata::describe(&found, wanted, attributes);
         }
         if present.user != self.user.user || !self.is_own(wanted) {
