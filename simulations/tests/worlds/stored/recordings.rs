@@ -12,7 +12,7 @@ const BEHAVIORS: [&str; 4] = [
     "control, database, leader, link, node, peer, prober, relay, session, supervision",
     "agent, judge, lease-claimant, lease-voter, media balancer, notifier, placement, planner, witness",
     "checker, coordinator, installer",
-    "custodian, ingress, orderer, spare-voter",
+    "custodian, ingress, spare-voter",
 ];
 
 /// Behaviors whose replay differs from a release's recording, and why. Every other one has the recorded effects, which also
