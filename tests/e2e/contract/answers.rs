@@ -81,6 +81,8 @@ fn add_unknown_fields(value: &mut Value) {
         Value::Object(fields) => {
             let is_secret = fields.contains_key("version");
             let inner = fields.iter_mut().filter(|(key, _)| !(is_secret && *key == "target"));
+            // The keys of this map are the values of an enum, and no fields.
+            let inner = inner.filter(|(key, _)| *key != "by_state");
             inner.for_each(|(_, value)| add_unknown_fields(value));
             // The value of another field suits a map whose keys are words, too.
             if let Some(other) = fields.values().next().cloned().filter(|_| fields.keys().all(|key| is_field(key))) {
