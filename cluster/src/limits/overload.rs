@@ -34,6 +34,18 @@ pub const WAKEUP_GRACE_MAX: Duration = Duration::from_secs(2);
 /// How long that grace stays. Timers are on time again as soon as it works, and the relays' queues take longer to drain.
 pub const WAKEUP_GRACE_FOR: Duration = Duration::from_secs(5);
 
+/// For so long after a relay's last answer, late probes through the others give a circuit a grace.
+#[doc(hidden)]
+pub const PROBE_GRACE_WITHIN: Duration = Duration::from_secs(5);
+
+/// That grace is this many times the probe's delay. The queues have only begun to grow by then.
+#[doc(hidden)]
+pub const PROBE_GRACE_FACTOR: u32 = 16;
+
+/// The most grace that late probes give, and how long it stays: until the node's pings can show the same.
+#[doc(hidden)]
+pub const PROBE_GRACE_MAX: Duration = Duration::from_secs(2);
+
 /// With so much grace a node is overloaded, and puts off the work that no flow waits for.
 pub const OVERLOADED_GRACE: Duration = Duration::from_millis(400);
 

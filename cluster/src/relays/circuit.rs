@@ -11,6 +11,7 @@ mod channel;
 mod choice;
 mod event;
 mod failure_detector;
+mod queues;
 #[cfg(test)]
 mod tests;
 
@@ -23,7 +24,7 @@ pub use self::choice::RelayRank;
 pub use self::event::{ChannelStatus, Effect, Event, MoveReason, Path, PathChange, TransportCounters};
 use postroad_core::time::MonotonicTime;
 
-use self::{channel::Channel, failure_detector::FailureDetector};
+use self::{channel::Channel, failure_detector::FailureDetector, queues::Graces};
 use crate::{
     id::{Generation, NodeId},
     limits::{
@@ -70,6 +71,8 @@ pub struct Circuit {
     /// How much longer than usual answers may take.
     #[serde(skip)]
     grace: Duration,
+    #[serde(skip)]
+    graces: Graces,
 }
 
 impl Circuit {
@@ -96,15 +99,15 @@ impl Circuit {
             traffic: 0,
             has_large_packets: false,
             grace: Duration::ZERO,
+            graces: Graces::default(),
         }
     }
 
     /// Gives answers so much longer, because the node runs late. The circuit then also ticks and probes less.
     #[doc(hidden)]
     pub fn set_grace(&mut self, grace: Duration) {
-        if std::mem::replace(&mut self.grace, grace) != grace {
-            self.channels.values_mut().for_each(|channel| channel.grace = grace);
-        }
+        self.graces.of_node = grace;
+        self.apply_graces();
     }
 
     /// The path of new packets.
@@ -285,6 +288,7 @@ impl Circuit {
     }
 
     fn tick(&mut self, now: MonotonicTime, counters: TransportCounters, effects: &mut Vec<Effect>) {
+        self.expire_grace(now);
         self.has_large_packets = counters.has_large_packets;
         self.detect_failure(now, counters, effects);
         if counters.traffic != self.traffic {
@@ -326,6 +330,7 @@ impl Circuit {
             return;
         }
         let sent_in_silence = channel.proven() > before && channel.proven() >= Some(self.failure_detector.since);
+        self.note_queues(now, relay);
         if self.has_no_relay() {
             return self.recover(now, relay, effects);
         }

@@ -13,7 +13,7 @@ use crate::{
         PATH_PROBE_BACKOFF_MAX, PATH_PROBE_BARE_BYTES, PATH_PROBE_BURST, PATH_PROBE_BURST_INTERVAL,
         PATH_PROBE_FULL_MISSES, PATH_PROBE_INTERVAL, PATH_PROBE_LOSS_SAMPLES, PATH_PROBE_PAIRS, PATH_PROBE_SMALL_BYTES,
         PATH_PROBE_TIMEOUT_MAX, PATH_PROBE_TIMEOUT_MIN, PATH_PROBE_TIMEOUT_UNKNOWN, PATH_PROBES_BEFORE_BACKOFF,
-        SELECTIVE_DROP_PENALTY_MAX, SELECTIVE_DROP_PENALTY_MIN,
+        PROBE_GRACE_WITHIN, SELECTIVE_DROP_PENALTY_MAX, SELECTIVE_DROP_PENALTY_MIN,
     },
 };
 
@@ -161,6 +161,15 @@ impl Channel {
     /// Whether that happened lately.
     pub(super) fn is_penalized(&self, now: MonotonicTime) -> bool {
         self.betrayed_until > now
+    }
+
+    /// How much longer than usual the last probe took that came back.
+    pub(super) fn last_delay(&self) -> Duration {
+        self.median_round_trip.map_or(Duration::ZERO, |usual| self.last_round_trip.saturating_sub(usual))
+    }
+
+    pub(super) fn has_just_fallen_silent(&self, now: MonotonicTime) -> bool {
+        !self.candidate() && self.proven.is_some_and(|proven| now.duration_since(proven) <= PROBE_GRACE_WITHIN)
     }
 
     /// Starts quick probes, unless some are under way.

@@ -87,7 +87,9 @@ impl Circuit {
             .checked_after
             .is_some_and(|checked_after| self.failure_detector.waited >= checked_after);
         if self.failure_detector.waited >= limit && checked {
-            self.judge(now, effects);
+            let pause = (limit / 2).as_nanos();
+            let asks_again = self.failure_detector.waited.as_nanos() % pause < gap.as_nanos();
+            self.judge(now, asks_again, effects);
         } else if self.failure_detector.waited * 2 >= limit {
             self.check(now, limit, effects);
         }
@@ -174,13 +176,14 @@ impl Circuit {
 
     /// The timeout has passed, and the relay has not answered. It is left for one that has, or if there is no other
     /// relay. An end that gets no answer from any has lost its own network, which proves nothing about relays.
-    fn judge(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
+    fn judge(&mut self, now: MonotonicTime, asks_again: bool, effects: &mut Vec<Effect>) {
         let others = self.candidates(now, self.path.relay);
         if !self.connected || others.is_empty() || others.iter().any(|other| !other.silent) {
             return self.fail_over(now, MoveReason::AckTimeout, effects);
         }
         // Answers and the timeouts of probes end this: each other relay answers, or is no longer a candidate.
-        if let Some(relay) = self.path.relay {
+        // All may be silent because they are overloaded, and probes at every tick would keep them so.
+        if asks_again && let Some(relay) = self.path.relay {
             self.ask(now, relay, effects);
             self.ask_others(now, relay, effects);
         }
