@@ -33,6 +33,8 @@ pub enum Notice {
     Taken { flow: u64, offset: u64 },
     /// The node uses so many bytes of its budget.
     Used(u64),
+    /// The application lets bytes wait. Until this is said, a late answer only shows a slow path.
+    Slow { flow: u64 },
 }
 
 impl Notice {
@@ -45,6 +47,7 @@ impl Notice {
             Self::Ask { flow, offset } => (1, flow, offset),
             Self::Taken { flow, offset } => (2, flow, offset),
             Self::Used(bytes) => (3, 0, bytes),
+            Self::Slow { flow } => (4, flow, 0),
         };
         let mut encoded = [kind; Self::BYTES];
         encoded[1..9].copy_from_slice(&flow.to_be_bytes());
@@ -60,6 +63,7 @@ impl Notice {
             1 => Ok(Self::Ask { flow, offset: count }),
             2 => Ok(Self::Taken { flow, offset: count }),
             3 if flow == 0 => Ok(Self::Used(count)),
+            4 if count == 0 => Ok(Self::Slow { flow }),
             _ => Err(Violation),
         }
     }
@@ -117,15 +121,17 @@ pub struct Conditions {
     pub used_bytes: u64,
     /// The sum of [`Window::class_bytes`] over the other flows of the same class to the same peer.
     pub others_bytes: u64,
+    /// Whether the other end has sent [`Notice::Slow`] for the flow.
+    pub is_reader_slow: bool,
 }
 
 impl Conditions {
     /// What a reader takes in the time that a window is for, if it has needed until now for `bytes`. Returns nothing if
-    /// it has needed less than that time.
+    /// it has needed less than that time, or if the delay is that of the path.
     fn late_pace(&self, bytes: u64, since: MonotonicTime) -> Option<u64> {
         let allowed = CREDIT_DURATION + self.round_trip * CREDIT_ROUND_TRIPS;
         let needed = self.now.duration_since(since);
-        if needed <= allowed {
+        if needed <= allowed || !self.is_reader_slow {
             return None;
         }
         Some((u128::from(bytes) * allowed.as_nanos() / needed.as_nanos()) as u64)

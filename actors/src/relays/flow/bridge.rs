@@ -95,8 +95,8 @@ impl Wake for Watcher {
         let mut way = lock(&way);
         let Way::Direct(direct) = &mut *way else { return };
         let Some(tether) = direct.guard.tether() else { return };
-        let is_reader_slow = direct.credit().is_some_and(FlowCredit::is_reader_slow);
-        if tether.is_in_handover() || tether.pieces.next_offset().is_some() || is_reader_slow {
+        let has_peer_waited = direct.credit().is_some_and(FlowCredit::has_peer_waited);
+        if tether.is_in_handover() || tether.pieces.next_offset().is_some() || has_peer_waited {
             way.leave_to_task();
         } else if let Some(writer) = direct.waiting[1].take() {
             // Credit may have come.

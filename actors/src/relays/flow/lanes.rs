@@ -286,6 +286,10 @@ impl LaneOwner for ListedLane {
         channels.iter().find(|it| it.relay == self.channel.relay).map(|own| own.round_trip)
     }
 
+    fn has_flows_awaiting_path(&self) -> bool {
+        self.circuit.credit.as_ref().is_some_and(|credit| credit.has_flows_awaiting_path())
+    }
+
     fn charge(&self) -> Option<Charge> {
         self.circuit.credit.as_ref().map(|credit| credit.charge())
     }

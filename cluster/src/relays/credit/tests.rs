@@ -15,7 +15,13 @@ struct Pair {
 impl Pair {
     fn conditions(&self, window: &Window) -> Conditions {
         let others_bytes = self.class_bytes[window.class()];
-        Conditions { now: self.now, round_trip: ROUND_TRIP, used_bytes: self.used_bytes, others_bytes }
+        Conditions {
+            now: self.now,
+            round_trip: ROUND_TRIP,
+            used_bytes: self.used_bytes,
+            others_bytes,
+            is_reader_slow: true,
+        }
     }
 
     fn size(&self, window: &Window) -> u64 {
@@ -62,6 +68,9 @@ fn notices_keep_their_bytes() {
         assert_eq!(notice.encode(), bytes);
         assert_eq!(Notice::decode(bytes), Ok(notice));
     }
+    let slow = [4, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0, 0];
+    assert_eq!(Notice::Slow { flow: 9 }.encode(), slow);
+    assert_eq!(Notice::decode(slow), Ok(Notice::Slow { flow: 9 }));
     assert_eq!(Notice::decode([3; Notice::BYTES]), Err(Violation));
     assert_eq!(Notice::decode([4; Notice::BYTES]), Err(Violation));
 }
@@ -91,6 +100,8 @@ fn a_reader_that_stops_gets_no_more_although_its_window_was_large() {
     window.ask(pair.now).unwrap();
     pair.now = pair.now.saturating_add(Duration::from_secs(1));
     assert_eq!(window.room(pair.size(&window)), 0);
+    let slow_path = Conditions { is_reader_slow: false, ..pair.conditions(&window) };
+    assert_eq!(window.size(&slow_path, Carrier::Circuit), u64::from(FLOW_WINDOW_BYTES));
 }
 
 #[test]

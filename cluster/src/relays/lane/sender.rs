@@ -182,6 +182,15 @@ impl Sender {
         self.has_credit = true;
     }
 
+    /// More bytes are only held up, so the time until now does not count as idle.
+    #[doc(hidden)]
+    pub const fn expect_more(&mut self, now: MonotonicTime) {
+        if self.acknowledged == self.sealed {
+            self.interval = Mark { offset: self.acknowledged, at: now };
+            self.sealed_before = self.sealed;
+        }
+    }
+
     /// Gives acknowledgements so much longer, because the node runs late.
     #[doc(hidden)]
     pub const fn set_grace(&mut self, grace: Duration) {

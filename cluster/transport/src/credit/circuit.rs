@@ -23,6 +23,7 @@ pub struct CircuitCredit {
     /// What the peer has last said that it uses of its budget.
     pub(super) peer_used: AtomicU64,
     pub(super) round_trip_us: AtomicU64,
+    pub(super) flows_awaiting_path: AtomicU64,
     work: Mutex<Work>,
     pub(super) has_notices: Notify,
     pub(super) has_reviews: Notify,
@@ -43,6 +44,7 @@ impl CircuitCredit {
             clock,
             peer_used: AtomicU64::new(0),
             round_trip_us: AtomicU64::new(0),
+            flows_awaiting_path: AtomicU64::new(0),
             work: Mutex::default(),
             has_notices: Notify::new(),
             has_reviews: Notify::new(),
@@ -57,6 +59,11 @@ impl CircuitCredit {
     /// Whether another lane may take its buffers. Slow readers alone never use so much, so fast ones still get lanes.
     pub fn has_room_for_lane(&self) -> bool {
         self.account.used_bytes() < FLOW_BUDGET_BYTES / 16 * 15
+    }
+
+    /// Whether flows have full windows although their readers are not slow.
+    pub fn has_flows_awaiting_path(&self) -> bool {
+        self.flows_awaiting_path.load(Ordering::Relaxed) > 0
     }
 
     /// The use of the budget at the end that uses more.

@@ -2,7 +2,10 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -25,6 +28,9 @@ pub struct FlowCredit {
     circuit: Arc<CircuitCredit>,
     /// The number of the flow's stream.
     flow: u64,
+    /// Whether bytes wait for the application on this host.
+    is_reader_full: AtomicBool,
+    is_far_reader_slow: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -40,8 +46,10 @@ struct State {
     asks: VecDeque<u64>,
     /// The oldest of them at the last review.
     reviewed_ask: Option<u64>,
-    is_reader_slow: bool,
+    has_peer_waited: bool,
+    has_told_slow: bool,
     awaits_review: bool,
+    awaits_path: bool,
 }
 
 impl FlowCredit {
@@ -53,10 +61,18 @@ impl FlowCredit {
             taken: 0,
             asks: VecDeque::new(),
             reviewed_ask: None,
-            is_reader_slow: false,
+            has_peer_waited: false,
+            has_told_slow: false,
             awaits_review: false,
+            awaits_path: false,
         };
-        Self { circuit: Arc::clone(circuit), flow, state: Mutex::new(state) }
+        Self {
+            circuit: Arc::clone(circuit),
+            flow,
+            is_reader_full: AtomicBool::new(false),
+            is_far_reader_slow: AtomicBool::new(false),
+            state: Mutex::new(state),
+        }
     }
 
     /// How many bytes this end may send now. After a zero, the flow is woken when that may have changed.
@@ -64,7 +80,9 @@ impl FlowCredit {
         let state = &mut *self.lock();
         state.size = state.window.size(&self.conditions(&state.window), carrier);
         self.ask_if_due(state);
-        state.window.room(state.size) as usize
+        let room = state.window.room(state.size);
+        self.set_awaits_path(state, room == 0 && !self.is_far_reader_slow.load(Ordering::Relaxed));
+        room as usize
     }
 
     /// Counts bytes that this end sends.
@@ -81,9 +99,18 @@ impl FlowCredit {
         self.answer_if_due(state);
     }
 
-    /// Whether the application on this host has ever let the other end wait from one review to the next.
-    pub fn is_reader_slow(&self) -> bool {
-        self.lock().is_reader_slow
+    /// Whether the other end has ever waited for an answer from one review to the next.
+    pub fn has_peer_waited(&self) -> bool {
+        self.lock().has_peer_waited
+    }
+
+    pub(crate) fn set_reader_full(&self, is_full: bool) {
+        self.is_reader_full.store(is_full, Ordering::Relaxed);
+    }
+
+    pub(super) fn receive_slow(&self) {
+        self.is_far_reader_slow.store(true, Ordering::Relaxed);
+        self.set_awaits_path(&mut self.lock(), false);
     }
 
     pub(crate) fn skip_to(&self, offset: u64) {
@@ -114,10 +141,11 @@ impl FlowCredit {
         let state = &mut *self.lock();
         let conditions = self.conditions(&state.window);
         self.change_window(state, |window| window.note_taken(offset, &conditions));
+        self.set_awaits_path(state, false);
         self.plan_review(state);
     }
 
-    /// Does what was put off. Returns whether the flow is to be woken, because its reader has turned out to be slow.
+    /// Does what was put off. Returns whether the flow is to be woken, because the other end waits.
     pub(super) fn review(&self) -> bool {
         let state = &mut *self.lock();
         state.awaits_review = false;
@@ -127,7 +155,11 @@ impl FlowCredit {
         let oldest = state.asks.front().copied();
         let has_waited = oldest.is_some() && oldest == state.reviewed_ask;
         state.reviewed_ask = oldest;
-        state.is_reader_slow |= has_waited;
+        state.has_peer_waited |= has_waited;
+        if has_waited && !state.has_told_slow && self.is_reader_full.load(Ordering::Relaxed) {
+            state.has_told_slow = true;
+            self.circuit.tell(Notice::Slow { flow: self.flow });
+        }
         self.plan_review(state);
         has_waited
     }
@@ -143,6 +175,7 @@ impl FlowCredit {
             round_trip: Duration::from_micros(self.circuit.round_trip_us.load(Ordering::Relaxed)),
             used_bytes: self.circuit.used_bytes(),
             others_bytes: class_bytes.saturating_sub(window.class_bytes()),
+            is_reader_slow: self.is_far_reader_slow.load(Ordering::Relaxed),
         }
     }
 
@@ -154,6 +187,11 @@ impl FlowCredit {
         change(window);
         replace_term(&classes[window.class()], 0, window.class_bytes());
         state.charge.set(window.under_way().saturating_sub(CREDIT_BYTES_MIN));
+    }
+
+    fn set_awaits_path(&self, state: &mut State, awaits_path: bool) {
+        replace_term(&self.circuit.flows_awaiting_path, state.awaits_path.into(), awaits_path.into());
+        state.awaits_path = awaits_path;
     }
 
     fn ask_if_due(&self, state: &mut State) {
@@ -179,7 +217,7 @@ impl FlowCredit {
 
     /// A flow that is idle, or known to be stalled, needs no timer.
     fn plan_review(&self, state: &mut State) {
-        let may_be_slow = !state.asks.is_empty() && !state.is_reader_slow;
+        let may_be_slow = !state.asks.is_empty() && !state.has_told_slow;
         if !state.awaits_review && (may_be_slow || state.window.should_ask()) {
             state.awaits_review = true;
             self.circuit.review_later(self.flow);
@@ -189,6 +227,7 @@ impl FlowCredit {
 
 impl Drop for FlowCredit {
     fn drop(&mut self) {
+        self.set_awaits_path(&mut self.lock(), false);
         self.change_window(&mut self.lock(), |window| *window = Window::default());
     }
 }

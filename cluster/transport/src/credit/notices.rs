@@ -82,6 +82,10 @@ pub async fn receive_notices(credit: &CircuitCredit, receive: &mut RecvStream, f
                 flow.receive_answer(offset);
                 true
             }),
+            Ok(Notice::Slow { flow }) => flows.with_credit(flow, &mut |flow| {
+                flow.receive_slow();
+                false
+            }),
             Ok(Notice::Used(bytes)) => credit.peer_used.store(bytes, Ordering::Relaxed),
             Err(violation) => outcome = Err(violation),
         }

@@ -118,6 +118,7 @@ impl Sink {
         let wants_rest =
             self.tether.drains() && (self.tether.is_in_handover() || credit.used_bytes() < FLOW_BUDGET_BYTES / 2);
         let untaken = if wants_rest { 0 } else { self.pending_bytes() as u64 };
+        credit.set_reader_full(self.pending.is_some());
         credit.note_taken(self.accepted.saturating_sub(untaken));
     }
 
@@ -164,6 +165,9 @@ impl TcpWrite for Sink {
         } else if self.may_keep() {
             self.keep(slices)
         } else {
+            if let Some(credit) = &self.tether.credit {
+                credit.set_reader_full(true);
+            }
             return Poll::Pending;
         };
         self.accepted += count as u64;

@@ -48,6 +48,12 @@ pub trait LaneOwner: Send + Sync {
         None
     }
 
+    /// Whether flows of the lane's circuit wait for credit although their readers are not slow.
+    #[doc(hidden)]
+    fn has_flows_awaiting_path(&self) -> bool {
+        false
+    }
+
     /// An empty charge on the node's budget, if the flows of the lane's circuit have credit.
     #[doc(hidden)]
     fn charge(&self) -> Option<Charge> {

@@ -27,6 +27,7 @@ pub(crate) struct Sending {
     ack: Option<Partial<ACK_BYTES>>,
     /// Whether the ring is written to the control stream, which is all that is left to do.
     resends: bool,
+    pub(super) is_trunk: bool,
 }
 
 impl Sending {
@@ -37,7 +38,15 @@ impl Sending {
         if lane.charge.is_some() {
             sender.rely_on_credit();
         }
-        Box::new(Self { lane, sender, effects, ring: Ring::new(offset), ack: Some(Partial::new()), resends: false })
+        Box::new(Self {
+            lane,
+            sender,
+            effects,
+            ring: Ring::new(offset),
+            ack: Some(Partial::new()),
+            resends: false,
+            is_trunk: false,
+        })
     }
 
     /// Sends what the application writes, until the flow is to go on on its stream. `count` is told of each part.
@@ -119,6 +128,10 @@ impl Sending {
         self.sender.set_grace(self.lane.clock.grace());
         if let Some(round_trip) = self.lane.owner.round_trip() {
             self.sender.measured(round_trip);
+        }
+        // Without the trunk these flows would fill their slow streams again as soon as they get credit.
+        if self.is_trunk && self.lane.owner.has_flows_awaiting_path() {
+            self.sender.expect_more(self.lane.clock.now());
         }
         self.on(Event::Tick(self.lane.owner.relay_state()))
     }

@@ -50,6 +50,7 @@ pub async fn send(
 ) -> bool {
     let pieces = async {
         let mut sending = Sending::new(lane, 0, after_bytes);
+        sending.is_trunk = true;
         sending.carry(&mut Pieces::new(outbox), |_| {}).await?;
         let mut rest = outbox.close();
         let last = async {
