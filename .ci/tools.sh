@@ -26,6 +26,7 @@ needed=(
     'chromium chromium'
     'chromedriver chromium-driver'
     'tmux tmux'
+    '/usr/sbin/sshd openssh-server'
     'curl curl'
     'nghttp nghttp2-client'
     'pebble pebble'
