@@ -70,8 +70,11 @@ impl Circuit {
             if self.duplicate.is_some() && self.moved < now {
                 self.duplicate = None;
             }
-            // Probes that were lost in the silence would condemn the relay, and a late node has no round to clear it.
-            if let Some(relay) = self.path.relay.filter(|_| self.failure_detector.checks > 0 && !self.grace.is_zero()) {
+            // Probes that were lost in the silence would condemn the relay, unless a later one clears it. A late node has no
+            // round for that, and after the timeout probes are rare.
+            let are_probes_rare =
+                !self.grace.is_zero() || self.failure_detector.waited > self.ack_timeout(counters.round_trip);
+            if let Some(relay) = self.path.relay.filter(|_| self.failure_detector.checks > 0 && are_probes_rare) {
                 self.probe(now, relay, None, effects);
             }
             self.time_without_acks(now);

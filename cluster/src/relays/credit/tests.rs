@@ -113,7 +113,7 @@ fn stalled_flows_stay_within_the_budget_and_leave_a_reader_its_window() {
         }
         assert!(pair.used_bytes < FLOW_BUDGET_BYTES, "{read_bytes}: {}", pair.used_bytes);
         let reader = pair.read(40 << 20);
-        assert!(pair.size(&reader) > 3 << 20, "{read_bytes}: {}", pair.size(&reader));
+        assert!(pair.size(&reader) >= CREDIT_BYTES_FIRST, "{read_bytes}: {}", pair.size(&reader));
     }
 }
 
