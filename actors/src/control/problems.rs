@@ -75,7 +75,7 @@ fn group(collector: &mut ProblemCollector<'_>, control: &ControlView, input: &St
             some(&voters)
         );
         let others = control.voters().filter(|member| member.id != input.me);
-        let lost: String = others.flat_map(|member| [" --lost ", member.name.as_str()]).collect();
+        let lost: Vec<&str> = others.map(|member| member.name.as_str()).collect();
         let mut hint = match voters[..] {
             [only] => format!("Make sure that {only} runs and can be reached: postroad status, on {only}"),
             _ => {
@@ -85,8 +85,9 @@ fn group(collector: &mut ProblemCollector<'_>, control: &ControlView, input: &St
         if !lost.is_empty() {
             hint = format!(
                 "{hint}. If no majority can ever return, stop the control nodes that are left, and run on {}: \
-                 postroad control recover{lost}",
-                input.name(input.me)
+                 postroad control recover --lost {}",
+                input.name(input.me),
+                lost.join(" --lost ")
             );
         }
         collector.add(at_once(Severity::Failing, "CONTROL_NO_LEADER"), "control", message, hint);
@@ -128,7 +129,7 @@ fn way_to_three_voters(control: &ControlView, input: &StatusInput<'_>) -> String
     let plain = nodes.find(|(id, node)| {
         !node.roles.contains(&Role::Control) && !node.roles.contains(&Role::Operator) && !input.is_silent(**id)
     });
-    let add = format!("postroad node add{}", " root@HOST".repeat(missing));
+    let add = format!("postroad node add {}", vec!["root@HOST"; missing].join(" "));
     let Some((_, node)) = plain else {
         return format!("Add more: {add}; or invite one by hand: postroad token create --role control");
     };
