@@ -136,6 +136,12 @@ impl Operator {
                 }
                 self.run_again(case);
             }
+            WayOut::Start(host) => {
+                let status = self.say(&case.command(hint, &format!("{host}: status")));
+                let hint = status.json["error"]["hint"].as_str().unwrap_or_default();
+                self.run(&case.command(hint, &format!("{host}: node")));
+                self.run_again(case);
+            }
             WayOut::Instead(line) => self.run(&case.command(hint, line)),
             WayOut::See(line, needed) => {
                 let shown = self.say(&case.command(hint, line)).done().to_string();

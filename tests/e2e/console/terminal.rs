@@ -55,7 +55,7 @@ impl Drop for Pane {
 /// The console in a terminal, by its keys.
 pub(crate) fn reads(fleet: &Fleet) {
     let pane = Pane::open(fleet, "control-1");
-    pane.shows("off the control nodes");
+    pane.shows("It survives the loss of any one host");
     pane.shows("control-2");
     pane.keys(&["?"]);
     pane.shows("any key closes this");

@@ -20,6 +20,8 @@ pub(crate) struct Case {
 
 /// What a hint advises. The table has the beginning of each command; the rest is the hint's.
 pub(crate) enum WayOut {
+    /// The status on this host says how to start its node, after which the refused line succeeds.
+    Start(&'static str),
     /// Commands, after which the refused one succeeds. A line of the shell does what the hint says in words.
     First(&'static [&'static str]),
     /// A command that does what the operator wanted.
@@ -297,12 +299,7 @@ pub(crate) const NODES: &[Case] = &[
         way_out: See("ams-1: relay list", "fra-1"),
         ..CASE
     },
-    Case {
-        refused: "ams-1: relay resume fra-1",
-        code: "RELAY_NOT_CONNECTED",
-        way_out: First(&["fra-1: node"]),
-        ..CASE
-    },
+    Case { refused: "ams-1: relay resume fra-1", code: "RELAY_NOT_CONNECTED", way_out: WayOut::Start("fra-1"), ..CASE },
     Case {
         refused: "ams-1: relay force-disconnect fra-1 --yes",
         code: "RELAY_NOT_DRAINING",
@@ -457,7 +454,7 @@ pub(crate) const CONTROLS: &[Case] = &[
         given: &["ams-2: stop"],
         refused: "ams-3: setting set flow_wait_seconds 90",
         code: "NO_LEADER",
-        way_out: First(&["ams-2: node"]),
+        way_out: WayOut::Start("ams-2"),
         ..CASE
     },
     Case {
