@@ -139,7 +139,8 @@ impl Operator {
             WayOut::Start(host) => {
                 let status = self.say(&case.command(hint, &format!("{host}: status")));
                 let hint = status.json["error"]["hint"].as_str().unwrap_or_default();
-                self.run(&case.command(hint, &format!("{host}: node")));
+                assert!(hint.starts_with("Start it: postroad ") && hint.ends_with(" node"), "{hint}");
+                self.run(&format!("{host}: node"));
                 self.run_again(case);
             }
             WayOut::Instead(line) => self.run(&case.command(hint, line)),

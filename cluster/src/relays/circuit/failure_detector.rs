@@ -60,6 +60,7 @@ impl Circuit {
         self.failure_detector.in_flight = counters.in_flight;
         self.failure_detector.sent = counters.sent;
         if counters.acknowledged != self.failure_detector.acknowledged {
+            let has_timed_out = self.has_timed_out(self.ack_timeout(counters.round_trip));
             self.failure_detector.acknowledged = counters.acknowledged;
             self.failure_detector.patience = 0;
             // No tick follows a keepalive, so its acknowledgement may be older than the loss of the relay.
@@ -72,8 +73,7 @@ impl Circuit {
             }
             // Probes that were lost in the silence would condemn the relay, unless a later one clears it. A late node has no
             // round for that, and after the timeout probes are rare.
-            let are_probes_rare =
-                !self.grace.is_zero() || self.failure_detector.waited > self.ack_timeout(counters.round_trip);
+            let are_probes_rare = !self.grace.is_zero() || has_timed_out;
             if let Some(relay) = self.path.relay.filter(|_| self.failure_detector.checks > 0 && are_probes_rare) {
                 self.probe(now, relay, None, effects);
             }
@@ -85,17 +85,19 @@ impl Circuit {
         }
         self.failure_detector.waited += gap;
         let limit = self.ack_timeout(counters.round_trip);
-        let checked = self
-            .failure_detector
-            .checked_after
-            .is_some_and(|checked_after| self.failure_detector.waited >= checked_after);
-        if self.failure_detector.waited >= limit && checked {
+        if self.has_timed_out(limit) {
             let pause = (limit / 2).as_nanos();
             let asks_again = self.failure_detector.waited.as_nanos() % pause < gap.as_nanos();
             self.judge(now, asks_again, effects);
         } else if self.failure_detector.waited * 2 >= limit {
             self.check(now, limit, effects);
         }
+    }
+
+    /// Whether the silence has lasted for `limit`, and the probes that rule out random loss are overdue.
+    fn has_timed_out(&self, limit: Duration) -> bool {
+        let waited = self.failure_detector.waited;
+        waited >= limit && self.failure_detector.checked_after.is_some_and(|checked_after| waited >= checked_after)
     }
 
     /// Reports how long what was in flight has waited, once some of it is acknowledged after a move.
