@@ -3,6 +3,7 @@
 use std::{
     future::poll_fn,
     pin::Pin,
+    sync::{Arc, Mutex},
     task::{Context, Poll, ready},
 };
 
@@ -13,19 +14,22 @@ use hyper::{
     body::{Body, Frame, SizeHint},
     header,
 };
+use postroad_runtime::locks::lock;
+
+use crate::http2_frames::{Bodies, Frames};
 
 /// A body that arrives. Its sender gets room for more as it is read.
 #[derive(Debug)]
 pub(super) struct Received {
-    stream: RecvStream,
+    frames: Arc<Mutex<Frames>>,
     /// What is still to come of an announced length. The h2 crate fails a stream that brings more or less.
     bytes_left: Option<u64>,
 }
 
 impl Received {
-    pub(super) fn new(headers: &HeaderMap, stream: RecvStream) -> Self {
+    pub(super) fn new(headers: &HeaderMap, stream: RecvStream, bodies: &Bodies) -> Self {
         let length = || headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok();
-        Self { bytes_left: length(), stream }
+        Self { bytes_left: length(), frames: bodies.add(stream) }
     }
 }
 
@@ -34,8 +38,11 @@ impl Body for Received {
     type Error = h2::Error;
 
     fn poll_frame(mut self: Pin<&mut Self>, waker: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
-        let Self { stream, bytes_left } = &mut *self;
-        match ready!(stream.poll_data(waker)) {
+        let Self { frames, bytes_left } = &mut *self;
+        let mut frames = lock(frames);
+        let data = ready!(frames.poll_data(waker));
+        let stream = &mut frames.stream;
+        match data {
             Some(Ok(data)) => {
                 stream.flow_control().release_capacity(data.len())?;
                 *bytes_left = bytes_left.map(|left| left.saturating_sub(data.len() as u64));
@@ -49,7 +56,7 @@ impl Body for Received {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.stream.is_end_stream()
+        lock(&self.frames).is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {

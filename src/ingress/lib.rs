@@ -6,7 +6,7 @@
 //! - `headers` tells the program about the client, and `access` writes the request's line in the log
 //! - `pages` has what visitors see while nothing serves
 //! - `read_ahead` bounds what waits for slow clients
-//! - `interim`, `spelling`, `http2_body` and `grpc` are the parts of HTTP that both sides use
+//! - `interim`, `spelling`, `http2_body`, `http2_frames` and `grpc` are the parts of HTTP that both sides use
 //!
 //! The actor `node/ingress` opens the ports and owns the tasks that accept. It and the tries of a request are in
 //! `postroad_actors::workload::routing`, where the simulation runs them too.
@@ -21,6 +21,7 @@ mod grpc;
 mod headers;
 mod host;
 mod http2_body;
+mod http2_frames;
 mod interim;
 mod pages;
 mod path;

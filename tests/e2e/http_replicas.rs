@@ -163,6 +163,69 @@ def call(address: str) -> None:
 call(sys.argv[1]) if sys.argv[1:] else serve()
 ";
 
+/// A replica without arguments, and a client with a port. Each gives the other no window until the ingress has taken all of
+/// both ends' one-byte frames. The client prints how many bytes each has got.
+const CHATTY: &str = r"#!/usr/bin/python3
+import os, socket, struct, sys, time
+from typing import Iterator
+DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 8
+COUNT, GRPC = 60000, b'\x0f\x10\x10application/grpc'
+def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
+    return struct.pack('>IBBI', len(payload), kind, flags, stream)[1:] + payload
+NO_WINDOW = frame(SETTINGS, 0, 0, struct.pack('>HI', 4, 0))
+FLOOD = frame(DATA, 0, 1, b'x') * COUNT + frame(PING, 0, 0, bytes(8))
+def frames(tcp: socket.socket, skipped: int) -> Iterator[tuple[int, int, bytes]]:
+    file = tcp.makefile('rb')
+    file.read(skipped)
+    while head := file.read(9):
+        length, kind, flags, _ = struct.unpack('>IBBI', b'\0' + head)
+        payload = file.read(length)
+        assert kind not in (RST_STREAM, GOAWAY), (kind, payload)
+        if kind == SETTINGS and not flags:
+            tcp.sendall(frame(SETTINGS, 1, 0, b''))
+        yield kind, flags, payload
+def open_window(tcp: socket.socket, own: str, other: str) -> None:
+    open(sys.argv[0] + own, 'w').close()
+    deadline = time.monotonic() + 20
+    while not os.path.exists(sys.argv[0] + other) and time.monotonic() < deadline:
+        time.sleep(0.05)
+    tcp.sendall(frame(WINDOW_UPDATE, 0, 1, struct.pack('>I', 65535)))
+def serve(tcp: socket.socket) -> None:
+    tcp.sendall(NO_WINDOW)
+    count = 0
+    for kind, flags, payload in frames(tcp, 24):
+        if kind == HEADERS:
+            tcp.sendall(frame(HEADERS, 4, 1, b'\x88' + GRPC) + FLOOD)
+        elif kind == PING and flags:
+            open_window(tcp, '.answered', '.asked')
+        elif kind == DATA:
+            count += len(payload)
+            if flags & 1:
+                tcp.sendall(frame(DATA, 1, 1, b' %d' % count))
+def call(tcp: socket.socket) -> None:
+    request = frame(HEADERS, 4, 1, b'\x83\x86\x84\x01\x01a' + GRPC)
+    tcp.sendall(b'PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n' + NO_WINDOW + request)
+    body = b''
+    for kind, flags, payload in frames(tcp, 0):
+        if kind == HEADERS and not body:
+            tcp.sendall(FLOOD + frame(DATA, 1, 1, b''))
+        elif kind == PING and flags:
+            open_window(tcp, '.asked', '.answered')
+        elif kind == DATA:
+            body += payload
+        if kind in (DATA, HEADERS) and flags & 1:
+            break
+    print(body.count(b'x'), body.strip(b'x ').decode())
+if sys.argv[1:]:
+    call(socket.create_connection(('127.0.0.1', int(sys.argv[1])), timeout=40))
+else:
+    listener = socket.create_server(('127.0.0.1', int(os.environ['PORT'])))
+    while True:
+        with listener.accept()[0] as tcp:
+            if tcp.recv(3, socket.MSG_PEEK) == b'PRI':
+                serve(tcp)
+";
+
 /// `ams-1` accepts requests at the returned port, and `fra-1` runs the program as `api`.
 fn site(program: &str) -> (Hosts, u16) {
     let (mut hosts, ingress, port) = (cluster(program), free_port(), free_port());
@@ -312,4 +375,16 @@ fn grpc_needs_no_setting_and_other_http2_needs_one() {
     eventually("a third request over HTTP/2", || ask(port, "GET /page", "\r\n").ends_with("http/2.0 a 3"));
     hosts.say(0, "workload stop page");
     hosts.say(0, "workload stop api");
+}
+
+#[test]
+fn small_messages_over_http2_wait_for_slow_readers_in_both_directions() {
+    let _turn = turn::shared();
+    let Some(_) = programs::find(&["python3"]) else { return };
+    let (hosts, port) = site(CHATTY);
+    hosts.until(0, "workload show api", |shown| shown["status"]["copies"][0]["obstacle"].is_null());
+    eventually("the node knows the address", || ask(port, "GET /", "\r\n").starts_with("http/1.1 502"));
+    let called = Command::new(PYTHON).arg(hosts.path("api")).arg(port.to_string()).output().unwrap();
+    hosts.say(0, "workload stop api");
+    assert_eq!(String::from_utf8_lossy(&called.stdout), "60000 60000\n", "{}", String::from_utf8_lossy(&called.stderr));
 }

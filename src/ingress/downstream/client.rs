@@ -19,6 +19,7 @@ use super::{
     drain::Member,
     http1_heads::Http1Heads,
 };
+use crate::http2_frames::Bodies;
 
 /// How this host treats its clients.
 #[derive(Debug)]
@@ -74,6 +75,8 @@ pub(crate) struct Client {
     /// Interim answers over HTTP/1.1, which hyper cannot write, until the stream takes them.
     pub(crate) interim_bytes: Mutex<Vec<u8>>,
     pub(crate) heads: Mutex<Http1Heads>,
+    /// The bodies of its requests over HTTP/2.
+    pub(crate) bodies: Bodies,
     pub(crate) policy: Arc<ClientPolicy>,
     share: Arc<Share>,
 }
@@ -98,6 +101,7 @@ impl Client {
             activity: Activity::default(),
             interim_bytes: Mutex::default(),
             heads: Mutex::default(),
+            bodies: Bodies::default(),
             policy: Arc::clone(policy),
             share: policy.admission.share(address),
         }

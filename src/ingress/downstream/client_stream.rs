@@ -127,7 +127,9 @@ impl AsyncRead for ClientStream {
     fn poll_read(self: Pin<&mut Self>, waker: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if let Some(paths) = &mut this.http2 {
-            return poll_read_http2(this.socket.as_mut(), &mut this.input, paths, waker, buffer);
+            return this.client.bodies.poll_read(waker, buffer, |waker, buffer| {
+                poll_read_http2(this.socket.as_mut(), &mut this.input, paths, waker, buffer)
+            });
         }
         if !this.input.is_empty() {
             let rest = this.input.split_off(this.input.len().min(buffer.remaining()));

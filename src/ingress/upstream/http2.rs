@@ -45,6 +45,7 @@ use super::{
 };
 use crate::{
     http2_body::{self, Received},
+    http2_frames::{Bodies, FRAME_BUDGET_BYTES},
     interim::InterimCount,
     read_ahead::Streak,
 };
@@ -78,7 +79,10 @@ pub(crate) struct Connection {
 }
 
 #[derive(Clone)]
-struct SharedStream(Arc<Mutex<ReplicaStream>>);
+struct SharedStream {
+    replica: Arc<Mutex<ReplicaStream>>,
+    bodies: Arc<Bodies>,
+}
 
 /// The body of an answer.
 struct Arriving {
@@ -99,16 +103,17 @@ pub(crate) async fn open(
     interims: InterimCount<'_>,
     pool: Option<&Pool>,
 ) -> Answered {
-    let stream = SharedStream(Arc::new(Mutex::new(stream)));
+    let stream = SharedStream { replica: Arc::new(Mutex::new(stream)), bodies: Arc::default() };
     let mut builder = Builder::new();
-    builder.initial_window_size(WINDOW_BYTES).enable_push(false);
+    builder.initial_window_size(WINDOW_BYTES).data_frame_budget(FRAME_BUDGET_BYTES).enable_push(false);
     builder.max_send_buffer_size(BUFFER_BYTES_MAX).max_header_list_size(BUFFER_BYTES_MAX as u32);
     match builder.initial_max_send_streams(STREAMS_UNKNOWN).handshake(stream.clone()).await {
         Ok((sender, running)) => {
             let owner = watch::Sender::new(());
             let connection =
                 Connection { sender, stream, owner, streak: Streak::default(), is_client_fast: Arc::default() };
-            connection.spawn(run(running, Arc::clone(&connection.is_client_fast)));
+            let bodies = Arc::clone(&connection.stream.bodies);
+            connection.spawn(run(running, bodies, Arc::clone(&connection.is_client_fast)));
             exchange(connection, head, upload, interims, pool).await
         }
         Err(error) => Err(Unanswered::Unsent(Box::new(upload), error.to_string())),
@@ -116,7 +121,7 @@ pub(crate) async fn open(
 }
 
 /// Runs a connection, and keeps its window at what the client's speed justifies. Its errors come with the answer, too.
-async fn run(mut connection: client::Connection<SharedStream>, is_client_fast: Arc<AtomicBool>) {
+async fn run(mut connection: client::Connection<SharedStream>, bodies: Arc<Bodies>, is_client_fast: Arc<AtomicBool>) {
     let permit = LARGE_WINDOWS.try_acquire();
     let mut was_large = false;
     poll_fn(|waker| {
@@ -125,7 +130,9 @@ async fn run(mut connection: client::Connection<SharedStream>, is_client_fast: A
             was_large = is_large;
             connection.set_target_window_size(if is_large { WINDOW_BYTES } else { SMALL_WINDOW_BYTES });
         }
-        Pin::new(&mut connection).poll(waker).map(drop)
+        let polled = Pin::new(&mut connection).poll(waker);
+        bodies.join_unread_frames();
+        polled.map(drop)
     })
     .await;
 }
@@ -164,7 +171,7 @@ pub(crate) async fn exchange(
             });
         }
     };
-    let body = Received::new(&head.headers, stream);
+    let body = Received::new(&head.headers, stream, &connection.stream.bodies);
     let announces_trailers = head.headers.contains_key(header::TRAILER);
     if announces_trailers {
         head.headers.remove(header::CONTENT_LENGTH);
@@ -238,7 +245,7 @@ impl Connection {
 
 impl Reusable for Connection {
     fn stream(&mut self) -> impl DerefMut<Target = ReplicaStream> {
-        lock(&self.stream.0)
+        lock(&self.stream.replica)
     }
 
     fn is_ready(&mut self) -> bool {
@@ -296,20 +303,21 @@ impl Body for Arriving {
 
 impl AsyncRead for SharedStream {
     fn poll_read(self: Pin<&mut Self>, waker: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut *lock(&self.0)).poll_read(waker, buffer)
+        self.bodies
+            .poll_read(waker, buffer, |waker, buffer| Pin::new(&mut *lock(&self.replica)).poll_read(waker, buffer))
     }
 }
 
 impl AsyncWrite for SharedStream {
     fn poll_write(self: Pin<&mut Self>, waker: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut *lock(&self.0)).poll_write(waker, bytes)
+        Pin::new(&mut *lock(&self.replica)).poll_write(waker, bytes)
     }
 
     fn poll_flush(self: Pin<&mut Self>, waker: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut *lock(&self.0)).poll_flush(waker)
+        Pin::new(&mut *lock(&self.replica)).poll_flush(waker)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, waker: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut *lock(&self.0)).poll_shutdown(waker)
+        Pin::new(&mut *lock(&self.replica)).poll_shutdown(waker)
     }
 }

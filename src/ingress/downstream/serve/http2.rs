@@ -1,6 +1,12 @@
 //! A client's connection over HTTP/2. Each request has a task, so that one connection can use several processors.
 
-use std::{future::poll_fn, pin::pin, sync::Arc, task::Poll, time::SystemTime};
+use std::{
+    future::poll_fn,
+    pin::pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::SystemTime,
+};
 
 use h2::{
     Reason, RecvStream,
@@ -24,6 +30,7 @@ use crate::{
         http2_paths,
     },
     http2_body::{self, Received},
+    http2_frames::FRAME_BUDGET_BYTES,
     proxy::{Answer, Proxy},
 };
 
@@ -67,6 +74,7 @@ async fn handshake(stream: ClientStream, client: &Client) -> Option<Box<Connecti
         .max_header_list_size(limits.header_bytes as u32)
         .initial_connection_window_size(WINDOW_BYTES)
         .initial_window_size(WINDOW_BYTES / 2)
+        .data_frame_budget(FRAME_BUDGET_BYTES)
         .max_send_buffer_size(BUFFER_BYTES_MAX)
         .handshake(stream);
     tokio::select! {
@@ -79,7 +87,14 @@ async fn handshake(stream: ClientStream, client: &Client) -> Option<Box<Connecti
 
 /// Runs the connection until it ends. Clients end connections as they like, so an error is not logged.
 async fn accept(connection: &mut Connection<ClientStream, Piece>, client: &Arc<Client>, proxy: &Arc<Proxy>) {
-    while let Some(Ok((request, mut sender))) = connection.accept().await {
+    let mut poll_accept = |waker: &mut Context<'_>| {
+        let accepted = connection.poll_accept(waker);
+        if accepted.is_pending() {
+            client.bodies.join_unread_frames();
+        }
+        accepted
+    };
+    while let Some(Ok((request, mut sender))) = poll_fn(&mut poll_accept).await {
         let (mut head, body) = request.into_parts();
         if http2_paths::restore(&mut head).is_err() {
             sender.send_reset(Reason::PROTOCOL_ERROR);
@@ -97,7 +112,7 @@ fn respond(
 ) -> impl Future<Output = ()> + Send + use<> {
     let (proxy, open) = (Arc::clone(proxy), OpenRequest::begin(client));
     let (head, stream) = request.into_parts();
-    let body = RequestBody::new(&head, Either::Right(Received::new(&head.headers, stream)), client);
+    let body = RequestBody::new(&head, Either::Right(Received::new(&head.headers, stream, &client.bodies)), client);
     async move {
         let answer = {
             let interims = proxy.interims(head.version);
