@@ -46,3 +46,9 @@ pub const CREDIT_STREAM_RETRY: Duration = Duration::from_secs(1);
 
 /// The unsent bytes that the kernel keeps for a flow's reader. It would otherwise take megabytes that nobody has read.
 pub const FLOW_UNSENT_BYTES_MAX: u32 = 256 << 10;
+
+/// What large reads of all flows may leave unacknowledged in one circuit. The rest of its send window is for small messages.
+pub const CIRCUIT_BULK_BYTES_MAX: usize = 8 << 20;
+
+/// A read below this size is a message, which waits for no turn in a circuit that is full.
+pub const FLOW_MESSAGE_BYTES: usize = 4 << 10;

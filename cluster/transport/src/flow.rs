@@ -10,6 +10,7 @@
 //! - `counters`: what a flow has carried; `early`: its first bytes; `end`: how it ends; `last_words`: when a reset does
 //! - `route`: which way its bytes take; `downstream`: how the other end joins them; `messages`: counts small ones
 //! - `source`, `sink`: the application's two directions, with their credit; `backlog`: what it has not taken
+//! - `turn`: how flows share a circuit that has more to send than its path takes
 //! - `tether`: how a handover takes a flow off its stream; `local_end`: the application's side meanwhile
 
 mod backlog;
@@ -24,9 +25,9 @@ mod route;
 mod sink;
 mod source;
 mod tether;
+mod turn;
 
 use std::{
-    cell::Cell,
     future::poll_fn,
     io,
     pin::{Pin, pin},
@@ -36,7 +37,7 @@ use std::{
 
 use bytes::Bytes;
 use postroad_cluster::{
-    limits::{FLOW_COPY_BYTES, FLOW_READ_BYTES},
+    limits::FLOW_READ_BYTES,
     relays::{credit::Carrier, wire::flow::ResetCode},
 };
 use quinn::{RecvStream, SendStream, StoppedError, VarInt};
@@ -49,10 +50,12 @@ pub use self::{
     local_end::LocalEnd,
     tether::Tether,
 };
-use self::{downstream::downstream, end::tcp_reset, last_words::LastWords, route::Route, sink::Sink, source::Source};
+use self::{
+    downstream::downstream, end::tcp_reset, last_words::LastWords, route::Route, sink::Sink, source::Source, turn::Turn,
+};
 use crate::{
     lane::{Lane, LaneSource, OpeningLane, Sending, trunk::FlowPieces},
-    network::{TcpRead as _, TcpStream, TcpWrite as _},
+    network::{TcpStream, TcpWrite as _},
 };
 
 /// The sending half of a circuit's stream.
@@ -60,12 +63,6 @@ pub type Sender = SendStream;
 
 /// The receiving half of a circuit's stream.
 pub type Receiver = RecvStream;
-
-thread_local! {
-    /// An empty read buffer that the flows of a thread share. Allocating one for each small message would cost more than
-    /// copying the message.
-    static SPARE_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
-}
 
 /// How a flow has left its stream.
 #[derive(Debug)]
@@ -270,6 +267,7 @@ async fn on_stream(
 ) -> Result<Option<Box<Lane>>, FlowEnd> {
     let mut stopped = pin!(send.stopped());
     let mut route = Route::new(counters, pieces, lanes);
+    let mut turn = Turn::default();
     loop {
         tokio::select! {
             biased;
@@ -281,10 +279,12 @@ async fn on_stream(
                 opening = None;
                 route.pause();
             }
-            readable = poll_fn(|context| read.poll_readable(context)) => readable.map_err(|error| tcp_reset(&error))?,
+            readable = poll_fn(|context| turn.poll_readable(read, context)) => {
+                readable.map_err(|error| tcp_reset(&error))?;
+            }
         }
         while !opening.as_ref().is_some_and(OpeningLane::is_finished) {
-            let bytes = match read_some(read, route.read_bytes()) {
+            let bytes = match turn.read(read, route.read_bytes()) {
                 Ok(bytes) => bytes,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => return Err(tcp_reset(&error)),
@@ -330,21 +330,4 @@ async fn finish(
         Some(code) => Err(FlowEnd::PeerReset(code)),
         None => Ok(()),
     }
-}
-
-/// Reads what is there; nothing is the end of file. Bytes that fill little of the thread's buffer are copied out of it, since
-/// they keep their memory until they are acknowledged.
-fn read_some(source: &mut Source, bytes_max: usize) -> io::Result<Bytes> {
-    let mut buffer = SPARE_BUFFER.take();
-    if buffer.capacity() < bytes_max {
-        buffer = Vec::with_capacity(bytes_max);
-    }
-    let read = source.try_read_behind(&mut buffer);
-    if buffer.len() >= FLOW_COPY_BYTES.max(buffer.capacity() / 2) {
-        return Ok(buffer.into());
-    }
-    let bytes = read.map(|_| Bytes::copy_from_slice(&buffer));
-    buffer.clear();
-    SPARE_BUFFER.set(buffer);
-    bytes
 }

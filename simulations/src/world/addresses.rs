@@ -7,6 +7,14 @@ use postroad_actors::ports::resources::ResourceMeter;
 use super::{PORT, World};
 
 impl World {
+    /// Keeps the flows of all hosts on their circuits, from their next start on.
+    #[doc(hidden)]
+    pub fn forbid_lanes(&mut self) {
+        for host in &mut self.hosts {
+            host.settings.lane_after_bytes = 1 << 40;
+        }
+    }
+
     /// Has a host refuse the cluster everything that touches it; in force from its next start on.
     pub fn protect(&mut self, index: usize) {
         self.hosts[index].settings.is_protected = true;

@@ -1,6 +1,6 @@
 //! Slow and stalled readers: they get every byte, hold a bounded part of their nodes' memory, and harm no other flow.
 
-use postroad_cluster::limits::{CREDIT_BYTES_MIN, FLOW_BUDGET_BYTES};
+use postroad_cluster::limits::{CIRCUIT_BULK_BYTES_MAX, CREDIT_BYTES_MIN, FLOW_BUDGET_BYTES};
 use postroad_core::level::Level;
 use postroad_simulations::network::PathCondition;
 use tokio::{
@@ -107,6 +107,35 @@ fn stalled_readers_hold_what_the_budgets_count_and_no_transfer_waits_for_them() 
             until("all is given back", seconds(5), || buffered(&fleet) == [0, 0]).await;
         });
     }
+}
+
+#[test]
+fn a_crowd_that_fills_its_path_waits_in_its_sockets_and_lets_messages_pass() {
+    const ANSWER_BYTES: usize = 100_000;
+    run(|| async {
+        let slow = PathCondition { bytes_per_second: 5_000_000, jitter: ms(0), ..PathCondition::default() };
+        let mut fleet = Fleet::prepared(624, slow, 0, |world| {
+            // Answers to the ingress take no trunk either.
+            world.forbid_lanes();
+        })
+        .await;
+        let mut other = fleet.open().await;
+        let mut crowd = Vec::new();
+        for _ in 0..300 {
+            crowd.push(fleet.open().await);
+        }
+        let mut downloads = JoinSet::new();
+        for mut flow in crowd {
+            downloads.spawn(async move { download(&mut flow, ANSWER_BYTES).await });
+        }
+        for _ in 0..10 {
+            sleep(ms(100)).await;
+            let [_, at_sender] = buffered(&fleet);
+            assert!(at_sender < 2 * CIRCUIT_BULK_BYTES_MAX as u64, "{at_sender}");
+            within("a message", seconds(1), other.echo()).await;
+        }
+        downloads.join_all().await;
+    });
 }
 
 #[test]

@@ -7,11 +7,11 @@ use std::sync::{
 
 use postroad_cluster::{
     id::NodeId,
-    limits::{CREDIT_NOTICES_BYTES_MAX, FLOW_BUDGET_BYTES},
+    limits::{CIRCUIT_BULK_BYTES_MAX, CREDIT_NOTICES_BYTES_MAX, FLOW_BUDGET_BYTES},
     relays::credit::Notice,
 };
 use postroad_core::time::Clock;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 
 use super::budget::{Account, Budget, Charge};
 
@@ -24,6 +24,8 @@ pub struct CircuitCredit {
     pub(super) peer_used: AtomicU64,
     pub(super) round_trip_us: AtomicU64,
     pub(super) flows_awaiting_path: AtomicU64,
+    /// A permit for each byte that large reads may still leave with quinn. Those who wait are served in their order.
+    pub(super) room: Arc<Semaphore>,
     work: Mutex<Work>,
     pub(super) has_notices: Notify,
     pub(super) has_reviews: Notify,
@@ -45,6 +47,7 @@ impl CircuitCredit {
             peer_used: AtomicU64::new(0),
             round_trip_us: AtomicU64::new(0),
             flows_awaiting_path: AtomicU64::new(0),
+            room: Arc::new(Semaphore::new(CIRCUIT_BULK_BYTES_MAX)),
             work: Mutex::default(),
             has_notices: Notify::new(),
             has_reviews: Notify::new(),

@@ -16,6 +16,7 @@ use postroad_cluster::{
         lane::Violation,
     },
 };
+use tokio::sync::Semaphore;
 
 use super::{
     budget::{Charge, replace_term},
@@ -119,6 +120,10 @@ impl FlowCredit {
 
     pub(crate) fn charge(&self) -> Charge {
         self.circuit.charge()
+    }
+
+    pub(crate) fn circuit_room(&self) -> &Arc<Semaphore> {
+        &self.circuit.room
     }
 
     /// This node's use of its budget, as the flow sees it.

@@ -1,16 +1,25 @@
 //! What the application sends. A flow's stream, trunk and lanes all read it here, so here the flow waits for credit.
 
 use std::{
+    cell::Cell,
     io,
     net::SocketAddr,
     sync::Arc,
     task::{Context, Poll, ready},
 };
 
-use postroad_cluster::relays::credit::Carrier;
+use bytes::Bytes;
+use postroad_cluster::{limits::FLOW_COPY_BYTES, relays::credit::Carrier};
+use tokio::sync::Semaphore;
 
 use super::{counters::FlowCounters, last_words::LastWords, tether::Tether};
-use crate::network::TcpRead;
+use crate::{credit::FlowCredit, network::TcpRead};
+
+thread_local! {
+    /// An empty read buffer that the flows of a thread share. Allocating one for each small message would cost more than
+    /// copying the message.
+    static SPARE_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
 
 /// It ends when the application does, or when a handover stops the flow.
 pub(super) struct Source {
@@ -36,6 +45,33 @@ impl Source {
             credit.skip_to(counters.sent_bytes());
         }
         Self { peer, read, carrier: Carrier::Circuit, awaits_credit: false, last_words, tether: Arc::clone(tether) }
+    }
+
+    /// Whether a handover has stopped the flow, whose next read is then its last.
+    pub(super) fn is_stopped(&self) -> bool {
+        self.tether.stops()
+    }
+
+    /// The bytes that the flow's circuit has room for, unless the other end knows no credit.
+    pub(super) fn circuit_room(&self) -> Option<&Arc<Semaphore>> {
+        self.tether.credit.as_ref().map(FlowCredit::circuit_room)
+    }
+
+    /// Reads what is there; nothing is the end of file. Bytes that fill little of the thread's buffer are copied out of
+    /// it, since they keep their memory until they are acknowledged.
+    pub(super) fn read_chunk(&mut self, bytes_max: usize) -> io::Result<Bytes> {
+        let mut buffer = SPARE_BUFFER.take();
+        if buffer.capacity() < bytes_max {
+            buffer = Vec::with_capacity(bytes_max);
+        }
+        let read = self.try_read_behind(&mut buffer);
+        if buffer.len() >= FLOW_COPY_BYTES.max(buffer.capacity() / 2) {
+            return Ok(buffer.into());
+        }
+        let bytes = read.map(|_| Bytes::copy_from_slice(&buffer));
+        buffer.clear();
+        SPARE_BUFFER.set(buffer);
+        bytes
     }
 
     /// `read` is told how many bytes it may take.
