@@ -12,6 +12,7 @@ use postroad_cluster::{
         planner::{Agreed, Effect, Event, Planner},
     },
 };
+use postroad_core::level::Level;
 use postroad_raft::Consensus;
 use postroad_runtime::{actor::EffectHandler, handle::Handle};
 
@@ -23,6 +24,9 @@ use crate::{
 
 /// How long a proposal waits for the output of failed replicas. Their visitors wait for the rollback meanwhile.
 const OUTPUT_WAIT: Duration = Duration::from_secs(1);
+
+/// The format level from which the log can store output with a stall.
+const STALLS_HAVE_OUTPUT: Level = Level(4);
 
 /// Carries out the effects of the planning.
 #[derive(Clone)]
@@ -49,12 +53,9 @@ impl PlannerHandler {
             Change::Rollout(RolloutStep::Stalled { node: Some(node), .. }) => {
                 let state = self.consensus.state();
                 let record = state.workloads.workloads.get(workload)?;
-                let history = record.history();
-                let rollout = history.rollout()?;
-                // Only a replica's failure can carry output. It has the same effect as a stall where a rollback follows.
-                let rolls_back = rollout.fallback.is_some() && !rollout.is_rollback();
-                let has_started = history.held.is_none() && !record.is_command_due() && record.has_current(*node);
-                (rolls_back && has_started).then_some(*node)
+                let has_started =
+                    record.history().held.is_none() && !record.is_command_due() && record.has_current(*node);
+                (has_started && state.level >= STALLS_HAVE_OUTPUT).then_some(*node)
             }
             _ => None,
         }
@@ -67,14 +68,16 @@ impl PlannerHandler {
         for (workload, node) in asked {
             let output = self.control.last_output(node, workload.clone()).await;
             let Some(Step { change: Change::Rollout(step), .. }) = steps.get_mut(&workload) else { continue };
-            let failure = match step {
-                RolloutStep::ReplicaFailed { failure, .. } => ReplicaFailure { output, ..(**failure).clone() },
-                RolloutStep::Stalled { reason, .. } if !output.is_empty() => {
-                    ReplicaFailure { at: self.node.wall(), reason: reason.clone(), output, ..ReplicaFailure::default() }
+            match step {
+                RolloutStep::ReplicaFailed { failure, .. } => {
+                    **failure = ReplicaFailure { output, ..(**failure).clone() }.bounded();
                 }
-                _ => continue,
-            };
-            *step = RolloutStep::ReplicaFailed { node, failure: Box::new(failure.bounded()) };
+                RolloutStep::Stalled { reason, .. } => {
+                    let failure = ReplicaFailure { reason: reason.clone(), output, ..ReplicaFailure::default() };
+                    *step = RolloutStep::ReplicaStalled { node, failure: Box::new(failure.bounded()) };
+                }
+                _ => {}
+            }
         }
     }
 }

@@ -189,6 +189,7 @@ const fn of_change(change: &Change) -> Level {
         | Change::Renewed(_)
         | Change::Returned(_)
         | Change::Leased(_) => Level::FIRST,
+        Change::Rollout(RolloutStep::ReplicaStalled { .. }) => Level(4),
         Change::Rollout(
             RolloutStep::Restart(_) | RolloutStep::CommandBegun { .. } | RolloutStep::CommandEnded { .. },
         )

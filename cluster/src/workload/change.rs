@@ -153,4 +153,7 @@ pub enum RolloutStep {
     /// Nothing of that run is left, or its node is lost.
     #[doc(hidden)]
     CommandEnded { id: Version, outcome: CommandOutcome },
+    /// The same as [`Self::Stalled`], with the last output of the replica that holds the rollout up.
+    #[doc(hidden)]
+    ReplicaStalled { node: NodeId, failure: Box<ReplicaFailure> },
 }

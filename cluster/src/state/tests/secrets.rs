@@ -8,6 +8,7 @@ use crate::{
         change::{self, RolloutStep, Step},
         condition::ReplicaFailure,
         record::WorkloadRecord,
+        rollout::FailureKind,
         secret::{
             Ciphertext, Sealed, SecretAction, SecretTarget, SecretUse,
             limits::{BYTES_OF_ALL_MAX, OVERHEAD_BYTES, VALUE_BYTES_MAX},
@@ -118,6 +119,18 @@ fn a_new_value_is_a_rollout_whose_rollback_returns_to_the_previous_value() {
     }
     assert_eq!(fleet.keys_kept(), [1, 6, 7, 8]);
     assert_eq!(fleet.code(again), code::VERSION_CHANGED);
+}
+
+#[test]
+fn a_rollout_that_stalls_with_output_is_still_called_stalled() {
+    let mut fleet = Fleet::with_secret();
+    fleet.done(set("db", 2, 8, true));
+    let output = vec!["waiting for db".to_owned()];
+    let failure = Box::new(ReplicaFailure { reason: "no progress".to_owned(), output, ..ReplicaFailure::default() });
+    fleet.rollout_step(RolloutStep::ReplicaStalled { node: NodeId(3), failure });
+    let rollout = fleet.api().history.rollouts.last().unwrap();
+    assert_eq!((rollout.failures[0].kind, rollout.output.as_str()), (FailureKind::Stalled, "waiting for db"));
+    assert_eq!(fleet.keys_seen_by(3), [1]);
 }
 
 #[test]

@@ -261,6 +261,11 @@ pub(super) fn advance(
         RolloutStep::Stalled { node, reason } => {
             fail(known, entry, failure(FailureKind::Stalled, node, reason), String::new(), cluster)
         }
+        RolloutStep::ReplicaStalled { node, failure: found } => {
+            let found = found.bounded();
+            let output = found.output.join("\n");
+            fail(known, entry, failure(FailureKind::Stalled, Some(node), found.reason), output, cluster)
+        }
         RolloutStep::Prepared => {
             release(known, entry);
             if known.is_command_due() {
