@@ -131,6 +131,12 @@ pub trait ClusterInfo {
         false
     }
 
+    /// Whether the leader has recorded that this relay no longer reports.
+    #[doc(hidden)]
+    fn is_offline(&self, _relay: NodeId) -> bool {
+        false
+    }
+
     /// Whether the cluster has gone on from a backup since that version.
     #[doc(hidden)]
     fn is_restored_since(&self, _version: Version) -> bool {

@@ -137,6 +137,10 @@ impl ClusterInfo for ClusterState {
         self.nodes.get(&relay).is_some_and(|record| record.is_unreachable)
     }
 
+    fn is_offline(&self, relay: NodeId) -> bool {
+        self.nodes.get(&relay).is_some_and(|record| record.policy_ends.is_some())
+    }
+
     fn is_restored_since(&self, version: Version) -> bool {
         self.restore.as_ref().is_some_and(|restore| version < restore.version)
     }

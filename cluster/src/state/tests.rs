@@ -31,6 +31,7 @@ mod changes;
 mod container_links;
 mod links;
 mod secrets;
+mod voters;
 
 const HOUR: u64 = 3_600_000;
 const START: u64 = 1_000 * HOUR;

@@ -287,6 +287,11 @@ pub const REPLACED_AFTER: Duration = Duration::from_mins(10);
 /// How long other nodes wait for the node that was chosen to start a replica, after the longest lease has expired.
 pub const ONLY_NODE_WAITS: Duration = Duration::from_secs(5);
 
+/// How long a relay gets no new vote on a lease whose holder did not reach it. Each try leaves the lease without a spare
+/// vote for about a minute.
+#[doc(hidden)]
+pub const VOTER_RETRY_AFTER: Duration = Duration::from_hours(1);
+
 /// The wait between two changes of a workload's voting relays, in addition to the longest lease.
 pub const VOTERS_WAIT: Duration = Duration::from_secs(1);
 

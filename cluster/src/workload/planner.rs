@@ -88,6 +88,10 @@ pub struct Planner {
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub data: BTreeMap<Name, seen_data::SeenData>,
+    /// The relays that lost their vote on each lease because its holder did not reach them, and when.
+    #[doc(hidden)]
+    #[serde(default, with = "Since::<4>")]
+    pub unreached_voters: BTreeMap<Name, BTreeMap<NodeId, MonotonicTime>>,
     /// What is taken of each host. It follows from the rest, and lasts for one round of planning.
     #[doc(hidden)]
     #[serde(skip)]
@@ -271,6 +275,7 @@ impl Planner {
         self.ledger = room::Ledger::default();
         self.limit_changes(now, &mut steps);
         rollout_steps::limit_failures(&mut steps);
+        self.note_unreached_voters(now, &steps);
         if !steps.is_empty() {
             self.is_proposing = true;
             let returns = steps.iter().filter(|(_, step)| matches!(step.change, Change::Returned(_)));

@@ -202,9 +202,10 @@ fn first_voters(cluster: &dyn ClusterInfo) -> Result<BTreeSet<VoterId>, Refusal>
     }
     let chosen = if cluster.check_level(Level(4)).is_ok() {
         // A lease without a live majority could neither start nor change its voters, so doubtful relays only fill up.
-        let is_doubtful = |id| cluster.is_pending(id) || cluster.is_unreachable(id) || cluster.is_draining(id);
+        let is_away = |id| cluster.is_offline(id) || cluster.is_unreachable(id);
+        let is_doubtful = |id| is_away(id) || cluster.is_pending(id) || cluster.is_draining(id);
         let sound = relays.iter().filter(|relay| !is_doubtful(relay.id)).count();
-        relays.stable_sort_by_key(|relay| (cluster.is_unreachable(relay.id), is_doubtful(relay.id)));
+        relays.stable_sort_by_key(|relay| (is_away(relay.id), is_doubtful(relay.id)));
         relays.truncate(sound.max(VOTERS_MIN));
         voters::choose(&relays)
     } else {

@@ -77,9 +77,11 @@ pub(super) fn choose_below_level_4<'a>(relays: &[Relay<'a>]) -> Vec<Relay<'a>> {
     chosen
 }
 
-/// Whether a change to the `best` voters would gain nothing.
+/// Whether a change to the `best` voters would gain nothing. One vote less on the control nodes is no gain, unless it
+/// helps the majority to outlive them.
 pub(super) fn are_as_good(present: &[Relay<'_>], best: &[Relay<'_>]) -> bool {
-    matches!(present.len(), VOTERS_MIN | VOTERS_MAX) && rank(present) <= rank(best)
+    let merit = |voters| Rank { on_control: 0, ..rank(voters) };
+    matches!(present.len(), VOTERS_MIN | VOTERS_MAX) && merit(present) <= merit(best)
 }
 
 /// Picks up to five relays, the cheapest first. `cost` is told how much a relay shares with those picked before it.

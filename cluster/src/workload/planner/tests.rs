@@ -22,6 +22,8 @@ mod voter_moves;
 struct Fleet {
     planner: Planner,
     now: u64,
+    /// The relays that report, and that the holder does not reach.
+    unreached: Vec<u64>,
 }
 
 fn api() -> Name {
@@ -65,7 +67,7 @@ impl Fleet {
         let facts = |node| NodeFacts { may_run: true, may_vote: node <= relays, ..NodeFacts::default() };
         let nodes = (1..=nodes).map(|node| (NodeId(node), facts(node))).collect();
         let agreed = Agreed { workloads: [(api(), record)].into(), nodes, ..Agreed::default() };
-        let mut fleet = Self { planner: Planner::default(), now: 0 };
+        let mut fleet = Self { planner: Planner::default(), now: 0, unreached: Vec::new() };
         fleet.on(Event::StateChanged { agreed: Box::new(agreed) });
         fleet.on(Event::LeadershipChanged { term: Some(1) });
         fleet
@@ -89,6 +91,7 @@ impl Fleet {
             let running = RunningReport { epoch: Epoch(1), since: WallTime(0), gap: None };
             let runs = node.0 == holder && !left.is_zero();
             let replica = ReplicaReport { running: runs.then_some(running), failure: None };
+            let left = if self.unreached.contains(&node.0) { Duration::ZERO } else { left };
             let vote = VoteReport { revision, holder: Some(NodeId(holder)), left };
             let report = WorkloadReport {
                 is_host: true,

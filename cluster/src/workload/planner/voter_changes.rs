@@ -1,14 +1,16 @@
 //! The voters of a lease move towards the best ones, one at a time, as relays come and go.
 
+use std::collections::BTreeMap;
+
 use postroad_core::time::MonotonicTime;
 
 use super::Planner;
 use crate::{
     id::{Name, NodeId},
     workload::{
-        change::Change,
+        change::{Change, Step},
         lease::{Terms, VoterId},
-        limits::{REPORT_PAUSE, VOTERS_MIN, VOTERS_WAIT},
+        limits::{REPORT_PAUSE, VOTER_RETRY_AFTER, VOTERS_MIN, VOTERS_WAIT},
         record::WorkloadRecord,
         voters::{self, Relay},
     },
@@ -60,8 +62,11 @@ impl Planner {
             return None;
         }
         let present: Vec<NodeId> = record.lease.voters.iter().map(|voter| voter.relay()).collect();
-        let fit = self.relays_in_service(|relay| present.contains(&relay) && !self.is_gone(now, relay));
-        let usable = self.relays_in_service(|relay| voters::contains(&fit, relay) || self.may_become_voter(now, relay));
+        let is_fit = |relay| !self.is_gone(now, relay) && !self.agreed.unreachable.contains(&relay);
+        let fit = self.relays_in_service(|relay| present.contains(&relay) && is_fit(relay));
+        let was_unreached = |relay| self.unreached_voters.get(name).is_some_and(|relays| relays.contains_key(&relay));
+        let may_join = |relay| self.may_become_voter(now, relay) && !was_unreached(relay);
+        let usable = self.relays_in_service(|relay| voters::contains(&fit, relay) || may_join(relay));
         let best = voters::choose(&usable);
         let needs_repair = fit.len() < present.len();
         if !needs_repair && voters::are_as_good(&fit, &best) {
@@ -69,6 +74,15 @@ impl Planner {
         }
 
         let working = self.working_voters(now, name, record);
+        // An even number of voters needs one more vote than the odd number below it, and is only a step on the way.
+        if present.len().is_multiple_of(2)
+            && let Some(idle) = present
+                .iter()
+                .filter(|relay| !working.contains(relay))
+                .min_by_key(|relay| voters::contains(&fit, **relay))
+        {
+            return Some(Change::VoterRemoved(VoterId::of(*idle)));
+        }
         if present.len() <= best.len().max(VOTERS_MIN) {
             let next = best.iter().find(|relay| !present.contains(&relay.id))?;
             // A mere improvement must not depend on a relay that the holder has never asked.
@@ -86,6 +100,23 @@ impl Planner {
         let needed = if needs_repair { voters::majority(left) } else { left };
         let is_safe = !working.contains(&leaving) || working.len() > needed;
         is_safe.then_some(Change::VoterRemoved(VoterId::of(leaving)))
+    }
+
+    /// Remembers the voters that these steps remove although they report, because they do not support the holder.
+    pub(super) fn note_unreached_voters(&mut self, now: MonotonicTime, steps: &BTreeMap<Name, Step>) {
+        self.unreached_voters.retain(|_, relays| {
+            relays.retain(|_, since| now.duration_since(*since) < VOTER_RETRY_AFTER);
+            !relays.is_empty()
+        });
+        for (name, step) in steps {
+            if let Change::VoterRemoved(voter) = step.change
+                && let Some(record) = self.agreed.workloads.get(name)
+                && self.is_heard(now, voter.relay())
+                && !self.working_voters(now, name, record).contains(&voter.relay())
+            {
+                self.unreached_voters.entry(name.clone()).or_default().insert(voter.relay(), now);
+            }
+        }
     }
 
     /// A majority must know the last change, and every earlier promise must have expired. The holder must not have

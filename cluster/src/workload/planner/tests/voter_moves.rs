@@ -56,3 +56,33 @@ fn one_missed_report_of_the_holder_halts_the_move() {
     assert_eq!(fleet.after(100, &[1], 1, HELD), None);
     assert_eq!(fleet.after(1, &[], 1, HELD), Some(Change::VoterAdded(VoterId(4))));
 }
+
+#[test]
+fn no_vote_moves_where_that_gains_nothing() {
+    assert_eq!(settle(&mut fleet(4, 3), &[]), [1, 2, 3]);
+}
+
+#[test]
+fn a_new_voter_that_the_holder_does_not_reach_is_taken_back_and_tried_again_much_later() {
+    let mut fleet = fleet(5, 3);
+    fleet.unreached = vec![4];
+    assert_eq!(settle(&mut fleet, &[]), [1, 2, 3]);
+    fleet.unreached.clear();
+    assert_eq!(fleet.after(3_400, &[], 1, HELD), None);
+    assert_eq!(fleet.after(200, &[], 1, HELD), Some(Change::VoterAdded(VoterId(4))));
+}
+
+#[test]
+fn a_voter_that_dies_during_a_move_is_the_one_that_goes() {
+    for (dead, left) in [(4, [1, 2, 3]), (3, [1, 4, 5])] {
+        let mut fleet = fleet(5, 4);
+        assert_eq!(settle(&mut fleet, &[dead]), left);
+    }
+}
+
+#[test]
+fn a_voter_that_most_nodes_do_not_reach_is_replaced() {
+    let mut fleet = fleet(4, 3);
+    fleet.planner.agreed.unreachable.insert(NodeId(2));
+    assert_eq!(settle(&mut fleet, &[]), [1, 3, 4]);
+}
