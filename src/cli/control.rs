@@ -180,12 +180,7 @@ fn recover(context: &Context, lost: &[String], yes: bool) -> Result<Output, Fail
     drop(owner);
     let advice = Advice::new(context.global.config.as_ref(), context.global.data.as_ref(), &config);
     let (start, postroad) = (advice.start_steps(), advice.postroad());
-    let mut human = format!(
-        "this node is the only control node of {} now\n\n\
-         Next:\n{start}\n  {postroad} token create --role \
-         control\n      invites another control node; three are recommended",
-        recovered.cluster
-    );
+    let mut human = format!("this node is the only control node of {} now\n\nNext:\n{start}", recovered.cluster);
     for (name, member) in &recovered.lost {
         if let Some(reason) = &member.kept_since {
             let again = format!(
@@ -194,7 +189,11 @@ fn recover(context: &Context, lost: &[String], yes: bool) -> Result<Output, Fail
             human.extend(["\n  ", &again]);
         }
     }
-    human.push_str("\n\nUnused tokens are revoked. If a lost host was stolen, give every secret a new value.");
+    human.extend(["\n", &advice.more_controls()]);
+    human.push_str(
+        "\n\nUnused tokens are revoked. If a lost host was stolen, give every secret a new value, and replace each \
+         certificate: postroad certificate renew NAME",
+    );
     let lost: Vec<&str> = recovered.lost.iter().map(|(name, _)| name.as_str()).collect();
     Ok(Output::new(json!({ "cluster": recovered.cluster, "lost": lost }), human))
 }

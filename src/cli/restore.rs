@@ -198,6 +198,7 @@ fn checked(mut output: Output, backup: &Backup, has_authority: bool) -> Output {
 
 fn how_nodes_follow(state: &ClusterState, advice: &Advice) -> String {
     let postroad = advice.postroad();
+    let more_controls = advice.more_controls();
     let address = state.controls().into_values().next().unwrap_or_default();
     let without_relay = if state.relays().values().all(|relay| relay.local) {
         "No relay is left that could tell the nodes a new address. Unless a lost control node had this one"
@@ -206,8 +207,8 @@ fn how_nodes_follow(state: &ClusterState, advice: &Advice) -> String {
     };
     format!(
         "  {postroad} control restore-report\n      \
-         says what was changed after the backup, as soon as the other nodes have connected\n  \
-         {postroad} token create --role control\n      invites another control node; three are recommended\n\n\
+         says what was changed after the backup, as soon as the other nodes have connected\n\
+         {more_controls}\n\n\
          Remove the authority file from this host.\n\n\
          {without_relay}, run on each node: postroad control connect {address}"
     )

@@ -232,7 +232,10 @@ fn lost_voters(collector: &mut ProblemCollector<'_>, input: &StatusInput<'_>) {
     let running = relays.iter().filter(|(relay, view)| !view.draining && !input.is_silent(**relay)).count();
     let hint = match relays.iter().find(|(relay, _)| input.awaits_host(**relay)) {
         Some((_, lost)) => format!("Put a host in the place of a lost one: postroad node re-enroll {}", lost.name),
-        None => "Start or resume the other relays, or add a host: postroad node add root@HOST".to_owned(),
+        None if relays.len() < VOTERS_MIN => {
+            "Add hosts, whose first three are relays: postroad node add root@HOST".to_owned()
+        }
+        None => "Start or resume the other relays: postroad relay list".to_owned(),
     };
     let is_left = |voter: &&VoterId| state.nodes.contains_key(&voter.relay());
     let is_lost =

@@ -124,7 +124,7 @@ impl StoppedMember {
             self.state.apply(next(), command(Action::TimeReset));
         }
         // The lost hosts have what proves each token, and perhaps the only record that one was used or revoked.
-        self.state.revoke_open_tokens(self.state.time.max(wall));
+        self.state.distrust_lost_controls(self.state.time.max(wall));
         let mut left = Vec::new();
         for node in lost {
             let refused = self.state.apply(next(), command(Action::NodeRemove { node })).refusal().cloned();

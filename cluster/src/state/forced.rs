@@ -105,9 +105,16 @@ impl ClusterState {
         Some(name)
     }
 
-    /// Returns whether there were any.
+    /// Gives up what lost control nodes could use and nobody will miss: the unused tokens, and the ACME account's key.
+    /// This is no entry of the log: it is for a control node that goes on alone.
     #[doc(hidden)]
-    pub fn revoke_open_tokens(&mut self, now: WallTime) -> bool {
+    pub fn distrust_lost_controls(&mut self, now: WallTime) {
+        self.revoke_open_tokens(now);
+        self.certificates.retire_account();
+    }
+
+    /// Returns whether there were any.
+    pub(super) fn revoke_open_tokens(&mut self, now: WallTime) -> bool {
         let mut has_revoked = false;
         for token in self.tokens.values_mut().filter(|token| token.is_open(now)) {
             (token.revoked, has_revoked) = (Some(now), true);

@@ -92,6 +92,11 @@ impl Advice {
         steps.to_owned()
     }
 
+    /// The next step of a control node that is alone. The status knows which hosts are left, and advises by that.
+    pub(crate) fn more_controls(&self) -> String {
+        format!("  {} status\n      says how to get back to three control nodes", self.postroad())
+    }
+
     /// The first entries of a list of next steps.
     pub(crate) fn start_steps(&self) -> String {
         let postroad = self.postroad();

@@ -89,7 +89,7 @@ impl Subject<'_> {
             let message = format!(
                 "the loss of {owner}'s host would take the control nodes' majority with it, and a promotion needs that"
             );
-            let hint = "Run three control nodes, each on its own host: postroad node add TARGET";
+            let hint = "Run three control nodes, each on its own host. This says how to get there: postroad status";
             report.notes.push(finding("AVAILABILITY_SINGLE_POINT", message, hint));
         }
     }
