@@ -151,7 +151,11 @@ impl Command {
 fn ask_control_node(context: &Context) -> Result<Fleet, Failure> {
     let workloads = context.call(endpoint::WORKLOAD_PAGE.request())?.0.workloads;
     let (overview, _) = context.call(endpoint::OVERVIEW_PAGE.request())?;
-    let verdict = overview.control.map(|control| survival::verdict(&control, &overview.relays, &workloads));
+    let verdict = match &overview.control {
+        Some(_) if overview.flows.fleet.is_none() => Some((false, survival::UNKNOWN.to_owned())),
+        Some(control) => Some(survival::verdict(control, &overview.relays, &workloads)),
+        None => None,
+    };
     Ok(Fleet { nodes: overview.cards.len(), workloads, verdict })
 }
 

@@ -31,9 +31,10 @@ pub(super) const ROUTES: &[Route] =
     &[serve(endpoint::CONNECTION_LIMIT.pattern, &ApiState::connection_limit).open_to(OpenTo::ThisHost)];
 
 /// What a key may ask about its own workloads. None of them changes anything.
-const OF_A_WORKLOAD: [Pattern; 5] = [
+const OF_A_WORKLOAD: [Pattern; 6] = [
     endpoint::WORKLOAD_SHOW.pattern,
     endpoint::WORKLOAD_OUTPUT.pattern,
+    endpoint::WORKLOAD_LAST_OUTPUT.pattern,
     endpoint::WORKLOAD_HISTORY.pattern,
     endpoint::WORKLOAD_HISTORY_WITH_OUTPUT.pattern,
     endpoint::WORKLOAD_COMPARE.pattern,

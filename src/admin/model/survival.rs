@@ -8,7 +8,8 @@ use postroad_actors::{
 use postroad_cluster::{id::NodeId, printable::some};
 
 /// The verdict of a node that lacks the leader's reports.
-pub(super) const UNKNOWN: &str = "What it would survive is unknown while no leader answers.";
+#[doc(hidden)]
+pub const UNKNOWN: &str = "What it would survive is unknown while no leader answers.";
 
 /// Whether an address is a URL with a host name, by which clients elsewhere find it.
 pub fn is_named(address: &str) -> bool {
@@ -56,7 +57,7 @@ pub fn weakness(workload: &WorkloadStatus) -> Option<String> {
         }
     }
     let is_open = |node: &&String| !workload.closed.iter().chain(&workload.unreached).any(|(lost, _)| lost == *node);
-    for (_, nodes) in workload.addresses.iter().filter(|(address, _)| is_named(address)) {
+    for (_, nodes) in workload.addresses.iter().filter(|(address, _)| address.contains("://")) {
         let open: Vec<&String> = nodes.iter().filter(is_open).collect();
         match open[..] {
             [] => return Some("no node is known to serve its URL".to_owned()),
@@ -163,6 +164,7 @@ mod tests {
             (json!({ "no_room_without": ["a"] }), Some("no other node has room")),
             (json!({ "copies": [replica("a"), replica("b")], "wanted": 2, "voters": [] }), None),
             (json!({ "addresses": [["https://a.org", ["a"]]] }), Some("only a serves its URL")),
+            (json!({ "addresses": [["http://*", ["a"]]] }), Some("only a serves its URL")),
             (json!({ "addresses": [["https://a.org", ["a", "b"]], ["127.0.0.1:80", ["a"]]] }), None),
             (
                 json!({ "addresses": [["https://a.org", ["a", "b"]]], "closed": [["b", "its port is taken"]] }),
