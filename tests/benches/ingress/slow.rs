@@ -22,8 +22,10 @@ use crate::{
     tools::{FAR, LARGE_BYTES, NGINX, Site, Tool},
 };
 
-/// The numbers of visitors, each with the MB that all nodes together may take beyond their memory at rest.
-const CROWDS: [(usize, f64); 2] = [(200, 64.0), (2_000, FLOW_BUDGET_BYTES as f64 / 1e6)];
+/// The numbers of visitors, each with the MB that all nodes together may take beyond their memory at rest, and the options
+/// of nginx's listeners. With the usual 4 MB for each socket, the larger crowd would use up the kernel's memory for TCP.
+const CROWDS: [(usize, f64, &str); 2] =
+    [(200, 64.0, ""), (2_000, FLOW_BUDGET_BYTES as f64 / 1e6, "sndbuf=64k backlog=4096")];
 
 /// Each visitor reads this much at each interval: 20 kB/s.
 const READ_BYTES: usize = 5_000;
@@ -88,9 +90,9 @@ fn beside_crowd(tool: &Tool, count: usize) -> io::Result<(u64, f64)> {
 pub(crate) fn measure(report: &mut Report) -> Result<(), String> {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).map_err(|error| error.to_string())?;
-    for (count, goal_mb) in CROWDS {
+    for (count, goal_mb, options) in CROWDS {
         // New processes, since memory that an earlier load has freed would hide that of the visitors.
-        let site = Site::start()?;
+        let site = Site::listening_with(options)?;
         let mut table = Table::new(["", "MB beyond rest, at most", "MB/s of a fast visitor", "the same alone"]);
         let mut figures = Vec::new();
         let mut own_mb = 0.0;

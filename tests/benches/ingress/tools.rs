@@ -111,6 +111,11 @@ fn answers(port: u16, path: &str) -> bool {
 
 impl Site {
     pub(crate) fn start() -> Result<Self, String> {
+        Self::listening_with("")
+    }
+
+    /// `options` are those of `listen`, for the web server and for nginx as a proxy.
+    pub(crate) fn listening_with(options: &str) -> Result<Self, String> {
         let h2load = program("h2load")?.ok_or("this bench needs h2load, of nghttp2-client")?;
         let (mut hosts, [near, far]) = (Hosts::new(3), [free_port(), free_port()]);
         let directory = hosts.path("").display().to_string();
@@ -123,12 +128,13 @@ impl Site {
         write(&hosts.path("large"), vec![b'x'; LARGE_BYTES], 0o644)?;
 
         let server = format!(
-            "sendfile on; server {{ listen 127.0.0.1:{near}; listen 127.0.0.1:{far}; location / {{ return 200 '{PAGE}'; }}
+            "sendfile on; server {{ listen 127.0.0.1:{near} {options}; listen 127.0.0.1:{far} {options};
+             location / {{ return 200 '{PAGE}'; }}
              location = /near/large {{ alias {directory}large; }} location = /far/large {{ alias {directory}large; }} }}"
         );
         let mut processes = vec![start_nginx(&hosts, "server", &server, near)?];
         let mut tools = Vec::new();
-        for proxy in [Some(nginx(&hosts, near)?), haproxy(&hosts, near)?] {
+        for proxy in [Some(nginx(&hosts, near, options)?), haproxy(&hosts, near)?] {
             let Some((name, ports, process)) = proxy else { continue };
             tools.push(Tool { name, path: "/near", ports, pids: vec![process.pid()] });
             processes.push(process);
@@ -191,7 +197,7 @@ impl Drop for Site {
 }
 
 /// With the headers that most configurations add. The ingress adds four more.
-fn nginx(hosts: &Hosts, server: u16) -> Result<(&'static str, Ports, Process), String> {
+fn nginx(hosts: &Hosts, server: u16, options: &str) -> Result<(&'static str, Ports, Process), String> {
     let (ports @ Ports { plain, tls, logged }, directory) = (Ports::free(), hosts.path("").display().to_string());
     let http = format!(
         "upstream replica {{ server 127.0.0.1:{server}; keepalive 1024; keepalive_requests 1000000000; }}
@@ -199,7 +205,8 @@ fn nginx(hosts: &Hosts, server: u16) -> Result<(&'static str, Ports, Process), S
          proxy_set_header X-Forwarded-For $remote_addr; proxy_set_header X-Forwarded-Proto $scheme;
          proxy_set_header X-Real-IP $remote_addr; proxy_max_temp_file_size 0;
          ssl_certificate {directory}site.pem; ssl_certificate_key {directory}site.pem.key; ssl_protocols TLSv1.3;
-         server {{ listen 127.0.0.1:{plain}; listen 127.0.0.1:{tls} ssl http2; location / {{ proxy_pass http://replica; }} }}
+         server {{ listen 127.0.0.1:{plain} {options}; listen 127.0.0.1:{tls} ssl http2;
+         location / {{ proxy_pass http://replica; }} }}
          server {{ listen 127.0.0.1:{logged}; access_log {directory}nginx.access; location / {{ proxy_pass http://replica; }} }}"
     );
     Ok((NGINX, ports, start_nginx(hosts, NGINX, &http, plain)?))
