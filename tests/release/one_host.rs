@@ -146,3 +146,22 @@ fn a_replica_on_one_host_leaves_the_subnet_that_another_project_has_fixed() {
     say(&bed, "restart blog").done();
     bed.eventually("shop runs", || say(&bed, "show shop").json["data"]["status"]["state"] == "running");
 }
+
+/// The database needs longer than the 30 s for which a command waits while nothing is starting.
+const SLOW_SHOP: &str = "services:
+  db:
+    image: 'web:1'
+    entrypoint: [sh, -c, 'sleep 40; echo >/ready; exec sleep 600']
+    stop_signal: SIGKILL
+    healthcheck: { test: [CMD-SHELL, 'test -e /ready'], interval: 1s, start_period: 2m }
+  web: { image: 'web:1', depends_on: { db: { condition: service_healthy } } }
+";
+
+#[test]
+fn the_first_add_of_a_project_waits_for_its_slow_database() {
+    let _turn = turn::shared();
+    let Some(bed) = one_host() else { return };
+    let file = write(&bed, "shop/compose.yaml", SLOW_SHOP);
+    let added = say(&bed, &format!("add shop --compose {file} --on ams-1 --service web --port 80")).done();
+    assert_eq!(added["status"]["state"], "running", "{added}");
+}
