@@ -10,7 +10,7 @@ fn a_new_lease_does_not_depend_on_relays_that_are_offline() {
         fleet.done(Action::NodeRole { node: NodeId(node), role: Role::Relay, advertised });
     }
     for record in fleet.state.nodes.values_mut() {
-        record.ready = true;
+        record.ready = record.roles.contains(&Role::Relay);
     }
     for relay in [2, 3] {
         fleet.done(Action::RelayOffline { relay: NodeId(relay), policy_ends: Some(WallTime(START + HOUR)) });
