@@ -50,7 +50,8 @@ fn a_deploy_key_reaches_no_other_route_and_no_other_workload() {
     open.sort();
     // Those with a body have refused the empty one.
     let expected = "GET console/rollouts/shop, GET console/rollouts/shop/output, GET console/workloads/shop, \
-        GET console/workloads/shop/output, GET engines, GET hosts, POST jobs, POST jobs/{id}, POST workloads/shop, \
+        GET console/workloads/shop/last-output, GET console/workloads/shop/output, GET engines, GET hosts, POST jobs, \
+        POST jobs/{id}, POST workloads/shop, \
         POST workloads/shop/compare, POST workloads/shop/images, POST workloads/shop/rollback";
     assert_eq!(open.join(", "), expected);
 
