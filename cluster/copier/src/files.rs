@@ -126,15 +126,15 @@ pub trait Files: Send + Sync + fmt::Debug + 'static {
         Ok(())
     }
 
-    /// Fails if the host does not allow the removal of this place with all that it holds. It changes nothing.
+    /// The same for a file that is to be made anew, whatever has its name now.
     #[doc(hidden)]
-    fn check_removable(&self, _place: Place<'_>) -> io::Result<()> {
+    fn check_creatable(&self, _place: Place<'_>, _about: &About, _attributes: &Attributes) -> io::Result<()> {
         Ok(())
     }
 
-    /// Fails if the host does not allow `place` as another name of the file `existing`. It changes nothing.
+    /// Fails if the host does not allow the removal of this place with all that it holds. It changes nothing.
     #[doc(hidden)]
-    fn check_linkable(&self, _place: Place<'_>, _existing: &[u8]) -> io::Result<()> {
+    fn check_removable(&self, _place: Place<'_>) -> io::Result<()> {
         Ok(())
     }
 

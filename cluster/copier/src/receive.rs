@@ -284,11 +284,15 @@ impl Intake {
 
     /// What fails only when the journal is applied would leave neither generation.
     fn try_item(&mut self, disk: &Disk, key: &Key, item: &Item) -> Result<(), Error> {
-        if let Shape::Link { first } = &item.shape {
-            return disk.at("make", key.place(), |files| files.check_linkable(key.place(), first));
+        // The disk still has what the journal is going to remove, so only the index knows which names are new.
+        let is_new = self.index.item(key).is_none() && !key.path.is_empty();
+        if is_new {
+            self.check_creatable(disk, key, item)?;
         }
         let Some(about) = described(item) else { return Ok(()) };
-        disk.at("store", key.place(), |files| files.check_allowed(key.place(), &about, &item.attributes))?;
+        if !is_new {
+            disk.at("store", key.place(), |files| files.check_allowed(key.place(), &about, &item.attributes))?;
+        }
         let bits = u64::BITS - about.stamp.size.leading_zeros();
         if !self.tried.insert((key.root, item.user, item.group, bits, item.attributes.clone())) {
             return Ok(());
@@ -299,6 +303,17 @@ impl Intake {
         })
     }
 
+    /// A further name of a file needs the same rights as the file itself.
+    fn check_creatable(&self, disk: &Disk, key: &Key, item: &Item) -> Result<(), Error> {
+        let file = match &item.shape {
+            Shape::Link { first } => self.index.item(&Key { root: key.root, path: first.clone() }),
+            _ => Some(item),
+        };
+        let Some(file) = file else { return Ok(()) };
+        let Some(about) = described(file) else { return Ok(()) };
+        disk.at("make", key.place(), |files| files.check_creatable(key.place(), &about, &file.attributes))
+    }
+
     /// Has the journal replace a file that it would change, since that has names which are not the copier's.
     fn unshare(&mut self, disk: &Disk, key: &Key) -> Result<(), Error> {
         let Some(entry) = self.index.entries.get(key).filter(|entry| entry.item.size().is_some()) else {
@@ -307,6 +322,7 @@ impl Intake {
         if !self.journal.renew(key) {
             return Ok(());
         }
+        self.check_creatable(disk, key, &entry.item)?;
         let (item, blocks): (_, Vec<_>) = (Box::new(entry.item.clone()), entry.hashes.all().collect());
         self.growth[key.root] += item.size().unwrap_or(0).min(blocks.len() as u64 * BLOCK);
         self.journal.add(disk, &Operation::Put(key.clone(), item, Seen::default()), &[])?;

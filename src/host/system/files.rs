@@ -97,6 +97,18 @@ impl SystemFiles {
         Ok((self.find(Place { path, ..place })?, OsStr::from_bytes(name)))
     }
 
+    /// A file without a name on the disk of a root, unless the node may write nowhere there.
+    fn scratch(&self, root: Root) -> io::Result<Option<OwnedFd>> {
+        let place = Place { root, path: b"" };
+        let is_directory = self.about(place)?.is_some_and(|root| root.kind == Kind::Directory);
+        let directory = if is_directory { self.find(place)? } else { self.parent(place)?.0 };
+        let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
+        match unix::openat(directory, c".", flags, Mode::RUSR | Mode::WUSR) {
+            Err(Errno::ACCESS) => Ok(None),
+            scratch => Ok(Some(scratch?)),
+        }
+    }
+
     /// Changes the names in the directory that holds a place.
     fn in_parent<T>(
         &self,
@@ -267,15 +279,8 @@ impl Files for SystemFiles {
     }
 
     fn try_describe(&self, root: Root, about: &About, attributes: &Attributes) -> io::Result<()> {
-        let place = Place { root, path: b"" };
-        let is_directory = self.about(place)?.is_some_and(|root| root.kind == Kind::Directory);
-        let directory = if is_directory { self.find(place)? } else { self.parent(place)?.0 };
-        let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
-        match unix::openat(directory, c".", flags, Mode::RUSR | Mode::WUSR) {
-            // A node that is not root has nowhere to try it then.
-            Err(Errno::ACCESS) => Ok(()),
-            scratch => metadata::try_describe(&scratch?, about, attributes),
-        }
+        let Some(scratch) = self.scratch(root)? else { return Ok(()) };
+        metadata::try_describe(&scratch, about, attributes)
     }
 
     fn sync_directory(&self, place: Place<'_>) -> io::Result<()> {

@@ -2,9 +2,11 @@
 
 use std::{
     fs::{self, Permissions},
-    os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown},
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink},
     path::Path,
 };
+
+use rustix::fs::{XattrFlags, setxattr};
 
 use crate::support::{
     data_hosts::{DATA, DataHosts},
@@ -121,6 +123,43 @@ fn a_standby_refuses_what_it_could_not_apply_and_takes_an_empty_lost_and_found()
     fs::remove_file(data.join("second")).unwrap();
     await_trouble(&fleet, &["cannot remove", "workload.users"]);
     assert!(fleet.data(PAR).join("old/file").exists() && !fleet.data(PAR).join("a-row").exists());
+}
+
+#[test]
+fn a_standby_keeps_its_copy_whole_when_a_new_name_needs_root() {
+    let _turn = turn::shared();
+    let Some(fleet) = DataHosts::start() else { return };
+    let data = fleet.create_data(FRA);
+    set_mode(&data, 0o755);
+    let own = data.join("var");
+    fs::create_dir(&own).unwrap();
+    chown(&own, Some(NOBODY), None).unwrap();
+    symlink("v1", own.join("current")).unwrap();
+    copy_without_limits(&fleet);
+    allow_only_nobody(&fleet, PAR);
+    let staged = data.with_file_name("staged");
+    let stage_own_file = || {
+        fs::write(&staged, "text").unwrap();
+        chown(&staged, Some(NOBODY), None).unwrap();
+    };
+    let refuses = |name: &str| {
+        fs::rename(&staged, data.join(name)).unwrap();
+        await_trouble(&fleet, &[name]);
+        assert_eq!(fs::read_link(fleet.data(PAR).join("var/current")).unwrap(), Path::new("v1"), "after {name}");
+        fs::remove_file(data.join(name)).unwrap();
+    };
+
+    stage_own_file();
+    // What `setcap cap_net_bind_service+ep` stores.
+    let capability = [1, 0, 0, 2, 0, 4, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+    setxattr(&staged, "security.capability", &capability, XattrFlags::empty()).unwrap();
+    refuses("var/tool");
+    symlink("v2", &staged).unwrap();
+    refuses("var/current");
+
+    stage_own_file();
+    fs::rename(&staged, own.join("rows")).unwrap();
+    fleet.bed.eventually("copies go on", || fleet.data(PAR).join("var/rows").exists());
 }
 
 #[test]

@@ -6,7 +6,7 @@
 use std::{io, os::fd::OwnedFd};
 
 use postroad_copier::files::{About, Attributes, File, Files, Kind, New, Place, Root, Space};
-use rustix::fs::{self as unix, Access, AtFlags, CWD, Gid};
+use rustix::fs::{self as unix, Access, AtFlags, CWD, Gid, Uid};
 
 use super::{
     SystemFiles,
@@ -67,18 +67,25 @@ impl ConfinedFiles {
         }
     }
 
-    /// Refuses the removal of one name, as the kernel would. The user can make a directory of their own writable.
-    fn check_unlink(&self, place: Place<'_>, entry: &About) -> io::Result<()> {
+    /// Refuses unless the user may write the directory that holds this place, and returns that directory. The user can
+    /// make one of their own writable.
+    fn check_names_may_change(&self, place: Place<'_>) -> io::Result<About> {
         let (parent, _) = self.files.parent(place)?;
         let directory = about(&stat(&parent, c"")?);
-        if directory.user == self.user.user {
-            return Ok(());
+        if directory.user != self.user.user {
+            let rights = Access::WRITE_OK | Access::EXEC_OK;
+            self.act(place.root, || Ok(unix::accessat(CWD, in_proc(&parent), rights, AtFlags::EACCESS)?))?;
         }
-        if directory.mode & STICKY != 0 && entry.user != self.user.user {
+        Ok(directory)
+    }
+
+    /// Refuses the removal of one name, as the kernel would.
+    fn check_unlink(&self, place: Place<'_>, entry: &About) -> io::Result<()> {
+        let directory = self.check_names_may_change(place)?;
+        if directory.mode & STICKY != 0 && ![directory.user, entry.user].contains(&self.user.user) {
             return Err(self.refusal());
         }
-        let rights = Access::WRITE_OK | Access::EXEC_OK;
-        self.act(place.root, || Ok(unix::accessat(CWD, in_proc(&parent), rights, AtFlags::EACCESS)?))
+        Ok(())
     }
 
     /// Refuses every change to the metadata of somebody else's file, but for the new time that a write would give it.
@@ -172,9 +179,12 @@ impl Files for ConfinedFiles {
     }
 
     fn try_describe(&self, root: Root, wanted: &About, attributes: &Attributes) -> io::Result<()> {
-        // `check_allowed` judges the owner.
+        // The user may be unable to write the top directory, so the node makes the file, which has no name.
+        let Some(scratch) = self.files.scratch(root)? else { return Ok(()) };
+        unix::fchown(&scratch, Some(Uid::from_raw(self.user.user)), Some(Gid::from_raw(self.user.group)))?;
+        // `check_allowed` and `check_creatable` judge the owner.
         let own = About { user: self.user.user, group: self.user.group, ..*wanted };
-        self.act(root, || self.files.try_describe(root, &own, attributes))
+        self.act(root, || metadata::try_describe(&scratch, &own, attributes))
     }
 
     fn check_allowed(&self, place: Place<'_>, wanted: &About, attributes: &Attributes) -> io::Result<()> {
@@ -209,11 +219,17 @@ impl Files for ConfinedFiles {
         Ok(())
     }
 
-    /// Linux lets no user link a file of another, unless they may write it (`fs.protected_hardlinks`).
-    fn check_linkable(&self, place: Place<'_>, existing: &[u8]) -> io::Result<()> {
-        let Some(file) = self.about(Place { path: existing, ..place })? else { return Ok(()) };
-        let is_linked = self.about(place)?.is_some_and(|present| present.stamp.inode == file.stamp.inode);
-        if is_linked || file.user == self.user.user { Ok(()) } else { Err(self.refusal()) }
+    /// What the user makes is their own, and Linux lets them link no file of another (`fs.protected_hardlinks`).
+    fn check_creatable(&self, place: Place<'_>, wanted: &About, attributes: &Attributes) -> io::Result<()> {
+        if !self.is_own(wanted) && !self.is_lost_and_found(place, wanted, attributes) {
+            return Err(self.refusal());
+        }
+        let parent = Place { path: place.path.rsplitn(2, |byte| *byte == b'/').nth(1).unwrap_or_default(), ..place };
+        // Any other parent is yet to be made, by the user.
+        if self.about(parent)?.is_some_and(|parent| parent.kind == Kind::Directory) {
+            self.check_names_may_change(place)?;
+        }
+        Ok(())
     }
 
     fn sync_directory(&self, place: Place<'_>) -> io::Result<()> {
