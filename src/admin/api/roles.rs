@@ -181,12 +181,16 @@ impl ApiState {
     /// Says how far this node has come towards a role, and takes the certificate of a new control node.
     async fn role_here(&self, call: &ApiRequest) -> ApiResult {
         let (wanted, me) = (call.read(endpoint::ROLE_HERE)?, self.context());
-        let is_plain = me.snapshot().is_some_and(|accepted| !accepted.content.me.roles.contains(&Role::Relay));
-        if wanted.role != Role::Node && self.node.role() == Role::Node && is_plain {
-            role::check_port(me).map_err(|reason| {
-                Failure::refused("HOST_PORT_BUSY", format!("{} cannot listen for other nodes: {reason}", me.name))
-                    .hint("Free that port, or set listen.relay there and run: postroad node reload")
-            })?;
+        let is_plain = || me.snapshot().is_some_and(|accepted| !accepted.content.me.roles.contains(&Role::Relay));
+        let needs_port = wanted.role != Role::Node && self.node.role() == Role::Node && is_plain();
+        // The new role may arrive during the check. Then the node binds the port itself, and reports its own obstacles.
+        if needs_port
+            && let Err(reason) = role::check_port(me)
+            && is_plain()
+        {
+            let message = format!("{} cannot listen for other nodes: {reason}", me.name);
+            return Err(Failure::refused("HOST_PORT_BUSY", message)
+                .hint("Free that port, or set listen.relay there and run: postroad node reload"));
         }
         let mut standing = self.standing();
         if (wanted.role, standing.running) == (Role::Control, Role::Control) && !self.is_certified() {
