@@ -52,3 +52,10 @@ pub const CIRCUIT_BULK_BYTES_MAX: usize = 8 << 20;
 
 /// A read below this size is a message, which waits for no turn in a circuit that is full.
 pub const FLOW_MESSAGE_BYTES: usize = 4 << 10;
+
+/// Two nodes are near if their round trip is shorter than this while no queue stands.
+pub const NEAR_ROUND_TRIP: Duration = Duration::from_millis(5);
+
+/// Between near nodes, [`CIRCUIT_BULK_BYTES_MAX`] and the share of new flows are so many times smaller. That still is
+/// 400 MB/s, and what a slow crowd takes at first stays in memory for long.
+pub const NEAR_DIVISOR: usize = 4;

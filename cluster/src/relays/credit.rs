@@ -22,6 +22,7 @@ use super::lane::Violation;
 use crate::limits::{
     CREDIT_ASKS_MAX, CREDIT_BYTES_FIRST, CREDIT_BYTES_MIN, CREDIT_BYTES_SLOW, CREDIT_DURATION, CREDIT_ROUND_TRIPS,
     CREDIT_WRITES_PER_ASK, FAST_READER_BYTES, FLOW_BUDGET_BYTES, FLOW_WINDOW_BYTES, LANE_WINDOW_BYTES_MAX,
+    NEAR_DIVISOR,
 };
 
 /// What one end of a circuit tells the other. A flow is named by the number of its stream.
@@ -123,6 +124,8 @@ pub struct Conditions {
     pub others_bytes: u64,
     /// Whether the other end has sent [`Notice::Slow`] for the flow.
     pub is_reader_slow: bool,
+    /// See [`crate::limits::NEAR_ROUND_TRIP`].
+    pub is_near: bool,
 }
 
 impl Conditions {
@@ -199,7 +202,8 @@ impl Window {
     pub fn size(&self, conditions: &Conditions, carrier: Carrier) -> u64 {
         let free_bytes = FLOW_BUDGET_BYTES.saturating_sub(conditions.used_bytes);
         let scale = |bytes: u64| bytes * free_bytes / FLOW_BUDGET_BYTES;
-        let share = scale(CLASSES[self.class()].window_beside(conditions.others_bytes));
+        let weight = if conditions.is_near && self.class() == 0 { NEAR_DIVISOR as u64 } else { 1 };
+        let share = scale(CLASSES[self.class()].window_beside(conditions.others_bytes * weight));
         let mut size = share.min(self.pace);
         if carrier == Carrier::Circuit {
             size = size.min(FLOW_WINDOW_BYTES.into());

@@ -246,6 +246,12 @@ impl CircuitController {
     }
 }
 
+/// The round trip of a circuit's present path while no queue stands.
+pub(crate) fn base_round_trip(circuit: &quinn::Connection) -> Option<Duration> {
+    let controller = circuit.congestion_state().into_any().downcast::<CircuitController>().ok()?;
+    Some(controller.queue_delay.base())
+}
+
 impl Controller for CircuitController {
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet_number: u64) {
         self.notice_move(now);

@@ -1,6 +1,6 @@
 //! Slow and stalled readers: they get every byte, hold a bounded part of their nodes' memory, and harm no other flow.
 
-use postroad_cluster::limits::{CIRCUIT_BULK_BYTES_MAX, CREDIT_BYTES_MIN, FLOW_BUDGET_BYTES};
+use postroad_cluster::limits::{CIRCUIT_BULK_BYTES_MAX, CREDIT_BYTES_MIN, FLOW_BUDGET_BYTES, LANE_WINDOW_BYTES_MIN};
 use postroad_core::level::Level;
 use postroad_simulations::network::PathCondition;
 use tokio::{
@@ -107,6 +107,22 @@ fn stalled_readers_hold_what_the_budgets_count_and_no_transfer_waits_for_them() 
             until("all is given back", seconds(5), || buffered(&fleet) == [0, 0]).await;
         });
     }
+}
+
+#[test]
+fn a_lane_does_not_shrink_for_the_notices_of_its_own_flow() {
+    run(|| async {
+        // Packets of the circuit often seem to wait in a queue.
+        let jittery = PathCondition { jitter: ms(5), ..far_apart() };
+        let mut fleet = Fleet::new(625, jittery, 1).await;
+        let mut flow = fleet.open().await;
+        download(&mut flow, 40 << 20).await;
+        for _ in 0..8 {
+            download(&mut flow, 10 << 20).await;
+            let window_bytes = fleet.status(fleet.db).flows.lanes.memory_bytes;
+            assert!(window_bytes > LANE_WINDOW_BYTES_MIN * 3 / 2, "{window_bytes}");
+        }
+    });
 }
 
 #[test]

@@ -10,6 +10,7 @@ struct Pair {
     now: MonotonicTime,
     used_bytes: u64,
     class_bytes: [u64; CLASS_COUNT],
+    is_near: bool,
 }
 
 impl Pair {
@@ -21,6 +22,7 @@ impl Pair {
             used_bytes: self.used_bytes,
             others_bytes,
             is_reader_slow: true,
+            is_near: self.is_near,
         }
     }
 
@@ -115,6 +117,19 @@ fn stalled_flows_stay_within_the_budget_and_leave_a_reader_its_window() {
         let reader = pair.read(40 << 20);
         assert!(pair.size(&reader) >= CREDIT_BYTES_FIRST, "{read_bytes}: {}", pair.size(&reader));
     }
+}
+
+#[test]
+fn a_crowd_holds_less_between_near_nodes_and_a_single_flow_does_not() {
+    let [far_bytes, near_bytes] = [false, true].map(|is_near| {
+        let mut pair = Pair { is_near, ..Pair::default() };
+        assert_eq!(pair.size(&Window::default()), CREDIT_BYTES_FIRST);
+        for _ in 0..50 {
+            pair.stall_after(0);
+        }
+        pair.used_bytes
+    });
+    assert!(near_bytes < far_bytes / 2, "{near_bytes}, {far_bytes}");
 }
 
 #[test]

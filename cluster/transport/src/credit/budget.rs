@@ -41,6 +41,8 @@ pub(super) struct Account {
     used: AtomicU64,
     /// What the flows of each class have under way to the peer.
     pub(super) classes: [AtomicU64; CLASS_COUNT],
+    /// How many small messages the flows have sent to the peer.
+    pub(super) sent_messages: AtomicU64,
 }
 
 impl Account {
@@ -67,6 +69,11 @@ pub struct Charge {
 impl Charge {
     pub(super) fn new(account: &Arc<Account>) -> Self {
         Self { account: Arc::clone(account), bytes: 0 }
+    }
+
+    /// How many small messages the flows of its account have sent. Only that it grows matters.
+    pub(crate) fn sent_messages(&self) -> u64 {
+        self.account.sent_messages.load(Ordering::Relaxed)
     }
 
     pub fn set(&mut self, bytes: u64) {

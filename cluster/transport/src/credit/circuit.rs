@@ -2,7 +2,7 @@
 
 use std::sync::{
     Arc, Mutex, MutexGuard, PoisonError,
-    atomic::{AtomicU64, Ordering},
+    atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
 use postroad_cluster::{
@@ -23,8 +23,9 @@ pub struct CircuitCredit {
     /// What the peer has last said that it uses of its budget.
     pub(super) peer_used: AtomicU64,
     pub(super) round_trip_us: AtomicU64,
+    pub(super) is_near: AtomicBool,
     pub(super) flows_awaiting_path: AtomicU64,
-    /// A permit for each byte that large reads may still leave with quinn. Those who wait are served in their order.
+    /// Permits for the bytes that large reads may still leave with quinn. Those who wait are served in their order.
     pub(super) room: Arc<Semaphore>,
     work: Mutex<Work>,
     pub(super) has_notices: Notify,
@@ -46,6 +47,7 @@ impl CircuitCredit {
             clock,
             peer_used: AtomicU64::new(0),
             round_trip_us: AtomicU64::new(0),
+            is_near: AtomicBool::new(false),
             flows_awaiting_path: AtomicU64::new(0),
             room: Arc::new(Semaphore::new(CIRCUIT_BULK_BYTES_MAX)),
             work: Mutex::default(),

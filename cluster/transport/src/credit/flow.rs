@@ -10,7 +10,7 @@ use std::{
 };
 
 use postroad_cluster::{
-    limits::{CREDIT_ASKS_MAX, CREDIT_BYTES_MIN},
+    limits::{CREDIT_ASKS_MAX, CREDIT_BYTES_MIN, FLOW_MESSAGE_BYTES, NEAR_DIVISOR},
     relays::{
         credit::{Carrier, Conditions, Notice, Window},
         lane::Violation,
@@ -88,6 +88,9 @@ impl FlowCredit {
 
     /// Counts bytes that this end sends.
     pub fn note_sent(&self, bytes: usize, carrier: Carrier) {
+        if carrier == Carrier::Circuit && bytes < FLOW_MESSAGE_BYTES {
+            self.circuit.account.sent_messages.fetch_add(1, Ordering::Relaxed);
+        }
         let state = &mut *self.lock();
         self.change_window(state, |window| window.note_sent(bytes as u64, carrier));
         self.ask_if_due(state);
@@ -124,6 +127,11 @@ impl FlowCredit {
 
     pub(crate) fn circuit_room(&self) -> &Arc<Semaphore> {
         &self.circuit.room
+    }
+
+    /// How many permits of the circuit's room a byte takes.
+    pub(crate) fn permits_per_byte(&self) -> usize {
+        if self.circuit.is_near.load(Ordering::Relaxed) { NEAR_DIVISOR } else { 1 }
     }
 
     /// This node's use of its budget, as the flow sees it.
@@ -181,6 +189,7 @@ impl FlowCredit {
             used_bytes: self.circuit.used_bytes(),
             others_bytes: class_bytes.saturating_sub(window.class_bytes()),
             is_reader_slow: self.is_far_reader_slow.load(Ordering::Relaxed),
+            is_near: self.circuit.is_near.load(Ordering::Relaxed),
         }
     }
 

@@ -3,12 +3,13 @@
 use std::{mem, sync::atomic::Ordering};
 
 use postroad_cluster::{
-    limits::{CREDIT_ASK_DELAY, CREDIT_USAGE_STEP_BYTES},
+    limits::{CREDIT_ASK_DELAY, CREDIT_USAGE_STEP_BYTES, NEAR_ROUND_TRIP},
     relays::credit::Notice,
 };
 use quinn::{Connection, RecvStream, SendStream};
 
 use super::{circuit::CircuitCredit, flow::FlowCredit};
+use crate::congestion::base_round_trip;
 
 /// The flows of a circuit.
 pub trait CreditFlows: Send + Sync {
@@ -46,6 +47,7 @@ async fn review_flows(credit: &CircuitCredit, flows: &dyn CreditFlows) {
 
 async fn write_notices(credit: &CircuitCredit, circuit: &Connection, send: &mut SendStream) {
     let mut told_used = 0;
+    measure_path(credit, circuit);
     loop {
         credit.has_notices.notified().await;
         let mut notices = mem::take(&mut credit.work().notices);
@@ -57,11 +59,17 @@ async fn write_notices(credit: &CircuitCredit, circuit: &Connection, send: &mut 
         if notices.is_empty() {
             continue;
         }
-        credit.round_trip_us.store(circuit.rtt().as_micros() as u64, Ordering::Relaxed);
+        measure_path(credit, circuit);
         if send.write_chunk(notices.into()).await.is_err() {
             return;
         }
     }
+}
+
+fn measure_path(credit: &CircuitCredit, circuit: &Connection) {
+    credit.round_trip_us.store(circuit.rtt().as_micros() as u64, Ordering::Relaxed);
+    let is_near = base_round_trip(circuit).is_some_and(|base| base < NEAR_ROUND_TRIP);
+    credit.is_near.store(is_near, Ordering::Relaxed);
 }
 
 /// Gives the flows the other end's notices, until the stream ends or one of them breaks the protocol.

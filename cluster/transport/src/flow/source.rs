@@ -52,9 +52,14 @@ impl Source {
         self.tether.stops()
     }
 
-    /// The bytes that the flow's circuit has room for, unless the other end knows no credit.
+    /// The room that the flow's circuit has, unless the other end knows no credit.
     pub(super) fn circuit_room(&self) -> Option<&Arc<Semaphore>> {
         self.tether.credit.as_ref().map(FlowCredit::circuit_room)
+    }
+
+    /// How many permits of that room so many bytes take.
+    pub(super) fn permits_for(&self, bytes: usize) -> usize {
+        bytes * self.tether.credit.as_ref().map_or(1, FlowCredit::permits_per_byte)
     }
 
     /// Reads what is there; nothing is the end of file. Bytes that fill little of the thread's buffer are copied out of

@@ -18,9 +18,6 @@ use tokio::sync::{AcquireError, OwnedSemaphorePermit};
 use super::source::Source;
 use crate::network::TcpRead as _;
 
-/// The room that a flow waits for.
-const TURN_BYTES: u32 = FLOW_READ_BYTES as u32;
-
 /// Whether a flow may read.
 #[derive(Default)]
 pub(super) enum Turn {
@@ -56,7 +53,8 @@ impl Turn {
         if matches!(self, Self::Needed)
             && let Some(room) = source.circuit_room()
         {
-            *self = Self::Awaited(Box::pin(Arc::clone(room).acquire_many_owned(TURN_BYTES)));
+            let permits = source.permits_for(FLOW_READ_BYTES) as u32;
+            *self = Self::Awaited(Box::pin(Arc::clone(room).acquire_many_owned(permits)));
         }
         if let Self::Awaited(turn) = self {
             *self = Self::Granted(ready!(turn.as_mut().poll(context)).map_err(io::Error::other)?);
@@ -67,7 +65,8 @@ impl Turn {
     /// As [`Source::read_chunk`], and `WouldBlock` also if the flow must wait for its turn.
     pub(super) fn read(&mut self, source: &mut Source, bytes_max: usize) -> io::Result<Bytes> {
         let Some(room) = source.circuit_room() else { return source.read_chunk(bytes_max) };
-        let has_room = matches!(self, Self::Granted(_)) || room.available_permits() >= FLOW_READ_BYTES;
+        let has_room =
+            matches!(self, Self::Granted(_)) || room.available_permits() >= source.permits_for(FLOW_READ_BYTES);
         if !has_room && !matches!(self, Self::Unneeded) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
@@ -77,12 +76,10 @@ impl Turn {
             return Ok(bytes);
         }
         *self = Self::Needed;
-        let counted_bytes = bytes.len().min(FLOW_READ_BYTES);
+        let permits = source.permits_for(bytes.len().min(FLOW_READ_BYTES));
         let taken = match turn {
-            Self::Granted(mut room) => room.split(counted_bytes),
-            _ => source
-                .circuit_room()
-                .and_then(|room| Arc::clone(room).try_acquire_many_owned(counted_bytes as u32).ok()),
+            Self::Granted(mut room) => room.split(permits),
+            _ => source.circuit_room().and_then(|room| Arc::clone(room).try_acquire_many_owned(permits as u32).ok()),
         };
         Ok(match taken {
             Some(room) => Bytes::from_owner(Counted { bytes, _room: room }),

@@ -15,7 +15,7 @@ use super::{
     record::ACK_BYTES,
     ring::Ring,
 };
-use crate::network::TcpRead;
+use crate::{credit::Charge, network::TcpRead};
 
 /// A lane that sends.
 pub(crate) struct Sending {
@@ -28,6 +28,8 @@ pub(crate) struct Sending {
     /// Whether the ring is written to the control stream, which is all that is left to do.
     resends: bool,
     pub(super) is_trunk: bool,
+    /// How many small messages the flows had sent to the peer at the last tick.
+    sent_messages: Option<u64>,
 }
 
 impl Sending {
@@ -46,6 +48,7 @@ impl Sending {
             ack: Some(Partial::new()),
             resends: false,
             is_trunk: false,
+            sent_messages: None,
         })
     }
 
@@ -124,7 +127,7 @@ impl Sending {
 
     fn tick(&mut self, context: &mut Context<'_>) -> Step {
         ready!(self.lane.poll_due(context, self.sender.next_due()));
-        self.sender.count_messages(self.lane.owner.messages());
+        self.count_messages();
         self.sender.set_grace(self.lane.clock.grace());
         if let Some(round_trip) = self.lane.owner.round_trip() {
             self.sender.measured(round_trip);
@@ -134,6 +137,16 @@ impl Sending {
             self.sender.expect_more(self.lane.clock.now());
         }
         self.on(Event::Tick(self.lane.owner.relay_state()))
+    }
+
+    /// Notices of credit are small packets too. The lane makes room only while applications send messages, or it would
+    /// shrink for the notices of its own flow.
+    fn count_messages(&mut self) {
+        let sent_messages = self.lane.charge.as_ref().map(Charge::sent_messages);
+        if sent_messages.is_none() || sent_messages != self.sent_messages {
+            self.sender.count_messages(self.lane.owner.messages());
+        }
+        self.sent_messages = sent_messages;
     }
 
     fn resend(&mut self, context: &mut Context<'_>) -> Step {
