@@ -150,6 +150,18 @@ impl Context {
         Self { route: Arc::new(OnceLock::from(Ok(Route::through(targets)))), ..self.clone() }
     }
 
+    /// The same context without the host of a node that is not trusted, unless it is the only one or was named.
+    pub(super) fn avoiding(&self, node: &str) -> Result<Self, Failure> {
+        let hosts = self.route()?.hosts().filter(|hosts| hosts.named.is_none());
+        let Some(saved) = hosts.and_then(|hosts| hosts.saved.as_ref()) else { return Ok(self.clone()) };
+        let others = saved.hosts.iter().filter(|host| host.node.as_str() != node);
+        let targets: Vec<Target> = others.map(|host| host.target.clone()).collect();
+        if targets.is_empty() || targets.len() == saved.hosts.len() {
+            return Ok(self.clone());
+        }
+        Ok(self.through(targets))
+    }
+
     /// Warnings about hosts that did not answer, so that another was asked.
     pub(super) fn skipped(&self) -> Vec<String> {
         let hosts = self.route.get().and_then(|route| route.as_ref().ok()?.hosts());

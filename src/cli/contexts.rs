@@ -175,6 +175,23 @@ fn add(context: &Context, name: &Name, targets: &[Target], authority: Option<&Pa
     Ok(Output::new(describe(&saved)?, human).warn(overruled(context)))
 }
 
+/// Takes a node that the cluster has removed out of the command's context, so that no later command sends it a secret.
+/// Returns a warning if it has to stay.
+pub(super) fn forget_removed_node(context: &Context, node: &str) -> Option<String> {
+    let mut saved = context.saved().ok()??;
+    let position = saved.hosts.iter().position(|host| host.node.as_str() == node)?;
+    saved.hosts.remove(position);
+    let name = &saved.name;
+    if saved.hosts.is_empty() {
+        return Some(format!(
+            "{node} is the only host of the context {name}. Remove that context, and add it with another host: postroad \
+             context remove {name}"
+        ));
+    }
+    let failure = saved.save().err()?;
+    Some(format!("{node} is still in the context: {}. Try: postroad context remove {name} {node}", failure.message))
+}
+
 fn remove(name: &Name, nodes: &[Name]) -> Result<Output, Failure> {
     if !nodes.is_empty() {
         let mut saved = saved::named(name.as_str())?;

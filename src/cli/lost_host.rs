@@ -26,7 +26,7 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::runtime::Handle;
 
-use super::{Context, confirm, read, segment, service::advice::Advice};
+use super::{Context, confirm, contexts::forget_removed_node, read, segment, service::advice::Advice};
 use crate::boot;
 
 #[derive(Debug, Args)]
@@ -131,14 +131,16 @@ pub(super) fn next_steps(advice: &Advice, joined: &NodeIdentity) -> String {
 /// `node remove NAME --force`.
 pub(super) fn remove(context: &Context, name: &str, yes: bool) -> Result<Output, Failure> {
     let name = segment(name)?;
+    // A thief could answer that the removal is done.
+    let others = context.avoiding(name)?;
     if !yes {
-        let (planned, _) = context.call(endpoint::FORCED_REMOVAL_SHOW.request(name))?;
+        let (planned, _) = others.call(endpoint::FORCED_REMOVAL_SHOW.request(name))?;
         let changes: String = planned.changes.iter().flat_map(|change| ["; ", change]).collect();
         confirm(false, &format!("{name} is removed permanently and its certificates are revoked{changes}"))?;
     }
-    let (removal, mut output) = context.call(endpoint::FORCED_REMOVAL.request(name))?;
+    let (removal, mut output) = others.call(endpoint::FORCED_REMOVAL.request(name))?;
     output.human = describe_removal(name, &removal);
-    Ok(output)
+    Ok(output.warn(forget_removed_node(context, name)))
 }
 
 fn describe_removal(name: &str, removal: &ForcedRemoval) -> String {

@@ -148,7 +148,7 @@ impl Command {
                 )?;
                 let mut output = context.send(endpoint::NODE_REMOVE.request(segment(name)?))?;
                 output.human = format!("{name} is removed; to return, it must join again from an empty data directory");
-                Ok(output)
+                Ok(output.warn(super::contexts::forget_removed_node(context, name)))
             }
         }
     }

@@ -162,6 +162,19 @@ fn a_context_is_chosen_by_flag_variable_or_use_and_a_local_node_wins() {
 }
 
 #[test]
+fn a_stolen_host_is_not_asked_for_its_own_removal_and_leaves_the_context() {
+    let _turn = turn::shared();
+    let Some((_hosts, laptop)) = cluster() else { return };
+    laptop.say("context remove harbour").done();
+    laptop.say("context add harbour fra-1 ams-1").done();
+    laptop.logins();
+    laptop.say("node remove fra-1 --force --yes").done();
+    assert!(laptop.logins().iter().all(|host| host == "ams-1"));
+    let left = json!([{ "node": "ams-1", "target": "ams-1" }]);
+    assert_eq!(laptop.say("context list").done()["contexts"][0]["hosts"], left);
+}
+
+#[test]
 fn reads_move_on_from_a_lost_host_and_a_change_is_not_repeated() {
     let _turn = turn::shared();
     let Some((mut hosts, laptop)) = cluster() else { return };

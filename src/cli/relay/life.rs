@@ -7,7 +7,7 @@ use postroad_host::output::{
     result::Output,
 };
 
-use crate::cli::{Context, confirm, segment};
+use crate::cli::{Context, confirm, contexts::forget_removed_node, segment};
 
 pub(super) fn remove(context: &Context, name: &str, yes: bool) -> Result<Output, Failure> {
     let request = endpoint::RELAY_REMOVE.request(segment(name)?);
@@ -18,7 +18,7 @@ pub(super) fn remove(context: &Context, name: &str, yes: bool) -> Result<Output,
         "{name} is removed, and its certificates are revoked; this cannot be undone\n\
          Its host keeps its service and its data. Stop the service there, and run: postroad leave --forget"
     );
-    Ok(output)
+    Ok(output.warn(forget_removed_node(context, name)))
 }
 
 pub(super) fn renew_certificate(context: &Context, name: &str) -> Result<Output, Failure> {

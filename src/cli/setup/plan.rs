@@ -127,8 +127,11 @@ pub(super) fn plan(wanted: &Wanted, seen: &[Seen], roster: Option<&Roster>) -> R
     for seen in seen.iter().filter(|seen| !seen.is_named) {
         let is_ours = |member: &Membership| plan.roster.as_ref().is_some_and(|it| it.fingerprint == member.fingerprint);
         let Some(member) = seen.member_of(&wanted.cluster).filter(is_ours) else { continue };
+        // The cluster says what a host is. One that was removed or is compromised may call itself a control node.
+        let enrolled = plan.roster.as_ref().and_then(|roster| roster.node(&member.name));
+        let Some(role) = enrolled.map(|node| node.role) else { continue };
         if member.is_running && plan.hosts.iter().all(|host| host.name != member.name) {
-            plan.hosts.push(bare(seen, member.name, highest(&member.roles)));
+            plan.hosts.push(bare(seen, member.name, role));
         }
     }
     give_votes(&mut plan, controls);
@@ -371,7 +374,12 @@ fn equip(wanted: &Wanted, host: &mut Host, configuration: &Configuration, uses_i
         host.has_workloads = edits.fill("workload.run", "on") == "on";
         ingress(host, &mut edits, is_running);
     }
-    if host.has_workloads {
+    let limits_users = configuration.get("workload.users").is_some_and(|users| !users.is_empty());
+    if host.has_workloads && limits_users && configuration.get("workload.engine").is_none() {
+        host.notes.push(
+            "no containers, since workload.users would not limit them. To allow them, set workload.engine".to_owned(),
+        );
+    } else if host.has_workloads {
         let docker = docker::plan(facts, wanted.installs_docker);
         let engine = configuration.get("workload.engine");
         host.has_compose = docker.has_compose || configuration.get("workload.compose").is_some();

@@ -108,7 +108,9 @@ pub(super) fn plan(wanted: &Wanted, plan: &Plan, here: &[String], style: Style) 
     if ports::are_checked(plan) {
         notes.push("Before any host joins, the hosts try each other's ports. No firewall is changed".to_owned());
     }
-    if plan.named().any(|host| host.is_new() && host.has_workloads) {
+    let gains_workloads =
+        |host: &Host| host.is_new() || host.edits().iter().any(|edit| edit.key.starts_with("workload."));
+    if plan.named().any(|host| host.has_workloads && gains_workloads(host)) {
         notes.push("Whoever administers the cluster can run any program as root on these hosts".to_owned());
     }
     let with = |fact: &str| {

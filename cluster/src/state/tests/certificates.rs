@@ -265,6 +265,15 @@ fn a_retired_account_is_kept_until_the_next_order_has_deactivated_it() {
 }
 
 #[test]
+fn a_recovery_retires_the_account_that_the_lost_control_nodes_had() {
+    let mut fleet = Fleet::with_acme();
+    let order = fleet.begin_order(SHOP);
+    fleet.done(advance(order, Progress::Account(sealed(1, 99))));
+    fleet.state.distrust_lost_controls(WallTime(fleet.at));
+    assert!(fleet.state.certificates.is_account_outdated);
+}
+
+#[test]
 fn an_order_waits_for_each_node_that_the_authority_may_ask() {
     let mut fleet = Fleet::with_acme();
     fleet.serve(&[(3, "https://shop.test"), (4, "https://shop.test")]);

@@ -183,3 +183,21 @@ fn only_a_flag_replaces_a_value_of_the_operator() {
     let (set, notes) = edits(&wanted(), "tcp 01BB;holder tcp 443 nginx");
     assert!(!set.contains("http.") && notes.contains("nginx listens on port 443"), "{set}, {notes}");
 }
+
+#[test]
+fn a_host_of_the_context_gets_no_vote_by_its_own_word() {
+    let peer = |name, id| Seen { is_named: false, ..host(name, &member(name, id, "ff", true)) };
+    let hosts = [host("c", ""), peer("a", 1), peer("plain", 2), peer("removed", 3)];
+    let mut roster = roster(&[("a", true), ("plain", false)]);
+    roster.nodes[1].role = Role::Node;
+    let plan = plan(&wanted(), &hosts, Some(&roster)).unwrap();
+    assert_eq!(summary(&plan), "c control Program Configure Join Start; a control; plain node");
+}
+
+#[test]
+fn a_host_that_limits_users_gets_no_engine_unasked() {
+    let plan = plan(&wanted(), &[host("a", &configured("[workload]\nusers = \"nobody\""))], None).unwrap();
+    let host = &plan.hosts[0];
+    assert!(!host.has_engine && host.edits().iter().all(|edit| edit.key != "workload.engine"), "{plan:?}");
+    assert!(host.notes.concat().contains("no containers"), "{plan:?}");
+}
