@@ -150,8 +150,11 @@ impl ApiState {
         let name = &self.context().name;
         let addresses: Vec<String> = self.context().stored_identity().controls.into_values().collect();
         let message = format!("{name} is not a control node, and this command needs one");
-        Failure::refused("NOT_CONTROL", message)
-            .hint(format!("Run the command on a control node; they are at {}", addresses.join(", ")))
+        let mut hint = format!("Run the command on a control node; they are at {}", addresses.join(", "));
+        if self.control().connections().is_empty() {
+            hint = format!("{hint}. None of them answers {name} now, so first make sure that they run");
+        }
+        Failure::refused("NOT_CONTROL", message).hint(hint)
     }
 
     /// The agreed state with everything that was acknowledged before, or with a warning that it may be older.

@@ -53,9 +53,11 @@ pub struct Status {
 
 pub(super) fn status(context: &RelaysContext, input: &StatusInput<'_>) -> Status {
     let links = local::links(context, input);
+    // The agreed state has no links to replicas either.
+    let own_link_count = links.iter().filter(|link| !link.id.leads_to_replica()).count();
     Status {
         relays: pool::relays(context, input),
-        link_count: input.agreed.as_ref().map_or(links.len(), |state| state.links.len()),
+        link_count: input.agreed.as_ref().map_or(own_link_count, |state| state.links.len()),
         links,
         flows: flows::flows(context, input),
         circuits: local::circuits(context, input),

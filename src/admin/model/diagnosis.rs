@@ -167,7 +167,10 @@ fn at_once(overview: &Overview, check: &str) -> Option<String> {
             "sessions with a relay or a control node are down on",
         ),
         "flows" => (
-            |card| card.current().is_some_and(|it| it.circuits.iter().any(|circuit| circuit.stranded)),
+            |card| {
+                let mut circuits = card.current().into_iter().flat_map(|stats| &stats.circuits);
+                circuits.any(|circuit| circuit.stranded && circuit.flows > 0)
+            },
             "flows wait for a relay on",
         ),
         _ => return None,

@@ -108,7 +108,7 @@ fn describe(input: &StatusInput<'_>, cause: &Cause, consumer: NodeId, target: No
         Cause::Silent(node) => format!("{} does not report to the control nodes", input.name(*node)),
         Cause::NoPath(None) => format!("there is no circuit between {from} and {to}"),
         Cause::NoPath(Some(reason)) => format!("there is no circuit between {from} and {to} ({reason})"),
-        Cause::NoRelay => format!("no relay carries the circuit between {from} and {to}, so its flows wait"),
+        Cause::NoRelay => format!("no relay carries the circuit between {from} and {to}"),
     }
 }
 

@@ -43,7 +43,8 @@ impl View<'_> {
             None if spares.is_empty() => "it stops, since no node off their hosts is ready to take it over".to_owned(),
             Some(_) if spares.is_empty() => "it keeps running, but no other node could take it over".to_owned(),
             Some(holder) if voters.len() == needed && voters.contains(&holder) => {
-                format!("it keeps running, but a takeover would lack the vote of {}", self.input.name(holder))
+                let name = self.input.name(holder);
+                format!("it keeps running, but if {name} dies too, too few voting relays are left for a takeover")
             }
             _ => return (spares, None),
         };
