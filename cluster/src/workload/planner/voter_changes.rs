@@ -75,13 +75,14 @@ impl Planner {
 
         let working = self.working_voters(now, name, record);
         // An even number of voters needs one more vote than the odd number below it, and is only a step on the way.
-        if present.len().is_multiple_of(2)
-            && let Some(idle) = present
-                .iter()
-                .filter(|relay| !working.contains(relay))
-                .min_by_key(|relay| voters::contains(&fit, **relay))
-        {
-            return Some(Change::VoterRemoved(VoterId::of(*idle)));
+        if present.len().is_multiple_of(2) {
+            // A fit voter that does not work would count as a repair. So it goes first while another relay can be tried.
+            let has_other_relay = usable.iter().any(|relay| !present.contains(&relay.id));
+            let goes_first = |relay: &&NodeId| voters::contains(&fit, **relay) == has_other_relay;
+            let idle: Vec<&NodeId> = present.iter().filter(|relay| !working.contains(relay)).collect();
+            if let Some(leaving) = idle.iter().copied().find(goes_first).or(idle.first().copied()) {
+                return Some(Change::VoterRemoved(VoterId::of(*leaving)));
+            }
         }
         if present.len() <= best.len().max(VOTERS_MIN) {
             let next = best.iter().find(|relay| !present.contains(&relay.id))?;

@@ -86,3 +86,10 @@ fn a_voter_that_most_nodes_do_not_reach_is_replaced() {
     fleet.planner.agreed.unreachable.insert(NodeId(2));
     assert_eq!(settle(&mut fleet, &[]), [1, 3, 4]);
 }
+
+#[test]
+fn a_dead_voter_is_replaced_by_a_relay_that_the_holder_reaches() {
+    let mut fleet = Fleet::new(5, 5, workload(1..=3));
+    fleet.unreached = vec![4];
+    assert_eq!(settle(&mut fleet, &[3]), [1, 2, 5]);
+}
