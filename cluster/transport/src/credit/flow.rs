@@ -88,7 +88,7 @@ impl FlowCredit {
 
     /// Counts bytes that this end sends.
     pub fn note_sent(&self, bytes: usize, carrier: Carrier) {
-        if carrier == Carrier::Circuit && bytes < FLOW_MESSAGE_BYTES {
+        if carrier == Carrier::Circuit && (1..FLOW_MESSAGE_BYTES).contains(&bytes) {
             self.circuit.account.sent_messages.fetch_add(1, Ordering::Relaxed);
         }
         let state = &mut *self.lock();

@@ -12,11 +12,14 @@ use std::{
 };
 
 use bytes::Bytes;
-use postroad_cluster::limits::{FLOW_MESSAGE_BYTES, FLOW_READ_BYTES};
+use postroad_cluster::limits::{FLOW_MESSAGE_BYTES, TRUNK_READ_BYTES};
 use tokio::sync::{AcquireError, OwnedSemaphorePermit};
 
 use super::source::Source;
 use crate::network::TcpRead as _;
+
+/// The room that a flow waits for: the largest read, since one that was meant for a trunk may go to the stream.
+const TURN_BYTES: usize = TRUNK_READ_BYTES;
 
 /// Whether a flow may read.
 #[derive(Default)]
@@ -53,7 +56,7 @@ impl Turn {
         if matches!(self, Self::Needed)
             && let Some(room) = source.circuit_room()
         {
-            let permits = source.permits_for(FLOW_READ_BYTES) as u32;
+            let permits = source.permits_for(TURN_BYTES) as u32;
             *self = Self::Awaited(Box::pin(Arc::clone(room).acquire_many_owned(permits)));
         }
         if let Self::Awaited(turn) = self {
@@ -65,8 +68,7 @@ impl Turn {
     /// As [`Source::read_chunk`], and `WouldBlock` also if the flow must wait for its turn.
     pub(super) fn read(&mut self, source: &mut Source, bytes_max: usize) -> io::Result<Bytes> {
         let Some(room) = source.circuit_room() else { return source.read_chunk(bytes_max) };
-        let has_room =
-            matches!(self, Self::Granted(_)) || room.available_permits() >= source.permits_for(FLOW_READ_BYTES);
+        let has_room = matches!(self, Self::Granted(_)) || room.available_permits() >= source.permits_for(TURN_BYTES);
         if !has_room && !matches!(self, Self::Unneeded) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
@@ -76,7 +78,7 @@ impl Turn {
             return Ok(bytes);
         }
         *self = Self::Needed;
-        let permits = source.permits_for(bytes.len().min(FLOW_READ_BYTES));
+        let permits = source.permits_for(bytes.len());
         let taken = match turn {
             Self::Granted(mut room) => room.split(permits),
             _ => source.circuit_room().and_then(|room| Arc::clone(room).try_acquire_many_owned(permits as u32).ok()),
