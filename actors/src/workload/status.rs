@@ -288,6 +288,7 @@ impl View<'_> {
     fn voter(&self, name: &Name, voter: VoterId) -> VoterStatus {
         let vote = self.input.reports.get(&voter.relay()).map(|report| report.workloads.votes.get(name));
         let obstacle = match vote {
+            None if !self.planner.agreed.nodes.contains_key(&voter.relay()) => Some("it was removed"),
             None => Some("it is unreachable"),
             Some(None) => Some("it does not know the workload yet"),
             Some(Some(_)) => None,

@@ -154,8 +154,10 @@ impl Answers {
     /// Follows the node's snapshot.
     pub fn follow(&mut self, view: Option<&TrialView>) {
         let ended = self.trial.take_if(|trial| view.is_none_or(|view| view.entry != trial.view.entry));
-        // The errors that an update has mended must not excuse those of the next one.
-        if let Some(tried) = ended.map(|trial| trial.tried()).filter(|tried| self.before.excess(*tried) > 0) {
+        // The errors that an update has mended must not excuse those of the next one. Without visitors, it may have.
+        if let Some(tried) = ended.map(|trial| trial.tried())
+            && (tried.all == 0 || self.before.excess(tried) > 0)
+        {
             self.before = tried;
         }
         if let Some(view) = view {
@@ -262,6 +264,14 @@ mod tests {
         let mut ingress = Ingress::default();
         ingress.gets(TRIED, (400, 400)).tries(1).gets(TRIED, (0, 20)).tries(2).gets(TRIED, (10, 10));
         assert!(ingress.fails(10));
+    }
+
+    #[test]
+    fn old_errors_excuse_nothing_after_a_trial_without_visitors() {
+        let mut ingress = Ingress::default();
+        ingress.gets(TRIED, (56, 56)).tries(1).answers.follow(None);
+        ingress.gets(TRIED, (0, 228)).tries(2).gets(TRIED, (20, 100));
+        assert!(ingress.fails(100));
     }
 
     #[test]
