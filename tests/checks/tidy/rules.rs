@@ -304,8 +304,8 @@ pub(crate) const ORDER: &[Order] = &[
     Order {
         source: "cluster/transport/src/",
         layers: &[
-            "address congestion credit datagram_queue mutation network packet tls",
-            "delivery",
+            "address congestion datagram_queue mutation network packet tls",
+            "credit delivery",
             "connection lane proxy_header refusal resend_buffer splice tcp_fallback writable",
             "flow node_socket switch",
             "runtime",

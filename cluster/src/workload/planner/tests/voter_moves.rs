@@ -91,5 +91,6 @@ fn a_voter_that_most_nodes_do_not_reach_is_replaced() {
 fn a_dead_voter_is_replaced_by_a_relay_that_the_holder_reaches() {
     let mut fleet = Fleet::new(5, 5, workload(1..=3));
     fleet.unreached = vec![4];
+    assert_eq!(fleet.after(599, &[3], 1, HELD), None);
     assert_eq!(settle(&mut fleet, &[3]), [1, 2, 5]);
 }
