@@ -353,7 +353,7 @@ impl DatabaseBalancer {
 
     /// Some evidence has expired. Probes that are missed exclude a node before that, so none may have run.
     fn expired(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
-        let before = self.routing.write.as_ref().ok().map(|target| target.node.clone());
+        let before = self.routed_primary();
         if !self.decide(now, effects) {
             return;
         }
@@ -361,6 +361,21 @@ impl DatabaseBalancer {
             self.close_writes(effects);
         } else {
             self.doubted = before;
+        }
+    }
+
+    fn routed_primary(&self) -> Option<String> {
+        self.routing.write.as_ref().ok().map(|target| target.node.clone())
+    }
+
+    /// Writes no longer go to `before`. After this balancer has stood still, the result of a probe may arrive before the
+    /// timer of the evidence, and must then close no more than that would.
+    fn leave_primary(&mut self, now: MonotonicTime, before: Option<String>, effects: &mut Vec<Effect>) {
+        let is_stale = |node: &String| matches!(self.facts(now).known(node), Err(choice::NodeExclusion::Stale { .. }));
+        if self.routing.write.is_err() && before.as_ref().is_some_and(is_stale) {
+            self.doubted = before;
+        } else {
+            self.close_writes(effects);
         }
     }
 
@@ -467,7 +482,10 @@ impl Behavior for DatabaseBalancer {
                     let was_starting = !self.unheard.is_empty();
                     self.probed(now, &node, *outcome);
                     self.follow(now, &node);
-                    if self.decide(now, effects) || self.is_doubt_settled(&node, was_starting) {
+                    let before = self.routed_primary();
+                    if self.decide(now, effects) {
+                        self.leave_primary(now, before, effects);
+                    } else if self.is_doubt_settled(&node, was_starting) {
                         self.close_writes(effects);
                     }
                 }
@@ -475,8 +493,9 @@ impl Behavior for DatabaseBalancer {
             Event::EvidenceExpired => self.expired(now, effects),
             Event::Agreed { epochs } => {
                 self.agree(epochs);
+                let before = self.routed_primary();
                 if self.decide(now, effects) {
-                    self.close_writes(effects);
+                    self.leave_primary(now, before, effects);
                 }
             }
             Event::Asked { reply } => self.reply(now, reply, effects),

@@ -457,6 +457,16 @@ fn a_node_that_cannot_be_reached_is_excluded_at_the_third_failure() {
     assert_eq!(lines(&effects), ["node a is healthy: primary, epoch 1", "writes go to a, epoch 1 (generation 3)"]);
 }
 
+#[test]
+fn a_probe_that_a_pause_has_caught_closes_nothing_either() {
+    for (node, outcome) in [("a", failed(ProbeErrorKind::Refused)), ("b", secondary("b", 1))] {
+        let mut balancer = settled();
+        assert_eq!(closed(&probed(&mut balancer, 9_000, node, outcome)), None, "{node}");
+        assert_eq!(closed(&on(&mut balancer, 9_000, Event::EvidenceExpired)), None, "{node}");
+        assert_eq!(closed(&probed(&mut balancer, 9_300, "a", primary("a", 1))), Some(Some("a")), "all but those to a");
+    }
+}
+
 // Without any probe a node's state is unknown at the age limit. That is no fault of the node, so its clients are closed
 // only once a probe has told.
 #[test]
