@@ -6,6 +6,7 @@
 //! | what a probe finds | [`evidence`] |
 //! | the configuration | [`settings`] |
 //! | which node is the primary, and why there is none | [`choice`] |
+//! | when write connections are closed | `closing` |
 //! | which nodes take reads, and why not | [`reads`] |
 //! | how far replicas are behind | [`lag`] |
 //! | what a restart does not forget | [`memory`] |
@@ -16,6 +17,7 @@
 //! | how a new worker's balancer goes on from the last one | [`succession`] |
 
 pub mod choice;
+mod closing;
 pub mod event;
 pub mod evidence;
 pub mod lag;
@@ -328,55 +330,6 @@ impl DatabaseBalancer {
             effects.push(Effect::ExpireAt { at });
         }
         moved
-    }
-
-    /// Closes the write connections to all nodes that are not the primary.
-    fn close_writes(&mut self, effects: &mut Vec<Effect>) {
-        self.doubted = None;
-        if self.settings.close_rw_on_primary_change {
-            let (but, why) = match &self.routing.write {
-                Ok(target) => (Some(target.node.clone()), format!("the primary is {} now", target.node)),
-                Err(why) => (None, why.to_string()),
-            };
-            effects.push(Effect::CloseWrites { but, why });
-        }
-    }
-
-    /// Whether the latest probe, of `node`, has settled what became of the primary while this balancer stood still.
-    /// `was_starting` says that some first probes were outstanding before it.
-    fn is_doubt_settled(&self, node: &str, was_starting: bool) -> bool {
-        let Some(doubted) = self.doubted.as_ref().filter(|_| self.unheard.is_empty()) else { return false };
-        let Some(evidence) = self.evidence.get(doubted) else { return true };
-        (doubted == node || was_starting)
-            && (evidence.failures == 0 || evidence.failures >= self.settings.unhealthy_after)
-    }
-
-    /// Some evidence has expired. Probes that are missed exclude a node before that, so none may have run.
-    fn expired(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
-        let before = self.routed_primary();
-        if !self.decide(now, effects) {
-            return;
-        }
-        if self.routing.write.is_ok() {
-            self.close_writes(effects);
-        } else {
-            self.doubted = before;
-        }
-    }
-
-    fn routed_primary(&self) -> Option<String> {
-        self.routing.write.as_ref().ok().map(|target| target.node.clone())
-    }
-
-    /// Writes no longer go to `before`. After this balancer has stood still, the result of a probe may arrive before the
-    /// timer of the evidence, and must then close no more than that would.
-    fn leave_primary(&mut self, now: MonotonicTime, before: Option<String>, effects: &mut Vec<Effect>) {
-        let is_stale = |node: &String| matches!(self.facts(now).known(node), Err(choice::NodeExclusion::Stale { .. }));
-        if self.routing.write.is_err() && before.as_ref().is_some_and(is_stale) {
-            self.doubted = before;
-        } else {
-            self.close_writes(effects);
-        }
     }
 
     fn route(&self, now: MonotonicTime, generation: u64, write: Result<Target, NoPrimary>) -> Routing {

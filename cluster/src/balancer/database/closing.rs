@@ -1,0 +1,56 @@
+//! When write connections are closed: once a probe has told, and never only because this balancer stood still.
+
+use postroad_core::time::MonotonicTime;
+
+use super::{DatabaseBalancer, Effect, choice::NodeExclusion};
+
+impl DatabaseBalancer {
+    /// Closes the write connections to all nodes that are not the primary.
+    pub(super) fn close_writes(&mut self, effects: &mut Vec<Effect>) {
+        self.doubted = None;
+        if self.settings.close_rw_on_primary_change {
+            let (but, why) = match &self.routing.write {
+                Ok(target) => (Some(target.node.clone()), format!("the primary is {} now", target.node)),
+                Err(why) => (None, why.to_string()),
+            };
+            effects.push(Effect::CloseWrites { but, why });
+        }
+    }
+
+    /// Whether the latest probe, of `node`, has settled what became of the primary while this balancer stood still.
+    /// `was_starting` says that some first probes were outstanding before it.
+    pub(super) fn is_doubt_settled(&self, node: &str, was_starting: bool) -> bool {
+        let Some(doubted) = self.doubted.as_ref().filter(|_| self.unheard.is_empty()) else { return false };
+        let Some(evidence) = self.evidence.get(doubted) else { return true };
+        (doubted == node || was_starting)
+            && (evidence.failures == 0 || evidence.failures >= self.settings.unhealthy_after)
+    }
+
+    /// Some evidence has expired. Probes that are missed exclude a node before that, so none may have run.
+    pub(super) fn expired(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
+        let before = self.routed_primary();
+        if !self.decide(now, effects) {
+            return;
+        }
+        if self.routing.write.is_ok() {
+            self.close_writes(effects);
+        } else {
+            self.doubted = before;
+        }
+    }
+
+    pub(super) fn routed_primary(&self) -> Option<String> {
+        self.routing.write.as_ref().ok().map(|target| target.node.clone())
+    }
+
+    /// Writes no longer go to `before`. After this balancer has stood still, the result of a probe may arrive before the
+    /// timer of the evidence, and must then close no more than that would.
+    pub(super) fn leave_primary(&mut self, now: MonotonicTime, before: Option<String>, effects: &mut Vec<Effect>) {
+        let is_stale = |node: &String| matches!(self.facts(now).known(node), Err(NodeExclusion::Stale { .. }));
+        if self.routing.write.is_err() && before.as_ref().is_some_and(is_stale) {
+            self.doubted = before;
+        } else {
+            self.close_writes(effects);
+        }
+    }
+}
