@@ -92,7 +92,8 @@ fn a_plain_node_counts_only_its_links_and_says_that_no_control_node_answers() {
     let _turn = turn::shared();
     let mut hosts = five_hosts();
     add_workload(&hosts);
-    let (listen, target) = (free_port(), free_port());
+    let listen = free_port();
+    let target = free_port();
     hosts.say(0, &format!("link add db --from web-3=127.0.0.1:{listen} --to web-4=127.0.0.1:{target}")).done();
     hosts.say(0, &format!("workload set api --from web-4=127.0.0.1:{}", free_port())).done();
     let has_both_kinds = |status: &serde_json::Value| status["links"].as_array().is_some_and(|links| links.len() > 1);

@@ -20,7 +20,10 @@ impl DatabaseBalancer {
     /// Whether the latest probe, of `node`, has settled what became of the primary while this balancer stood still.
     /// `was_starting` says that some first probes were outstanding before it.
     pub(super) fn is_doubt_settled(&self, node: &str, was_starting: bool) -> bool {
-        let Some(doubted) = self.doubted.as_ref().filter(|_| self.unheard.is_empty()) else { return false };
+        if !self.unheard.is_empty() {
+            return false;
+        }
+        let Some(doubted) = &self.doubted else { return false };
         let Some(evidence) = self.evidence.get(doubted) else { return true };
         (doubted == node || was_starting)
             && (evidence.failures == 0 || evidence.failures >= self.settings.unhealthy_after)
