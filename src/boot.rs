@@ -31,7 +31,7 @@ use postroad_cluster::{
     id::Name,
     refusal::{Kind, Refusal},
 };
-use postroad_core::{level::Level, time::Clock};
+use postroad_core::{level::Level, planted, time::Clock};
 use postroad_host::{
     config::{Config, Loaded},
     output::{errors::Failure, shell::quoted_path},
@@ -316,6 +316,9 @@ async fn run_until_stopped(
     let node = Arc::new(node.map_err(|error| start_failure(&error, config))?);
     let context = node.context();
     tracing::info!(cluster = %context.cluster, node = %context.name, id = %context.me, "node started");
+    if planted::POSSIBLE {
+        tracing::debug!("{}", planted::NOTICE);
+    }
     let (stop, left) = StopSignal::new();
     let departure = stop.departure(left, node.control().removed());
     let mut serving = match api::server::serve(

@@ -19,7 +19,7 @@ pub mod id;
 pub mod invariant;
 pub mod limits;
 pub mod media;
-#[cfg(feature = "mutations")]
+#[doc(hidden)]
 pub mod mutation;
 pub mod node;
 pub mod printable;

@@ -3,6 +3,8 @@
 
 use std::cell::Cell;
 
+use postroad_core::planted;
+
 thread_local! {
     static CAPACITY_IGNORED: Cell<bool> = const { Cell::new(false) };
     static GOODBYES_UNGUARDED: Cell<bool> = const { Cell::new(false) };
@@ -23,7 +25,7 @@ pub fn accept_stale_goodbyes(on: bool) {
 }
 
 pub(crate) fn accepts_stale_goodbyes() -> bool {
-    GOODBYES_UNGUARDED.get()
+    planted::read(&GOODBYES_UNGUARDED)
 }
 
 /// Makes relays ignore all changes of policies and revocations.
@@ -32,7 +34,7 @@ pub fn ignore_policy_updates(on: bool) {
 }
 
 pub(crate) fn ignores_policy_updates() -> bool {
-    RELAYS_DEAF.get()
+    planted::read(&RELAYS_DEAF)
 }
 
 /// Makes a replica's node overlook every request on a connection but the first.
@@ -42,7 +44,7 @@ pub fn overlook_requests(on: bool) {
 }
 
 pub(crate) fn overlooks_requests() -> bool {
-    REQUESTS_OVERLOOKED.get()
+    planted::read(&REQUESTS_OVERLOOKED)
 }
 
 /// Makes the ingress take any failure of a reused connection for a sign that the request has not arrived.
@@ -52,7 +54,7 @@ pub fn resend_after_reuse(on: bool) {
 }
 
 pub(crate) fn resends_after_reuse() -> bool {
-    RESENT_AFTER_REUSE.get()
+    planted::read(&RESENT_AFTER_REUSE)
 }
 
 /// Attaches a detached flow without comparing what its ends have sent and received.
@@ -61,7 +63,7 @@ pub fn ignore_positions(on: bool) {
 }
 
 pub(crate) fn ignores_positions() -> bool {
-    POSITIONS_IGNORED.get()
+    planted::read(&POSITIONS_IGNORED)
 }
 
 /// Makes the leader place replicas by their number alone.
@@ -71,7 +73,7 @@ pub fn ignore_capacity(on: bool) {
 }
 
 pub(crate) fn ignores_capacity() -> bool {
-    CAPACITY_IGNORED.get()
+    planted::read(&CAPACITY_IGNORED)
 }
 
 /// Makes spares and their voters overlook a spare that has stepped in already.
@@ -81,7 +83,7 @@ pub fn ignore_stand_ins(on: bool) {
 }
 
 pub(crate) fn ignores_stand_ins() -> bool {
-    STAND_INS_IGNORED.get()
+    planted::read(&STAND_INS_IGNORED)
 }
 
 /// Makes an owner that has lost its record or its files start and send anyway.
@@ -91,7 +93,7 @@ pub fn forget_lost_data(on: bool) {
 }
 
 pub(crate) fn forgets_lost_data() -> bool {
-    LOST_DATA_FORGOTTEN.get()
+    planted::read(&LOST_DATA_FORGOTTEN)
 }
 
 /// Makes a node that runs late give its peers no longer than usual.
@@ -101,7 +103,7 @@ pub fn ignore_lateness(on: bool) {
 }
 
 pub(crate) fn ignores_lateness() -> bool {
-    LATENESS_IGNORED.get()
+    planted::read(&LATENESS_IGNORED)
 }
 
 /// A defect in how a leader treats the order of a certificate that another node has begun.
@@ -121,7 +123,7 @@ pub fn break_orders(fault: Option<OrderFault>) {
 }
 
 pub(crate) fn order_fault() -> Option<OrderFault> {
-    ORDER_FAULT.get()
+    planted::read(&ORDER_FAULT)
 }
 
 /// A defect in rollouts.
@@ -143,5 +145,5 @@ pub fn break_rollouts(fault: Option<RolloutFault>) {
 }
 
 pub(crate) fn has(fault: RolloutFault) -> bool {
-    ROLLOUT_FAULT.get() == Some(fault)
+    planted::read(&ROLLOUT_FAULT) == Some(fault)
 }

@@ -159,7 +159,7 @@ fn main() -> ExitCode {
 
 fn scenario(seed: u64, options: Options) -> Result<Scenario, String> {
     if options.mutation.is_some() && !Mutation::POSSIBLE {
-        return Err("this build has no mutations; build it with --features mutations".to_owned());
+        return Err("this build has no mutations; build it without --release, or with --features mutations".to_owned());
     }
     let mut scenario = Scenario::draw(seed, options.mutation);
     if options.no_faults {

@@ -1,5 +1,5 @@
-//! Mutations: defects in the code, turned on at run time in a build with the feature `mutations`, to prove that the
-//! checks find them.
+//! Mutations: defects in the code, turned on at run time to prove that the checks find them. A release build has them
+//! only with the feature `mutations`.
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
@@ -70,11 +70,10 @@ pub enum Mutation {
 
 impl Mutation {
     /// Whether this build has mutations.
-    pub const POSSIBLE: bool = cfg!(feature = "mutations");
+    pub const POSSIBLE: bool = postroad_core::planted::POSSIBLE;
 }
 
 /// Turns a mutation on for this thread, which is one world, and all others off.
-#[cfg(feature = "mutations")]
 pub fn apply(mutation: Option<Mutation>) {
     use postroad_cluster::mutation::{OrderFault, RolloutFault};
     use postroad_copier::mutation::CopyFault;
@@ -118,7 +117,3 @@ pub fn apply(mutation: Option<Mutation>) {
     postroad_transport::mutation::trust_lane_ends(mutation == Some(Mutation::UnsealedEnd));
     postroad_transport::mutation::acknowledge_early(mutation == Some(Mutation::EarlyAck));
 }
-
-/// This build has no mutations.
-#[cfg(not(feature = "mutations"))]
-pub const fn apply(_mutation: Option<Mutation>) {}

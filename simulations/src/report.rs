@@ -92,13 +92,10 @@ impl fmt::Display for Report {
 /// The one line that runs a seed again.
 #[must_use]
 pub fn replay(scenario: &Scenario) -> String {
-    let (features, mutation) = match scenario.mutation {
-        Some(mutation) => {
-            let name =
-                clap::ValueEnum::to_possible_value(&mutation).map_or_else(String::new, |it| it.get_name().to_owned());
-            (" --features mutations", format!(" --mutation {name}"))
-        }
-        None => ("", String::new()),
-    };
-    format!("cargo run --release -p postroad-simulations{features} -- replay {}{mutation}", scenario.seed)
+    let mut command = format!("cargo run --bin simulations -- replay {}", scenario.seed);
+    if let Some(mutation) = scenario.mutation.as_ref().and_then(clap::ValueEnum::to_possible_value) {
+        command.push_str(" --mutation ");
+        command.push_str(mutation.get_name());
+    }
+    command
 }

@@ -1,6 +1,10 @@
 //! Deliberate faults, with which tests prove that their checks find them. The switch is per thread, since one thread is
 //! one simulated world.
 
+use std::cell::Cell;
+
+use postroad_core::planted;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CopyFault {
     /// The last pass reads while the program runs.
@@ -21,22 +25,14 @@ pub enum CopyFault {
     OldTermAccepted,
 }
 
-#[cfg(feature = "mutations")]
 thread_local! {
-    static PLANTED: std::cell::Cell<Option<CopyFault>> = const { std::cell::Cell::new(None) };
+    static PLANTED: Cell<Option<CopyFault>> = const { Cell::new(None) };
 }
 
-#[cfg(feature = "mutations")]
 pub fn plant(fault: Option<CopyFault>) {
     PLANTED.set(fault);
 }
 
-#[cfg(feature = "mutations")]
 pub(crate) fn is_planted(fault: CopyFault) -> bool {
-    PLANTED.get() == Some(fault)
-}
-
-#[cfg(not(feature = "mutations"))]
-pub(crate) const fn is_planted(_fault: CopyFault) -> bool {
-    false
+    planted::read(&PLANTED) == Some(fault)
 }

@@ -29,6 +29,8 @@ pub mod collect;
 pub mod context;
 pub mod level;
 pub mod limits;
+#[doc(hidden)]
+pub mod planted;
 pub mod recording;
 pub mod retry;
 pub mod supervision;

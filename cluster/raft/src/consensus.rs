@@ -124,14 +124,8 @@ impl Consensus {
         level::check_level(&store, &state, reads)?;
         runtime::prepare(&entropy);
         let terms = Arc::new(TermHistory::new());
-        let log = RaftLog {
-            me,
-            store,
-            terms: Arc::clone(&terms),
-            observer: observer.clone(),
-            #[cfg(feature = "mutations")]
-            unsynced_vote: Arc::default(),
-        };
+        let log =
+            RaftLog { me, store, terms: Arc::clone(&terms), observer: observer.clone(), unsynced_vote: Arc::default() };
         let is_behind = log.begin().and_then(|()| catching_up::begins_behind(&log));
         config.enable_elect = !is_behind.map_err(|error| ConsensusError::Corrupt { found: error.to_string() })?;
         let state_machine = StateMachine::new(me, state, observer);

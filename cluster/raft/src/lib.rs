@@ -17,14 +17,14 @@
 //! | `types.rs`         | the library's types and their conversion to and from ours                             |
 //! | `runtime.rs`       | tasks, timers and random numbers, the same in production and simulation               |
 //! | `watch.rs`         | a value that others wait on, waking in order                                          |
-//! | `mutation.rs`      | deliberate faults for tests (feature `mutations`)                                     |
+//! | `mutation.rs`      | deliberate faults for tests                                                           |
 
 mod cause;
 mod consensus;
 mod error;
 mod level;
 mod log;
-#[cfg(feature = "mutations")]
+#[doc(hidden)]
 pub mod mutation;
 mod network;
 mod options;

@@ -35,7 +35,7 @@ pub(crate) struct RaftLog {
     pub(crate) store: LogStore,
     pub(crate) terms: Arc<TermHistory>,
     pub(crate) observer: Option<Arc<dyn Observer>>,
-    #[cfg(feature = "mutations")]
+    /// Only the planted defect of [`crate::mutation::skip_vote_sync`] puts a vote here.
     pub(crate) unsynced_vote: Arc<std::sync::Mutex<Option<Vec<u8>>>>,
 }
 
@@ -119,7 +119,6 @@ impl RaftLog {
         }
     }
 
-    #[cfg(feature = "mutations")]
     fn unsynced_vote(&self) -> std::sync::MutexGuard<'_, Option<Vec<u8>>> {
         self.unsynced_vote.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
@@ -193,7 +192,6 @@ impl RaftLogReader<Types> for RaftLog {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        #[cfg(feature = "mutations")]
         if let Some(bytes) = &*self.unsynced_vote() {
             return Ok(Some(types::vote(stored(bytes)?).map_err(|error| corrupt("the vote", error))?));
         }
@@ -215,7 +213,6 @@ impl RaftLogStorage<Types> for RaftLog {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let bytes = codec::encode(&types::vote_record(vote));
-        #[cfg(feature = "mutations")]
         if crate::mutation::skips_vote_sync() {
             *self.unsynced_vote() = Some(bytes);
             self.note(vote);
@@ -244,7 +241,6 @@ impl RaftLogStorage<Types> for RaftLog {
         I::IntoIter: OptionalSend,
     {
         let entries = entries.into_iter().map(|entry| (entry.log_id.index, types::entry_bytes(&entry))).collect();
-        #[cfg(feature = "mutations")]
         if let Some(vote) = self.unsynced_vote().take() {
             self.store.save_vote(vote, unawaited("vote")).map_err(failed)?;
         }

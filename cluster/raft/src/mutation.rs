@@ -3,6 +3,8 @@
 
 use std::cell::Cell;
 
+use postroad_core::planted;
+
 thread_local! {
     static VOTES_UNSYNCED: Cell<bool> = const { Cell::new(false) };
 }
@@ -13,5 +15,5 @@ pub fn skip_vote_sync(on: bool) {
 }
 
 pub(crate) fn skips_vote_sync() -> bool {
-    VOTES_UNSYNCED.get()
+    planted::read(&VOTES_UNSYNCED)
 }

@@ -216,7 +216,6 @@ impl Agenda {
     /// An order of this node is from before its restart. One from the future is from before a reset of the time.
     fn take_over(order: &Order, me: NodeId, now: WallTime) -> Step {
         let ends = order.began.after(ORDER_LEASE);
-        #[cfg(feature = "mutations")]
         let ends = match crate::mutation::order_fault() {
             Some(crate::mutation::OrderFault::Endless) => WallTime(u64::MAX),
             Some(crate::mutation::OrderFault::Hasty) => order.began,

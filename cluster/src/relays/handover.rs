@@ -24,7 +24,6 @@ impl Position {
     /// this condition loses and repeats no byte.
     #[must_use]
     pub fn meets(self, other: Self) -> bool {
-        #[cfg(feature = "mutations")]
         if crate::mutation::ignores_positions() {
             return true;
         }

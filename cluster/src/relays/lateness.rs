@@ -106,7 +106,6 @@ impl Lateness {
     /// How much longer than usual peers get now. Zero unless the node is late.
     #[must_use]
     pub fn grace(&self, now: MonotonicTime) -> Duration {
-        #[cfg(feature = "mutations")]
         if crate::mutation::ignores_lateness() {
             return Duration::ZERO;
         }

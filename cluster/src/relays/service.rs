@@ -199,7 +199,6 @@ impl Behavior for Relay {
     type Effect = Effect;
 
     fn on(&mut self, turn: Turn, event: Event, effects: &mut Vec<Effect>) {
-        #[cfg(feature = "mutations")]
         if crate::mutation::ignores_policy_updates() && self.ignores_change(&event, effects) {
             return;
         }
@@ -246,7 +245,6 @@ impl Relay {
     }
 
     /// With the mutation that ignores changes, refuses them all.
-    #[cfg(feature = "mutations")]
     fn ignores_change(&mut self, event: &Event, effects: &mut Vec<Effect>) -> bool {
         match event {
             Event::Policy { .. } | Event::Revoked { .. } => true,

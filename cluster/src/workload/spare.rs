@@ -130,7 +130,6 @@ impl SparesView {
     /// placed is not missed.
     fn has_vacancy(&self, spare: NodeId, stand_ins: &BTreeSet<NodeId>, lost: &BTreeSet<NodeId>) -> bool {
         let others = stand_ins.iter().filter(|other| **other != spare);
-        #[cfg(feature = "mutations")]
         let others = others.filter(|_| !crate::mutation::ignores_stand_ins());
         let left = self.replicas.iter().chain(others).filter(|node| !lost.contains(node)).count();
         left < self.replicas.len().min(self.wanted as usize)

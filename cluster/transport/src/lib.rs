@@ -11,7 +11,7 @@ pub mod endpoint;
 pub mod flow;
 pub mod join;
 pub mod lane;
-#[cfg(feature = "mutations")]
+#[doc(hidden)]
 pub mod mutation;
 pub mod network;
 pub mod node_socket;

@@ -3,6 +3,8 @@
 
 use std::cell::Cell;
 
+use postroad_core::planted;
+
 thread_local! {
     static RING_LAST: Cell<bool> = const { Cell::new(false) };
     static NONCE_TWICE: Cell<bool> = const { Cell::new(false) };
@@ -18,7 +20,7 @@ pub fn resend_after_new_packets(on: bool) {
 }
 
 pub(crate) fn resends_after_new_packets() -> bool {
-    RING_LAST.get()
+    planted::read(&RING_LAST)
 }
 
 /// Seals neighbouring records of a lane with the same nonce.
@@ -27,7 +29,7 @@ pub fn reuse_nonces(on: bool) {
 }
 
 pub(crate) fn reuses_nonces() -> bool {
-    NONCE_TWICE.get()
+    planted::read(&NONCE_TWICE)
 }
 
 /// Takes the end of a lane's connection for the end of its flow.
@@ -36,7 +38,7 @@ pub fn trust_lane_ends(on: bool) {
 }
 
 pub(crate) fn trusts_lane_ends() -> bool {
-    UNSEALED_END.get()
+    planted::read(&UNSEALED_END)
 }
 
 /// Acknowledges a record when it begins to arrive, before the application has it.
@@ -45,7 +47,7 @@ pub fn acknowledge_early(on: bool) {
 }
 
 pub(crate) fn acknowledges_early() -> bool {
-    EARLY_ACK.get()
+    planted::read(&EARLY_ACK)
 }
 
 /// Forgets what the application of a detached flow has not taken yet.
@@ -54,7 +56,7 @@ pub fn drop_pending_bytes(on: bool) {
 }
 
 pub(crate) fn drops_pending_bytes() -> bool {
-    PENDING_DROPPED.get()
+    planted::read(&PENDING_DROPPED)
 }
 
 /// Records an end of file that was held back for a handover as if the application had had it.
@@ -63,5 +65,5 @@ pub fn lose_ends_of_file(on: bool) {
 }
 
 pub(crate) fn loses_ends_of_file() -> bool {
-    END_LOST.get()
+    planted::read(&END_LOST)
 }

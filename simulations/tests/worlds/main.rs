@@ -16,7 +16,6 @@ mod control;
 mod data;
 mod disk;
 mod drain;
-mod first;
 mod flows;
 mod following;
 mod full_disk;

@@ -1,8 +1,7 @@
-//! Whole worlds: without faults nothing is found, with them nothing is found either, and one seed is one world.
+//! Whole worlds with faults, in which the checks must find nothing.
 
 use postroad_simulations::{
     deploys::Kind,
-    event_log::difference,
     faults::{Fault, ScheduledFault},
     run::run,
     scenario::Scenario,
@@ -10,30 +9,6 @@ use postroad_simulations::{
 
 fn timed(at_ms: u64, fault: Fault) -> ScheduledFault {
     ScheduledFault { at_ms, fault }
-}
-
-#[test]
-fn a_calm_world_is_healthy_and_its_trace_repeats() {
-    let scenario = Scenario { flows: 5, ..Scenario::without_faults(1, 5) };
-    let (one, other) = (run(&scenario, true), run(&scenario, true));
-    assert!(one.is_good(), "{one}");
-    assert!(one.bytes > 100_000 && one.flows >= 5, "{one}");
-    if let Some((line, here, there)) = difference(&one.event_log.text, &other.event_log.text) {
-        panic!("line {line} differs:\n{here:?}\n{there:?}");
-    }
-    assert_eq!(one.event_log.hash, other.event_log.hash);
-    let next = run(&Scenario { seed: 2, ..scenario }, false);
-    assert_ne!(next.event_log.hash, one.event_log.hash);
-}
-
-#[test]
-fn flows_outlive_their_relay_and_the_leader_comes_back() {
-    let faults = vec![
-        timed(1_000, Fault::Crash { host: 3, for_ms: 2_000 }),
-        timed(4_000, Fault::Election { for_ms: 1_500, voter_for_ms: 500 }),
-    ];
-    let report = run(&Scenario { flows: 5, faults, ..Scenario::without_faults(3, 8) }, false);
-    assert!(report.is_good(), "{report}");
 }
 
 #[test]

@@ -234,7 +234,7 @@ pub(crate) struct Order {
 pub(crate) const ORDER: &[Order] = &[
     Order {
         source: "cluster/core/src/",
-        layers: &["collect level limits time trace", "behavior codec context", "recording retry supervision"],
+        layers: &["collect level limits planted time trace", "behavior codec context", "recording retry supervision"],
         why: "time, traces and messages are of use without behaviors",
     },
     Order {

@@ -174,7 +174,6 @@ fn a_vote_is_given_once_also_after_a_crash() {
     });
 }
 
-#[cfg(feature = "mutations")]
 #[test]
 fn a_vote_that_is_not_synced_is_given_twice() {
     world(54, |mut world| async move {

@@ -24,7 +24,6 @@ pub(super) struct Graces {
 impl Circuit {
     /// Takes the answer that has just come through `relay`.
     pub(super) fn note_queues(&mut self, now: MonotonicTime, relay: NodeId) {
-        #[cfg(feature = "mutations")]
         if crate::mutation::ignores_lateness() {
             return;
         }

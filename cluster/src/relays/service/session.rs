@@ -102,7 +102,6 @@ impl Relay {
     fn replace(&mut self, old: u64, by: Generation, effects: &mut Vec<Effect>) {
         let reason = format!("the node has the newer session {by}");
         self.counters.replaced += 1;
-        #[cfg(feature = "mutations")]
         if crate::mutation::accepts_stale_goodbyes() {
             if let Some(known) = self.connections.get_mut(&old) {
                 known.session = None;
@@ -133,7 +132,6 @@ impl Relay {
         let Some(known) = self.connections.get(&connection) else { return };
         let node = known.node;
         let was_session = self.sessions.get(&node) == Some(&connection);
-        #[cfg(feature = "mutations")]
         let was_session = was_session || crate::mutation::accepts_stale_goodbyes();
         self.leave_connection(connection, reason, effects);
         if was_session {

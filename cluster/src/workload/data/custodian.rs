@@ -119,7 +119,6 @@ impl Custodian {
         let is_unchosen = view.ownership.outcome.as_ref().is_none_or(|outcome| outcome.failure.is_some());
         let is_former = own.is_some_and(|own| !matches!(own.role, DataRole::Owner { .. }));
         let own = own.filter(|own| own.role == DataRole::Owner { since });
-        #[cfg(feature = "mutations")]
         if crate::mutation::forgets_lost_data() {
             let failed = self.failed.as_ref().filter(|it| it.trouble.kind == TroubleKind::Lost);
             if failed.is_some() || own.is_none() && is_recorded {

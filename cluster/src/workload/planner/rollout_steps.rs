@@ -159,7 +159,6 @@ impl Planner {
         record: &WorkloadRecord,
         conditions: &Conditions<'_>,
     ) -> bool {
-        #[cfg(feature = "mutations")]
         if crate::mutation::has(crate::mutation::RolloutFault::Endless) && record.history.is_updating() {
             return false;
         }
@@ -249,7 +248,6 @@ impl Planner {
     ) -> Option<NodeId> {
         let policy = &record.spec.policy;
         let may_stop = replicas.serving.len() + policy.max_unavailable as usize > policy.replicas as usize;
-        #[cfg(feature = "mutations")]
         let may_stop = may_stop || crate::mutation::has(crate::mutation::RolloutFault::Hasty);
         let waits_for_proof = is_held_back(record) && has_first(record);
         let serves = |node: NodeId| replicas.serving.contains(&node);

@@ -139,7 +139,6 @@ impl Ledger {
 impl Planner {
     pub(super) fn new_ledger(&self, now: MonotonicTime) -> Ledger {
         let mut ledger = Ledger::default();
-        #[cfg(feature = "mutations")]
         if crate::mutation::ignores_capacity() {
             return ledger;
         }

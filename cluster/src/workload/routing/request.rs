@@ -80,7 +80,6 @@ impl RequestAttempts {
     /// Notes how the last try has ended. Returns nothing if that does not count as a try, so that the next follows.
     #[doc(hidden)]
     pub fn count_miss(&mut self, now: MonotonicTime, miss: Miss, is_reused: bool) -> Option<RequestFailure> {
-        #[cfg(feature = "mutations")]
         let miss = if is_reused && crate::mutation::resends_after_reuse() { Miss::Unsent } else { miss };
         // The replica has not had the request, and a new connection shows which one may get it.
         if is_reused && miss != Miss::Sent {

@@ -63,7 +63,6 @@ impl RequestStarts {
             has_begun |= begins && core::mem::replace(&mut self.has_had_request, true);
             bytes = &bytes[taken..];
         }
-        #[cfg(feature = "mutations")]
         if crate::mutation::overlooks_requests() {
             return false;
         }

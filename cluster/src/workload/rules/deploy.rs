@@ -80,7 +80,6 @@ pub(super) fn begin(
     if was_closed {
         renew_all(known, entry);
     }
-    #[cfg(feature = "mutations")]
     if crate::mutation::has(crate::mutation::RolloutFault::Unleased) && number > 1 && known.has_lease() {
         let candidates = known.lease.candidates.clone();
         super::end_lease(known);
@@ -348,7 +347,6 @@ fn fail(
         attempts.len() >= ROLLOUT_ATTEMPTS_MAX || !matches!(kind, FailureKind::Replica | FailureKind::NodeLost);
     match rollout.fallback {
         Some(fallback) if !is_rollback && (is_last || kind == FailureKind::Replica) => {
-            #[cfg(feature = "mutations")]
             let fallback =
                 if crate::mutation::has(crate::mutation::RolloutFault::BlindRollback) { number - 1 } else { fallback };
             let failed = known.history.revisions.iter_mut().filter(|revision| revision.number == number);

@@ -134,9 +134,7 @@ impl LocalEnd {
         if let Some(backlog) = &mut pending {
             backlog.make_contiguous();
         }
-        #[cfg(feature = "mutations")]
-        let pending = pending.filter(|_| !crate::mutation::drops_pending_bytes());
-        #[cfg(feature = "mutations")]
+        let pending = if crate::mutation::drops_pending_bytes() { None } else { pending };
         let is_shut = is_shut || crate::mutation::loses_ends_of_file();
         Self { tcp: Some(TcpStream { peer, read, write }), pending, is_shut, failure: failure.map(Box::new) }
     }

@@ -128,7 +128,6 @@ impl Receiving {
     pub(crate) async fn carry(&mut self, write: &mut dyn LaneOutlet, count: impl Fn(usize)) -> Result<(), LaneError> {
         self.apply();
         poll_fn(|context| {
-            #[cfg(feature = "mutations")]
             self.misbehave(context, write);
             let steps = [
                 self.read_message(context, write)?,
@@ -234,7 +233,6 @@ impl Receiving {
     }
 
     /// Does what a mutation wants, if one is on.
-    #[cfg(feature = "mutations")]
     fn misbehave(&mut self, context: &mut Context<'_>, write: &mut dyn TcpWrite) {
         use crate::mutation::{acknowledges_early, trusts_lane_ends};
         if trusts_lane_ends() && self.receiver.source() == Source::None && !self.receiver.is_complete() {

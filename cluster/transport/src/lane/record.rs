@@ -36,7 +36,6 @@ enum Kind {
 }
 
 fn nonce(kind: Kind, offset: u64) -> Nonce {
-    #[cfg(feature = "mutations")]
     let offset = if crate::mutation::reuses_nonces() { offset >> 12 } else { offset };
     let mut nonce = [kind as u8; 12];
     nonce[4..].copy_from_slice(&offset.to_be_bytes());

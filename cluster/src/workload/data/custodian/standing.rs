@@ -113,7 +113,6 @@ impl Standing {
         let is_intact = own.is_some_and(|own| own.role == DataRole::Owner { since: ownership.since })
             && self.has_checked(view)
             && passes;
-        #[cfg(feature = "mutations")]
         let is_intact = is_intact || crate::mutation::forgets_lost_data() && ownership.is_recorded;
         if ownership.owner != me || own.is_some_and(|own| own.term > ownership.term) {
             Some("another node owns the workload's data")

@@ -317,10 +317,7 @@ impl Inner {
             return Ok(());
         };
         let pending = self.resend_buffer.has_pending();
-        #[cfg(feature = "mutations")]
         let waits = (pending && !crate::mutation::resends_after_new_packets()) || self.hold > now;
-        #[cfg(not(feature = "mutations"))]
-        let waits = pending || self.hold > now;
         if !waits {
             self.counters.overtaken += u64::from(pending) * entry.datagrams() as u64;
             entry.set_header(&main.header);

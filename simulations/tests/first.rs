@@ -1,10 +1,15 @@
-//! The shortest world in which everything has to work: a cluster, two relays, a link, bytes, a relay that dies.
+//! The few short worlds that `cargo test` runs: a link outlives its relay, a leader is elected again, and one seed is one world.
+//! All others are in `worlds/`.
 
 use std::{future::poll_fn, io::IoSlice, net::SocketAddr, time::Duration};
 
 use postroad_cluster::id::Role;
 use postroad_simulations::{
+    event_log::difference,
+    faults::{Fault, ScheduledFault},
     network::PathCondition,
+    run::run,
+    scenario::Scenario,
     world::{HostPlan, World},
 };
 use postroad_transport::network::{Network, TcpStream};
@@ -68,4 +73,28 @@ fn bytes_go_through_a_relay_and_on_when_it_dies() {
             tokio::time::sleep(Duration::from_secs(10)).await;
         }
     });
+}
+
+#[test]
+fn a_calm_world_is_healthy_and_its_trace_repeats() {
+    let scenario = Scenario { flows: 5, ..Scenario::without_faults(1, 5) };
+    let (one, other) = (run(&scenario, true), run(&scenario, true));
+    assert!(one.is_good(), "{one}");
+    assert!(one.bytes > 100_000 && one.flows >= 5, "{one}");
+    if let Some((line, here, there)) = difference(&one.event_log.text, &other.event_log.text) {
+        panic!("line {line} differs:\n{here:?}\n{there:?}");
+    }
+    assert_eq!(one.event_log.hash, other.event_log.hash);
+    let next = run(&Scenario { seed: 2, ..scenario }, false);
+    assert_ne!(next.event_log.hash, one.event_log.hash);
+}
+
+#[test]
+fn flows_outlive_their_relay_and_the_leader_comes_back() {
+    let faults = vec![
+        ScheduledFault { at_ms: 1_000, fault: Fault::Crash { host: 3, for_ms: 2_000 } },
+        ScheduledFault { at_ms: 4_000, fault: Fault::Election { for_ms: 1_500, voter_for_ms: 500 } },
+    ];
+    let report = run(&Scenario { flows: 5, faults, ..Scenario::without_faults(3, 8) }, false);
+    assert!(report.is_good(), "{report}");
 }

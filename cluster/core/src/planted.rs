@@ -1,0 +1,19 @@
+//! Planted defects, with which tests prove that their checks find a fault. Each has a switch per thread, since one thread
+//! is one simulated world.
+//!
+//! The profile decides whether a build has them. A feature cannot: the program and the tests would need different ones, and
+//! so would compile every crate twice.
+
+use std::{cell::Cell, thread::LocalKey};
+
+/// Whether this build has planted defects. A release build has none, unless it asks for the feature `mutations`.
+pub const POSSIBLE: bool = cfg!(any(debug_assertions, feature = "mutations"));
+
+/// What a node logs if its build has planted defects. A test looks for these words in the packaged programs.
+pub const NOTICE: &str = "this build has the planted defects of the tests, which are all switched off";
+
+/// Reads the switch of a defect. Where none is possible, the result is a constant, and the compiler drops the defect.
+#[inline]
+pub fn read<T: Copy + Default>(switch: &'static LocalKey<Cell<T>>) -> T {
+    if POSSIBLE { switch.get() } else { T::default() }
+}
