@@ -1,36 +1,61 @@
-//! Who does it: the actors of a node, one tree of supervisors. A map; each file says its own part.
+//! The actors of a node, in one tree of supervisors.
 //!
-//! [`postroad_runtime`] says how an actor works. The tree of one node ([`start`] makes it; it starts from top to bottom,
-//! and stops the other way):
+//! [`postroad_runtime`] says how an actor works. Actors start from top to bottom, and stop in the opposite order. One
+//! that fails is restarted alone. An entry that ends with `/` is a supervisor, and the path of an actor names its
+//! supervisors, as in `node/links/link-1`. Every control node is also a relay.
 //!
 //! ```text
-//! node
-//! ├─ relay            relays only: sessions, registrations, channels, admissions
-//! ├─ sessions         ─ relay-N     one for each relay
-//! ├─ peers            ─ peer-N      one for each other node: circuits and channels
-//! ├─ links            ─ link-N      one for each link of this node
-//! ├─ leader           control nodes only: leases, readiness of relays, new members
-//! ├─ control          connections to control nodes
-//! ├─ judge            control nodes only: the vote on which servers are reachable
-//! ├─ witness          the prober: probes servers
-//! ├─ dns              where it is configured: the zone of the routes
-//! ├─ ingress          the ports for HTTP, and the certificates that they show
-//! ├─ notifier         control nodes only: people are notified of problems
-//! ├─ balancers        ─ NAME-N      one for each database balancer assigned to this node
-//! ├─ agent            control nodes only: health and loads of media relays
-//! ├─ media            where the media balancer places namespaces
-//! ├─ planner          control nodes only: who may run which workload, and who votes on it
-//! ├─ voters           ─ NAME        relays only: one for each workload that the relay votes on
-//! ├─ checkers         ─ NAME        one for each workload that this node may run: the health of its replica
-//! ├─ claimants        ─ NAME        one for each workload that this node may run, with its replica
-//! ├─ orderer          control nodes only: orders the certificates of the ingress by ACME
-//! ├─ coordinator      control nodes only: which node is next in an update
-//! ├─ installer        prepares and installs this node's next release
-//! └─ self             snapshot and certificate
+//! actor               runs on         job
+//! node/
+//! ├─ relay            relays          sessions, registrations, channels and admissions of other nodes
+//! ├─ sessions/        all
+//! │  └─ relay-N                       the session with one relay
+//! ├─ peers/           all
+//! │  └─ peer-N                        circuits and channels to one node that shares a link with this one
+//! ├─ links/           all
+//! │  └─ link-N                        this node's end of one link
+//! ├─ leader           control nodes   the leader's duties: policy leases, readiness of relays, ends of drains
+//! ├─ control          all             connections to control nodes, over which snapshots arrive
+//! ├─ balancers/       all
+//! │  └─ NAME-N/                       one database balancer that is assigned to this node and configured on it
+//! │     ├─ probers/
+//! │     │  └─ NODE-N                  probes one database node
+//! │     └─ database                   decides which database nodes get writes and reads
+//! ├─ judge            control nodes   counts the votes on which servers are reachable
+//! ├─ witness          all             the prober: probes servers
+//! ├─ notifier         control nodes   sends alerts about problems
+//! ├─ agent            control nodes   judges the health and the loads of media relays
+//! ├─ media            all             decides where the media balancer places namespaces
+//! ├─ planner          control nodes   decides which nodes may run each workload, and which relays vote on it
+//! ├─ voters/          all
+//! │  └─ WORKLOAD      relays          votes on the workload's lease
+//! ├─ spare-voters/    all
+//! │  └─ WORKLOAD      relays          votes on which spare replaces a lost replica
+//! ├─ custodians/      all
+//! │  └─ WORKLOAD                      owns, sends or receives the workload's data on this host
+//! ├─ checkers/        all
+//! │  └─ WORKLOAD                      checks the health of this node's replica
+//! ├─ claimants/       all
+//! │  └─ WORKLOAD                      asks for the lease, and runs the replica while it holds the lease
+//! ├─ placements/      all
+//! │  └─ WORKLOAD                      runs a replica without a lease, or waits as a spare
+//! ├─ preparer         with an engine  keeps the host ready to start containers
+//! ├─ orderer          control nodes   orders the certificates of the ingress by ACME
+//! ├─ coordinator      control nodes   decides which node is next in an update
+//! ├─ installer        not protected   prepares and installs this node's next release
+//! ├─ self             all             stores the snapshot, has the capabilities apply it, renews the certificate
+//! ├─ dns              if configured   answers DNS queries for the routes
+//! └─ ingress          all             opens the configured HTTP ports, and keeps their certificates current
 //! ```
 //!
-//! The capabilities of a node are listed in [`components`]; each has a context of its own around the node's
-//! ([`context`]). [`setup`] creates a node, [`start`] starts it, [`recovery`] helps where it cannot go on.
+//! The actors that run only on control nodes do their job on the leader, and are idle on the others. A node is
+//! protected by the key `relay.protected`, and has an engine by `workload.engine`.
+//!
+//! [`start`] makes the tree down to `self`, in the order of the capabilities in [`components`]. The program then adds
+//! `dns` and `ingress`. The children of the inner supervisors come and go with the node's snapshot.
+//!
+//! Each capability has a context of its own around the node's ([`context`]). [`setup`] creates a node, and
+//! [`recovery`] helps where it cannot go on.
 
 mod addresses;
 mod agreement;
