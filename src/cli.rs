@@ -75,7 +75,7 @@ pub use self::context::{Context, Global};
 pub use self::fleet::{apply, export, plan};
 pub use crate::deprecated::in_cli::*;
 
-/// Connect services on your own servers, and keep them running when a machine fails
+/// Make your own servers a Raft-replicated cluster of supervised actors
 #[derive(Debug, Parser)]
 #[command(
     name = "postroad",

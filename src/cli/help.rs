@@ -16,11 +16,17 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Look inside", &["explain", "top", "actor", "tail", "trace", "connect"]),
 ];
 
+/// The five capabilities, as the README names them.
+const CAPABILITIES: &str = "\
+Relays carry private TCP links, and an open connection outlives its relay. Workloads move when a
+node dies, and a bad deploy rolls back. Nodes vote on which servers are reachable. Balancers route
+to the right database node and the right media relay.";
+
 /// The program's command with that help.
 pub(super) fn grouped(root: clap::Command) -> clap::Command {
     let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
     let width = visible(&root).map(|command| command.get_name().len()).max().unwrap_or_default();
-    let mut template = "{about}\n\n{usage-heading} {usage}\n".to_owned();
+    let mut template = format!("{{about}}\n\n{CAPABILITIES}\n\n{{usage-heading}} {{usage}}\n");
     for (heading, names) in GROUPS {
         // Writing to a string cannot fail.
         let _ = writeln!(template, "\n{header}{heading}:{header:#}");
