@@ -5,8 +5,7 @@ use std::path::Path;
 
 use clap::{CommandFactory, Parser, error::ErrorKind};
 use postroad::cli::Cli;
-
-use crate::support::{advised::commands, source};
+use postroad_test_support::{advised::commands, source};
 
 /// What may stand for braces in a text: a name, a number, an address, a pair of both, a role, nothing, or flags.
 const VALUES: &[&str] = &[

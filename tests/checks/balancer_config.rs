@@ -7,11 +7,13 @@ use std::{
     process::{Command, Output},
 };
 
+use postroad_test_support::paths;
+
 const MINIMAL: &str =
     "[proxy]\nrw = \"127.0.0.1:6432\"\n[nodes]\ndb-1 = \"10.0.0.1:5432\"\n[monitor]\nuser = \"watch\"\n";
 
 fn postroad(directory: &Path, arguments: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_postroad"));
+    let mut command = Command::new(paths::program());
     command.env_clear().current_dir(directory).args(arguments).output().unwrap()
 }
 
@@ -118,7 +120,7 @@ fn files_are_read_as_people_save_them() {
     let text = format!("\u{feff}{MINIMAL}password_file = \"~/password\"\n").replace('\n', "\r\n");
     for bytes in [text.clone().into_bytes(), text.encode_utf16().flat_map(u16::to_le_bytes).collect()] {
         fs::write(directory.path().join("proxy.toml"), bytes).unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_postroad"));
+        let mut command = Command::new(paths::program());
         command.env_clear().env("HOME", home.path()).current_dir(directory.path());
         let output = command.args(["balancer", "check", "proxy.toml"]).output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

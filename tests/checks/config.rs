@@ -13,6 +13,7 @@ use std::{
 
 use postroad::config::{self, LogFormat, Sources};
 use postroad_cluster::refusal::Kind;
+use postroad_test_support::paths;
 
 fn cases() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cases/config")
@@ -20,7 +21,7 @@ fn cases() -> PathBuf {
 
 /// Runs the program among the cases, with nothing of this machine's environment.
 fn postroad(arguments: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_postroad"));
+    let mut command = Command::new(paths::program());
     command.args(arguments).current_dir(cases()).env_clear().env("HOME", "/nonexistent").output().unwrap()
 }
 

@@ -1,42 +1,14 @@
 //! The fuzz targets without libFuzzer: each gets some thousand inputs, nearly valid and random ones, the same in
 //! every run. No panic, no broken promise, and no memory beyond a bound. `tests/fuzz/` has the same with coverage.
 
-#[path = "../fuzz/targets/authority.rs"]
-mod authority;
-#[path = "../fuzz/targets/certificate.rs"]
-mod certificate;
-#[path = "../fuzz/targets/config.rs"]
-mod config;
-#[path = "../fuzz/targets/dns.rs"]
-mod dns;
-#[path = "../fuzz/targets/http.rs"]
-mod http;
-#[path = "../fuzz/targets/identity.rs"]
-mod identity;
-#[path = "../fuzz/targets/lane.rs"]
-mod lane;
-#[path = "../fuzz/targets/media.rs"]
-mod media;
-#[path = "../fuzz/targets/mutation.rs"]
-mod mutation;
-#[path = "../fuzz/targets/packet.rs"]
-mod packet;
-#[path = "../fuzz/targets/proxy_header.rs"]
-mod proxy_header;
-#[path = "../fuzz/targets/refusal.rs"]
-mod refusal;
-#[path = "../fuzz/targets/snapshot.rs"]
-mod snapshot;
-#[path = "../fuzz/stored.rs"]
 mod stored;
-#[path = "../fuzz/targets/tcp_packets.rs"]
-mod tcp_packets;
-#[path = "../fuzz/targets/token.rs"]
-mod token;
-#[path = "../fuzz/targets/wire.rs"]
-mod wire;
 
 use std::{any::type_name, env, fs, panic, path::PathBuf};
+
+use postroad_fuzz_targets::{
+    authority, certificate, config, dns, http, identity, lane, media, mutation, packet, proxy_header, refusal,
+    snapshot, tcp_packets, token, wire,
+};
 
 /// Memory of this process that no input may exceed: the largest message in memory, twice, and the tests themselves.
 const RESIDENT_MAX: u64 = 400 << 20;

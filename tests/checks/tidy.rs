@@ -6,14 +6,11 @@ mod rules;
 
 use std::{fmt, path::Path};
 
-use rules::{
-    BANS, CONTEXT_FIELDS_MAX, EXCEPTIONS, IMPORTS, Import, LEFT_OVER, LINES_MAX, MANIFEST_EXCEPTIONS, OLD_WORD_FILES,
-    OLD_WORDS, REQUIREMENTS, RULE_FILES, WIRE_NAMES,
-};
+use postroad_test_support::source::{self, Source, in_word};
 
-use crate::support::{
-    source,
-    source::{Source, in_word},
+use rules::{
+    BANS, CONTEXT_FIELDS_MAX, EXCEPTIONS, IMPORTS, INCLUDES_PRODUCT_FILES, Import, LEFT_OVER, LINES_MAX,
+    MANIFEST_EXCEPTIONS, OLD_WORD_FILES, OLD_WORDS, REQUIREMENTS, RULE_FILES, WIRE_NAMES,
 };
 
 /// One breach of a rule.
@@ -232,14 +229,24 @@ fn requirements(source: &Source) -> Vec<Breach> {
     found
 }
 
-/// End-to-end tests that would run beside one that has to be alone.
-fn turns(source: &Source) -> Vec<Breach> {
-    let is_test = |code: &str| code.starts_with("#[test") || code.starts_with("#[tokio::test");
-    let tests =
-        source.lines.windows(3).filter(|lines| source.path.starts_with("tests/e2e/") && is_test(&lines[0].code));
-    let (why, instead) = ("tests run side by side", "begin it with `let _turn = turn::shared();`");
-    let without = tests.filter(|lines| !lines[2].code.contains("let _turn = turn::"));
-    without.map(|lines| breach(source, lines[1].number, "a test without a turn", why, instead)).collect()
+/// Files that tests share by `#[path]`, and the unused code that this makes them allow.
+fn included_files(source: &Source) -> Vec<Breach> {
+    let mut found = Vec::new();
+    if !source.path.starts_with("tests/") || source.path == INCLUDES_PRODUCT_FILES {
+        return found;
+    }
+    for line in &source.lines {
+        if stands(&line.code, "#[path") {
+            let why = "every program that includes a file compiles it again";
+            found.push(breach(source, line.number, "`#[path]`", why, "move what is shared to tests/support"));
+        }
+        if stands(&line.code, "dead_code") {
+            let why = "it hides helpers that nobody uses";
+            let instead = "remove the helper, or move it to tests/support if other tests use it";
+            found.push(breach(source, line.number, "`dead_code` is allowed", why, instead));
+        }
+    }
+    found
 }
 
 /// Everything that is wrong with a file.
@@ -247,7 +254,7 @@ fn check(source: &Source) -> Vec<Breach> {
     let mut found = left_over(source);
     found.extend(old_words(source));
     if source.is_rust() {
-        let rules = [imports, bans, shape, contexts, selects, turns, unsafety];
+        let rules = [imports, bans, shape, contexts, selects, included_files, unsafety];
         found.extend(rules.iter().flat_map(|rule| rule(source)));
         if !begins(&source.path, RULE_FILES) {
             found.extend(requirements(source));
@@ -295,7 +302,9 @@ fn each_rule_catches_its_fault() {
         ("src/a.rs", "//! A.\nlet x = y.unwrap();\n", "`.unwrap()`"),
         ("src/a.rs", "//! A.\n// TODO later\n", "`TODO`"),
         ("tests/a.rs", "//! A.\n#[ignore = \"slow\"]\n", "`#[ignore`"),
-        ("tests/e2e/a.rs", "//! A.\n#[test]\nfn a() {\n    b();\n}\n", "without a turn"),
+        ("tests/e2e/a.rs", "//! A.\n#[path = \"../b.rs\"]\nmod b;\n", "`#[path]`"),
+        ("tests/support/a.rs", "//! A.\n#[allow(unused_imports, dead_code)]\nfn a() {}\n", "`dead_code`"),
+        ("src/host/Cargo.toml", "[dependencies]\npostroad-test-support.workspace = true\n", "depends on postroad-test"),
         ("src/admin/a.rs", "//! A.\nuse postroad_services::media;\n", "names postroad-services"),
         ("README.md", "see /work/main\n", "`/work/`"),
         ("src/a.rs", "//! A.\nstruct KnockError;\n", "`knock`"),

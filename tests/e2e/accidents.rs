@@ -10,21 +10,19 @@ use std::{
     time::Duration,
 };
 
+use postroad_test_support::{
+    hosts::{Hosts, PATIENCE},
+    ports,
+};
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
-
-use crate::support::{
-    hosts::{Hosts, PATIENCE},
-    ports, turn,
-};
 
 /// A cluster of one control node, a consumer and a target, with a link from the second to the third.
 fn linked(serve: fn(TcpStream)) -> (Hosts, SocketAddr) {
     let mut hosts = Hosts::new(3);
     hosts.init_cluster();
     for (host, name) in [(1, "web-1"), (2, "db-1")] {
-        hosts.say(host, &Hosts::join(&hosts.token("node"), name)).done();
-        hosts.start(host);
+        hosts.join_as(host, name, "node");
     }
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let target = listener.local_addr().unwrap();
@@ -73,7 +71,6 @@ fn end_of(mut stream: TcpStream) -> io::Result<u64> {
 // A backup that ends early must not look complete, whichever node is killed.
 #[test]
 fn a_killed_node_ends_no_stream_cleanly() {
-    let _turn = turn::shared();
     for killed in [1, 2] {
         let (mut hosts, listen) = linked(endless);
         let mut reading = connect(listen);
@@ -99,7 +96,6 @@ fn a_killed_node_ends_no_stream_cleanly() {
 // other host sees both, and when they are back.
 #[test]
 fn a_dead_and_a_cut_off_host_of_eight_are_named_on_another_one() {
-    let _turn = turn::shared();
     const NAMES: [&str; 8] = ["ams-1", "fra-1", "web-1", "db-1", "cph-1", "nyc-1", "osl-1", "par-1"];
     let [relay, web, db, cut, observer] = [1, 2, 3, 4, 5];
     let Some(mut hosts) = Hosts::apart(NAMES.len()) else { return };
@@ -147,7 +143,6 @@ fn a_dead_and_a_cut_off_host_of_eight_are_named_on_another_one() {
 // As many connections at once as an application's pool opens after its own restart.
 #[test]
 fn a_burst_of_connections_waits_and_none_is_reset() {
-    let _turn = turn::shared();
     let (hosts, listen) = linked(echo);
     let mut streams: Vec<TcpStream> = (0..1_000).map(|_| connect(listen)).collect();
     for (number, stream) in streams.iter_mut().enumerate() {
@@ -163,7 +158,6 @@ fn a_burst_of_connections_waits_and_none_is_reset() {
 // Certificates last for eight days. A clock that counts from the host's boot shows three weeks more after the restart.
 #[test]
 fn a_fleet_that_was_off_for_weeks_comes_back_by_itself() {
-    let _turn = turn::shared();
     let (mut hosts, listen) = linked(echo);
     for host in [0, 1, 2] {
         hosts.signal(host, Signal::TERM);
@@ -186,7 +180,6 @@ fn a_fleet_that_was_off_for_weeks_comes_back_by_itself() {
 // The others send to the address that they know, so this node hears of no leader and has to ask for one.
 #[test]
 fn a_control_node_that_nobody_can_reach_corrects_its_address() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(3);
     hosts.init_cluster();
     for (host, name) in [(1, "ams-2"), (2, "ams-3")] {
@@ -212,7 +205,6 @@ fn a_control_node_that_nobody_can_reach_corrects_its_address() {
 
 #[test]
 fn a_node_joins_through_a_seed_that_stands_still_for_some_seconds() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(2);
     hosts.init_cluster();
     let (line, seed) = (Hosts::join(&hosts.token("node"), "web-1"), hosts.worker(0));

@@ -13,8 +13,7 @@ use hickory_proto::{
     op::{Message, Query},
     rr::{Name, RecordType},
 };
-
-use crate::support::{echo, fleet::eventually, hosts::Hosts, turn};
+use postroad_test_support::{echo, hosts::Hosts, wait::eventually};
 
 const AMS: usize = 0;
 const WEB: usize = 1;
@@ -51,7 +50,6 @@ fn connect(hosts: &Hosts, host: usize, address: &str) -> TcpStream {
 
 #[test]
 fn links_and_dns_work_by_a_second_address_a_name_with_several_and_localhost() {
-    let _turn = turn::shared();
     let Some(mut hosts) = Hosts::apart(3) else { return };
     shell(&hosts, AMS, &format!("ip address add {SECOND}/24 dev eth0"));
     shell(&hosts, DB, &format!("ip neighbour add {SILENT} lladdr 02:00:00:00:00:01 dev eth0"));
@@ -92,7 +90,6 @@ fn links_and_dns_work_by_a_second_address_a_name_with_several_and_localhost() {
 
 #[test]
 fn the_media_balancer_answers_from_the_address_that_was_dialled() {
-    let _turn = turn::shared();
     let Some(mut hosts) = Hosts::apart(2) else { return };
     shell(&hosts, AMS, &format!("ip address add {SECOND}/24 dev eth0"));
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
@@ -116,7 +113,6 @@ fn the_media_balancer_answers_from_the_address_that_was_dialled() {
 
 #[test]
 fn a_node_is_not_made_for_an_address_or_reloaded_into_a_directory_that_it_cannot_use() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(1);
     let [authority, passphrase] = ["authority", "passphrase"].map(|name| hosts.path(name).display().to_string());
     let init = format!("init a --name b --advertise [::1]:9443 --authority {authority} --passphrase-file {passphrase}");

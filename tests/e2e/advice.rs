@@ -2,10 +2,9 @@
 
 use std::{fs, net::TcpListener, os::unix::fs::PermissionsExt as _};
 
+use postroad_test_support::{hosts::Hosts, wait::eventually};
 use rustix::process::Signal;
 use serde_json::Value;
-
-use crate::support::{fleet::eventually, hosts::Hosts, turn};
 
 fn hint<'a>(status: &'a Value, code: &str) -> Option<&'a str> {
     status["problems"].as_array()?.iter().find(|problem| problem["code"] == code)?["hint"].as_str()
@@ -19,7 +18,6 @@ fn assert_no_id(text: &str) {
 
 #[test]
 fn advice_leads_from_one_host_to_three_voters_and_never_to_two() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(3);
     hosts.init_cluster();
     let advises =
@@ -43,11 +41,9 @@ fn advice_leads_from_one_host_to_three_voters_and_never_to_two() {
 
 #[test]
 fn errors_and_problems_name_hosts() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(2);
     hosts.init_cluster();
-    hosts.say(1, &Hosts::join(&hosts.token("node"), "web-1")).done();
-    hosts.start(1);
+    hosts.join_as(1, "web-1", "node");
     let alone = hosts.say(0, "control step-down").text;
     assert!(alone.contains("ams-1 leads"), "{alone}");
     let relay = hosts.until(0, "relay show ams-1", |relay| relay.to_string().contains("reached by"));
@@ -63,7 +59,6 @@ fn errors_and_problems_name_hosts() {
 
 #[test]
 fn without_a_majority_no_advice_blames_the_alerts_or_needs_a_leader() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(2);
     let receiver = TcpListener::bind("127.0.0.1:0").unwrap();
     hosts.configure(0, &format!("[alert]\nheartbeat = \"http://{}/\"\n", receiver.local_addr().unwrap()));

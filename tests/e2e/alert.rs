@@ -22,14 +22,13 @@ use postroad_cluster::alert::{
 use postroad_core::time::WallTime;
 use postroad_host::config::alert::{Alert, WebhookFormat};
 use postroad_services::alert::SystemAlertSender;
+use postroad_test_support::{
+    hosts::{Hosts, PATIENCE},
+    ports, programs,
+};
 use ring::hmac;
 use rustix::process::Signal;
 use serde_json::Value;
-
-use crate::support::{
-    hosts::{Hosts, PATIENCE},
-    ports, programs, turn,
-};
 
 const SECRET: &str = "a secret of the test";
 
@@ -159,7 +158,6 @@ fn until<T>(what: &str, mut find: impl FnMut() -> Option<T>) -> T {
 
 #[test]
 fn a_problem_and_its_end_are_notified_through_every_integration() {
-    let _turn = turn::shared();
     // The first alert message of a problem fails.
     let attempts = AtomicUsize::new(0);
     let web = Server::start(move |stream| {
@@ -242,7 +240,6 @@ fn a_problem_and_its_end_are_notified_through_every_integration() {
 
 #[test]
 fn what_does_not_arrive_is_said() {
-    let _turn = turn::shared();
     let web = Server::start(|stream| answer(stream, |_| "302 Found"));
     let mut hosts = Hosts::new(1);
     hosts.configure(0, "[alert]\nmail_to = \"ops@example.com\"\n");
@@ -277,7 +274,6 @@ fn what_does_not_arrive_is_said() {
 
 #[tokio::test]
 async fn each_recipient_gets_a_mail_once_whatever_becomes_of_the_others() {
-    let _turn = turn::shared();
     let greylisted = AtomicUsize::new(0);
     let mail = Server::start(move |stream| {
         take_mail_unless(stream, |command| match command {
@@ -329,7 +325,6 @@ async fn each_recipient_gets_a_mail_once_whatever_becomes_of_the_others() {
 
 #[test]
 fn addresses_are_used_as_curl_uses_them_and_each_service_gets_its_format() {
-    let _turn = turn::shared();
     let web = Server::start(|stream| {
         answer(stream, |request| if request.line.starts_with("GET") { "200 OK|OK (not found)" } else { "200 OK" })
     });
@@ -377,7 +372,6 @@ fn addresses_are_used_as_curl_uses_them_and_each_service_gets_its_format() {
 
 #[test]
 fn receivers_prove_who_they_are_by_the_systems_authorities() {
-    let _turn = turn::shared();
     let Some(found) = programs::find(&["openssl"]) else { return };
     let mut hosts = Hosts::new(1);
     let (certificate, key) = (hosts.path("web.pem"), hosts.path("web.key"));

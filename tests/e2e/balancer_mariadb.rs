@@ -7,11 +7,10 @@ use std::{
     process::{Child, Command, Output, Stdio},
 };
 
-use crate::support::{
+use postroad_test_support::{
     balancer::{Balancer, make_manual_certificates},
     mariadb::{BALANCER, Mariadb, client},
     servers::{APPLICATION_PASSWORD, MONITOR_PASSWORD, until},
-    turn,
 };
 
 fn balance(cluster: &Mariadb, language: &str) -> Balancer {
@@ -60,7 +59,6 @@ fn session(port: u16) -> Child {
 // DB-17 takes two tests: MariaDB's rights and the probes' address (here); `pg_monitor`.
 #[test]
 fn mariadb_sees_the_clients_address_and_a_failover_with_an_epoch_is_followed() {
-    let _turn = turn::shared();
     let Some(mut cluster) = Mariadb::start(1) else { return };
     let balancer = balance(&cluster, "en");
     balancer.settle("1", &["2"]);
@@ -175,7 +173,6 @@ fn two_writable_nodes_are_refused_until_one_has_a_higher_epoch(cluster: &Mariadb
 // Servers with MariaDB's defaults: no TLS, host names, and a replica that accepts writes.
 #[test]
 fn default_servers_keep_their_roles_through_the_monitors_trouble_and_a_replica_gets_no_writes() {
-    let _turn = turn::shared();
     const DEFAULTS: [&str; 4] = ["--skip-ssl", "--skip-name-resolve=0", "--read-only=0", "--performance-schema=1"];
     let Some(mut cluster) = Mariadb::installed(2) else { return };
     cluster.launch(0, &DEFAULTS);
@@ -250,7 +247,6 @@ fn trouble_of_the_monitor_stays_unnoticed(cluster: &Mariadb, balancer: &Balancer
 
 #[test]
 fn transactions_of_another_source_do_not_hide_a_replicas_lag() {
-    let _turn = turn::shared();
     let Some(mut cluster) = Mariadb::installed(3) else { return };
     for node in 0..3 {
         cluster.launch(node, &[]);

@@ -3,12 +3,11 @@
 
 use std::{fs, process::Command};
 
-use crate::support::{balancer::Balancer, mysql_node::MysqlNode, servers::until, turn};
+use postroad_test_support::{balancer::Balancer, mysql_node::MysqlNode, paths, servers::until};
 
 // 8.0.22 renamed the list of replicas, 8.4 removed the old names and renamed the log's status.
 #[test]
 fn mysql_is_probed_with_the_statements_of_each_release() {
-    let _turn = turn::shared();
     for version in ["5.7.44-log", "8.0.21", "8.0.36", "8.4.3"] {
         let first = MysqlNode::start_as(Some(version), "1", "PRIMARY", "2");
         let second = MysqlNode::start_as(Some(version), "2", "SECONDARY", "");
@@ -31,7 +30,6 @@ fn mysql_is_probed_with_the_statements_of_each_release() {
 // `POSTROAD_CONFIG` holds for all commands, so it may name a node's file.
 #[test]
 fn the_status_is_found_through_a_nodes_configuration() {
-    let _turn = turn::shared();
     let node = MysqlNode::start_as(Some("8.4.3"), "1", "PRIMARY", "");
     let balancer = Balancer::start("engine = \"mysql\"", &node.line(), "user = \"monitor\"", "");
     balancer.settle("1", &[]);
@@ -42,7 +40,7 @@ fn the_status_is_found_through_a_nodes_configuration() {
         let file = directory.path().join("postroad.toml");
         let text = format!("[node]\ndata = \"{}\"\n[media]\n[balancers]\n{balancers}", directory.path().display());
         fs::write(&file, text).unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_postroad"));
+        let mut command = Command::new(paths::program());
         let output = command.env_clear().env("POSTROAD_CONFIG", file).args(["balancer", "status"]).output().unwrap();
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     };

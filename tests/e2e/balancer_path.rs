@@ -11,19 +11,17 @@ use std::{
 };
 
 use postroad_cluster::balancer::proxy_header::Header;
+use postroad_test_support::{
+    balancer::Balancer,
+    mysql_node::{CUSTOM, MysqlNode, PROBES_FROM},
+    ports, programs,
+    servers::{PATIENCE, until},
+};
 use ring::{
     digest::{Context, SHA256},
     rand::{SecureRandom, SystemRandom},
 };
 use socket2::{Domain, Socket, Type};
-
-use crate::support::{
-    balancer::Balancer,
-    mysql_node::{CUSTOM, MysqlNode, PROBES_FROM},
-    ports, programs,
-    servers::{PATIENCE, until},
-    turn,
-};
 
 const MONITOR: &str =
     "user = \"monitor\"\npassword = \"watching\"\ntls = \"disabled\"\nperiod_ms = 300\ntimeout_ms = 2000";
@@ -76,7 +74,6 @@ fn address(stream: &TcpStream) -> String {
 // Custom engines report their roles by variables.
 #[test]
 fn a_custom_engine_is_routed_by_its_epoch_and_sees_the_clients() {
-    let _turn = turn::shared();
     let first = MysqlNode::start("n1", "PRIMARY", "n2");
     let second = MysqlNode::start("n2", "SECONDARY", "");
     let balancer = balance("", &format!("{}{}", first.line(), second.line()));
@@ -116,7 +113,6 @@ fn assert_refused(port: u16, bytes: &[u8]) {
 // DB-34 takes two tests: the refusal (here); a direct session beside a `source`.
 #[test]
 fn headers_are_required_from_trusted_addresses_and_forwarded_unread_from_others() {
-    let _turn = turn::shared();
     let node = MysqlNode::start("n1", "NONE", "");
     let balancer = balance("proxy_protocol_from = \"127.0.0.1, 10.0.0.0/8\"", &node.line());
     leads(&balancer, "n1");
@@ -213,7 +209,6 @@ impl Drop for Haproxy {
 // HAProxy as the sender of headers.
 #[test]
 fn haproxy_in_front_sends_the_clients_address() {
-    let _turn = turn::shared();
     let node = MysqlNode::start("n1", "NONE", "");
     let balancer = balance("proxy_protocol_from = \"127.0.0.1\"", &node.line());
     leads(&balancer, "n1");
@@ -231,7 +226,6 @@ fn haproxy_in_front_sends_the_clients_address() {
 // HAProxy as the reader of ours.
 #[test]
 fn haproxy_before_the_node_reads_our_header() {
-    let _turn = turn::shared();
     let node = MysqlNode::start("n1", "NONE", "");
     let Some(haproxy) = Haproxy::start("accept-proxy", "send-proxy", node.address) else { return };
     let line = format!("n1 = \"127.0.0.1:{}\"\n", haproxy.port);
@@ -295,7 +289,6 @@ fn receive(mut stream: &TcpStream) -> (Vec<u8>, u64) {
 // D7
 #[test]
 fn a_random_gigabyte_is_echoed_unchanged_and_leaves_no_work_behind() {
-    let _turn = turn::shared();
     let node = MysqlNode::start("n1", "NONE", "");
     let balancer = balance("", &node.line());
     leads(&balancer, "n1");
@@ -321,7 +314,6 @@ fn a_random_gigabyte_is_echoed_unchanged_and_leaves_no_work_behind() {
 // DB-6 takes three tests: the next node (here); MySQL's error in both languages; PostgreSQL's.
 #[test]
 fn a_replica_that_refuses_or_drops_a_connection_only_delays_the_client() {
-    let _turn = turn::shared();
     let primary = MysqlNode::start("n1", "PRIMARY", "n2,n3");
     let second = MysqlNode::start("n2", "SECONDARY", "");
     let third = MysqlNode::start("n3", "SECONDARY", "");
@@ -361,7 +353,6 @@ fn a_replica_that_refuses_or_drops_a_connection_only_delays_the_client() {
 // A reload applies the list and every other key; an invalid file changes nothing.
 #[test]
 fn a_reload_applies_the_list_and_the_other_keys() {
-    let _turn = turn::shared();
     let node = MysqlNode::start("n1", "PRIMARY", "n2");
     let balancer = balance("language = \"en\"", &node.line());
     leads(&balancer, "n1");
@@ -385,7 +376,6 @@ fn a_reload_applies_the_list_and_the_other_keys() {
 // D10
 #[test]
 fn without_descriptors_accepting_pauses_and_probes_continue() {
-    let _turn = turn::shared();
     let Some(_) = programs::find(&["prlimit"]) else { return };
     let node = MysqlNode::start("n1", "NONE", "");
     let proxy = "engine = \"custom\"";
@@ -411,7 +401,6 @@ fn without_descriptors_accepting_pauses_and_probes_continue() {
 
 #[test]
 fn without_a_node_the_client_gets_an_error_at_once() {
-    let _turn = turn::shared();
     let closed = ports::free_address();
     let balancer = balance("", &format!("n1 = \"{closed}\"\n"));
     let mut all = Vec::new();

@@ -10,11 +10,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::support::{
+use postroad_test_support::{
     balancer::Balancer,
     patroni::{LOCK_SECONDS, Patroni},
     servers::{APPLICATION_PASSWORD, MONITOR_PASSWORD, until},
-    turn,
 };
 
 /// An application that writes all the time, and notes each write that was acknowledged.
@@ -65,7 +64,6 @@ impl Writer {
 // Patroni gives all members one `cluster_name`, and its leader lock decides who takes writes.
 #[test]
 fn no_acknowledged_write_is_lost_when_patroni_dies_or_switches_over() {
-    let _turn = turn::shared();
     let Some(mut cluster) = Patroni::start() else { return };
     cluster.make_accounts();
     let nodes = format!("db-1 = \"{}\"\ndb-2 = \"{}\"\n", cluster.address(0), cluster.address(1));

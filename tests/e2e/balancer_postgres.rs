@@ -6,14 +6,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rustix::process::{Pid, Signal, kill_process};
-
-use crate::support::{
+use postroad_test_support::{
     balancer::{Balancer, make_manual_certificates},
-    postgres::Cluster,
+    postgres::PostgresCluster,
     servers::{APPLICATION_PASSWORD, MONITOR_PASSWORD, until},
-    turn,
 };
+use rustix::process::{Pid, Signal, kill_process};
 
 /// Period, timeout and misses of these tests. On a busy machine, a healthy server may take two seconds to answer.
 const PERIOD_MS: u64 = 300;
@@ -30,12 +28,12 @@ fn monitor() -> String {
     )
 }
 
-fn nodes(cluster: &Cluster, which: &[usize]) -> String {
+fn nodes(cluster: &PostgresCluster, which: &[usize]) -> String {
     let lines = which.iter().map(|node| format!("db-{} = \"{}\"\n", node + 1, cluster.address(*node)));
     lines.collect::<Vec<_>>().concat()
 }
 
-fn balance(cluster: &Cluster, which: &[usize], routing: &str) -> Balancer {
+fn balance(cluster: &PostgresCluster, which: &[usize], routing: &str) -> Balancer {
     Balancer::start("engine = \"postgres\"", &nodes(cluster, which), &monitor(), routing)
 }
 
@@ -114,8 +112,7 @@ impl Session {
 // DB-46 takes two tests: the status (here); loopback.
 #[test]
 fn a_cluster_is_served_through_pauses_read_only_and_losses() {
-    let _turn = turn::shared();
-    let Some(mut cluster) = Cluster::start(2, false) else { return };
+    let Some(mut cluster) = PostgresCluster::start(2, false) else { return };
     let balancer = balance(&cluster, &[0, 1, 2], "max_lag_seconds = 2\nmax_lag_bytes = 4194304");
     balancer.settle("db-1", &["db-2", "db-3"]);
     asked(balancer.rw, "CREATE TABLE orders (id int primary key, note text)");
@@ -165,7 +162,7 @@ fn http(port: u16, path: &str) -> String {
 }
 
 // A session that runs a command counts, also one that does not use the balancer; the probe's own does not.
-fn active_sessions_are_counted(cluster: &Cluster, balancer: &Balancer) {
+fn active_sessions_are_counted(cluster: &PostgresCluster, balancer: &Balancer) {
     std::thread::scope(|scope| {
         scope.spawn(|| cluster.ask(1, "SELECT pg_sleep(3)"));
         let node = until("an active session", || Some(balancer.node("db-2")).filter(|node| node["active"] == 1));
@@ -184,7 +181,7 @@ fn idle_primary(balancer: &Balancer) {
 }
 
 // D2
-fn replay_paused(cluster: &Cluster, balancer: &Balancer) {
+fn replay_paused(cluster: &PostgresCluster, balancer: &Balancer) {
     cluster.ask(1, "SELECT pg_wal_replay_pause()");
     let rows = "INSERT INTO orders SELECT n, repeat('x', 1000) FROM generate_series(1, 12000) n";
     asked(balancer.rw, rows);
@@ -205,7 +202,7 @@ fn replay_paused(cluster: &Cluster, balancer: &Balancer) {
 }
 
 // A primary that reports that it accepts no writes is none, at once.
-fn read_only_primary(cluster: &Cluster, balancer: &Balancer) {
+fn read_only_primary(cluster: &PostgresCluster, balancer: &Balancer) {
     let keeping = balance(cluster, &[0], "close_rw_on_primary_change = false");
     keeping.settle("db-1", &[]);
     let (session, kept) = (Session::open(balancer.rw), Session::open(keeping.rw));
@@ -231,7 +228,7 @@ fn read_only_primary(cluster: &Cluster, balancer: &Balancer) {
 }
 
 // D4: no answers. A stopped server still accepts TCP; its clients are closed within the bound, not at the first miss.
-fn black_holed_primary(cluster: &Cluster, balancer: &Balancer) {
+fn black_holed_primary(cluster: &PostgresCluster, balancer: &Balancer) {
     let session = Session::open(balancer.rw);
     assert_eq!(session.node().as_deref(), Some("db-1"));
     let since = Instant::now();
@@ -246,7 +243,7 @@ fn black_holed_primary(cluster: &Cluster, balancer: &Balancer) {
 }
 
 // D5: with two of three down, there is never a connection to one of them.
-fn two_of_three_down(cluster: &mut Cluster, balancer: &Balancer) {
+fn two_of_three_down(cluster: &mut PostgresCluster, balancer: &Balancer) {
     cluster.stop(0);
     cluster.stop(1);
     until("db-1 and db-2 excluded", || (balancer.primary().is_none() && balancer.readers() == ["db-3"]).then_some(()));
@@ -263,8 +260,7 @@ fn two_of_three_down(cluster: &mut Cluster, balancer: &Balancer) {
 // DB-1 takes two tests: writes, and a read that stays (here); the choice for reads.
 #[test]
 fn failovers_are_followed_and_with_two_primaries_writes_are_refused() {
-    let _turn = turn::shared();
-    let Some(mut cluster) = Cluster::start(2, false) else { return };
+    let Some(mut cluster) = PostgresCluster::start(2, false) else { return };
     let mut balancer = balance(&cluster, &[0, 1, 2], "");
     balancer.settle("db-1", &["db-2", "db-3"]);
 
@@ -332,8 +328,7 @@ fn failovers_are_followed_and_with_two_primaries_writes_are_refused() {
 // What troubles the monitoring account alone closes no connection of an application.
 #[test]
 fn clients_stay_connected_while_the_monitoring_account_is_refused() {
-    let _turn = turn::shared();
-    let Some(cluster) = Cluster::start(1, false) else { return };
+    let Some(cluster) = PostgresCluster::start(1, false) else { return };
     let balancer = balance(&cluster, &[0, 1], "");
     balancer.settle("db-1", &["db-2"]);
     let session = Session::open(balancer.rw);
@@ -405,8 +400,7 @@ fn clients_stay_connected_while_the_monitoring_account_is_refused() {
 // A balancer that stood still knows nothing new of its nodes, and asks before it closes anything.
 #[test]
 fn a_balancer_that_was_paused_closes_nothing_at_a_healthy_primary() {
-    let _turn = turn::shared();
-    let Some(cluster) = Cluster::start(0, false) else { return };
+    let Some(cluster) = PostgresCluster::start(0, false) else { return };
     let balancer = balance(&cluster, &[0], "");
     until("db-1 as primary", || (balancer.primary().as_deref() == Some("db-1")).then_some(()));
     let session = Session::open(balancer.rw);
@@ -423,8 +417,7 @@ fn a_balancer_that_was_paused_closes_nothing_at_a_healthy_primary() {
 // serves again when the network works again.
 #[test]
 fn a_primary_that_is_cut_off_is_excluded_within_the_bound() {
-    let _turn = turn::shared();
-    let Some(cluster) = Cluster::start_apart() else { return };
+    let Some(cluster) = PostgresCluster::start_apart() else { return };
     let balancer = balance(&cluster, &[0], "");
     until("db-1 as primary", || (balancer.primary().as_deref() == Some("db-1")).then_some(()));
     let session = Session::open(balancer.rw);
@@ -443,8 +436,7 @@ fn a_primary_that_is_cut_off_is_excluded_within_the_bound() {
 // DB-13 takes four tests: TLS and authentication (here); TCP; the source; the handshake.
 #[test]
 fn tls_passes_from_end_to_end_and_scram_binds_to_it() {
-    let _turn = turn::shared();
-    let Some(cluster) = Cluster::start(0, true) else { return };
+    let Some(cluster) = PostgresCluster::start(0, true) else { return };
     let ca = cluster.path("ca.pem");
     let with_ca = format!("{}tls_ca = \"{}\"\n", monitor(), ca.display());
     let balancer = Balancer::start("engine = \"postgres\"", &nodes(&cluster, &[0]), &with_ca, "");
@@ -478,8 +470,7 @@ fn tls_passes_from_end_to_end_and_scram_binds_to_it() {
 // invalid source address, and a primary that changes places with its standby.
 #[test]
 fn a_balancer_starts_before_its_nodes() {
-    let _turn = turn::shared();
-    let Some(mut cluster) = Cluster::start(1, false) else { return };
+    let Some(mut cluster) = PostgresCluster::start(1, false) else { return };
     cluster.stop(0);
     let balancer = balance(&cluster, &[0, 1], "max_lag_seconds = 0\nmax_lag_bytes = 0");
     until("reads", || (balancer.readers() == ["db-2"]).then_some(()));
@@ -514,8 +505,7 @@ fn a_balancer_starts_before_its_nodes() {
 // DB-17
 #[test]
 fn common_set_ups_work_and_missing_rights_are_named() {
-    let _turn = turn::shared();
-    let Some(cluster) = Cluster::start(2, true) else { return };
+    let Some(cluster) = PostgresCluster::start(2, true) else { return };
     // db-3 streams from db-2, by a name of its own.
     let source = format!("host=127.0.0.1 port={} user=admin application_name=far", cluster.port(1));
     cluster.ask(2, &format!("ALTER SYSTEM SET primary_conninfo = '{source}'"));
@@ -530,7 +520,7 @@ fn common_set_ups_work_and_missing_rights_are_named() {
     trouble_with_the_account_closes_nothing(&cluster, &balancer);
 }
 
-fn queries_on_replicas_are_cancelled(cluster: &Cluster, balancer: &Balancer) {
+fn queries_on_replicas_are_cancelled(cluster: &PostgresCluster, balancer: &Balancer) {
     let sleeping = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
     for _ in 0..10 {
         let client = psql_command(balancer.ro, "", "SELECT pg_sleep(20)").stderr(Stdio::piped()).spawn().unwrap();
@@ -541,7 +531,7 @@ fn queries_on_replicas_are_cancelled(cluster: &Cluster, balancer: &Balancer) {
     }
 }
 
-fn certificates_of_the_manual_are_accepted(cluster: &Cluster) {
+fn certificates_of_the_manual_are_accepted(cluster: &PostgresCluster) {
     make_manual_certificates(&cluster.path(""));
     let start = |more: &str| Balancer::start("engine = \"postgres\"", &nodes(cluster, &[0]), &(monitor() + more), "");
     let trusting = |file: &str| start(&format!("tls_ca = \"{}\"", cluster.path(file).display()));
@@ -566,7 +556,7 @@ fn certificates_of_the_manual_are_accepted(cluster: &Cluster) {
     cluster.ask(0, "SELECT pg_reload_conf()");
 }
 
-fn trouble_with_the_account_closes_nothing(cluster: &Cluster, balancer: &Balancer) {
+fn trouble_with_the_account_closes_nothing(cluster: &PostgresCluster, balancer: &Balancer) {
     let session = Session::open(balancer.rw);
     let connect = "CONNECT ON DATABASE postgres";
     let table = [
@@ -593,8 +583,7 @@ fn trouble_with_the_account_closes_nothing(cluster: &Cluster, balancer: &Balance
 
 #[test]
 fn read_connections_of_a_standby_that_stays_behind_are_closed_on_request() {
-    let _turn = turn::shared();
-    let Some(cluster) = Cluster::start(1, false) else { return };
+    let Some(cluster) = PostgresCluster::start(1, false) else { return };
     let options = ["close_ro_after_lag_seconds = 1", "close_ro_after_lag_seconds = 600", ""];
     let balancers = options.map(|option| balance(&cluster, &[0, 1], &format!("max_lag_seconds = 2\n{option}")));
     let [closed, within_grace, by_default] = balancers.each_ref().map(|balancer| {
@@ -614,8 +603,7 @@ fn read_connections_of_a_standby_that_stays_behind_are_closed_on_request() {
 
 #[test]
 fn changes_on_an_old_timeline_do_not_hide_a_standbys_lag() {
-    let _turn = turn::shared();
-    let Some(cluster) = Cluster::start(2, false) else { return };
+    let Some(cluster) = PostgresCluster::start(2, false) else { return };
     let balancer = balance(&cluster, &[0, 1, 2], "");
     balancer.settle("db-1", &["db-2", "db-3"]);
     cluster.promote(1);

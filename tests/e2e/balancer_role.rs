@@ -7,15 +7,14 @@ use std::{
     time::Instant,
 };
 
-use rustix::process::Signal;
-use serde_json::{Value, json};
-
-use crate::support::{
-    fleet::eventually,
+use postroad_test_support::{
     hosts::{Hosts, PATIENCE},
     mysql_node::{CUSTOM, MysqlNode},
-    ports, turn,
+    ports,
+    wait::eventually,
 };
+use rustix::process::Signal;
+use serde_json::{Value, json};
 
 /// The ports of the balancer on its host.
 struct Ports {
@@ -91,7 +90,6 @@ fn ids(nodes: &Value, key: &str) -> Vec<String> {
 
 #[test]
 fn a_node_runs_a_balancer_by_the_clusters_list() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(2);
     let ports = Ports::new();
     fs::write(hosts.path("orders.toml"), ports.file("")).unwrap();
@@ -99,8 +97,7 @@ fn a_node_runs_a_balancer_by_the_clusters_list() {
     let (first, second) = (MysqlNode::start("n1", "PRIMARY", "n2"), MysqlNode::start("n2", "SECONDARY", ""));
     let (one, two) = (first.address, second.address);
     hosts.init_cluster();
-    hosts.say(1, &Hosts::join(&hosts.token("node"), "web-1")).done();
-    hosts.start(1);
+    hosts.join_as(1, "web-1", "node");
     let status = format!("balancer status --admin {}", ports.admin);
     // A node answers `status` before it opens its other ports.
     let is_unlisted = |hosts: &Hosts| hosts.say(1, &status).json["error"]["code"] == "BALANCER_NOT_LISTED";
@@ -192,7 +189,6 @@ fn a_node_runs_a_balancer_by_the_clusters_list() {
 // The files of a node's balancers are checked with its own configuration.
 #[test]
 fn the_files_of_a_nodes_balancers_are_checked_with_its_configuration() {
-    let _turn = turn::shared();
     let hosts = Hosts::new(1);
     let ports = Ports::new();
     let check = |files: &str| {

@@ -7,13 +7,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use serde_json::Value;
-
-use crate::support::{
+use postroad_test_support::{
     hosts::{Hosts, PATIENCE},
     networks::Networks,
-    programs, turn,
+    programs,
 };
+use serde_json::Value;
 
 /// The hosts of the cluster: three in each zone. The last two are the servers.
 const HOSTS: usize = 8;
@@ -97,7 +96,6 @@ fn resolved(networks: Networks) -> Vec<String> {
 // MH-13: a firewall in front of one server blocks a zone.
 #[test]
 fn a_server_that_one_zone_does_not_reach_leaves_its_route_until_it_is_reached_again() {
-    let _turn = turn::shared();
     let Some(_) = programs::find(&["haproxy", "dig", "nft", "ip", "curl"]) else { return };
     let Some(mut hosts) = Hosts::apart(HOSTS) else { return };
     let networks = hosts.networks();

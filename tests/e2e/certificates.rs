@@ -2,18 +2,15 @@
 
 use std::fs;
 
-use rustix::process::Signal;
-
-use crate::support::{
-    acme::{INGRESS, Site, all_show, named},
-    fleet::eventually,
-    turn,
+use postroad_test_support::{
+    acme::{AcmeSite, INGRESS, all_show, named},
+    wait::eventually,
 };
+use rustix::process::Signal;
 
 #[test]
 fn a_site_gets_its_certificate_from_a_file_or_by_acme() {
-    let _turn = turn::shared();
-    let Some(mut site) = Site::start(3, 90 * 86_400) else { return };
+    let Some(mut site) = AcmeSite::start(3, 90 * 86_400) else { return };
     let hosts = &site.hosts;
     let names = "--from fra-1=https://shop.test --from par-1=https://shop.test --from par-1=https://a.files.test \
                  --from par-1=https://*.wild.test";

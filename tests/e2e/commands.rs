@@ -8,14 +8,13 @@ use std::{
     time::Duration,
 };
 
+use postroad_test_support::{
+    hosts::{Hosts, PATIENCE},
+    ports,
+    wait::eventually,
+};
 use rustix::process::Signal;
 use serde_json::Value;
-
-use crate::support::{
-    fleet::eventually,
-    hosts::{Hosts, PATIENCE},
-    ports, turn,
-};
 
 /// A target that echoes its input.
 fn echo() -> u16 {
@@ -44,7 +43,6 @@ fn until_status_exits(hosts: &Hosts, host: usize, exit: i32) {
 
 #[test]
 fn from_nothing_to_bytes_through_a_link() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(4);
     let passphrase = hosts.path("empty");
     fs::write(&passphrase, "\n").unwrap();
@@ -325,7 +323,6 @@ fn retarget(hosts: &Hosts, listen: SocketAddr) {
 
 #[test]
 fn three_control_nodes_lose_one_and_take_it_back() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(4);
     hosts.init_cluster();
     for (host, name) in [(1, "ams-2"), (2, "ams-3")] {
@@ -378,7 +375,6 @@ fn three_control_nodes_lose_one_and_take_it_back() {
 /// What monitoring and an operator see when a node dies, from any node; and what becomes of a removed one.
 #[test]
 fn a_dead_node_is_a_problem_from_any_node_and_a_removed_one_ends() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(4);
     hosts.init_cluster();
     // A token for a name, and a typo in a seed's.
@@ -434,7 +430,6 @@ fn a_dead_node_is_a_problem_from_any_node_and_a_removed_one_ends() {
 
 #[test]
 fn a_changed_address_and_domain_reach_the_cluster_when_the_node_restarts() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(3);
     hosts.init_cluster();
     let line = format!("{} --advertise {}", Hosts::join(&hosts.token("relay"), "fra-1"), hosts.address(1));
@@ -473,7 +468,6 @@ fn a_changed_address_and_domain_reach_the_cluster_when_the_node_restarts() {
 // RP-6, with `from_nothing_to_bytes_through_a_link`.
 #[test]
 fn a_relay_that_joins_and_never_connects_ends_with_the_reason() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(3);
     let [real, own, wrong] = [0, 1, 2].map(|host| hosts.address(host));
     let [authority, passphrase] = ["authority", "passphrase"].map(|name| hosts.path(name).display().to_string());

@@ -5,21 +5,22 @@ mod terminal;
 mod traffic;
 
 use std::{
-    path::{Path, PathBuf},
+    path::Path,
     process::Command,
     time::{Duration, Instant},
 };
 
+use postroad_test_support::{
+    browser::{Browser, Mode},
+    console::{all_are_heard, json, request},
+    demo::DemoFleet,
+    paths, ports,
+    programs::there,
+    skip::skip,
+    wait::eventually,
+};
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
-
-use crate::support::{
-    browser::{Browser, Mode},
-    fleet::{Fleet, POSTROAD, all_are_heard, eventually, json, request, there},
-    ports,
-    skip::skip,
-    turn,
-};
 
 /// Every page, as people open it; also that of a trace.
 const PAGES: [(&str, &str); 14] = [
@@ -51,8 +52,7 @@ const HURT: [(&str, &str); 6] = [
 
 #[test]
 fn the_console_shows_a_running_cluster_to_browsers_terminals_and_scripts() {
-    let _turn = turn::shared();
-    let fleet = Fleet::start(1);
+    let fleet = DemoFleet::start(1);
     let console = fleet.console.clone();
     all_are_heard(&console);
     scripts(&fleet, &console);
@@ -92,7 +92,7 @@ fn steps(page: &Value) -> Vec<(String, String, String)> {
 
 /// One request across nodes: a new link, from the command to the listener on another node, and a message of a
 /// relay's session. Returns the trace of the link.
-fn followed(fleet: &Fleet, console: &str) -> String {
+fn followed(fleet: &DemoFleet, console: &str) -> String {
     let port = ports::free_port();
     let from = format!("web=127.0.0.1:{port}");
     let made = fleet.run("control-2", &["link", "add", "spare", "--from", &from, "--to", "db=127.0.0.1:9"]);
@@ -144,8 +144,8 @@ fn followed(fleet: &Fleet, console: &str) -> String {
 }
 
 /// The recording of an actor, replayed by the simulations' own program.
-fn replayed(fleet: &Fleet, console: &str) {
-    let simulations = Path::new(POSTROAD).with_file_name("simulations");
+fn replayed(fleet: &DemoFleet, console: &str) {
+    let simulations = Path::new(paths::program()).with_file_name("simulations");
     if !simulations.exists() {
         skip(format!("{} is not built", simulations.display()));
         return;
@@ -190,7 +190,7 @@ fn replayed(fleet: &Fleet, console: &str) {
 }
 
 /// Pages, API and commands return the same JSON; metrics are in Prometheus' format.
-fn scripts(fleet: &Fleet, console: &str) {
+fn scripts(fleet: &DemoFleet, console: &str) {
     for path in [
         "/",
         "/tree?node=db",
@@ -270,7 +270,7 @@ fn scripts(fleet: &Fleet, console: &str) {
 }
 
 /// A problem that only one node can see is an alert on the pages of others.
-fn alerts_of_others(fleet: &Fleet, console: &str) {
+fn alerts_of_others(fleet: &DemoFleet, console: &str) {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let from = format!("web={}", taken.local_addr().unwrap());
     let made = fleet.run("control-2", &["link", "add", "blocked", "--from", &from, "--to", "db=127.0.0.1:9"]);
@@ -307,7 +307,7 @@ fn strangers(console: &str) {
 
 /// Every page, light and dark, wide and narrow: readable, within its width, without errors in the browser.
 fn check_pages(browser: &mut Browser, console: &str, pages: &[(&str, &str)]) {
-    let pictures = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("console");
+    let pictures = paths::cache().join("console");
     std::fs::create_dir_all(&pictures).unwrap();
     for (name, path) in pages {
         for dark in [false, true] {
@@ -442,7 +442,7 @@ fn without_scripts(browser: &mut Browser, console: &str) {
 }
 
 /// A node that does not answer is grey with its age, its last pages are shown, and no page waits for it.
-fn silence(browser: &mut Browser, fleet: &Fleet, console: &str, trace: &str) {
+fn silence(browser: &mut Browser, fleet: &DemoFleet, console: &str, trace: &str) {
     let supervisor = fleet.pid_of("par");
     let worker = postroad::demo::child::worker_of(supervisor.as_raw_nonzero().get().cast_unsigned()).unwrap();
     let stopped = [supervisor, rustix::process::Pid::from_raw(worker.cast_signed()).unwrap()];

@@ -8,21 +8,21 @@ use std::{
     time::{Duration, Instant},
 };
 
+use postroad_test_support::{
+    browser::Browser,
+    console::{act, act_from, all_are_heard, json, request},
+    demo::DemoFleet,
+    paths, ports,
+    programs::there,
+    skip::{note, skip},
+    wait::{PATIENCE, eventually},
+};
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 
-use crate::support::{
-    browser::Browser,
-    fleet::{Fleet, PATIENCE, POSTROAD, act, act_from, all_are_heard, eventually, json, request, there},
-    ports,
-    skip::{note, skip},
-    turn,
-};
-
 #[test]
 fn a_running_cluster_accepts_actions_only_with_tokens_and_forms() {
-    let _turn = turn::shared();
-    let fleet = Fleet::start(0);
+    let fleet = DemoFleet::start(0);
     let console = fleet.console.clone();
     all_are_heard(&console);
     acting(&fleet, &console);
@@ -32,16 +32,8 @@ fn a_running_cluster_accepts_actions_only_with_tokens_and_forms() {
     refused_elsewhere(&fleet, &console);
 }
 
-impl Fleet {
-    /// A token for acting from a node's console.
-    fn token(&self, node: &str, name: &str, role: &str) -> String {
-        let made = self.run(node, &["console", "--make-token", name, "--role", role]);
-        made["data"]["token"].as_str().unwrap_or_else(|| panic!("{made}")).to_owned()
-    }
-}
-
 /// Leaves all flows on one relay, by draining the others: nothing moves back by itself.
-fn pile_up(fleet: &Fleet) {
+fn pile_up(fleet: &DemoFleet) {
     let others = ["control-2", "control-3", "fra", "ams", "par"];
     for (verb, relays) in [("drain", &others[..]), ("resume", &others[..])] {
         for relay in relays {
@@ -57,7 +49,7 @@ fn pile_up(fleet: &Fleet) {
 }
 
 /// Moves flows off the relay that has all of them. Returns false if no such move is planned for a while.
-fn rebalance_pile(fleet: &Fleet) -> bool {
+fn rebalance_pile(fleet: &DemoFleet) -> bool {
     let began = Instant::now();
     // The leader's reports are some seconds old.
     while began.elapsed() < PATIENCE / 4 {
@@ -85,7 +77,7 @@ fn rebalance_pile(fleet: &Fleet) -> bool {
 
 /// Flows continue while their relays are drained and rebalanced. Which circuit goes where, and that it stays there,
 /// depends on round trips, so `simulations/tests/worlds/rebalance.rs` shows that.
-fn rebalanced(fleet: &Fleet) {
+fn rebalanced(fleet: &DemoFleet) {
     let target = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let to = format!("db={}", target.local_addr().unwrap());
     thread::spawn(move || {
@@ -129,7 +121,7 @@ fn rebalanced(fleet: &Fleet) {
 }
 
 /// Which actions are allowed to whom, and that the cluster's audit has them.
-fn acting(fleet: &Fleet, console: &str) {
+fn acting(fleet: &DemoFleet, console: &str) {
     let (acts, reads) = (fleet.token("control-1", "ann", "act"), fleet.token("control-1", "bob", "read"));
     let form = |action: &str, token: &str| format!("do={action}&reason=because+of+a+test&token={token}");
     let relay = |name: &str| {
@@ -204,7 +196,7 @@ fn acting(fleet: &Fleet, console: &str) {
 }
 
 /// The forms of acting as a person fills them in: typed text is no command of the page.
-fn forms(browser: &mut Browser, fleet: &Fleet, console: &str) {
+fn forms(browser: &mut Browser, fleet: &DemoFleet, console: &str) {
     let token = fleet.token("control-1", "eve", "act");
     browser.open(&format!("{console}/act"));
     browser.run("window.form = document.querySelector('form.action-form input[value=restart]').form");
@@ -230,7 +222,7 @@ fn forms(browser: &mut Browser, fleet: &Fleet, console: &str) {
 }
 
 /// The actors of a node with a read-only console cannot be restarted from any other console.
-fn refused_elsewhere(fleet: &Fleet, console: &str) {
+fn refused_elsewhere(fleet: &DemoFleet, console: &str) {
     let config = fleet.directory.join("web.toml");
     let text = std::fs::read_to_string(&config).unwrap();
     assert!(text.contains("act = \"on\"\n"), "{text}");
@@ -312,7 +304,7 @@ impl Single {
     }
 
     fn command(&self, relay: &str) -> Command {
-        let mut command = Command::new(POSTROAD);
+        let mut command = Command::new(paths::program());
         command.args(["--config", &self.path("postroad.toml"), "--data", &self.path("data")]);
         command.env("POSTROAD_LISTEN_RELAY", relay).env("POSTROAD_LISTEN_OUTBOUND", "127.0.0.1:0");
         command.env("POSTROAD_CONSOLE_LISTEN", self.console.trim_start_matches("http://"));
@@ -351,7 +343,6 @@ impl Drop for Single {
 
 #[test]
 fn actions_need_a_token_and_a_reason() {
-    let _turn = turn::shared();
     let mut single = Single::found();
     let token = single.run("127.0.0.1:0", &["console", "--make-token", "ann"]);
     let token = token["data"]["token"].as_str().unwrap_or_else(|| panic!("{token}")).to_owned();
@@ -419,7 +410,6 @@ fn curl(arguments: &[&str]) -> (u16, String) {
 
 #[test]
 fn other_machines_need_a_token_and_tls_to_read() {
-    let _turn = turn::shared();
     if !there("openssl") || !there("curl") {
         return;
     }

@@ -1,19 +1,16 @@
 //! The life of a container, a deployment and a Compose project on real engines: adoption, the death of their host, a
 //! bad update, and the return to their owner. The three kinds share one bed, and go through each step side by side.
 
-use serde_json::json;
-
-use crate::support::{
-    containers::{BACKUP, FRONT, Kind, PRIMARY, SITES, Site, side_by_side},
-    engines::{Bed, engine::compose_tool, image::Image},
-    turn,
+use postroad_test_support::{
+    containers::{BACKUP, ContainerSite, FRONT, Kind, PRIMARY, SITES, side_by_side},
+    engines::{EngineBed, engine::compose_tool, image::Image},
 };
+use serde_json::json;
 
 // AV-10, AV-17
 #[test]
 fn av10_each_kind_is_adopted_fails_over_is_rolled_back_and_is_given_back() {
-    let _turn = turn::shared();
-    let Some(mut bed) = compose_tool().and_then(|_| Bed::fleet()) else { return };
+    let Some(mut bed) = compose_tool().and_then(|_| EngineBed::fleet()) else { return };
     // No other host has the images, and there is no registry.
     bed.engine(PRIMARY).load(&Image::web("web:1", "one"));
     bed.engine(PRIMARY).load(&Image::busybox("web:bad").script("echo the configuration is broken; exit 3"));
@@ -41,7 +38,7 @@ fn av10_each_kind_is_adopted_fails_over_is_rolled_back_and_is_given_back() {
     asks_which_of_two_namesakes_is_meant(&bed);
 }
 
-fn is_adopted_as_it_runs(bed: &Bed, site: Site) {
+fn is_adopted_as_it_runs(bed: &EngineBed, site: ContainerSite) {
     site.run_original(bed);
     let before = site.original(bed);
     site.say(bed, "check", "").done();
@@ -66,7 +63,7 @@ fn is_adopted_as_it_runs(bed: &Bed, site: Site) {
     assert!(!runs_on_backup, "{site:?} runs twice");
 }
 
-fn runs_commands_that_are_audited(bed: &Bed, site: Site) {
+fn runs_commands_that_are_audited(bed: &EngineBed, site: ContainerSite) {
     let listed = site.say(bed, "exec", "--service cache -- ls /www").done();
     assert_eq!((&listed["node"], &listed["stdout"]), (&json!("fra-1"), &json!("epoch\nindex.html\n")));
     let failed = site.say(bed, "exec", "-- cat /absent");
@@ -78,7 +75,7 @@ fn runs_commands_that_are_audited(bed: &Bed, site: Site) {
     assert!(audit.contains("`ls /www` is run in workload shop on fra-1") && !audit.contains("`true`"), "{audit}");
 }
 
-fn survives_a_bad_update(bed: &Bed, site: Site) {
+fn survives_a_bad_update(bed: &EngineBed, site: ContainerSite) {
     site.settled(bed);
     let update = site.say(bed, "set", &format!("{} --timeout 120", site.source(bed, "web:bad")));
     let data = &update.json["data"];
@@ -90,7 +87,7 @@ fn survives_a_bad_update(bed: &Bed, site: Site) {
     assert!(history["revisions"][1]["spec"]["containers"].to_string().contains("web:bad"), "{history}");
 }
 
-fn is_given_back(bed: &Bed, site: Site) {
+fn is_given_back(bed: &EngineBed, site: ContainerSite) {
     site.until(bed, "can be given back", |it| it["original"]["obstacle"].is_null());
     site.say(bed, "disable", "--on fra-1").failed(3, "NOT_CONFIRMED");
     assert_eq!(site.say(bed, "disable", "--on fra-1 --yes").done()["outcome"], "done");
@@ -103,7 +100,7 @@ fn is_given_back(bed: &Bed, site: Site) {
     });
 }
 
-fn asks_which_of_two_namesakes_is_meant(bed: &Bed) {
+fn asks_which_of_two_namesakes_is_meant(bed: &EngineBed) {
     let say = |line: &str| bed.hosts.say(FRONT, &format!("workload {line}"));
     say("adopt twin --on any --yes").failed(3, "ORIGINAL_UNKNOWN");
     for (host, page) in [(PRIMARY, "one"), (BACKUP, "another")] {

@@ -12,10 +12,10 @@ mod shape;
 
 use std::{env, io::Write as _, process::Stdio};
 
+use postroad_test_support::tour::Program;
 use serde_json::{Value, json};
 
 use self::lines::Lines;
-use crate::support::{tour::Program, turn};
 
 /// Another release whose names are to be written down.
 fn other_program() -> Option<Program> {
@@ -28,7 +28,6 @@ fn program() -> Program {
 
 #[test]
 fn mcp_tools_keep_their_parameters() {
-    let _turn = turn::shared();
     let (program, mut found) = (program(), Lines::default());
     if !program.is_first {
         let mut server =

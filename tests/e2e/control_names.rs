@@ -1,8 +1,7 @@
 //! Nodes whose names look like the ids of others.
 
+use postroad_test_support::hosts::Hosts;
 use serde_json::Value;
-
-use crate::support::{hosts::Hosts, turn};
 
 fn names(list: &Value) -> Vec<&str> {
     list["nodes"].as_array().unwrap().iter().map(|node| node["name"].as_str().unwrap()).collect()
@@ -10,7 +9,6 @@ fn names(list: &Value) -> Vec<&str> {
 
 #[test]
 fn the_named_node_is_removed_and_never_the_one_with_that_id() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(5);
     hosts.init_cluster();
     // Their ids are n2 to n5, so each has the name of its predecessor's id, and ams-1 has the id n1.

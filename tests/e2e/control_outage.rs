@@ -6,14 +6,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rustix::process::Signal;
-
-use crate::support::{
+use postroad_test_support::{
     hosts::{Hosts, PATIENCE},
     ports::free_port,
-    turn,
     workloads::{NAMES, SERVER, ask, cluster_on},
 };
+use rustix::process::Signal;
 
 /// Repeats a command until it prints this text, and returns all that it has printed.
 #[track_caller]
@@ -59,7 +57,6 @@ fn add_workload(hosts: &Hosts) -> u16 {
 
 #[test]
 fn check_names_the_hosts_that_should_become_relays() {
-    let _turn = turn::shared();
     let hosts = five_hosts();
     add_workload(&hosts);
     let text = until_printed(&hosts, 0, "workload check api", "postroad node role web-4 relay");
@@ -69,7 +66,6 @@ fn check_names_the_hosts_that_should_become_relays() {
 
 #[test]
 fn av50_a_strict_replica_outlives_three_control_nodes() {
-    let _turn = turn::shared();
     let mut hosts = five_hosts();
     for host in [3, 4] {
         hosts.say(0, &format!("node role web-{host} relay --advertise {}", hosts.address(host))).done();
@@ -89,7 +85,6 @@ fn av50_a_strict_replica_outlives_three_control_nodes() {
 
 #[test]
 fn a_plain_node_counts_only_its_links_and_says_that_no_control_node_answers() {
-    let _turn = turn::shared();
     let mut hosts = five_hosts();
     add_workload(&hosts);
     let listen = free_port();
@@ -106,7 +101,6 @@ fn a_plain_node_counts_only_its_links_and_says_that_no_control_node_answers() {
 
 #[test]
 fn mh24_every_view_says_how_old_stale_verdicts_are() {
-    let _turn = turn::shared();
     let mut hosts = five_hosts();
     let server = TcpListener::bind("127.0.0.1:0").unwrap();
     hosts.say(0, &format!("health server add shop --address {} --route web", server.local_addr().unwrap())).done();

@@ -1,32 +1,14 @@
-//! The demonstration leaves nothing behind, however it ends. `alone` runs all its steps.
+//! The demonstration leaves nothing behind, however it ends. `tests/alone.rs` runs all its steps.
 
 use std::{
     fs,
     io::{BufRead, BufReader},
-    path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
-    time::{Duration, Instant},
+    path::Path,
+    process::{Child, Stdio},
 };
 
+use postroad_test_support::demo::{assert_all_gone, demo, processes};
 use rustix::process::{Pid, Signal, kill_process};
-
-use crate::support::turn;
-
-/// The demonstration with its directory in `temporary`, small enough for a build without optimizations.
-pub(crate) fn demo(temporary: &Path, arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_postroad"));
-    command.args(["demo", "--transfer-mib", "4", "--flows", "5"]).args(arguments).env("TMPDIR", temporary);
-    command
-}
-
-/// Processes whose command line names `temporary`: their place in /proc, and that line.
-fn processes(temporary: &Path) -> Vec<(PathBuf, String)> {
-    let name = temporary.display().to_string();
-    let all = fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path());
-    let lines = all.filter_map(|place| Some((fs::read(place.join("cmdline")).ok()?, place)));
-    let lines = lines.map(|(line, place)| (place, String::from_utf8_lossy(&line).replace('\0', " ")));
-    lines.filter(|(_, line)| line.contains(&name)).collect()
-}
 
 /// If the system allows them, huge pages of the allocator would delay packets while the kernel clears them.
 fn assert_no_huge_pages(temporary: &Path) {
@@ -37,15 +19,6 @@ fn assert_no_huge_pages(temporary: &Path) {
         let status = fs::read_to_string(place.join("status")).unwrap_or_default();
         let says = status.lines().find(|line| line.starts_with("THP_enabled:"));
         assert!(says.is_none_or(|says| says.ends_with('0')), "{line}: {says:?}");
-    }
-}
-
-/// Waits until no process of the demonstration is left.
-pub(crate) fn assert_all_gone(temporary: &Path) {
-    let until = Instant::now() + Duration::from_mins(1);
-    while !processes(temporary).is_empty() {
-        assert!(Instant::now() < until, "left: {:?}", processes(temporary));
-        std::thread::sleep(Duration::from_millis(50));
     }
 }
 
@@ -67,7 +40,6 @@ fn begun(temporary: &Path) -> Child {
 
 #[test]
 fn ctrl_c_leaves_nothing() {
-    let _turn = turn::shared();
     let temporary = tempfile::tempdir().unwrap();
     let child = begun(temporary.path());
     kill_process(Pid::from_child(&child), Signal::INT).unwrap();
@@ -81,7 +53,6 @@ fn ctrl_c_leaves_nothing() {
 
 #[test]
 fn even_a_killed_demonstration_leaves_no_process() {
-    let _turn = turn::shared();
     let temporary = tempfile::tempdir().unwrap();
     let mut child = begun(temporary.path());
     child.kill().unwrap();

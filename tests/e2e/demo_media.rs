@@ -8,18 +8,18 @@ use std::{
     time::{Duration, Instant},
 };
 
-use serde_json::Value;
-
-use crate::support::{
+use postroad_test_support::{
     browser::{Browser, Mode},
+    paths,
     process::Process,
-    programs, turn,
+    programs,
 };
+use serde_json::Value;
 
 const WITHIN: Duration = Duration::from_mins(1);
 
 fn demo(temporary: &Path) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_postroad"));
+    let mut command = Command::new(paths::program());
     command.args(["demo", "media"]).env("TMPDIR", temporary);
     command
 }
@@ -48,7 +48,6 @@ fn assert_picture_moves(browser: &mut Browser) {
 
 #[test]
 fn once_it_measures_the_silence_and_leaves_nothing() {
-    let _turn = turn::shared();
     let temporary = tempfile::tempdir().unwrap();
     let output = demo(temporary.path()).args(["--once", "--json"]).output().unwrap();
     let answer: Value = serde_json::from_slice(&output.stdout).unwrap();
@@ -61,7 +60,6 @@ fn once_it_measures_the_silence_and_leaves_nothing() {
 // Over WebTransport, and the page has no code that would connect or subscribe again.
 #[test]
 fn the_picture_moves_in_a_browser_before_and_after_its_relay_is_killed() {
-    let _turn = turn::shared();
     let Some(_) = programs::find(&["chromedriver"]) else { return };
     let (temporary, mut browser) = (tempfile::tempdir().unwrap(), Browser::start());
     let mut running = Process::start("the demo", &mut demo(temporary.path()), &temporary.path().join("log")).unwrap();
@@ -84,6 +82,6 @@ fn the_picture_moves_in_a_browser_before_and_after_its_relay_is_killed() {
         "$('kill').click(), $('relay').value == 'fra' && $('reason').innerText.includes('ams is')",
     );
     assert_picture_moves(&mut browser);
-    browser.picture(&Path::new(env!("CARGO_TARGET_TMPDIR")).join("demo-media.png"));
+    browser.picture(&paths::cache().join("demo-media.png"));
     assert_eq!(browser.complaints(), Vec::<String>::new());
 }

@@ -5,13 +5,11 @@ use std::{
     process::Stdio,
 };
 
+use postroad_test_support::hosts::Hosts;
 use serde_json::Value;
-
-use crate::support::{hosts::Hosts, turn};
 
 #[test]
 fn a_deploy_key_reaches_no_other_route_and_no_other_workload() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(1);
     hosts.configure(0, "[workload]\nrun = \"on\"\n");
     hosts.init_cluster();

@@ -1,22 +1,21 @@
-//! Rollouts as an operator and a deploy script see them. `tests/release/deploys.rs` has every kind of bad version.
+//! Rollouts as an operator and a deploy script see them. `tests/release_alone/deploys.rs` has every kind of bad version.
 
 use std::{fs, os::unix::process::ExitStatusExt as _, process::Stdio};
 
+use postroad_test_support::{
+    console::request,
+    deploys::{Case, Version},
+    hosts::{CommandOutput, Hosts},
+    ports::free_port,
+    programs,
+    wait::eventually,
+    workloads::cluster,
+};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::support::{
-    deploys::{Case, Version},
-    fleet::{eventually, request},
-    hosts::{CommandOutput, Hosts},
-    ports::free_port,
-    programs, turn,
-    workloads::cluster,
-};
-
 #[test]
 fn a_version_that_turns_unhealthy_is_rolled_back_although_the_leader_dies() {
-    let _turn = turn::shared();
     let Some(_) = programs::find(&["python3", "ip"]) else { return };
     let case = Case { version: Version::Unhealthy, kills_leader: true, unhealthy_after: 1, flags: "--drain 1" };
     let Some(deploy) = case.run() else { return };
@@ -53,7 +52,6 @@ fn ended(output: CommandOutput, exit: i32, outcome: &str) -> Value {
 
 #[test]
 fn a_failed_rollout_says_what_went_wrong_until_the_operator_accepts_it() {
-    let _turn = turn::shared();
     let (hosts, console) = proven();
     hosts.say(0, "workload rollback api").failed(3, "WORKLOAD_NO_PROVEN_REVISION");
     let failed = hosts.command(0, &["workload", "set", "api", "--env", "VERSION=bad", "--prove-after", "600"]).output();
@@ -115,7 +113,6 @@ fn a_failed_rollout_says_what_went_wrong_until_the_operator_accepts_it() {
 // AV-6
 #[test]
 fn a_timeout_an_interruption_a_later_change_and_a_stop_are_told_apart() {
-    let _turn = turn::shared();
     let (hosts, _) = proven();
     let is_on_trial = |revision: u32| hosts.until(0, "workload show api", |it| it["status"]["revision"] == revision);
     let detached = ended(hosts.say(0, "workload set api --env VERSION=2 --prove-after 600 --detach"), 0, "detached");

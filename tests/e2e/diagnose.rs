@@ -2,15 +2,9 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
+use postroad_test_support::{console::request, hosts::Hosts, ports::free_address, wait::eventually};
 use rustix::process::Signal;
 use serde_json::Value;
-
-use crate::support::{
-    fleet::{eventually, request},
-    hosts::Hosts,
-    ports::free_address,
-    turn,
-};
 
 const AMS: usize = 0;
 const FRA: usize = 1;
@@ -32,7 +26,6 @@ fn bundle(hosts: &Hosts, host: usize) -> (Option<i32>, Value) {
 // The logs and what is known of the identity are saved before any restart.
 #[test]
 fn a_bundle_has_the_logs_of_the_affected_nodes_and_is_written_where_the_node_is_down() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(3);
     let journal = hosts.path("bin/journalctl");
     fs::create_dir(hosts.path("bin")).unwrap();

@@ -16,12 +16,11 @@ use postroad::health::dns::{
     zone::{Room, Server, Zone},
 };
 use postroad_cluster::health::route::RouteServer;
+use postroad_test_support::{hosts, ports, programs, wait::eventually};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpSocket, TcpStream, UdpSocket},
 };
-
-use crate::support::{fleet::eventually, hosts, ports, programs, turn};
 
 fn zone() -> Zone {
     let mut zone = Zone::new("fleet.example").unwrap();
@@ -55,7 +54,6 @@ fn answered(zone: &Zone, request: &Message, room: Room) -> Message {
 
 #[test]
 fn names_have_the_records_of_routes_and_servers() {
-    let _turn = turn::shared();
     use RecordType::{A, AAAA, ANY, NS, SOA, SRV, TXT};
     use ResponseCode::{NXDomain, NoError, Refused, ServFail};
     const AUTHORITY: &str = "fleet.example. hostmaster.fleet.example. 1 3600 600 86400 5";
@@ -107,7 +105,6 @@ fn names_have_the_records_of_routes_and_servers() {
 
 #[test]
 fn address_records_have_each_address_once_and_none_that_nobody_reaches() {
-    let _turn = turn::shared();
     let records = |zone: &Zone, name: &str| {
         let answer = answered(zone, &request(&format!("{name}.fleet.example."), RecordType::A), Room::Udp);
         answer.answers.iter().map(|record| record.data.to_string()).collect::<Vec<_>>()
@@ -131,7 +128,6 @@ fn address_records_have_each_address_once_and_none_that_nobody_reaches() {
 
 #[tokio::test]
 async fn a_busy_client_keeps_its_connection_and_an_idle_one_does_not() {
-    let _turn = turn::shared();
     let dns = DnsServer::start(ports::free_address(), "fleet.example", Vec::new).await.unwrap();
     let question = request("fleet.example.", RecordType::NS).to_vec().unwrap();
     let mut idle = TcpStream::connect(dns.address()).await.unwrap();
@@ -152,7 +148,6 @@ async fn a_busy_client_keeps_its_connection_and_an_idle_one_does_not() {
 
 #[test]
 fn what_is_no_question_for_the_zone_is_declined() {
-    let _turn = turn::shared();
     let zone = zone();
     let good = request("shop.fleet.example.", RecordType::A);
     let changed = |change: fn(&mut Message)| {
@@ -193,7 +188,6 @@ fn what_is_no_question_for_the_zone_is_declined() {
 
 #[test]
 fn answers_fit_the_client_or_send_it_to_tcp() {
-    let _turn = turn::shared();
     let mut zone = zone();
     let addresses: Vec<IpAddr> = (0..200).map(|number| [10, 0, 0, number].into()).collect();
     zone.servers.insert("web-1".parse().unwrap(), Server { addresses, port: 443, marked: false });
@@ -228,7 +222,6 @@ fn dig(server: SocketAddr, arguments: &[&str]) -> Vec<String> {
 // A server that leaves its routes is not given out any more.
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_follow_the_routes() {
-    let _turn = turn::shared();
     if programs::find(&["dig"]).is_none() {
         return;
     }
@@ -269,7 +262,6 @@ async fn clients_follow_the_routes() {
 
 #[tokio::test]
 async fn one_network_leaves_room_for_others() {
-    let _turn = turn::shared();
     let dns = DnsServer::start(ports::free_address(), "fleet.example", Vec::new).await.unwrap();
     let question = request("fleet.example.", RecordType::NS).to_vec().unwrap();
     // How many of so many answers to one client are complete.
@@ -310,7 +302,6 @@ async fn one_network_leaves_room_for_others() {
 
 #[test]
 fn a_node_answers_for_its_zone() {
-    let _turn = turn::shared();
     if programs::find(&["dig"]).is_none() {
         return;
     }

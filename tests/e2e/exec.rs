@@ -7,16 +7,14 @@ use std::{
     process::Stdio,
 };
 
-use rustix::process::{Signal, geteuid};
-use serde_json::{Value, json};
-
-use crate::support::{
+use postroad_test_support::{
     hosts::Hosts,
     programs,
     servers::until,
     streams::{Processes, Streams},
-    turn,
 };
+use rustix::process::{Signal, geteuid};
+use serde_json::{Value, json};
 
 const NAMES: [&str; 2] = ["ams-1", "fra-1"];
 
@@ -32,7 +30,6 @@ fn two_hosts() -> Processes {
 
 #[test]
 fn a_command_runs_as_a_part_of_a_process_replica() {
-    let _turn = turn::shared();
     let mut cluster = two_hosts();
     let (hosts, directory) = (&cluster.0, tempfile::tempdir().unwrap());
     fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755)).unwrap();
@@ -101,7 +98,6 @@ finally:
 
 #[test]
 fn a_chatty_command_waits_for_a_reader_that_pauses() {
-    let _turn = turn::shared();
     if programs::find(&["python3"]).is_none() {
         return;
     }
@@ -118,7 +114,6 @@ fn a_chatty_command_waits_for_a_reader_that_pauses() {
 
 #[test]
 fn the_output_of_all_replicas_is_merged_by_time() {
-    let _turn = turn::shared();
     let cluster = two_hosts();
     let hosts = &cluster.0;
     fs::write(hosts.path("data-1/workloads/app.log"), "of an earlier release\n").unwrap();

@@ -7,14 +7,12 @@ use std::{
     sync::LazyLock,
 };
 
-use serde_json::{Value, json};
-
-use crate::support::{
+use postroad_test_support::{
     hosts::{CommandOutput, Hosts},
     ports::free_ports,
-    turn,
     workloads::{cluster, join_relays},
 };
+use serde_json::{Value, json};
 
 const SECRET: &str = "a-value-that-no-file-has";
 
@@ -123,7 +121,6 @@ fn configuration(hosts: &Hosts) -> Value {
 
 #[test]
 fn an_exported_fleet_is_the_same_on_a_new_cluster_and_a_second_apply_changes_nothing() {
-    let _turn = turn::shared();
     let (old, new) = (fleet(), fleet());
     let [db, cache, api] = free_ports(3)[..] else { unreachable!() };
     set_secret(&old, "password");
@@ -206,7 +203,6 @@ fn link(name: &str, port: u16) -> String {
 
 #[test]
 fn a_plan_is_applied_only_as_it_was_reviewed_and_removes_only_when_asked() {
-    let _turn = turn::shared();
     let (hosts, port) = (fleet(), free_ports(1)[0]);
     set_secret(&hosts, "password");
     write(&hosts, "f/links/db.toml", link("db", port));
@@ -258,7 +254,6 @@ fn a_plan_is_applied_only_as_it_was_reviewed_and_removes_only_when_asked() {
 
 #[test]
 fn an_error_in_any_file_names_its_line_and_key_and_nothing_is_applied() {
-    let _turn = turn::shared();
     let (hosts, port) = (fleet(), free_ports(1)[0]);
     write(&hosts, "f/links/a.toml", link("a", port));
     let before = audit(&hosts);
@@ -309,7 +304,6 @@ fn an_error_in_any_file_names_its_line_and_key_and_nothing_is_applied() {
 
 #[test]
 fn files_are_read_as_people_save_them_and_an_export_keeps_their_edits() {
-    let _turn = turn::shared();
     let (hosts, port) = (fleet(), free_ports(1)[0]);
     let plain = link("db", port);
     write(&hosts, "f/links/db.toml", &plain);

@@ -11,11 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::support::{
-    hosts::{PATIENCE, THIS_PROGRAM},
-    networks::Networks,
-    programs, turn,
-};
+use postroad_test_support::{hosts::PATIENCE, networks::Networks, paths, programs};
 
 const NAMES: [&str; 3] = ["ams-1", "fra-1", "par-1"];
 
@@ -111,7 +107,7 @@ impl Host {
         fs::write(directory.join("hosts"), (0..NAMES.len()).map(entry).collect::<String>()).unwrap();
         let mut command = networks.command(number, "unshare");
         command.args(["--uts", "--mount", "--pid", "--fork", "--mount-proc"]);
-        command.args(["sh", "-ec", BOOT, THIS_PROGRAM, NAMES[number]]);
+        command.args(["sh", "-ec", BOOT, paths::program(), NAMES[number]]);
         command.current_dir(&directory).env_clear().env("PATH", PATH);
         let mut first = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let mut line = String::new();
@@ -251,7 +247,6 @@ impl Drop for Reader {
 
 #[test]
 fn the_page_leads_to_a_connection_that_survives_its_relay() {
-    let _turn = turn::shared();
     let Some(_) = programs::find(&["ip", "unshare", "hostname", "script", "socat"]) else { return };
     let Some(namespaces) = Networks::make(NAMES.len()) else { return };
     let directory = tempfile::tempdir().unwrap();
@@ -277,7 +272,6 @@ fn the_page_leads_to_a_connection_that_survives_its_relay() {
 
 #[test]
 fn output_that_differs_from_the_page_is_noticed() {
-    let _turn = turn::shared();
     let shown = ["harbour · at risk · …", "…", "  count: … (1 by fra-1)"].map(str::to_owned);
     assert!(shows("harbour · at risk · can lose 1\n\n      count: 1 flow (1 by fra-1)\nwatch", &shown));
     assert!(!shows("harbour · at risk · can lose 1\ncount: 1 flow (1 by ams-1)", &shown));

@@ -5,22 +5,22 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rustix::process::Signal;
-use serde_json::{Value, json};
-
-use crate::support::{
-    hosts::{Hosts, PATIENCE, THIS_PROGRAM},
+use postroad_test_support::{
+    hosts::{Hosts, PATIENCE},
+    paths,
     ports::{free_address, free_port},
-    turn,
     workloads::{NAMES, cluster_on, node_of},
 };
+use rustix::process::Signal;
+use serde_json::{Value, json};
 
 const URL: &str = "http://shop.example.com";
 
 /// The workload `shop` may run on every host, and each serves its URL.
 fn fleet() -> Hosts {
     let port = free_port();
-    let mut hosts = cluster_on(Hosts::new(3), &format!("#!/bin/sh\nexec '{THIS_PROGRAM}' demo --web-server {port}\n"));
+    let postroad = paths::program();
+    let mut hosts = cluster_on(Hosts::new(3), &format!("#!/bin/sh\nexec '{postroad}' demo --web-server {port}\n"));
     for host in 0..NAMES.len() {
         hosts.configure(host, &format!("[workload]\nrun = \"on\"\n[http]\nlisten = \"{}\"\n", free_address()));
     }
@@ -72,7 +72,6 @@ fn has(status: &Value, code: &str) -> bool {
 
 #[test]
 fn three_hosts_that_can_lose_any_one_are_ok() {
-    let _turn = turn::shared();
     let hosts = fleet();
     let is_well = |text: &str| text.starts_with("harbour · ok · 3 nodes up\n");
     let survives = |text: &str| is_well(text) && text.ends_with("It survives the loss of any one host.\n");
@@ -104,7 +103,6 @@ fn three_hosts_that_can_lose_any_one_are_ok() {
 
 #[test]
 fn a_workload_that_is_down_is_not_said_to_survive() {
-    let _turn = turn::shared();
     let hosts = fleet();
     std::fs::write(hosts.path("api"), "#!/bin/sh\nexit 1\n").unwrap();
     hosts.say(0, "workload restart shop");
@@ -118,7 +116,6 @@ fn a_workload_that_is_down_is_not_said_to_survive() {
 
 #[test]
 fn a_dead_host_is_one_problem() {
-    let _turn = turn::shared();
     let mut hosts = fleet();
     let shop = hosts.say(0, "workload show shop").done();
     let dead = if node_of(&shop) == "par-1" { 1 } else { 2 };
@@ -137,7 +134,6 @@ fn a_dead_host_is_one_problem() {
 
 #[test]
 fn a_failed_rollout_stands_on_the_line_of_its_workload() {
-    let _turn = turn::shared();
     let hosts = fleet();
     assert_eq!(hosts.say(0, "workload set shop --env DEMO_BROKEN=1 --prove-after 600").exit, 1);
     let (exit, text) = screen(&hosts, &["status"], |text| problem_count(text) == 1 && text.contains(" running "));

@@ -2,15 +2,14 @@
 
 use std::fs;
 
-use rustix::process::Signal;
-use serde_json::{Value, json};
-
-use crate::support::{
-    fleet::{self, act, eventually},
+use postroad_test_support::{
+    console::{act, json},
     hosts::Hosts,
     ports::free_port,
-    turn,
+    wait::eventually,
 };
+use rustix::process::Signal;
+use serde_json::{Value, json};
 
 /// The control nodes ams-1 and fra-1, with a secret that no workload uses, and an unused token.
 fn two_controls() -> (Hosts, Value) {
@@ -26,7 +25,6 @@ fn two_controls() -> (Hosts, Value) {
 
 #[test]
 fn the_forced_removal_of_a_demoted_node_names_every_secret_and_revokes_tokens() {
-    let _turn = turn::shared();
     let (hosts, token) = two_controls();
     hosts.say(0, "node role fra-1 relay").done();
     assert_eq!(hosts.say(0, "node remove fra-1 --force --yes").done()["secrets"], json!(["db"]));
@@ -35,7 +33,6 @@ fn the_forced_removal_of_a_demoted_node_names_every_secret_and_revokes_tokens() 
 
 #[test]
 fn a_recovery_revokes_tokens_and_the_forced_removal_of_a_lost_node_names_every_secret() {
-    let _turn = turn::shared();
     let (mut hosts, token) = two_controls();
     let ends = format!("--from fra-1=127.0.0.1:{} --to ams-1=127.0.0.1:{}", free_port(), free_port());
     hosts.say(0, &format!("link add db {ends}")).done();
@@ -51,7 +48,6 @@ fn a_recovery_revokes_tokens_and_the_forced_removal_of_a_lost_node_names_every_s
 
 #[test]
 fn restarts_from_the_console_never_end_the_worker() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(1);
     let address = format!("127.0.0.1:{}", free_port());
     hosts.configure(0, &format!("[console]\nlisten = \"{address}\"\nact = \"on\"\n"));
@@ -65,7 +61,7 @@ fn restarts_from_the_console_never_end_the_worker() {
         eventually("the actor is restarted", || act(&console, &format!("{form}&what=node/control")).0 == 303);
         eventually("the restart is in its history", || {
             assert_eq!(hosts.worker(0), worker);
-            fleet::json(&console, "/actor/node/control")["data"]["actor"]["restarts"] == count
+            json(&console, "/actor/node/control")["data"]["actor"]["restarts"] == count
         });
     }
     let (status, answer) = act(&console, &format!("{form}&what=node"));

@@ -9,9 +9,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::support::{
+use postroad_test_support::{
     hosts::{Hosts, PATIENCE},
-    ports, turn,
+    ports,
 };
 
 /// A response of the console: its status, its tag and its body.
@@ -44,7 +44,6 @@ fn until_written(hosts: &Hosts, file: &str, expected: &str) {
 
 #[test]
 fn servers_are_described_explained_and_followed_while_one_fails() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(1);
     let console = ports::free_address();
     hosts.configure(0, &format!("[console]\nlisten = \"{console}\"\n"));

@@ -11,15 +11,14 @@ use std::{
 };
 
 use data_encoding::BASE64;
-use serde_json::Value;
-
-use crate::support::{
-    fleet::eventually,
+use postroad_test_support::{
     hosts::{Hosts, PATIENCE},
     networks::Networks,
-    programs, turn,
+    programs,
+    wait::eventually,
     workloads::{NAMES, cluster_on, join_relays},
 };
+use serde_json::Value;
 
 /// It answers with its host's number and what it was sent. The replica on the second host fails as the path says.
 const SERVER: &str = "#!/usr/bin/python3
@@ -120,7 +119,6 @@ fn cluster_with_http([first, second]: [&str; 2]) -> Option<Hosts> {
 // AV-40: requests reach the replicas of a workload by their address, and another one where the first fails.
 #[test]
 fn requests_reach_a_replica_that_answers() {
-    let _turn = turn::shared();
     let Some(mut hosts) = cluster_with_http(["fra-1", "par-1"]) else { return };
     let networks = hosts.networks();
     let curl = move |arguments: &[&str]| curl(networks, arguments);
@@ -231,7 +229,6 @@ fn requests_reach_a_replica_that_answers() {
 // The replica accepts connections, so its check passes, and only the ingress can notice that it hangs.
 #[test]
 fn a_slow_replica_keeps_its_request_and_a_hung_one_gets_no_new_ones() {
-    let _turn = turn::shared();
     let Some(hosts) = cluster_with_http(["ams-1", "fra-1"]) else { return };
     let networks = hosts.networks();
     let curl = |arguments: &[&str], path: &str| {

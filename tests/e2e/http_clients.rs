@@ -9,11 +9,10 @@ use std::{
     time::Duration,
 };
 
-use crate::support::{
-    fleet::eventually,
+use postroad_test_support::{
     programs,
-    site::{Answer, Site, curl},
-    turn,
+    site::{Answer, IngressSite, curl},
+    wait::eventually,
 };
 
 /// All that comes until the node closes the connection.
@@ -25,9 +24,8 @@ fn rest(mut tcp: TcpStream) -> Answer {
 
 #[test]
 fn requests_reach_their_workload_however_clients_write_them() {
-    let _turn = turn::shared();
     let patient = "idle_timeout_seconds = 600\nclient_timeout_seconds = 600\nredirect_port = 443";
-    let Some(mut site) = programs::find(&["nghttp"]).and_then(|_| Site::start(patient)) else { return };
+    let Some(mut site) = programs::find(&["nghttp"]).and_then(|_| IngressSite::start(patient)) else { return };
     let other = site.add("other", &["http://*", "http://www.b.test"]);
     let shop = site.add("shop", &["http://a.test/shop", "http://*.b.test", "https://c.test"]);
 
@@ -108,10 +106,9 @@ fn requests_reach_their_workload_however_clients_write_them() {
 
 #[test]
 fn a_request_past_a_limit_gets_the_status_of_that_limit() {
-    let _turn = turn::shared();
     let limits = "trusted_proxies = \"127.0.0.1\"\nbody_bytes_max = 100\nheader_bytes_max = 2048\n\
                   client_requests_max = 2\nclient_timeout_seconds = 2";
-    let Some(site) = Site::start(limits) else { return };
+    let Some(site) = IngressSite::start(limits) else { return };
     site.add("site", &["http://*"]);
     let request = |path: &str, more: &str| format!("POST {path} HTTP/1.1\r\nHost: a\r\n{more}\r\n");
     let ask = |source, request: String| Answer::read(&mut site.send(source, request));

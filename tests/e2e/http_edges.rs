@@ -11,18 +11,17 @@ use std::{
     time::Duration,
 };
 
-use crate::support::{
+use postroad_test_support::{
     acme::Process,
-    fleet::eventually,
     hosts::PATIENCE,
     ports::free_port,
     programs,
-    site::{Answer, Site, curl},
-    turn,
+    site::{Answer, IngressSite, curl},
+    wait::eventually,
 };
 
 /// Starts a server whose last argument is a file with this configuration, and waits for its port.
-fn start_server(site: &Site, command: &[&str], config: &str, port: u16) -> Option<Process> {
+fn start_server(site: &IngressSite, command: &[&str], config: &str, port: u16) -> Option<Process> {
     let program = programs::find(&command[..1])?.remove(0);
     let file = site.hosts.path("server.conf");
     fs::write(&file, config).unwrap();
@@ -54,8 +53,7 @@ fn latin1(bytes: &[u8]) -> String {
 
 #[test]
 fn a_program_gets_the_same_requests_as_behind_nginx() {
-    let _turn = turn::shared();
-    let Some(site) = Site::start("") else { return };
+    let Some(site) = IngressSite::start("") else { return };
     let replica = site.add("site", &["http://*"]);
     let nginx = free_port();
     let nginx_http2 = free_port();
@@ -167,8 +165,7 @@ fn paths_pass_however_http2_encodes_them(port: u16) {
 
 #[test]
 fn only_named_balancers_say_who_the_visitor_is() {
-    let _turn = turn::shared();
-    let Some(site) = Site::start("proxy_protocol_from = \"127.0.0.9\"\nclient_requests_max = 2") else { return };
+    let Some(site) = IngressSite::start("proxy_protocol_from = \"127.0.0.9\"\nclient_requests_max = 2") else { return };
     site.add("site", &["http://*"]);
     for (version, visitor) in [("send-proxy", "127.0.0.21"), ("send-proxy-v2 proxy-v2-options crc32c", "127.0.0.22")] {
         for (scheme, ingress) in [("http", site.plain), ("https", site.secure)] {

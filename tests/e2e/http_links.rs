@@ -6,51 +6,47 @@ use std::{
     thread,
 };
 
-use serde_json::Value;
-
-use crate::support::{
+use postroad_test_support::{
     acme::Process,
-    fleet::eventually,
     hosts::Hosts,
     ports::free_port,
-    site::{Answer, Site, curl},
-    turn,
+    site::{Answer, IngressSite, curl},
+    wait::eventually,
 };
+use serde_json::Value;
 
 const PAGE: &str = "<h1>Back soon</h1>";
 
 /// ams-1 accepts requests, and db-1 accepts nothing. The link `wiki` leads to the returned port of db-1.
-fn published() -> Option<(Site, u16)> {
+fn published() -> Option<(IngressSite, u16)> {
     let (hosts, port) = (Hosts::new(2), free_port());
     let pages = hosts.path("pages");
     fs::create_dir(&pages).unwrap();
     fs::write(pages.join("wiki.html"), PAGE).unwrap();
-    let mut site = Site::start_on(hosts, &format!("error_pages = \"{}\"", pages.display()))?;
-    site.hosts.say(1, &Hosts::join(&site.hosts.token("node"), "db-1")).done();
-    site.hosts.start(1);
+    let mut site = IngressSite::start_on(hosts, &format!("error_pages = \"{}\"", pages.display()))?;
+    site.hosts.join_as(1, "db-1", "node");
     site.hosts.say(0, &format!("link add wiki --from ams-1=http://wiki.test --to db-1=127.0.0.1:{port}")).done();
     Some((site, port))
 }
 
-fn serve(site: &Site, port: u16) -> Process {
+fn serve(site: &IngressSite, port: u16) -> Process {
     let mut command = Command::new(site.hosts.path("server"));
     Process(command.env("PORT", port.to_string()).stderr(Stdio::null()).spawn().unwrap())
 }
 
-fn ask(site: &Site, line: &str) -> Answer {
+fn ask(site: &IngressSite, line: &str) -> Answer {
     Answer::read(&mut site.send(1, format!("{line} HTTP/1.1\r\nHost: wiki.test\r\nContent-Length: 0\r\n\r\n")))
 }
 
 /// Waits until the worst address has this state and reason.
 #[track_caller]
-fn listed(site: &Site, state: &str, why: &str) -> Value {
+fn listed(site: &IngressSite, state: &str, why: &str) -> Value {
     let fits = |it: &Value| it["state"] == state && it["why"].as_str().unwrap().contains(why);
     site.hosts.until(1, "address list", |page| fits(&page["addresses"][0]))["addresses"][0].take()
 }
 
 #[test]
 fn a_link_shows_the_operators_page_until_its_service_runs() {
-    let _turn = turn::shared();
     let Some((site, port)) = published() else { return };
     listed(&site, "failing", "target is not reached");
     for answer in [ask(&site, "POST /"), ask(&site, "GET /")] {
@@ -82,7 +78,6 @@ fn a_link_shows_the_operators_page_until_its_service_runs() {
 
 #[test]
 fn an_address_moves_from_a_link_to_a_workload_without_a_failed_request() {
-    let _turn = turn::shared();
     let Some((site, old)) = published() else { return };
     let (hosts, new, _service) = (&site.hosts, free_port(), serve(&site, old));
     listed(&site, "ok", "");

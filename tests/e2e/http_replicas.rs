@@ -9,13 +9,12 @@ use std::{
     process::Command,
 };
 
-use crate::support::{
-    fleet::eventually,
+use postroad_test_support::{
     hosts::{Hosts, PATIENCE},
     ports::free_port,
     programs,
     skip::skip,
-    turn,
+    wait::eventually,
     workloads::cluster,
 };
 
@@ -233,8 +232,7 @@ fn site(program: &str) -> (Hosts, u16) {
     hosts.configure(0, &format!("[workload]\nrun = 'on'\n[http]\n{http}\n"));
     hosts.signal(0, rustix::process::Signal::TERM);
     hosts.start(0);
-    hosts.say(1, &Hosts::join(&hosts.token("node"), "fra-1")).done();
-    hosts.start(1);
+    hosts.join_as(1, "fra-1", "node");
     let path = hosts.path("api");
     let flags = format!("--port {port} --env PORT={port} --on fra-1 --mode available --drain 0 --from ams-1=http://*");
     hosts.until(0, &format!("workload add api --run {} {flags} --detach", path.display()), |_| true);
@@ -283,7 +281,6 @@ fn interim_answers_arrive_before_the_final_one(program: &Path, port: u16) {
 
 #[test]
 fn hints_and_cancelled_answers_of_a_replica_with_http2_arrive_as_they_were_meant() {
-    let _turn = turn::shared();
     let Some(found) = programs::find(&["curl", "python3"]) else { return };
     let (hosts, port) = site(HINTING);
     hosts.say(0, "workload set api --protocol h2c").done();
@@ -310,7 +307,6 @@ fn hints_and_cancelled_answers_of_a_replica_with_http2_arrive_as_they_were_meant
 
 #[test]
 fn connections_to_a_replica_are_reused_and_its_answers_arrive_as_they_were_meant() {
-    let _turn = turn::shared();
     let Some(found) = programs::find(&["curl", "python3"]) else { return };
     let (hosts, port) = site(SERVER);
     let get = |path: &str| ask(port, &format!("GET {path}"), "\r\n");
@@ -346,7 +342,6 @@ fn connections_to_a_replica_are_reused_and_its_answers_arrive_as_they_were_meant
 
 #[test]
 fn grpc_needs_no_setting_and_other_http2_needs_one() {
-    let _turn = turn::shared();
     let Some(found) = programs::find(&["nginx"]) else { return };
     if !Command::new(PYTHON).args(["-c", "import grpc"]).output().is_ok_and(|output| output.status.success()) {
         return skip("python3-grpcio is not on this machine");
@@ -379,7 +374,6 @@ fn grpc_needs_no_setting_and_other_http2_needs_one() {
 
 #[test]
 fn small_messages_over_http2_wait_for_slow_readers_in_both_directions() {
-    let _turn = turn::shared();
     let Some(_) = programs::find(&["python3"]) else { return };
     let (hosts, port) = site(CHATTY);
     hosts.until(0, "workload show api", |shown| shown["status"]["copies"][0]["obstacle"].is_null());

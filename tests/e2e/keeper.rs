@@ -26,6 +26,7 @@ use postroad_cluster::workload::{
     record::Limits,
 };
 use postroad_core::time::MonotonicTime;
+use postroad_test_support::{paths, skip::skip};
 use rustix::{
     process::{Pid, Signal, geteuid, kill_process},
     time::{ClockId, clock_gettime},
@@ -33,8 +34,6 @@ use rustix::{
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::time::sleep;
-
-use crate::support::{skip::skip, turn};
 
 mod setup;
 
@@ -109,7 +108,7 @@ impl Host {
     }
 
     fn at(data: &Path, policy: String) -> Self {
-        let replicas = Replicas::open(data, program()).unwrap();
+        let replicas = Replicas::open(data, paths::program()).unwrap();
         Self { data: data.to_owned(), policy, replicas, epoch: AtomicU64::new(7), _directory: None }
     }
 
@@ -184,11 +183,6 @@ impl Host {
     }
 }
 
-/// The program, for an ordinary user from where it can be read.
-fn program() -> PathBuf {
-    std::env::var_os("TEST_PROGRAM").unwrap_or_else(|| env!("CARGO_BIN_EXE_postroad").into()).into()
-}
-
 /// Where this host has its cgroups of version 2.
 fn cgroups() -> Option<PathBuf> {
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
@@ -218,7 +212,6 @@ async fn kinds() -> Vec<ContainmentKind> {
 // A13
 #[tokio::test]
 async fn a_replica_that_forks_and_ignores_sigterm_is_gone_before_its_lease() {
-    let _turn = turn::shared();
     for kind in kinds().await {
         let host = Host::new();
         let spec = host.spec(kind, within(ms(4_000)), STUBBORN);
@@ -238,7 +231,6 @@ async fn a_replica_that_forks_and_ignores_sigterm_is_gone_before_its_lease() {
 // AV-52
 #[tokio::test]
 async fn a_replica_knows_its_epoch_and_is_asked_to_stop_when_its_grace_begins() {
-    let _turn = turn::shared();
     for kind in kinds().await {
         let host = Host::new();
         let script = "trap 'date +%s%N; exit 0' TERM; echo $POSTROAD_EPOCH; sleep 600 & wait";
@@ -260,7 +252,6 @@ async fn a_replica_knows_its_epoch_and_is_asked_to_stop_when_its_grace_begins() 
 
 #[tokio::test]
 async fn a_replica_stops_as_it_is_told() {
-    let _turn = turn::shared();
     for kind in kinds().await {
         let host = Host::new();
         let replica = host.replicas.start(&host.spec(kind, imminent(), STUBBORN)).await.unwrap();
@@ -293,7 +284,6 @@ async fn a_replica_stops_as_it_is_told() {
 
 #[tokio::test]
 async fn a_planned_stop_waits_for_all_processes_and_reports_a_kill() {
-    let _turn = turn::shared();
     for kind in kinds().await {
         // The script ends at once. Its server needs longer than the grace, and goes on once it may.
         let host = Host::new();
@@ -327,7 +317,6 @@ async fn a_planned_stop_waits_for_all_processes_and_reports_a_kill() {
 
 #[tokio::test]
 async fn a_replica_is_gone_before_its_lease_though_its_keeper_stands_still() {
-    let _turn = turn::shared();
     for kind in kinds().await {
         let host = Host::new();
         let deadline = Deadline { kill: ms(2_000), ..within(ms(4_000)) };
@@ -346,7 +335,6 @@ async fn a_replica_is_gone_before_its_lease_though_its_keeper_stands_still() {
 
 #[tokio::test]
 async fn a_replica_that_stops_by_itself_takes_what_it_started_along() {
-    let _turn = turn::shared();
     for kind in kinds().await {
         let host = Host::new();
         let replica = host.start(kind, PATIENCE, "setsid sleep 600 & exit 7").await;
@@ -360,7 +348,6 @@ async fn a_replica_that_stops_by_itself_takes_what_it_started_along() {
 
 #[tokio::test]
 async fn a_replica_does_not_start_when_it_would_have_to_stop_or_cannot_run() {
-    let _turn = turn::shared();
     for kind in kinds().await {
         let host = Host::new();
         let started = host.data.join("started");
@@ -396,14 +383,13 @@ async fn a_replica_does_not_start_when_it_would_have_to_stop_or_cannot_run() {
 
 #[tokio::test]
 async fn a_replica_does_not_start_for_a_node_that_has_stopped() {
-    let _turn = turn::shared();
     for kind in kinds().await {
         let host = Host::new();
         let spec = host.spec(kind, within(PATIENCE), "echo started");
         let (mut node, keepers) = UnixStream::pair().unwrap();
         node.write_all(format!("{}\n", serde_json::to_string(&spec).unwrap()).as_bytes()).unwrap();
         drop(node);
-        let mut keeper = Command::new(program());
+        let mut keeper = Command::new(paths::program());
         keeper.arg("keeper").current_dir(host.directory()).stdin(OwnedFd::from(keepers));
         assert!(keeper.status().unwrap().success());
         assert_eq!(host.output(), "");
@@ -413,7 +399,6 @@ async fn a_replica_does_not_start_for_a_node_that_has_stopped() {
 
 #[tokio::test]
 async fn a_keeper_refuses_to_be_a_mere_reaper() {
-    let _turn = turn::shared();
     let host = Host::new();
     let spec = host.spec(ContainmentKind::Reaper, within(PATIENCE), "echo started");
     let error = host.replicas.start(&spec).await.unwrap_err();
@@ -424,7 +409,6 @@ async fn a_keeper_refuses_to_be_a_mere_reaper() {
 
 #[tokio::test]
 async fn a_hundred_replicas_leave_nothing_behind() {
-    let _turn = turn::shared();
     for kind in kinds().await {
         let host = Host::new();
         let begun = Instant::now();
@@ -447,7 +431,6 @@ async fn a_hundred_replicas_leave_nothing_behind() {
 /// What a node says that it enforces, it does.
 #[tokio::test]
 async fn limits_hold_where_there_are_controllers() {
-    let _turn = turn::shared();
     let host = Host::new();
     let wanted = Limits { memory_bytes: Some(64 << 20), cpu_percent: Some(50), tasks: Some(4) };
     for kind in kinds().await {
@@ -499,7 +482,6 @@ impl Node {
 /// No test by itself: see [`Node`].
 #[tokio::test]
 async fn the_node_that_others_kill() {
-    let _turn = turn::shared();
     let (Some(data), Ok(spec)) = (std::env::var_os("TEST_NODE"), std::env::var("TEST_SPEC")) else { return };
     let spec: ReplicaSpec = serde_json::from_str(&spec).unwrap();
     let host = Host::at(data.as_ref(), spec.label.policy.to_string());
@@ -510,7 +492,6 @@ async fn the_node_that_others_kill() {
 // AV-51, A14
 #[tokio::test]
 async fn a_replica_stops_in_time_when_its_node_is_dead() {
-    let _turn = turn::shared();
     for kind in kinds().await {
         let host = Host::new();
         let until = now().saturating_add(ms(5_000));
@@ -530,7 +511,6 @@ async fn a_replica_stops_in_time_when_its_node_is_dead() {
 // A15
 #[tokio::test]
 async fn the_next_node_adopts_a_replica_that_goes_on() {
-    let _turn = turn::shared();
     for kind in kinds().await {
         let host = Host::new();
         let (node, lease_end) = (Node::start(&host, kind, ms(6_000)), tokio::time::Instant::now() + ms(6_000));
@@ -552,7 +532,6 @@ async fn the_next_node_adopts_a_replica_that_goes_on() {
 
 #[tokio::test]
 async fn a_replica_stops_with_its_keeper() {
-    let _turn = turn::shared();
     for kind in kinds().await {
         // The node sees it.
         let host = Host::new();
@@ -579,7 +558,6 @@ async fn a_replica_stops_with_its_keeper() {
 
 #[tokio::test]
 async fn a_process_with_the_number_of_a_dead_keeper_is_left_alone() {
-    let _turn = turn::shared();
     for kind in kinds().await {
         let host = Host::new();
         let node = Node::start(&host, kind, PATIENCE);
@@ -603,7 +581,6 @@ async fn a_process_with_the_number_of_a_dead_keeper_is_left_alone() {
 
 #[test]
 fn an_ordinary_user_can_do_the_same() {
-    let _turn = turn::shared();
     const NOBODY: u32 = 65_534;
     if !geteuid().is_root() {
         return;
@@ -611,13 +588,14 @@ fn an_ordinary_user_can_do_the_same() {
     let place = tempfile::Builder::new().permissions(std::os::unix::fs::PermissionsExt::from_mode(0o755)).tempdir();
     let place = place.unwrap();
     let [tests, program] =
-        [(std::env::current_exe().unwrap(), "tests"), (program(), "postroad")].map(|(from, name)| {
+        [(std::env::current_exe().unwrap(), "tests"), (paths::program().into(), "postroad")].map(|(from, name)| {
             // A child that another test forks would inherit the open copy, which cannot run until that child's `exec`.
             assert!(Command::new("cp").arg("-p").arg(from).arg(place.path().join(name)).status().unwrap().success());
             place.path().join(name)
         });
     let mut command = Command::new(tests);
-    command.uid(NOBODY).gid(NOBODY).current_dir("/").env("TEST_PROGRAM", program).args(["keeper::", "--nocapture"]);
+    command.uid(NOBODY).gid(NOBODY).current_dir("/").env(paths::PROGRAM_VARIABLE, program);
+    command.args(["keeper::", "--nocapture"]);
     let output = command.output().unwrap();
     let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(output.status.success() && !said.contains("ok. 0 passed"), "{said}");

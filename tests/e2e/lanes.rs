@@ -8,12 +8,11 @@ use std::{
     time::Duration,
 };
 
-use rustix::process::Signal;
-
-use crate::support::{
+use postroad_test_support::{
     hosts::{Hosts, PATIENCE},
-    ports, turn,
+    ports,
 };
+use rustix::process::Signal;
 
 const NAMES: [&str; 5] = ["ams-1", "fra-1", "par-1", "web-1", "db-1"];
 
@@ -54,7 +53,6 @@ fn send(mut tcp: TcpStream, stop: &Receiver<()>) -> usize {
 // The relay of the lane is killed, and the next one is stopped.
 #[test]
 fn a_large_transfer_survives_its_relays() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(NAMES.len());
     hosts.init_cluster();
     for (host, name) in NAMES.iter().enumerate().skip(1) {

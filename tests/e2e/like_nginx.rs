@@ -10,18 +10,16 @@ use std::{
     time::Duration,
 };
 
-use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
-use rustix::process::{Signal, kill_process};
-
-use crate::support::{
-    fleet::eventually,
+use postroad_test_support::{
     hosts::{Hosts, PATIENCE},
     ports::free_port,
     programs,
-    site::{Answer, Site, curl},
-    turn,
+    site::{Answer, IngressSite, curl},
+    wait::eventually,
     workloads::{cluster, join_relays},
 };
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+use rustix::process::{Signal, kill_process};
 
 /// Reads a body by its length alone, as WSGI does, and writes a line for each request. The path says how it answers.
 const APPLICATION: &str = r"#!/usr/bin/python3
@@ -159,7 +157,6 @@ fn requests(hosts: &Hosts, path: &str) -> Vec<String> {
 
 #[test]
 fn the_application_and_the_client_see_what_they_see_behind_nginx() {
-    let _turn = turn::shared();
     let Some((hosts, ingress)) = programs::find(&["python3", "curl", "nginx"]).map(|_| site()) else { return };
     let (application, other) = (add(&hosts, ingress, "--on fra-1 --mode available"), free_port());
     let _nginx = nginx(&hosts, other, application);
@@ -201,7 +198,6 @@ fn begin_upload(port: u16, path: &str, length: usize) -> TcpStream {
 
 #[test]
 fn a_request_goes_on_after_an_urgent_byte() {
-    let _turn = turn::shared();
     if programs::find(&["python3", "curl"]).is_none() {
         return;
     }
@@ -230,7 +226,6 @@ fn a_request_goes_on_after_an_urgent_byte() {
 
 #[test]
 fn a_planned_stop_waits_for_open_requests_in_every_mode_and_not_for_bodies_that_are_collected() {
-    let _turn = turn::shared();
     let Some((hosts, ingress)) = programs::find(&["python3", "curl"]).map(|_| site()) else { return };
     // No test waits for a drain as long as this.
     add(&hosts, ingress, "--on ams-1 --mode strict --drain 600");
@@ -260,8 +255,7 @@ fn a_planned_stop_waits_for_open_requests_in_every_mode_and_not_for_bodies_that_
 
 #[test]
 fn a_connection_that_a_browser_reuses_for_a_name_of_another_node_is_misdirected() {
-    let _turn = turn::shared();
-    let Some(site) = Site::start("") else { return };
+    let Some(site) = IngressSite::start("") else { return };
     site.add("shop", &["https://shop.localhost/cart"]);
     for (version, connected, named, path, status) in [
         ("--http2", "shop", "blog", "cart", 421),
@@ -278,8 +272,7 @@ fn a_connection_that_a_browser_reuses_for_a_name_of_another_node_is_misdirected(
 
 #[test]
 fn redirects_and_hsts_are_those_of_nginx() {
-    let _turn = turn::shared();
-    let Some(site) = programs::find(&["nginx"]).and_then(|_| Site::start("redirect_port = 443")) else { return };
+    let Some(site) = programs::find(&["nginx"]).and_then(|_| IngressSite::start("redirect_port = 443")) else { return };
     let www = "https://www.a.test#hsts=subdomains,preload#redirect=https://a.test";
     let application =
         site.add("shop", &["https://a.test/#hsts=300", www, "https://b.test/old#redirect=http://c.test/new"]);

@@ -13,22 +13,20 @@ use std::{
     time::Duration,
 };
 
+use postroad_test_support::{
+    balancer::Balancer,
+    hosts::PATIENCE,
+    mysql_node::{CUSTOM, MysqlNode},
+    namespace, ports, programs,
+    servers::until,
+    workloads::cluster,
+};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use rustix::{
     net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg},
     process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open},
 };
 use socket2::{SockRef, TcpKeepalive};
-
-use crate::support::{
-    balancer::Balancer,
-    hosts::{Hosts, PATIENCE},
-    mysql_node::{CUSTOM, MysqlNode},
-    namespace, ports, programs,
-    servers::until,
-    turn,
-    workloads::cluster,
-};
 
 /// A workload that hands each connection to the test, once its client has sent a byte. A health check sends none.
 const HANDING_OVER: &str = r"#!/usr/bin/python3
@@ -245,8 +243,7 @@ fn compare_ways(compare: impl FnOnce([Way<'_>; 5], [Pid; 3]) -> Vec<String>) {
     fs::write("/proc/sys/net/ipv4/tcp_fin_timeout", "1").unwrap();
     let mut hosts = cluster(HANDING_OVER);
     for (host, name) in [(1, "web-1"), (2, "db-1")] {
-        hosts.say(host, &Hosts::join(&hosts.token("node"), name)).done();
-        hosts.start(host);
+        hosts.join_as(host, name, "node");
     }
     let (target, taker) = (TcpListener::bind("127.0.0.1:0").unwrap(), UnixListener::bind(hosts.path("taker")).unwrap());
     let (plain, [link, far, near]) = (target.local_addr().unwrap(), [(); 3].map(|()| ports::free_address()));
@@ -283,7 +280,6 @@ fn compare_ways(compare: impl FnOnce([Way<'_>; 5], [Pid; 3]) -> Vec<String>) {
 
 #[test]
 fn both_ends_see_what_they_see_over_a_plain_connection() {
-    let _turn = turn::shared();
     compare_ways(|ways, workers| play_scripts(&ways, workers));
 }
 

@@ -2,17 +2,15 @@
 
 use std::net::{TcpListener, TcpStream};
 
-use rustix::process::Signal;
-use serde_json::Value;
-
-use crate::support::{
+use postroad_test_support::{
     advised,
     echo::{self, open},
-    fleet::eventually,
     hosts::Hosts,
     ports::free_address,
-    turn,
+    wait::eventually,
 };
+use rustix::process::Signal;
+use serde_json::Value;
 
 const NAMES: [&str; 4] = ["ams-1", "web-1", "web-2", "db-1"];
 
@@ -41,12 +39,10 @@ fn until_warned(hosts: &Hosts, host: usize, line: &str, warning: &str) {
 
 #[test]
 fn a_link_is_changed_in_place_and_a_failing_target_is_named_everywhere() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(NAMES.len());
     hosts.init_cluster();
     for (host, name) in NAMES.iter().enumerate().skip(1) {
-        hosts.say(host, &Hosts::join(&hosts.token("node"), name)).done();
-        hosts.start(host);
+        hosts.join_as(host, name, "node");
     }
     let target = echo::serve(TcpListener::bind("127.0.0.1:0").unwrap());
     let [first, second, other, closed] = [(); 4].map(|()| free_address());

@@ -1,57 +1,11 @@
-//! The real program on real sockets, disks, databases and browsers. These tests mostly wait, so they share one program and
-//! run side by side; see [`support::turn`].
-
-#[path = "../support"]
-mod support {
-    #[allow(dead_code, reason = "the release tests need the rest")]
-    pub(crate) mod acme;
-    pub(crate) mod advised;
-    pub(crate) mod again;
-    #[allow(dead_code, reason = "the release tests need the rest")]
-    pub(crate) mod archives;
-    pub(crate) mod balancer;
-    pub(crate) mod browser;
-    pub(crate) mod codes;
-    #[allow(dead_code, reason = "the release tests and the benchmark need the rest")]
-    pub(crate) mod containers;
-    pub(crate) mod data_hosts;
-    #[allow(dead_code, reason = "the release tests and the benchmark need the rest")]
-    pub(crate) mod deploys;
-    pub(crate) mod echo;
-    #[allow(dead_code, reason = "the release tests need the rest")]
-    pub(crate) mod engines;
-    pub(crate) mod fleet;
-    pub(crate) mod hosts;
-    pub(crate) mod mariadb;
-    pub(crate) mod media_peers;
-    pub(crate) mod mysql_node;
-    pub(crate) mod namespace;
-    pub(crate) mod narrow;
-    pub(crate) mod networks;
-    pub(crate) mod patroni;
-    pub(crate) mod ports;
-    pub(crate) mod postgres;
-    #[allow(dead_code, reason = "the benchmarks need the rest")]
-    #[path = "../benches/support/process.rs"]
-    pub(crate) mod process;
-    pub(crate) mod programs;
-    pub(crate) mod servers;
-    pub(crate) mod site;
-    pub(crate) mod skip;
-    #[allow(dead_code, reason = "the rules for the style of code need the rest")]
-    pub(crate) mod source;
-    pub(crate) mod streams;
-    pub(crate) mod systemd;
-    pub(crate) mod tour;
-    pub(crate) mod turn;
-    pub(crate) mod workloads;
-}
+//! The real program on real sockets, disks, databases and browsers. These tests mostly wait, so they share one program
+//! and run side by side: `.cargo/config.toml` has the harness start more of them than there are processors. A test that
+//! asserts a short duration, or keeps all processors busy, belongs in `tests/alone.rs`.
 
 mod accidents;
 mod addresses;
 mod advice;
 mod alert;
-mod alone;
 mod balancer_mariadb;
 mod balancer_mysql;
 mod balancer_path;

@@ -7,13 +7,11 @@ use std::{
     process::Stdio,
 };
 
-use serde_json::{Value, json};
-
-use crate::support::{
+use postroad_test_support::{
     hosts::{Hosts, PATIENCE},
-    turn,
     workloads::{SERVER, cluster},
 };
+use serde_json::{Value, json};
 
 fn call(id: &str, tool: &str, arguments: &Value) -> Value {
     json!({ "id": id, "method": "tools/call", "params": { "name": tool, "arguments": arguments } })
@@ -39,7 +37,6 @@ fn answers(hosts: &Hosts, lines: &[String]) -> Vec<Value> {
 // AV-38
 #[test]
 fn av38_the_commands_are_tools() {
-    let _turn = turn::shared();
     let hosts = cluster(SERVER);
     let exchange = [
         (json!({ "id": 1, "method": "initialize" }), "\"protocolVersion\":\"2025-06-18\"", None),
@@ -104,7 +101,6 @@ fn av38_the_commands_are_tools() {
 
 #[test]
 fn a_long_command_blocks_no_ping_and_can_be_cancelled() {
-    let _turn = turn::shared();
     let hosts = Hosts::new(1);
     // A node that never answers.
     let socket = hosts.path("silent.sock");

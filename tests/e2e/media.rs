@@ -12,11 +12,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use self::support::{Process, RELAYS, Site};
 use postroad_cluster::media::view::BalancerReport;
+use postroad_test_support::{hosts::Hosts, media_peers, ports::free_port};
 use rustix::process::Signal;
 
-use crate::support::{hosts::Hosts, media_peers, ports::free_port, turn};
+use self::support::{MediaSite, Process, RELAYS};
 
 /// The two implementations, by their scripts.
 const MOQ_NET: &str = "moq_net";
@@ -38,7 +38,7 @@ fn peer(stack: &str, arguments: &[&str]) -> Process {
     Process::start(&format!("{stack} {}", arguments[..2].join(" ")), command)
 }
 
-fn relays<const N: usize>(site: &Site, stack: &str, ports: [u16; N], options: &[&str]) -> [Process; N] {
+fn relays<const N: usize>(site: &MediaSite, stack: &str, ports: [u16; N], options: &[&str]) -> [Process; N] {
     let (certificate, key) = (site.file("certificate"), site.file("key"));
     let relays = ports.map(|port| peer(stack, &[&["relay", &port.to_string(), &certificate, &key], options].concat()));
     for relay in &relays {
@@ -56,7 +56,7 @@ fn is_watched_at(report: &BalancerReport, relay: usize) -> bool {
 }
 
 /// Takes its relay from a viewer, who has to go on at the other one. Returns how many objects were lost.
-fn lose_relay(site: &Site, viewer: &Process, take: impl FnOnce()) -> usize {
+fn lose_relay(site: &MediaSite, viewer: &Process, take: impl FnOnce()) -> usize {
     viewer.watch();
     site.until(|report| is_watched_at(report, 0));
     let before = viewer.objects().len() - 1;
@@ -81,7 +81,7 @@ fn matrix(stack: &str, signal: Signal) {
     for clients @ (publisher, viewer, draft, scheme) in CLIENTS.into_iter().filter(|_| media_peers::python().is_some())
     {
         println!("relays {stack}, {signal:?}, clients {clients:?}");
-        let site = Site::new();
+        let site = MediaSite::new();
         let relays = relays(&site, stack, site.relay_ports, &[]);
         let _balancer = site.balancer(&format!("drafts = [{draft}]"));
         let _publisher = client(publisher, "publish", scheme, site.port);
@@ -94,29 +94,25 @@ fn matrix(stack: &str, signal: Signal) {
 // CA-14 takes two tests: one foreign relay (here); the other.
 #[test]
 fn an_event_outlives_a_relay_of_moq_net() {
-    let _turn = turn::shared();
     matrix(MOQ_NET, Signal::KILL);
 }
 
 // CA-14
 #[test]
 fn an_event_outlives_a_relay_of_aiomoqt() {
-    let _turn = turn::shared();
     matrix(AIOMOQT, Signal::KILL);
 }
 
 #[test]
 fn an_event_leaves_a_relay_that_goes_away() {
-    let _turn = turn::shared();
     matrix(AIOMOQT, Signal::USR2);
 }
 
 // A viewer of aiomoqt sends nothing while it gets nothing, and would wait for 20 s.
 #[test]
 fn viewers_of_a_killed_balancer_are_reset_by_the_next_one() {
-    let _turn = turn::shared();
     let Some(_) = media_peers::python() else { return };
-    let site = Site::new();
+    let site = MediaSite::new();
     let _relays = relays(&site, MOQ_NET, site.relay_ports, &[]);
     let mut balancer = site.balancer("");
     let _publisher = client(MOQ_NET, "publish", "moqt", site.port);
@@ -137,10 +133,9 @@ fn viewers_of_a_killed_balancer_are_reset_by_the_next_one() {
 // CA-11: make before break.
 #[test]
 fn no_object_is_lost_between_meshed_relays() {
-    let _turn = turn::shared();
     for stack in [AIOMOQT, MOQ_NET].into_iter().filter(|_| media_peers::python().is_some()) {
         println!("meshed relays {stack}");
-        let (site, origin) = (Site::new(), free_port());
+        let (site, origin) = (MediaSite::new(), free_port());
         let _origin = relays(&site, stack, [origin], &[]);
         let publisher = client(stack, "publish", "moqt", origin);
         publisher.wait_for("ready");
@@ -161,9 +156,8 @@ fn no_object_is_lost_between_meshed_relays() {
 // This relay would announce each of them to everybody, and have no stream left to subscribe with.
 #[test]
 fn an_event_is_found_among_hundreds() {
-    let _turn = turn::shared();
     let Some(_) = media_peers::python() else { return };
-    let site = Site::new();
+    let site = MediaSite::new();
     let _relays = relays(&site, MOQ_NET, site.relay_ports, &[]);
     let crowd = peer(MOQ_NET, &["crowd", &format!("moqt://127.0.0.1:{}", site.relay_ports[0]), "earlier"]);
     crowd.wait_for("ready");
@@ -175,9 +169,8 @@ fn an_event_is_found_among_hundreds() {
 // CA-10
 #[test]
 fn fetches_and_the_status_of_a_track_reach_its_relay() {
-    let _turn = turn::shared();
     for draft in [18, 22].into_iter().filter(|_| media_peers::python().is_some()) {
-        let site = Site::new();
+        let site = MediaSite::new();
         let _relays = relays(&site, AIOMOQT, site.relay_ports, &[]);
         let _balancer = site.balancer(&format!("drafts = [{draft}]"));
         let client = |role| client(AIOMOQT, role, "moqt", site.port);
@@ -195,9 +188,8 @@ fn fetches_and_the_status_of_a_track_reach_its_relay() {
 // CA-12 takes two tests: real clients (here); whose health counts.
 #[test]
 fn clients_are_redirected_to_the_relay_of_their_namespace() {
-    let _turn = turn::shared();
     let Some(_) = media_peers::python() else { return };
-    let site = Site::new();
+    let site = MediaSite::new();
     let relays = relays(&site, MOQ_NET, site.relay_ports, &[]);
     let balancer = site.balancer("mode = \"redirect\"");
     let _publisher = client(MOQ_NET, "publish", "moqt", site.port);
@@ -213,9 +205,8 @@ fn clients_are_redirected_to_the_relay_of_their_namespace() {
 // CA-13 takes three tests: a stale table (here); no relay; a relay's refusal.
 #[test]
 fn a_balancer_without_its_control_plane_refuses_new_viewers_and_keeps_the_others() {
-    let _turn = turn::shared();
     let Some(_) = media_peers::python() else { return };
-    let mut site = Site::new();
+    let mut site = MediaSite::new();
     let relays = relays(&site, MOQ_NET, site.relay_ports, &[]);
     site.hosts.init_cluster();
     let (port, certificate, key) = (site.port, site.file("certificate"), site.file("key"));

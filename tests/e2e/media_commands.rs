@@ -10,14 +10,12 @@ use std::{
 };
 
 use data_encoding::BASE64;
+use postroad_test_support::{
+    hosts::{self, Hosts, PATIENCE},
+    ports,
+};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-
-use crate::support::{
-    hosts,
-    hosts::{Hosts, PATIENCE},
-    ports, turn,
-};
 
 const CONTROL: usize = 0;
 const FOLLOWER: usize = 1;
@@ -71,7 +69,6 @@ fn start_alone(hosts: &mut Hosts, admin: &str) -> String {
 
 #[test]
 fn a_balancer_alone_keeps_its_last_good_table() {
-    let _turn = turn::shared();
     let (mut hosts, admin) = (Hosts::new(4), ports::free_address().to_string());
     start_alone(&mut hosts, &admin);
     let status = format!("balancer status --admin {admin}");
@@ -101,8 +98,7 @@ fn start_cluster(hosts: &mut Hosts, listen: &str, console: &str) -> String {
     hosts.say(WEB, "config check").failed(3, "MEDIA_CERTIFICATE");
     let files = hosts.path("media");
     hosts.configure(WEB, &format!("{config}certificate = '{0}.pem'\nkey = '{0}.key'\n", files.display()));
-    hosts.say(WEB, &Hosts::join(&hosts.token("node"), "web-1")).done();
-    hosts.start(WEB);
+    hosts.join_as(WEB, "web-1", "node");
     format!(
         "balancers = ['web-1']\n[relays.fra]\naddress = '{}'\nfingerprint = '{fingerprint}'\n",
         hosts.address(ALONE)
@@ -123,7 +119,6 @@ fn is_in_force(status: &Value) -> bool {
 // CA-3, CA-4, CA-5
 #[test]
 fn a_table_is_published_compared_and_restored() {
-    let _turn = turn::shared();
     let (mut hosts, console) = (Hosts::new(4), ports::free_address().to_string());
     let taken = UdpSocket::bind(ports::free_address()).unwrap();
     let table = start_cluster(&mut hosts, &taken.local_addr().unwrap().to_string(), &console);

@@ -1,10 +1,7 @@
 //! With no setting, all that nodes send fits a hop with an MTU of 1,280: sessions, circuits, probes, lanes, and packets
 //! over TCP.
 
-use crate::support::{
-    narrow::{NarrowFleet, Path, WEB},
-    turn,
-};
+use postroad_test_support::narrow::{NarrowFleet, Path, WEB};
 
 fn assert_works(mut fleet: NarrowFleet) {
     fleet.start();
@@ -14,21 +11,18 @@ fn assert_works(mut fleet: NarrowFleet) {
 
 #[test]
 fn packets_fit_over_ipv4_with_icmp() {
-    let _turn = turn::shared();
     let Some(fleet) = NarrowFleet::new(Path { is_ipv6: false, has_icmp: true }) else { return };
     assert_works(fleet);
 }
 
 #[test]
 fn packets_fit_over_ipv6_without_icmp() {
-    let _turn = turn::shared();
     let Some(fleet) = NarrowFleet::new(Path { is_ipv6: true, has_icmp: false }) else { return };
     assert_works(fleet);
 }
 
 #[test]
 fn packets_fit_without_udp_and_without_icmp() {
-    let _turn = turn::shared();
     let Some(fleet) = NarrowFleet::new(Path { is_ipv6: false, has_icmp: false }) else { return };
     fleet.hosts.networks().block_udp(WEB, true);
     assert_works(fleet);

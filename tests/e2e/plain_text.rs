@@ -2,10 +2,9 @@
 
 use std::{fs, process::Command};
 
+use postroad_test_support::{console::request, hosts::Hosts, ports::free_port, programs, workloads::cluster};
 use rustix::process::Signal;
 use serde_json::{Value, json};
-
-use crate::support::{fleet::request, hosts::Hosts, ports::free_port, programs, turn, workloads::cluster};
 
 const PROGRAM: &str = r#"#!/bin/sh
 printf 'a\tb \033[1;32mINFO\033[0m \007\r\n'
@@ -27,7 +26,6 @@ fn printed_on_terminal(command: &Command) -> String {
 
 #[test]
 fn a_line_of_a_replica_reads_the_same_everywhere() {
-    let _turn = turn::shared();
     let Some(_) = programs::find(&["script"]) else { return };
     let mut hosts = cluster(PROGRAM);
     let console = format!("127.0.0.1:{}", free_port());
@@ -58,7 +56,6 @@ fn a_line_of_a_replica_reads_the_same_everywhere() {
 
 #[test]
 fn a_file_name_in_an_error_controls_no_terminal() {
-    let _turn = turn::shared();
     let Some(_) = programs::find(&["script"]) else { return };
     let hosts = Hosts::new(1);
     let file = hosts.path("odd\x1b[2J\u{9b}\u{202e}name");

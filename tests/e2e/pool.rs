@@ -6,16 +6,15 @@ use std::{
     os::unix::fs::PermissionsExt as _,
 };
 
-use rustix::process::{Resource, Rlimit, Signal, getrlimit, prlimit};
-use serde_json::Value;
-
-use crate::support::{
+use postroad_test_support::{
+    console::{act, request},
     echo,
-    fleet::{act, eventually, request},
     hosts::Hosts,
     ports::free_address,
-    turn,
+    wait::eventually,
 };
+use rustix::process::{Resource, Rlimit, Signal, getrlimit, prlimit};
+use serde_json::Value;
 
 const AMS: usize = 0;
 const FRA: usize = 1;
@@ -47,8 +46,7 @@ fn pool(console: &str) -> (Hosts, TcpStream) {
         hosts.say(host, &format!("{join} --advertise {}", hosts.address(host))).done();
         hosts.start(host);
     }
-    hosts.say(WEB, &Hosts::join(&hosts.token("node"), "web-1")).done();
-    hosts.start(WEB);
+    hosts.join_as(WEB, "web-1", "node");
     let (listen, target) = (free_address(), echo::serve(TcpListener::bind("127.0.0.1:0").unwrap()));
     hosts.say(AMS, &format!("link add db --from web-1={listen} --to ams-1={target}")).done();
     let mut flow = None;
@@ -161,7 +159,6 @@ fn diagnose_the_dead_relay(hosts: &Hosts) {
 // RP-66, with `a_link_says_over_how_many_relays_it_is_spread` and `excluded_relays_are_not_assigned`.
 #[test]
 fn a_pool_is_explained_tested_and_diagnosed_and_its_relays_are_removed_safely() {
-    let _turn = turn::shared();
     let console = free_address().to_string();
     let (mut hosts, flow) = pool(&console);
     joined_once(&hosts);

@@ -22,10 +22,9 @@ use postroad::system::{
 };
 use postroad_core::time::{Clock, MonotonicTime};
 use postroad_store::disk::Disk;
+use postroad_test_support::{again, ports::free_address, skip};
 use postroad_transport::network::{Network, TcpStream, UdpSocket};
 use quinn_udp::{RecvMeta, Transmit};
-
-use crate::support::{again, ports::free_address, skip, turn};
 
 const LOOPBACK: &str = "127.0.0.1:0";
 /// Not measured: only ends the wait if the test fails.
@@ -39,7 +38,6 @@ async fn soon<T>(future: impl Future<Output = T>) -> T {
 
 #[tokio::test]
 async fn sleepers_wake_in_the_order_of_their_deadlines() {
-    let _turn = turn::shared();
     let clock = BootClock::start().unwrap();
     // A deadline that passes before its task has first run would wake in the order of the tasks.
     let start = clock.now().saturating_add(Duration::from_secs(1));
@@ -64,7 +62,6 @@ async fn sleepers_wake_in_the_order_of_their_deadlines() {
 
 #[tokio::test]
 async fn an_earlier_timer_and_a_dropped_one_do_not_disturb_the_others() {
-    let _turn = turn::shared();
     let clock = BootClock::start().unwrap();
     let far = clock.sleep_until(MonotonicTime::NEVER);
     let mut late = tokio::spawn(clock.sleep_until(clock.now().saturating_add(Duration::from_hours(1))));
@@ -83,7 +80,6 @@ async fn an_earlier_timer_and_a_dropped_one_do_not_disturb_the_others() {
 
 #[tokio::test]
 async fn a_timer_outlives_its_clock() {
-    let _turn = turn::shared();
     let clock = BootClock::start().unwrap();
     let timer = clock.sleep_until(clock.now().saturating_add(Duration::from_millis(10)));
     drop(clock);
@@ -98,7 +94,6 @@ fn futures_poll(future: &mut (impl Future<Output = ()> + Unpin)) -> Poll<()> {
 
 #[test]
 fn files_hold_what_was_written_and_are_closed_to_others() {
-    let _turn = turn::shared();
     let place = tempfile::tempdir().unwrap();
     let path = place.path().join("deep/data");
     let disk = DataDirectory::open(&path).unwrap();
@@ -123,7 +118,6 @@ fn files_hold_what_was_written_and_are_closed_to_others() {
 
 #[test]
 fn a_second_handle_is_refused_by_name_of_the_first_until_that_one_ends() {
-    let _turn = turn::shared();
     let place = tempfile::tempdir().unwrap();
     let first = DataDirectory::open(place.path()).unwrap();
     let refused = DataDirectory::open(place.path()).unwrap_err();
@@ -135,7 +129,6 @@ fn a_second_handle_is_refused_by_name_of_the_first_until_that_one_ends() {
 
 #[test]
 fn a_second_process_is_refused() {
-    let _turn = turn::shared();
     const DIRECTORY: &str = "POSTROAD_TEST_DIRECTORY";
     if let Some(path) = std::env::var_os(DIRECTORY) {
         // This is the second process: the same test, started by the first.
@@ -152,7 +145,6 @@ fn a_second_process_is_refused() {
 
 #[test]
 fn files_that_others_can_read_are_refused_with_a_hint() {
-    let _turn = turn::shared();
     let place = tempfile::tempdir().unwrap();
     let path = place.path().join("data");
     std::fs::create_dir(&path).unwrap();
@@ -178,7 +170,6 @@ fn files_that_others_can_read_are_refused_with_a_hint() {
 
 #[test]
 fn a_directory_of_another_user_is_refused() {
-    let _turn = turn::shared();
     let place = tempfile::tempdir().unwrap();
     // Only root can give a directory away; for any other user the root directory is one.
     let root = std::os::unix::fs::chown(place.path(), Some(65_534), None).is_ok();
@@ -217,7 +208,6 @@ async fn receive(socket: &dyn UdpSocket, count: usize) -> Vec<Vec<u8>> {
 
 #[tokio::test]
 async fn one_large_send_arrives_as_its_segments() {
-    let _turn = turn::shared();
     let network = SystemNetwork::default();
     let from = network.udp_bind(LOOPBACK.parse().unwrap()).unwrap();
     let to = network.udp_bind(LOOPBACK.parse().unwrap()).unwrap();
@@ -235,7 +225,6 @@ async fn one_large_send_arrives_as_its_segments() {
 // Fewer datagrams than there was room for mean that the socket is empty: it is not read again before it wakes.
 #[tokio::test]
 async fn what_comes_after_a_socket_was_emptied_is_received() {
-    let _turn = turn::shared();
     // So few that the smallest buffer holds all of them.
     const DATAGRAMS: u32 = 250;
     let to = SystemNetwork::default().udp_bind(LOOPBACK.parse().unwrap()).unwrap();
@@ -270,7 +259,6 @@ async fn what_comes_after_a_socket_was_emptied_is_received() {
 
 #[tokio::test]
 async fn a_packet_that_no_kernel_takes_is_refused_before_it() {
-    let _turn = turn::shared();
     let network = SystemNetwork::default();
     let socket = network.udp_bind(LOOPBACK.parse().unwrap()).unwrap();
     let destination = socket.local_address().unwrap();
@@ -293,7 +281,6 @@ async fn watch_refused(socket: &dyn UdpSocket) -> tokio::sync::mpsc::Receiver<Ve
 
 #[tokio::test]
 async fn a_flood_of_errors_is_ignored() {
-    let _turn = turn::shared();
     let socket = SystemNetwork::default().udp_bind(LOOPBACK.parse().unwrap()).unwrap();
     let mut refused = watch_refused(&*socket).await;
     let destination = ([127, 0, 0, 1], 1).into();
@@ -310,7 +297,6 @@ async fn a_flood_of_errors_is_ignored() {
 
 #[tokio::test]
 async fn a_closed_port_is_reported_and_costs_no_other_packet() {
-    let _turn = turn::shared();
     for (local, host) in [(LOOPBACK, LOOPBACK), ("[::]:0", "[::1]:0"), ("[::]:0", "[::ffff:127.0.0.1]:0")] {
         let Ok(open) = std::net::UdpSocket::bind(host) else {
             assert_ne!(host, LOOPBACK);
@@ -343,7 +329,6 @@ impl Wake for Count {
 
 #[tokio::test]
 async fn every_waiting_writer_is_woken() {
-    let _turn = turn::shared();
     let network = SystemNetwork::default();
     let socket = network.udp_bind(LOOPBACK.parse().unwrap()).unwrap();
     let waiting: Vec<_> = (0..3).map(|_| Arc::new(Count(AtomicUsize::new(0)))).collect();
@@ -393,7 +378,6 @@ fn reset(peer: std::net::TcpStream) {
 
 #[tokio::test]
 async fn a_server_that_sends_and_resets_at_once_is_heard() {
-    let _turn = turn::shared();
     let listener = std::net::TcpListener::bind(LOOPBACK).unwrap();
     let address = listener.local_addr().unwrap();
     let network = SystemNetwork::default();
@@ -410,7 +394,6 @@ async fn a_server_that_sends_and_resets_at_once_is_heard() {
 
 #[tokio::test]
 async fn a_pipe_gets_the_bytes_between_an_urgent_one_and_a_reset() {
-    let _turn = turn::shared();
     let (mut ours, mut peer) = pair().await;
     peer.set_nodelay(true).unwrap();
     socket2::SockRef::from(&peer).send_out_of_band(b"before!").unwrap();
@@ -430,7 +413,6 @@ async fn a_pipe_gets_the_bytes_between_an_urgent_one_and_a_reset() {
 
 #[tokio::test]
 async fn a_read_that_has_emptied_the_socket_needs_no_second() {
-    let _turn = turn::shared();
     let listener = SystemNetwork::default().tcp_listen(LOOPBACK.parse().unwrap()).unwrap();
     let client = std::net::TcpStream::connect(listener.local_address().unwrap()).unwrap();
     for (mut ours, mut peer) in [(soon(listener.accept()).await.unwrap(), client), pair().await] {
@@ -442,7 +424,6 @@ async fn a_read_that_has_emptied_the_socket_needs_no_second() {
 
 #[tokio::test]
 async fn a_half_close_leaves_the_other_direction_whole() {
-    let _turn = turn::shared();
     let (mut ours, mut peer) = pair().await;
     let slices = [IoSlice::new(b"to "), IoSlice::new(b"the peer")];
     let written = soon(poll_fn(|context| ours.write.poll_write(context, &slices))).await.unwrap();
@@ -462,7 +443,6 @@ async fn a_half_close_leaves_the_other_direction_whole() {
 
 #[tokio::test]
 async fn the_end_of_the_peer_alone_is_not_a_close() {
-    let _turn = turn::shared();
     let (mut ours, peer) = pair().await;
     peer.shutdown(std::net::Shutdown::Write).unwrap();
     assert!(soon(read(&mut ours)).await.unwrap().is_empty());
@@ -475,7 +455,6 @@ async fn the_end_of_the_peer_alone_is_not_a_close() {
 
 #[tokio::test]
 async fn a_reset_of_the_peer_is_detected_without_reading_or_writing() {
-    let _turn = turn::shared();
     let (mut ours, mut peer) = pair().await;
     peer.write_all(b"unread").unwrap();
     assert!(!closed_now(&mut ours));
@@ -485,7 +464,6 @@ async fn a_reset_of_the_peer_is_detected_without_reading_or_writing() {
 
 #[tokio::test]
 async fn a_reset_of_ours_is_seen_as_one() {
-    let _turn = turn::shared();
     let (mut ours, mut peer) = pair().await;
     ours.write.reset();
     drop(ours);
@@ -494,7 +472,6 @@ async fn a_reset_of_ours_is_seen_as_one() {
 
 #[tokio::test]
 async fn halves_dropped_without_an_end_are_a_reset() {
-    let _turn = turn::shared();
     let (mut ours, mut peer) = pair().await;
     soon(poll_fn(|context| ours.write.poll_write(context, &[IoSlice::new(b"half of it")]))).await.unwrap();
     let mut said = [0; 10];
@@ -505,7 +482,6 @@ async fn halves_dropped_without_an_end_are_a_reset() {
 
 #[tokio::test]
 async fn a_full_peer_is_waited_for() {
-    let _turn = turn::shared();
     let (mut ours, mut peer) = pair().await;
     let chunk = vec![7; 1 << 20];
     let mut sent = 0;
@@ -528,7 +504,6 @@ async fn a_full_peer_is_waited_for() {
 
 #[tokio::test]
 async fn a_listener_accepts_connections_and_knows_its_address() {
-    let _turn = turn::shared();
     let network = SystemNetwork::default();
     let listener = network.tcp_listen(LOOPBACK.parse().unwrap()).unwrap();
     let address = listener.local_address().unwrap();
@@ -545,7 +520,6 @@ async fn a_listener_accepts_connections_and_knows_its_address() {
 
 #[tokio::test]
 async fn errors_say_what_was_tried() {
-    let _turn = turn::shared();
     let network = SystemNetwork::default();
     let closed = free_address();
     let refused = soon(network.tcp_connect(closed)).await.unwrap_err();

@@ -23,6 +23,7 @@ use postroad_cluster::{
     },
     id::Version,
 };
+use postroad_test_support::{again, hosts::PATIENCE, mariadb, ports, postgres, wait::eventually};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustix::process::{Pid, Signal, kill_process};
 use time::OffsetDateTime;
@@ -34,8 +35,6 @@ use tokio_rustls::{
     TlsAcceptor,
     rustls::{HandshakeKind, ServerConfig, crypto::ring::default_provider, pki_types::PrivateKeyDer},
 };
-
-use crate::support::{again, fleet::eventually, hosts::PATIENCE, mariadb, ports, postgres, turn};
 
 /// How long a probe may take here; on a loaded machine too, a good one is done by then.
 const WITHIN: Duration = Duration::from_secs(3);
@@ -79,7 +78,6 @@ async fn silent() -> (TcpListener, SocketAddr) {
 
 #[tokio::test]
 async fn a_server_that_accepts_is_reached_over_tcp() {
-    let _turn = turn::shared();
     let (listener, address) = silent().await;
     assert_eq!(steps(probe(&address, by(Protocol::Tcp)).await), [ProbeStep::Name, ProbeStep::Connect]);
     // The name may have an address of IPv6 too, where nobody listens.
@@ -95,7 +93,6 @@ async fn a_server_that_accepts_is_reached_over_tcp() {
 
 #[tokio::test]
 async fn a_silent_server_fails_at_the_step_that_it_does_not_answer() {
-    let _turn = turn::shared();
     let (_listener, address) = silent().await;
     for (protocol, step) in [
         (Protocol::Http, ProbeStep::Answer),
@@ -122,7 +119,6 @@ async fn answer(mut stream: impl AsyncRead + AsyncWrite + Unpin, response: &str)
 
 #[tokio::test]
 async fn an_answer_over_http_is_checked() {
-    let _turn = turn::shared();
     let page = |status: &str, text: &str| format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{text}", text.len());
     let http = by(Protocol::Http);
     let status = |status| ProbeSpec { status: Some(status), ..http.clone() };
@@ -243,7 +239,6 @@ fn quic_server(config: ServerConfig) -> SocketAddr {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_are_checked_against_the_hosts_trust_store() {
-    let _turn = turn::shared();
     const NAME: &str = "shop.example";
     let Some(file) = own_trust_store() else { return };
     let (trusted, other) = (authority("trusted"), authority("other"));
@@ -290,7 +285,6 @@ async fn certificates_are_checked_against_the_hosts_trust_store() {
 // At 200 servers, whole handshakes alone would be some 3 KB/s for each.
 #[tokio::test(flavor = "multi_thread")]
 async fn most_probes_resume_the_last_session() {
-    let _turn = turn::shared();
     const NAME: &str = "shop.example";
     let Some(file) = own_trust_store() else { return };
     let trusted = authority("trusted");
@@ -325,8 +319,7 @@ async fn most_probes_resume_the_last_session() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_real_postgresql_logs_hardly_any_probe_and_fails_while_it_rejects_sessions() {
-    let _turn = turn::shared();
-    let Some(cluster) = postgres::Cluster::start(0, true) else { return };
+    let Some(cluster) = postgres::PostgresCluster::start(0, true) else { return };
     let log = || fs::read_to_string(cluster.path("0.log")).unwrap();
     let before = log();
     for _ in 0..3 {
@@ -372,7 +365,6 @@ async fn a_real_postgresql_logs_hardly_any_probe_and_fails_while_it_rejects_sess
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_real_mariadb_sees_few_logins_and_only_complete_ones() {
-    let _turn = turn::shared();
     let Some(mut cluster) = mariadb::Mariadb::start(0) else { return };
     let address = format!("127.0.0.1:{}", cluster.port(0));
     for has_account in [false, true] {

@@ -12,17 +12,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-use cases::{CONTROLS, Case, FLEET, NODES, WayOut};
-use not_walked::NOT_WALKED;
 use postroad_cluster::refusal::Code;
+use postroad_test_support::{
+    advised,
+    hosts::{CommandOutput, Hosts, PATIENCE},
+    source,
+};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::support::{
-    advised,
-    hosts::{CommandOutput, Hosts, PATIENCE},
-    source, turn,
-};
+use cases::{CONTROLS, Case, FLEET, NODES, WayOut};
+use not_walked::NOT_WALKED;
 
 /// More than the names in either table.
 const HOSTS: usize = 24;
@@ -187,7 +187,6 @@ fn with_flag(line: &str, flag: &str) -> String {
 
 #[test]
 fn what_a_refusal_about_nodes_advises_helps() {
-    let _turn = turn::shared();
     let mut operator = Operator::new();
     for line in FLEET {
         operator.run(line);
@@ -199,7 +198,6 @@ fn what_a_refusal_about_nodes_advises_helps() {
 
 #[test]
 fn what_a_refusal_about_control_nodes_advises_helps() {
-    let _turn = turn::shared();
     let mut operator = Operator::new();
     for case in CONTROLS {
         operator.walk(case);
@@ -223,7 +221,6 @@ fn codes_of_the_program() -> BTreeSet<String> {
 
 #[test]
 fn every_refusal_is_walked_or_says_why_not() {
-    let _turn = turn::shared();
     let mut codes = codes_of_the_program();
     assert!(codes.len() > 30, "the program's refusals are written in another way: {codes:?}");
     codes.extend(Code::ALL.iter().map(ToString::to_string));

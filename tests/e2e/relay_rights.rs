@@ -7,16 +7,14 @@ use std::{
     thread,
 };
 
+use postroad_test_support::{
+    console::{act, request},
+    hosts::Hosts,
+    ports::free_address,
+};
 use rustix::{
     process::{Signal, Uid, geteuid},
     thread::set_thread_res_uid,
-};
-
-use crate::support::{
-    fleet::{act, request},
-    hosts::Hosts,
-    ports::free_address,
-    turn,
 };
 
 const AMS: usize = 0;
@@ -57,7 +55,6 @@ fn assert_socket_is_the_owners(hosts: &Hosts) {
 // The permission is the API's socket on a control node, or a console's token with the role `act`.
 #[test]
 fn only_an_administrator_drains_resumes_or_disconnects_a_relay() {
-    let _turn = turn::shared();
     let (hosts, console) = pool();
     let token = |role: &str| {
         let made = hosts.say(AMS, &format!("console --make-token {role}s --role {role}")).done();
@@ -94,7 +91,6 @@ fn only_an_administrator_drains_resumes_or_disconnects_a_relay() {
 // RP-55
 #[test]
 fn one_request_has_the_figures_of_every_relay() {
-    let _turn = turn::shared();
     let (mut hosts, _) = pool();
     hosts.until(FRA, "status", |status| status["sessions"][0]["up"] == true);
     assert_eq!(hosts.signal(FRA, Signal::TERM), Some(0));

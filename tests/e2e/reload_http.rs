@@ -12,12 +12,11 @@ use std::{
 };
 
 use data_encoding::BASE64;
-
-use crate::support::{
-    fleet::eventually,
+use postroad_test_support::{
     hosts::{Hosts, PATIENCE},
     ports::free_port,
-    programs, turn,
+    programs,
+    wait::eventually,
     workloads::{cluster, join_relays},
 };
 
@@ -103,7 +102,7 @@ impl Connection {
     }
 }
 
-struct Site {
+struct ReloadedSite {
     hosts: Hosts,
     http: u16,
     https: u16,
@@ -113,7 +112,7 @@ struct Site {
     dns: u16,
 }
 
-impl Site {
+impl ReloadedSite {
     fn new() -> Self {
         let (mut hosts, [http, https, local, console, dns, port]) = (cluster(SERVER), [(); 6].map(|()| free_port()));
         let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
@@ -174,9 +173,8 @@ impl Site {
 
 #[test]
 fn requests_finish_and_streams_close_in_order_through_reloads() {
-    let _turn = turn::shared();
     let Some(_) = programs::find(&["python3", "curl"]) else { return };
-    let site = Site::new();
+    let site = ReloadedSite::new();
     let (mut socket, mut events) = (Connection::open(site.http), Connection::open(site.http));
     assert!(socket.request("GET /", "Connection: Upgrade\r\nUpgrade: websocket\r\n").starts_with("http/1.1 101"));
     assert!(events.request("GET /events", "").contains("transfer-encoding: chunked"));

@@ -9,15 +9,9 @@ use std::{
 };
 
 use data_encoding::BASE64;
+use postroad_test_support::{archives::idle_program, hosts::Hosts, paths, ports::free_address};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-
-use crate::support::{
-    archives::idle_program,
-    hosts::{Hosts, THIS_PROGRAM},
-    ports::free_address,
-    turn,
-};
 
 const NO_CONSOLE: &str = "[console]\nserve = \"off\"\n";
 
@@ -46,7 +40,6 @@ fn listeners(pid: Pid) -> BTreeSet<(&'static str, u16, String)> {
 /// RP-59, with `roles_include_those_that_they_imply` and `independence_is_counted_and_what_is_shared_is_named`.
 #[test]
 fn a_control_node_has_one_public_port_which_its_supervisor_holds() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(2);
     hosts.configure(0, NO_CONSOLE);
     hosts.init_cluster();
@@ -66,15 +59,13 @@ fn a_control_node_has_one_public_port_which_its_supervisor_holds() {
     assert_eq!(public(hosts.worker(0)), before);
     hosts.until(0, "status", |_| public(hosts.supervisor(0)) == before);
 
-    hosts.say(1, &Hosts::join(&hosts.token("node"), "web-1")).done();
-    hosts.start(1);
+    hosts.join_as(1, "web-1", "node");
     hosts.until(0, "node list", |list| list["nodes"][1]["release"].is_string());
     hosts.until(0, "status", |status| status["relay_service"]["sessions"].as_u64().is_some_and(|count| count > 0));
 }
 
 #[test]
 fn a_reload_onto_a_busy_port_is_rolled_back_unless_the_last_worker_lacked_it_too() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(1);
     let (tcp, udp) = (TcpListener::bind(free_address()).unwrap(), UdpSocket::bind(free_address()).unwrap());
     let (busy, busy_udp, free) = (tcp.local_addr().unwrap(), udp.local_addr().unwrap(), free_address());
@@ -107,13 +98,12 @@ fn a_reload_onto_a_busy_port_is_rolled_back_unless_the_last_worker_lacked_it_too
 
 #[test]
 fn four_reloads_wait_behind_a_slow_one_and_a_stop_waits_for_none() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(1);
     let (installed, idle) = (hosts.path("postroad"), idle_program(&hosts.path("")));
-    symlink(THIS_PROGRAM, &installed).unwrap();
+    symlink(paths::program(), &installed).unwrap();
     hosts.programs[0].clone_from(&installed);
     hosts.init_cluster();
-    hosts.programs[0] = THIS_PROGRAM.into();
+    hosts.programs[0] = paths::program().into();
     fs::remove_file(&installed).unwrap();
     symlink(idle, &installed).unwrap();
 

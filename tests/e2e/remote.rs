@@ -10,18 +10,18 @@ use postroad::cli::{
     Cli,
     reach::{self, Reach},
 };
+use postroad_test_support::{
+    archives::{Key, script},
+    console::request,
+    hosts::Hosts,
+    ports::free_address,
+    streams::{Processes, Terminal},
+    wait::eventually,
+};
 use rustix::process::{Signal, geteuid};
 use serde_json::{Value, json};
 
 use self::laptop::{Laptop, NAMES};
-use crate::support::{
-    archives::{Key, script},
-    fleet::{eventually, request},
-    hosts::Hosts,
-    ports::free_address,
-    streams::{Processes, Terminal},
-    turn,
-};
 
 /// A release that an update may lead to.
 const LATER: &str = concat!(env!("CARGO_PKG_VERSION_MAJOR"), ".", env!("CARGO_PKG_VERSION_MINOR"), ".99");
@@ -68,7 +68,6 @@ fn commands() -> Vec<(String, clap::Command)> {
 
 #[test]
 fn every_command_is_classed_and_one_for_a_host_needs_its_name() {
-    let _turn = turn::shared();
     let all = commands();
     let mut listed: Vec<String> = Vec::new();
     for (_, noun, verbs) in reach::COMMANDS {
@@ -120,7 +119,6 @@ fn every_command_is_classed_and_one_for_a_host_needs_its_name() {
 
 #[test]
 fn a_context_is_chosen_by_flag_variable_or_use_and_a_local_node_wins() {
-    let _turn = turn::shared();
     let Some((mut hosts, laptop)) = cluster() else { return };
     assert_eq!(answering(&laptop, ""), "ams-1");
     assert_eq!(answering(&laptop, "--node fra-1"), "fra-1");
@@ -163,7 +161,6 @@ fn a_context_is_chosen_by_flag_variable_or_use_and_a_local_node_wins() {
 
 #[test]
 fn a_stolen_host_is_not_asked_for_its_own_removal_and_leaves_the_context() {
-    let _turn = turn::shared();
     let Some((_hosts, laptop)) = cluster() else { return };
     laptop.say("context remove harbour").done();
     laptop.say("context add harbour fra-1 ams-1").done();
@@ -176,7 +173,6 @@ fn a_stolen_host_is_not_asked_for_its_own_removal_and_leaves_the_context() {
 
 #[test]
 fn reads_move_on_from_a_lost_host_and_a_change_is_not_repeated() {
-    let _turn = turn::shared();
     let Some((mut hosts, laptop)) = cluster() else { return };
     // The four requests of `diagnose` share one login, and each command the connection that `context add` has opened.
     let connections = laptop.connections();
@@ -216,7 +212,6 @@ fn reads_move_on_from_a_lost_host_and_a_change_is_not_repeated() {
 
 #[test]
 fn a_command_for_one_host_acts_on_the_named_one() {
-    let _turn = turn::shared();
     let Some((mut hosts, laptop)) = cluster() else { return };
     let workers = [hosts.worker(0), hosts.worker(1)];
     assert_eq!(laptop.say("--node fra-1 node reload").done()["outcome"], "done");
@@ -253,7 +248,6 @@ fn a_command_for_one_host_acts_on_the_named_one() {
 
 #[test]
 fn files_the_terminal_and_the_browser_are_the_local_ones() {
-    let _turn = turn::shared();
     let Some((hosts, laptop)) = cluster() else { return };
     let _cluster = Processes(hosts);
     fs::write(laptop.path("value"), "hush").unwrap();

@@ -7,17 +7,15 @@ use std::{
 };
 
 use postroad_host::{output::format::now, system::entropy::SystemEntropy};
-use postroad_trust::Authority;
-use serde_json::{Value, json};
-
-use crate::support::{
+use postroad_test_support::{
     echo,
-    fleet::eventually,
     hosts::Hosts,
     ports::free_port,
-    turn,
+    wait::eventually,
     workloads::{NAMES, SERVER, ask, cluster},
 };
+use postroad_trust::Authority;
+use serde_json::{Value, json};
 
 /// Runs the host's side, and certifies its keys unless the line is cut. Returns its result.
 fn found(hosts: &Hosts, authority: &Authority, is_cut: bool) -> Value {
@@ -40,7 +38,6 @@ fn found(hosts: &Hosts, authority: &Authority, is_cut: bool) -> Value {
 
 #[test]
 fn a_cluster_is_founded_by_an_authority_that_its_host_never_has() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(2);
     let create = || Authority::create(&"harbour".parse().unwrap(), &SystemEntropy, now()).unwrap();
     let authority = create();
@@ -72,7 +69,6 @@ fn change(hosts: &Hosts, on: usize, host: usize, role: &str) {
 
 #[test]
 fn nodes_change_their_roles_under_an_open_connection_and_a_running_replica() {
-    let _turn = turn::shared();
     let mut hosts = cluster(SERVER);
     let (port, link) = (free_port(), SocketAddr::from(([127, 0, 0, 1], free_port())));
     let program = hosts.path("api");

@@ -3,17 +3,16 @@
 use std::{fmt::Write as _, fs, io::Write as _, path::Path, process::Stdio};
 
 use postroad_cluster::workload::secret::limits::{OVERHEAD_BYTES, VALUE_BYTES_MAX};
-use postroad_trust::{SecretValue, sha256};
-use serde_json::{Value, json};
-
-use crate::support::{
+use postroad_test_support::{
     advised,
-    fleet::{eventually, request},
+    console::request,
     hosts::{CommandOutput, Hosts},
     ports::free_address,
-    turn,
+    wait::eventually,
     workloads::{NAMES, cluster, join_relays},
 };
+use postroad_trust::{SecretValue, sha256};
+use serde_json::{Value, json};
 
 /// A program that copies its secrets to where the test reads them, and refuses a password that begins with `wrong`.
 const PROGRAM: &str = "#!/bin/sh
@@ -146,7 +145,6 @@ fn ciphertext(files: &[(String, Vec<u8>)]) -> Option<Vec<u8>> {
 
 #[test]
 fn a_secret_reaches_its_replica_and_nothing_else() {
-    let _turn = turn::shared();
     let (mut hosts, address) = (cluster(""), free_address());
     // `cluster` would take a part of the variable's name for its own placeholder.
     fs::write(hosts.path("api"), PROGRAM.replace("OUT", &hosts.path("got").display().to_string())).unwrap();

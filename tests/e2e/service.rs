@@ -8,12 +8,10 @@ mod workloads;
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
 use data_encoding::BASE64;
-
-use crate::support::{
+use postroad_test_support::{
     hosts::Hosts,
     programs,
     systemd::{INIT, Systemd, advice},
-    turn,
 };
 
 /// A name with all that a unit or a shell could take for more than text.
@@ -32,7 +30,6 @@ fn certificate() -> (String, String) {
 
 #[test]
 fn a_service_is_installed_and_removed() {
-    let _turn = turn::shared();
     let hosts = Hosts::new(1);
     let units = hosts.path("units");
     let line = |verb: &str| format!("service {verb} --units {}", units.display());
@@ -102,7 +99,6 @@ fn a_service_is_installed_and_removed() {
 
 #[test]
 fn a_node_runs_as_it_is_configured_and_comes_back_by_itself() {
-    let _turn = turn::shared();
     let Some(host) = Systemd::boot() else { return };
     // The program is a link in a home directory, the key is another user's, and nothing is at its default place.
     let (folder, (certificate, key)) = (format!("/srv/{ODD}\nUser=nobody"), certificate());
@@ -174,7 +170,6 @@ fn a_node_runs_as_it_is_configured_and_comes_back_by_itself() {
 // DB-48 takes two tests: the service (here); two side by side.
 #[test]
 fn each_balancer_has_a_unit_of_its_own() {
-    let _turn = turn::shared();
     let Some(host) = Systemd::boot() else { return };
     host.run("useradd --system postroad; postroad service install");
     let folders = [format!("/srv/{ODD}"), "/srv/line\nbreak".to_owned(), "/srv/third".to_owned()];

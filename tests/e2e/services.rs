@@ -2,16 +2,14 @@
 
 use std::{fs, thread::sleep, time::Duration};
 
+use postroad_test_support::{
+    containers::{ContainerSite, Kind},
+    engines::{EngineBed, engine::compose_tool, image::Image},
+};
 use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::support::{
-    containers::{Kind, Site},
-    engines::{Bed, engine::compose_tool, image::Image},
-    turn,
-};
-
-const SHOP: Site = Site { name: "shop", kind: Kind::Compose, port: 8003 };
+const SHOP: ContainerSite = ContainerSite { name: "shop", kind: Kind::Compose, port: 8003 };
 
 /// `web` takes a second for its last write, which needs `db`.
 const PROJECT: &str = r#"services:
@@ -39,7 +37,7 @@ const PROJECT: &str = r#"services:
 const WEB: &str = "trap 'sleep 1; ping -q -c 1 db && echo last write; exit 0' TERM; httpd -f -p 80 -h /www & wait $!";
 
 /// The id and the first process of the container in which a service runs.
-fn running(bed: &Bed, service: &str) -> Option<(String, Value)> {
+fn running(bed: &EngineBed, service: &str) -> Option<(String, Value)> {
     let engine = bed.engine(0);
     let is_own = |it: &Value| it["Labels"]["com.docker.compose.service"] == service && it["State"] == "running";
     let id = engine.containers().into_iter().find(is_own)?["Id"].as_str().unwrap().to_owned();
@@ -47,7 +45,7 @@ fn running(bed: &Bed, service: &str) -> Option<(String, Value)> {
     Some((id, pid)).filter(|(_, pid)| pid.as_u64() > Some(0))
 }
 
-fn write(bed: &Bed, image: &str) -> String {
+fn write(bed: &EngineBed, image: &str) -> String {
     let path = bed.hosts.path("shop/compose.yaml");
     fs::create_dir_all(bed.hosts.path("shop")).unwrap();
     fs::write(&path, PROJECT.replace("IMAGE", image)).unwrap();
@@ -56,8 +54,7 @@ fn write(bed: &Bed, image: &str) -> String {
 
 #[test]
 fn each_service_of_an_adopted_project_restarts_and_changes_alone() {
-    let _turn = turn::shared();
-    let Some(mut bed) = compose_tool().and_then(|_| Bed::new(1)) else { return };
+    let Some(mut bed) = compose_tool().and_then(|_| EngineBed::new(1)) else { return };
     bed.start_fleet();
     let (bed, engine) = (&bed, bed.engine(0));
     engine.load(&Image::web("web:1", "one"));
@@ -110,8 +107,7 @@ fn each_service_of_an_adopted_project_restarts_and_changes_alone() {
 
 #[test]
 fn a_project_is_given_back_while_only_some_of_its_services_are_clones() {
-    let _turn = turn::shared();
-    let Some(mut bed) = compose_tool().and_then(|_| Bed::new(1)) else { return };
+    let Some(mut bed) = compose_tool().and_then(|_| EngineBed::new(1)) else { return };
     bed.start_fleet();
     let (bed, engine, file) = (&bed, bed.engine(0), bed.hosts.path("shop.yaml"));
     engine.load(&Image::web("web:1", "one"));
@@ -128,8 +124,7 @@ fn a_project_is_given_back_while_only_some_of_its_services_are_clones() {
 
 #[test]
 fn a_command_right_after_the_leaders_reload_waits_for_the_report_of_its_host() {
-    let _turn = turn::shared();
-    let Some(mut bed) = Bed::new(2) else { return };
+    let Some(mut bed) = EngineBed::new(2) else { return };
     bed.start_fleet();
     bed.engine(1).load(&Image::web("web:1", "one"));
     for line in ["workload add web --image web:1 --on fra-1", "workload exec web -- true"] {

@@ -12,14 +12,12 @@ use std::{
     time::Duration,
 };
 
-use socket2::{Domain, Socket, Type};
-
-use crate::support::{
+use postroad_test_support::{
     hosts::{Hosts, PATIENCE},
     ports,
     servers::until,
-    turn,
 };
+use socket2::{Domain, Socket, Type};
 
 const EDGE: usize = 1;
 const WEB: usize = 2;
@@ -33,7 +31,7 @@ const MESSAGES_BYTES: usize = 1_080 * 5_000;
 const FILE_BYTES: usize = 16 << 20;
 
 /// A web server on one node, and its two addresses on another: a link, and the ingress.
-struct Site {
+struct StreamingSite {
     hosts: Hosts,
     addresses: [SocketAddr; 2],
     /// What the server has written in all.
@@ -79,7 +77,7 @@ fn body_bytes(mut reader: BufReader<TcpStream>) -> usize {
     reader.read_to_end(&mut Vec::new()).unwrap()
 }
 
-impl Site {
+impl StreamingSite {
     fn start() -> Self {
         let link = ports::free_address();
         let ingress = ports::free_address();
@@ -87,8 +85,7 @@ impl Site {
         hosts.configure(EDGE, &format!("[http]\nlisten = '{ingress}'\n"));
         hosts.init_cluster();
         for (host, name) in [(EDGE, "edge-1"), (WEB, "web-1")] {
-            hosts.say(host, &Hosts::join(&hosts.token("node"), name)).done();
-            hosts.start(host);
+            hosts.join_as(host, name, "node");
         }
         let server = TcpListener::bind("127.0.0.1:0").unwrap();
         let target = server.local_addr().unwrap();
@@ -128,8 +125,7 @@ impl Site {
 
 #[test]
 fn subscribers_that_pause_get_every_message() {
-    let _turn = turn::shared();
-    let site = Site::start();
+    let site = StreamingSite::start();
     let paused = site.addresses.map(|address| request(address, "/messages").unwrap());
     site.await_standstill();
     let readers = paused.map(|reader| thread::spawn(|| body_bytes(reader)));
@@ -138,8 +134,7 @@ fn subscribers_that_pause_get_every_message() {
 
 #[test]
 fn stalled_downloads_take_little_memory_and_others_are_served() {
-    let _turn = turn::shared();
-    let site = Site::start();
+    let site = StreamingSite::start();
     let at_rest = site.edge_megabytes();
     let stalled: Vec<_> = site.addresses.repeat(50).into_iter().map(|address| request(address, "/").unwrap()).collect();
     site.await_standstill();

@@ -1,16 +1,15 @@
 //! A spare on real nodes, which replaces a replica whose host was the only control node.
 
-use crate::support::{
-    fleet::eventually,
+use postroad_test_support::{
     hosts::Hosts,
-    programs, turn,
+    programs,
+    wait::eventually,
     workloads::{NAMES, SERVER, ask, cluster_on, join_relays, node_of},
 };
 
 // AV-50
 #[test]
 fn av50_the_ingress_follows_a_spare_while_the_control_plane_is_down() {
-    let _turn = turn::shared();
     let Some(_) = programs::find(&["python3", "ip"]) else { return };
     let Some(hosts) = Hosts::apart(NAMES.len()) else { return };
     let (networks, mut hosts) = (hosts.networks(), cluster_on(hosts, SERVER));

@@ -9,14 +9,13 @@ use std::{
 };
 
 use postroad::system::{clock::BootClock, net::SystemNetwork};
+use postroad_test_support::namespace;
 use postroad_transport::{
     network::Network,
     splice::{Side, Splice, SpliceEnd, SpliceResult, SpliceTimeouts, Splicer},
 };
 use socket2::SockRef;
 use tokio::task::JoinHandle;
-
-use crate::support::{namespace, turn};
 
 /// Not measured: only ends the wait if the test fails.
 const PATIENCE: Duration = Duration::from_mins(1);
@@ -117,7 +116,6 @@ fn reset(socket: TcpStream) {
 // The reader is slow, so that the path is suspended with bytes in a pipe or a buffer, and half closed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_path_that_is_suspended_again_and_again_loses_no_byte_and_no_end() {
-    let _turn = turn::shared();
     let (splicer, mut splice, client, node) = Path::parts(SpliceTimeouts::default(), b"header", "127.0.0.1:0").await;
     let sent: Vec<u8> = (0..4_u32 << 20).flat_map(u32::to_be_bytes).collect();
     let expected = sent.clone();
@@ -153,7 +151,6 @@ async fn a_path_that_is_suspended_again_and_again_loses_no_byte_and_no_end() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bytes_and_ends_pass_in_both_directions_independently() {
-    let _turn = turn::shared();
     let mut path = Path::open(SpliceTimeouts::default(), b"header").await;
     path.client.write_all(b"question").unwrap();
     assert_eq!(read_exact(&path.node, 14), b"headerquestion");
@@ -170,7 +167,6 @@ async fn bytes_and_ends_pass_in_both_directions_independently() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_nodes_end_alone_does_not_end_the_client() {
-    let _turn = turn::shared();
     let mut path = Path::usual().await;
     path.node.shutdown(Shutdown::Write).unwrap();
     assert_eq!(read_to_end(&path.client).unwrap(), b"");
@@ -182,7 +178,6 @@ async fn the_nodes_end_alone_does_not_end_the_client() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reset_stays_a_reset_on_the_other_side() {
-    let _turn = turn::shared();
     let Path { client, node, spliced } = Path::usual().await;
     reset(client);
     assert_reset(&node);
@@ -204,7 +199,6 @@ async fn a_reset_stays_a_reset_on_the_other_side() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reset_of_the_client_is_detected_while_the_node_reads_nothing() {
-    let _turn = turn::shared();
     let Path { mut client, node, spliced } = Path::usual().await;
     client.set_nonblocking(true).unwrap();
     fill(&mut client);
@@ -215,7 +209,6 @@ async fn a_reset_of_the_client_is_detected_while_the_node_reads_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_side_that_has_ended_is_delivered_whole_after_it_is_gone() {
-    let _turn = turn::shared();
     const BYTES: usize = 400_000;
     for (side, is_answered) in [(Side::Client, false), (Side::Client, true), (Side::Node, false), (Side::Node, true)] {
         let Path { client, node, spliced } = Path::usual().await;
@@ -241,7 +234,6 @@ async fn a_side_that_has_ended_is_delivered_whole_after_it_is_gone() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_that_never_reads_the_rest_is_given_up() {
-    let _turn = turn::shared();
     let short = SpliceTimeouts { silent: Duration::from_millis(500), ..SpliceTimeouts::default() };
     for (waits, floods) in [(short, false), (SpliceTimeouts::default(), true)] {
         let Path { mut client, mut node, spliced } = Path::open(waits, b"").await;
@@ -271,7 +263,6 @@ fn fill(socket: &mut TcpStream) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_path_that_is_dropped_resets_both_sides() {
-    let _turn = turn::shared();
     let path = Path::usual().await;
     path.spliced.abort();
     assert!(soon(path.spliced).await.unwrap_err().is_cancelled());
@@ -281,7 +272,6 @@ async fn a_path_that_is_dropped_resets_both_sides() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_half_closed_path_is_reaped_after_a_silence_that_any_byte_ends() {
-    let _turn = turn::shared();
     let waits = SpliceTimeouts { silent: Duration::from_millis(1_500), ..SpliceTimeouts::default() };
     let mut path = Path::open(waits, b"").await;
     path.client.shutdown(Shutdown::Write).unwrap();
@@ -300,7 +290,6 @@ async fn a_half_closed_path_is_reaped_after_a_silence_that_any_byte_ends() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_open_path_may_be_silent_for_as_long_as_it_likes() {
-    let _turn = turn::shared();
     let short = Duration::from_millis(100);
     let mut path = Path::open(SpliceTimeouts { silent: short, unanswered: short }, b"").await;
     path.client.write_all(b"once").unwrap();
@@ -314,7 +303,6 @@ async fn an_open_path_may_be_silent_for_as_long_as_it_likes() {
 // A full buffer is not a dead peer.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_reads_nothing_for_long_is_waited_for() {
-    let _turn = turn::shared();
     const BYTES: usize = 64 << 20;
     let waits = SpliceTimeouts { unanswered: Duration::from_millis(200), ..SpliceTimeouts::default() };
     let Path { client, mut node, spliced } = Path::open(waits, b"").await;
@@ -364,7 +352,6 @@ fn write_in_chunks(mut socket: &TcpStream, mut data: &[u8], random: &mut Random)
 // D7, on the path alone: the end at every class of offset around the copied buffer, a page and a pipe
 #[tokio::test(flavor = "multi_thread")]
 async fn random_chunks_arrive_unchanged_wherever_they_end() {
-    let _turn = turn::shared();
     let mut random = Random(0x5EED);
     let mut sizes = vec![0, 1, 3 << 20];
     for boundary in [4_096_usize, 16 << 10, 32 << 10, 64 << 10, 256 << 10, 1 << 20] {
@@ -392,7 +379,6 @@ async fn random_chunks_arrive_unchanged_wherever_they_end() {
 // User timeouts on both legs.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_host_that_no_longer_answers_is_given_up() {
-    let _turn = turn::shared();
     if !namespace::enter() {
         return;
     }

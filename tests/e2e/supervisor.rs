@@ -9,17 +9,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rustix::process::{Pid, Signal, kill_process};
-use serde_json::Value;
-
-use crate::support::{
+use postroad_test_support::{
     archives::program_of,
     echo::{self, open},
-    fleet::eventually,
-    hosts::{Hosts, THIS_PROGRAM},
+    hosts::Hosts,
+    paths,
     ports::free_address,
-    turn,
+    wait::eventually,
 };
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
 
 const AMS: usize = 0;
 const WEB: usize = 1;
@@ -30,8 +29,7 @@ const OWN_KIBIBYTES_MAX: u64 = 1_464;
 /// Adds a link from `web-1` to an echo server on `ams-1`, and returns where it listens.
 fn linked(hosts: &mut Hosts) -> SocketAddr {
     hosts.init_cluster();
-    hosts.say(WEB, &Hosts::join(&hosts.token("node"), "web-1")).done();
-    hosts.start(WEB);
+    hosts.join_as(WEB, "web-1", "node");
     let (listen, target) = (free_address(), echo::serve(TcpListener::bind("127.0.0.1:0").unwrap()));
     hosts.say(AMS, &format!("link add db --from web-1={listen} --to ams-1={target}")).done();
     listen
@@ -69,7 +67,6 @@ fn own_kibibytes(pid: Pid) -> u64 {
 
 #[test]
 fn a_worker_that_crashes_or_is_stopped_is_restarted_with_the_same_sockets_and_configuration() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(2);
     hosts.configure(WEB, "");
     let listen = linked(&mut hosts);
@@ -124,7 +121,6 @@ fn a_worker_that_crashes_or_is_stopped_is_restarted_with_the_same_sockets_and_co
 
 #[test]
 fn a_worker_that_hangs_is_replaced() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(1);
     hosts.init_cluster();
     assert_eq!(hosts.signal(AMS, Signal::TERM), Some(0));
@@ -140,18 +136,17 @@ fn a_worker_that_hangs_is_replaced() {
 
 #[test]
 fn a_reload_that_fails_in_any_way_keeps_the_program_the_configuration_and_the_connections() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(2);
     let (installed, newer) = (hosts.path("postroad"), program_of("0.4.1"));
     let install = |program: &Path| {
         let _ = fs::remove_file(&installed);
         symlink(program, &installed).unwrap();
     };
-    install(Path::new(THIS_PROGRAM));
+    install(Path::new(paths::program()));
     hosts.programs[WEB].clone_from(&installed);
     hosts.configure(WEB, "");
     let listen = linked(&mut hosts);
-    hosts.programs[WEB] = THIS_PROGRAM.into();
+    hosts.programs[WEB] = paths::program().into();
     let (flow, supervisor, first) = (open(listen), hosts.supervisor(WEB), process(&hosts, WEB, |_| true));
     let runs = |program: &Path| {
         let program = program.canonicalize().unwrap();
@@ -212,11 +207,11 @@ fn a_reload_that_fails_in_any_way_keeps_the_program_the_configuration_and_the_co
     }
     let report = process(&hosts, WEB, |_| true);
     assert_eq!((&report["release"], &last_reload(&report)["outcome"]), (&first["release"], &"rolled_back".into()));
-    runs(Path::new(THIS_PROGRAM));
+    runs(Path::new(paths::program()));
     let flow = open(listen);
 
     // With `--force`, a connection whose other end does not answer is reset instead.
-    install(Path::new(THIS_PROGRAM));
+    install(Path::new(paths::program()));
     kill_process(peer, Signal::STOP).unwrap();
     eventually("the peer stands still", || status_line(peer, "State:") == "T");
     let forced = hosts.say(WEB, "node reload --force");

@@ -10,14 +10,13 @@ use std::{
     thread::{self, JoinHandle},
 };
 
+use postroad_test_support::{
+    hosts::{Hosts, PATIENCE},
+    ports,
+    wait::eventually,
+};
 use rustix::process::Signal;
 use serde_json::Value;
-
-use crate::support::{
-    fleet::eventually,
-    hosts::{Hosts, PATIENCE},
-    ports, turn,
-};
 
 const NAMES: [&str; 5] = ["ams-1", "fra-1", "par-1", "web-1", "db-1"];
 
@@ -207,19 +206,16 @@ fn share_a_lane_and_survive_its_relay(is_upload: bool) {
 
 #[test]
 fn answers_share_a_lane_and_survive_its_relay() {
-    let _turn = turn::shared();
     share_a_lane_and_survive_its_relay(false);
 }
 
 #[test]
 fn uploads_share_a_lane_and_survive_its_relay() {
-    let _turn = turn::shared();
     share_a_lane_and_survive_its_relay(true);
 }
 
 #[test]
 fn a_client_that_stops_reading_holds_up_no_other_and_loses_nothing() {
-    let _turn = turn::shared();
     let (mut hosts, link) = cluster();
     let clients = Clients::start(link, false);
     clients.until_they_share(&hosts);

@@ -7,14 +7,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rustix::process::Signal;
-use serde_json::Value;
-
-use crate::support::{
+use postroad_test_support::{
     hosts::{Hosts, PATIENCE},
     networks::Networks,
-    programs, turn,
+    programs,
 };
+use rustix::process::Signal;
+use serde_json::Value;
 
 const NAMES: [&str; 3] = ["ams-1", "fra-1", "web-1"];
 
@@ -58,7 +57,6 @@ fn sessions(status: &Value) -> (usize, usize) {
 
 #[test]
 fn a_host_without_udp_is_part_of_the_cluster() {
-    let _turn = turn::shared();
     let Some(_) = programs::find(&["nft", "ip"]) else { return };
     let Some(mut hosts) = Hosts::apart(NAMES.len()) else { return };
     let networks = hosts.networks();

@@ -8,16 +8,15 @@ use std::{
 };
 
 use postroad::boot::RELEASE;
-use rustix::process::Signal;
-use serde_json::Value;
-
-use crate::support::{
+use postroad_test_support::{
     archives::{Key, program_reading},
     echo,
-    fleet::eventually,
-    hosts::{Hosts, THIS_PROGRAM},
-    ports, turn,
+    hosts::Hosts,
+    paths, ports,
+    wait::eventually,
 };
+use rustix::process::Signal;
+use serde_json::Value;
 
 const CONTROL: usize = 0;
 const WEB: usize = 1;
@@ -45,7 +44,6 @@ fn printed(hosts: &Hosts, host: usize, line: &str) -> String {
 // The last good signed release is restored by the update path, and a run is abandoned.
 #[test]
 fn the_command_follows_an_update_through_its_own_node_and_a_connection_stays_open() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(2);
     let key = Key::generate(&hosts.path(""));
     let (directory, newer_config) = (hosts.path(""), hosts.path("newer.toml"));
@@ -56,8 +54,7 @@ fn the_command_follows_an_update_through_its_own_node_and_a_connection_stays_ope
         hosts.configure(host, &key.configuration());
     }
     hosts.init_cluster();
-    hosts.say(WEB, &Hosts::join(&hosts.token("node"), "web-1")).done();
-    hosts.start(WEB);
+    hosts.join_as(WEB, "web-1", "node");
     let (target, listen) = (echo::serve(TcpListener::bind("127.0.0.1:0").unwrap()), ports::free_port());
     hosts.say(CONTROL, &format!("link add echo --from web-1=127.0.0.1:{listen} --to ams-1={target}")).done();
     let connect = || TcpStream::connect(("127.0.0.1", listen));
@@ -107,7 +104,8 @@ fn the_command_follows_an_update_through_its_own_node_and_a_connection_stays_ope
     let status = String::from_utf8(hosts.command(WEB, &["status", "--verbose"]).output().unwrap().stdout).unwrap();
     let lines = ["because an update has installed release 0.4.1", &format!("this command is release {RELEASE}")];
     assert!(lines.iter().all(|line| status.contains(line)), "{status}");
-    let (supervisor, own) = (format!("/proc/{}/exe", hosts.supervisor(WEB)), fs::canonicalize(THIS_PROGRAM).unwrap());
+    let (supervisor, own) =
+        (format!("/proc/{}/exe", hosts.supervisor(WEB)), fs::canonicalize(paths::program()).unwrap());
     eventually("the supervisor runs the release too", || fs::read_link(&supervisor).unwrap() != own);
 
     // Root runs no program from another user's directory. If this one ran, it would refuse its file first.

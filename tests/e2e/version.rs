@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use crate::support::{hosts::Hosts, ports, turn};
+use postroad_test_support::{hosts::Hosts, ports};
 
 fn get(console: SocketAddr, path: &str) -> String {
     let mut tcp = TcpStream::connect(console).unwrap();
@@ -18,7 +18,6 @@ fn get(console: SocketAddr, path: &str) -> String {
 
 #[test]
 fn the_version_and_the_commit_are_shown_everywhere() {
-    let _turn = turn::shared();
     let (mut hosts, console) = (Hosts::new(1), ports::free_address());
     hosts.configure(0, &format!("[console]\nlisten = \"{console}\"\n"));
     hosts.init_cluster();

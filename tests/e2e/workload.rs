@@ -10,17 +10,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rustix::process::Signal;
-use serde_json::Value;
-
-use crate::support::{
+use postroad_test_support::{
     advised,
-    fleet::eventually,
     hosts::{CommandOutput, Hosts, PATIENCE},
     ports::free_port,
-    programs, turn,
+    programs,
+    wait::eventually,
     workloads::{NAMES, SERVER, ask, cluster, cluster_on, join_relays, node_of},
 };
+use rustix::process::Signal;
+use serde_json::Value;
 
 /// A program that holds a lock while it runs, and complains if another replica has it.
 const PROGRAM: &str = "#!/bin/sh
@@ -48,7 +47,6 @@ fn refused(output: CommandOutput, code: &str) -> String {
 // is missing.
 #[test]
 fn a_workload_runs_on_one_node_whatever_happens() {
-    let _turn = turn::shared();
     let mut hosts = cluster(PROGRAM);
     let program = hosts.path("api").display().to_string();
     let add = format!("workload add api --run {program} --on fra-1 --on par-1 --env GREETING=hello --prove-after 1");
@@ -159,7 +157,6 @@ while :; do sleep 0.1; done
 // A planned stop waits for the program beyond its lease, and a kill is said.
 #[test]
 fn a_slow_program_gets_its_time_to_stop() {
-    let _turn = turn::shared();
     let mut hosts = cluster(SAVER);
     join_relays(&mut hosts);
     let needs = |seconds: &str| fs::write(hosts.path("needs"), seconds).unwrap();
@@ -218,7 +215,6 @@ fn serving(workload: &Value) -> Vec<&str> {
 // cut off.
 #[test]
 fn several_replicas_share_the_work() {
-    let _turn = turn::shared();
     let Some(_) = programs::find(&["python3", "hostname", "ip"]) else { return };
     let Some(hosts) = Hosts::apart(NAMES.len()) else { return };
     let networks = hosts.networks();
@@ -300,7 +296,6 @@ fn several_replicas_share_the_work() {
 // A client that asks all the time notices the death of the node as one long answer, and no error.
 #[test]
 fn requests_reach_the_replica_wherever_it_runs() {
-    let _turn = turn::shared();
     let Some(_) = programs::find(&["python3"]) else { return };
     let mut hosts = cluster(SERVER);
     join_relays(&mut hosts);
@@ -335,7 +330,6 @@ fn requests_reach_the_replica_wherever_it_runs() {
 // A program that cannot run is a problem of the cluster, with the system's reason.
 #[test]
 fn a_program_that_is_not_there_is_said() {
-    let _turn = turn::shared();
     let mut hosts = cluster(PROGRAM);
     join_relays(&mut hosts);
     let began = Instant::now();

@@ -4,15 +4,13 @@
 
 use std::{fs, thread::sleep, time::Duration};
 
-use rustix::process::{Pid, Signal, kill_process};
-
-use crate::support::{
-    fleet::eventually,
+use postroad_test_support::{
     hosts::Hosts,
     networks::Networks,
-    turn,
+    wait::eventually,
     workloads::{NAMES, cluster_on, join_relays, node_of},
 };
+use rustix::process::{Pid, Signal, kill_process};
 
 /// Writes its epoch ten times a second. The system keeps the order.
 const WRITER: &str = "#!/bin/sh
@@ -54,7 +52,6 @@ fn stop_keeper(hosts: &Hosts, host: usize) {
 
 #[test]
 fn a9_two_replicas_never_write() {
-    let _turn = turn::shared();
     let Some(hosts) = Hosts::apart(NAMES.len()) else { return };
     let networks = hosts.networks();
     let cuts = std::env::var("POSTROAD_CUTS").map_or(3, |text| text.parse().expect("a number of cuts"));

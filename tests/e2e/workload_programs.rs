@@ -8,16 +8,15 @@ use std::{
     process::Command,
 };
 
+use postroad_test_support::{
+    hosts::{Hosts, PATIENCE},
+    ports::free_port,
+    programs,
+    wait::eventually,
+};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
-
-use crate::support::{
-    fleet::eventually,
-    hosts::{Hosts, PATIENCE},
-    ports::free_port,
-    programs, turn,
-};
 
 mod bad_versions;
 mod before_rollout;
@@ -123,7 +122,6 @@ fn ordinary_user() -> u32 {
 
 #[test]
 fn redis_is_checked_by_its_client_and_saves_its_data_when_it_stops() {
-    let _turn = turn::shared();
     let Some(found) = programs::find(&["redis-server", "redis-cli"]) else { return };
     let user = ordinary_user().to_string();
     let server = Server::start(&format!("users = \"{user}\"\n"));
@@ -143,7 +141,6 @@ fn redis_is_checked_by_its_client_and_saves_its_data_when_it_stops() {
 
 #[test]
 fn nginx_reloads_and_shuts_down_gracefully() {
-    let _turn = turn::shared();
     let Some(found) = programs::find(&["nginx"]) else { return };
     let server = Server::start("");
     let configure = |body: &str| {
@@ -165,7 +162,6 @@ fn nginx_reloads_and_shuts_down_gracefully() {
 
 #[test]
 fn a_gunicorn_application_has_its_directory_user_and_environment_file() {
-    let _turn = turn::shared();
     let Some(found) = programs::find(&["gunicorn"]) else { return };
     let server = Server::start("");
     let application = |version: &str| {
@@ -188,7 +184,6 @@ fn a_gunicorn_application_has_its_directory_user_and_environment_file() {
 
 #[test]
 fn a_host_runs_no_user_that_its_configuration_leaves_out() {
-    let _turn = turn::shared();
     let server = Server::start("users = \"4000001, 4000002\"\n");
     // Whether the command waits long enough to see the failure is not the point here.
     let _ = server.add("/bin/echo started", &[]);

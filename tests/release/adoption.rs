@@ -25,18 +25,16 @@ use postroad_services::workload::docker::{
     },
     names::Names,
 };
-use serde_json::{Value, json};
-
-use crate::support::{
+use postroad_test_support::{
     engines::{
-        Bed,
+        EngineBed,
         engine::{self, Engine, Product, compose_tool},
         image::Image,
     },
     hosts::PATIENCE,
-    turn,
     workloads::node_of,
 };
+use serde_json::{Value, json};
 
 const RUN: &str = "docker run --detach --pull never";
 
@@ -141,8 +139,7 @@ fn write_project(engine: &Engine) {
 
 #[test]
 fn a_clone_keeps_what_was_set_and_takes_the_new_images_defaults() {
-    let _turn = turn::shared();
-    let Some(bed) = Bed::new(2) else { return };
+    let Some(bed) = EngineBed::new(2) else { return };
     let (home, away) = (bed.engine(0), bed.engine(1));
     home.load(&Image::web("web:1", "one").set("Env", json!(["PATH=/bin", "VERSION=1", "COLOR=red"])));
     away.load(&Image::web("web:2", "two").set("Env", json!(["PATH=/bin", "VERSION=2", "COLOR=red"])));
@@ -190,9 +187,8 @@ fn a_clone_keeps_what_was_set_and_takes_the_new_images_defaults() {
 
 #[test]
 fn a_container_of_podman_is_cloned_on_either_engine() {
-    let _turn = turn::shared();
     let podman = engine::Setup { product: Product::Podman, ..engine::Setup::default() };
-    let Some(bed) = Bed::with(&[podman, engine::Setup::default()]) else { return };
+    let Some(bed) = EngineBed::with(&[podman, engine::Setup::default()]) else { return };
     bed.load(&Image::web("web:1", "one"));
     let home = bed.engine(0);
     for (name, policy) in [("web", "no"), ("stuck", "always")] {
@@ -216,8 +212,7 @@ fn a_container_of_podman_is_cloned_on_either_engine() {
 
 #[test]
 fn a_running_project_is_compared_with_its_files() {
-    let _turn = turn::shared();
-    let (Some(_), Some(bed)) = (compose_tool(), Bed::new(1)) else { return };
+    let (Some(_), Some(bed)) = (compose_tool(), EngineBed::new(1)) else { return };
     let engine = bed.engine(0);
     engine.load(&Image::web("web:1", "one"));
     write_project(engine);
@@ -272,8 +267,7 @@ fn a_running_project_is_compared_with_its_files() {
 // The file stays as it is, with its fixed name and its published port.
 #[test]
 fn an_adopted_project_runs_elsewhere_without_its_files() {
-    let _turn = turn::shared();
-    let (Some(_), Some(bed)) = (compose_tool(), Bed::fleet()) else { return };
+    let (Some(_), Some(bed)) = (compose_tool(), EngineBed::fleet()) else { return };
     let (home, hosts) = (bed.engine(1), &bed.hosts);
     home.load(&Image::web("web:1", "one"));
     write_project(home);

@@ -2,14 +2,13 @@
 
 use std::path::Path;
 
-use crate::support::{
+use postroad_test_support::{
     balancer::Balancer,
     mariadb::{BALANCER, Mariadb, client},
     ports::free_ports,
     programs,
     servers::{APPLICATION_PASSWORD, MONITOR_PASSWORD, until},
     skip::skip,
-    turn,
 };
 
 const PROVIDER: &str = "/usr/lib/galera/libgalera_smm.so";
@@ -40,7 +39,6 @@ fn join(cluster: &mut Mariadb, ports: &[u16], node: usize) {
 
 #[test]
 fn one_synced_node_of_galera_gets_the_writes_of_every_balancer() {
-    let _turn = turn::shared();
     if !Path::new(PROVIDER).exists() {
         return skip("galera-4 is not on this machine");
     }

@@ -7,12 +7,11 @@ use std::{
     process::{Child, Command, Output, Stdio},
 };
 
-use crate::support::{
+use postroad_test_support::{
     balancer::Balancer,
     ports::free_ports,
     servers::{MONITOR_PASSWORD, until},
     skip::skip,
-    turn,
 };
 
 /// A server; it is killed when this is dropped.
@@ -76,7 +75,6 @@ impl Drop for Server {
 
 #[test]
 fn mysql_works_with_the_documented_rights_or_the_missing_setting_is_named() {
-    let _turn = turn::shared();
     let Some(prefix) = env::var_os("POSTROAD_MYSQL") else { return skip("POSTROAD_MYSQL is not set") };
     let [primary, replica] = [1, 2].map(|id| Server::start(PathBuf::from(&prefix).join("bin"), id));
     let account = "monitor@'127.0.0.1'";

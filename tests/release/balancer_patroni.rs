@@ -1,15 +1,13 @@
 //! The database balancer before a Patroni whose REST API has TLS from a private authority.
 
-use crate::support::{
+use postroad_test_support::{
     balancer::{Balancer, make_manual_certificates},
     patroni::Patroni,
     servers::{MONITOR_PASSWORD, until},
-    turn,
 };
 
 #[test]
 fn patroni_is_asked_with_tls_and_its_tag_keeps_reads_away() {
-    let _turn = turn::shared();
     let Some(cluster) = Patroni::start_with(true) else { return };
     cluster.make_accounts();
     make_manual_certificates(&cluster.path(""));

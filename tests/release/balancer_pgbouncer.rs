@@ -6,13 +6,12 @@ use std::{
     process::{Child, Command, Output, Stdio},
 };
 
-use crate::support::{
+use postroad_test_support::{
     balancer::Balancer,
     ports::free_ports,
-    postgres::Cluster,
+    postgres::PostgresCluster,
     programs,
     servers::{APPLICATION_PASSWORD, MONITOR_PASSWORD, until},
-    turn,
 };
 
 /// A pooler before one node, with two connections to it for all accounts; it is killed when this is dropped.
@@ -22,7 +21,7 @@ struct Pooler {
 }
 
 impl Pooler {
-    fn start(program: &Path, cluster: &Cluster, node: usize) -> Self {
+    fn start(program: &Path, cluster: &PostgresCluster, node: usize) -> Self {
         let (port, users) = (free_ports(1)[0], cluster.path("users"));
         let accounts = format!("\"monitor\" \"{MONITOR_PASSWORD}\"\n\"application\" \"{APPLICATION_PASSWORD}\"\n");
         fs::write(&users, accounts).unwrap();
@@ -70,9 +69,9 @@ fn psql(port: u16, database: &str, query: &str) -> Output {
 }
 
 /// A primary and a standby, each behind its pooler, with the path of `pgbench`.
-fn pooled() -> Option<(Cluster, [Pooler; 2], Balancer, PathBuf)> {
+fn pooled() -> Option<(PostgresCluster, [Pooler; 2], Balancer, PathBuf)> {
     let programs = programs::find(&["pgbouncer", "pgbench"])?;
-    let cluster = Cluster::start(1, false)?;
+    let cluster = PostgresCluster::start(1, false)?;
     cluster.ask(0, "GRANT pg_monitor TO application");
     let poolers = [0, 1].map(|node| Pooler::start(&programs[0], &cluster, node));
     let nodes = format!("db-1 = \"127.0.0.1:{}\"\ndb-2 = \"127.0.0.1:{}\"", poolers[0].port, poolers[1].port);
@@ -84,7 +83,6 @@ fn pooled() -> Option<(Cluster, [Pooler; 2], Balancer, PathBuf)> {
 
 #[test]
 fn every_transaction_commits_while_the_probe_waits_in_a_full_pool() {
-    let _turn = turn::shared();
     let Some((cluster, _poolers, balancer, pgbench)) = pooled() else { return };
     assert!(psql(balancer.rw, "shop", "CREATE TABLE orders (id int)").status.success());
     let script = cluster.path("slow.sql");
@@ -100,7 +98,6 @@ fn every_transaction_commits_while_the_probe_waits_in_a_full_pool() {
 
 #[test]
 fn a_pooler_that_holds_or_refuses_sessions_is_alive_unless_it_has_no_server() {
-    let _turn = turn::shared();
     let Some((mut cluster, poolers, balancer, _)) = pooled() else { return };
     for (trouble, cure, named) in [("PAUSE", "RESUME", "makes the probe wait"), ("DISABLE", "ENABLE", "is disabled")] {
         for pooler in &poolers {
@@ -129,8 +126,7 @@ fn a_pooler_that_holds_or_refuses_sessions_is_alive_unless_it_has_no_server() {
 // The probe's older connection still gets answers.
 #[test]
 fn a_standby_whose_database_takes_no_sessions_gets_no_reads() {
-    let _turn = turn::shared();
-    let Some(cluster) = Cluster::start(1, false) else { return };
+    let Some(cluster) = PostgresCluster::start(1, false) else { return };
     let nodes = format!("db-1 = \"{}\"\ndb-2 = \"{}\"", cluster.address(0), cluster.address(1));
     let monitor =
         format!("user = \"monitor\"\npassword = \"{MONITOR_PASSWORD}\"\ndatabase = \"shop\"\nperiod_ms = 300");

@@ -2,18 +2,13 @@
 
 use std::{fs, panic, path::PathBuf};
 
+use postroad_test_support::engines::{EngineBed, image::Image};
 use rustix::process::{Pid, test_kill_process};
-
-use crate::support::{
-    engines::{Bed, image::Image},
-    turn,
-};
 
 /// With `POSTROAD_KEEP_BED` this is the cluster for a trial by hand.
 #[test]
 fn a_fleet_has_an_engine_on_each_host() {
-    let _turn = turn::shared();
-    let Some(bed) = Bed::fleet() else { return };
+    let Some(bed) = EngineBed::fleet() else { return };
     bed.load(&Image::busybox("busybox:1"));
     bed.load(&Image::web("web:1", "one\n"));
     bed.load(&Image::web("web:2", "two\n"));
@@ -28,10 +23,9 @@ fn a_fleet_has_an_engine_on_each_host() {
 
 #[test]
 fn a_host_boots_anew_and_leaves_nothing_after_a_panic() {
-    let _turn = turn::shared();
-    let Some(mut bed) = Bed::new(1) else { return };
-    let pid = |bed: &Bed| bed.engine(0).inspect("web")["State"]["Pid"].as_i64().unwrap() as i32;
-    let boot = |bed: &Bed| bed.engine(0).run("cat /proc/sys/kernel/random/boot_id");
+    let Some(mut bed) = EngineBed::new(1) else { return };
+    let pid = |bed: &EngineBed| bed.engine(0).inspect("web")["State"]["Pid"].as_i64().unwrap() as i32;
+    let boot = |bed: &EngineBed| bed.engine(0).run("cat /proc/sys/kernel/random/boot_id");
     bed.load(&Image::web("web:1", "one"));
     bed.engine(0).run("docker run --detach --pull never --name web --restart always web:1; touch /run/earlier");
     let (first_pid, first_boot) = (pid(&bed), boot(&bed));

@@ -2,14 +2,12 @@
 
 use std::fs;
 
+use postroad_test_support::{
+    containers::{ContainerSite, FRONT, PRIMARY, SITES},
+    engines::{EngineBed, engine::compose_tool, image::Image},
+};
 use rustix::process::Signal;
 use serde_json::Value;
-
-use crate::support::{
-    containers::{FRONT, PRIMARY, SITES, Site},
-    engines::{Bed, engine::compose_tool, image::Image},
-    turn,
-};
 
 /// It says what it can reach, and then does what the workload's variable `THEN` asks for.
 const MIGRATE: &str = r#"#!/bin/sh
@@ -40,19 +38,18 @@ volumes: { uploads: {} }
 secrets: { key: { file: ./key.txt } }
 ";
 
-fn one_offs(bed: &Bed, site: Site) -> Vec<Value> {
+fn one_offs(bed: &EngineBed, site: ContainerSite) -> Vec<Value> {
     let is_one_off = |it: &Value| it["Labels"]["postroad.epoch"].as_str().unwrap().parse::<u32>().is_ok();
     site.containers(bed.engine(PRIMARY)).into_iter().filter(is_one_off).collect()
 }
 
-fn has_logged(bed: &Bed, site: Site, line: &str) {
+fn has_logged(bed: &EngineBed, site: ContainerSite, line: &str) {
     bed.eventually(line, || site.say(bed, "logs", "").text.contains(&format!("before-rollout | {line}")));
 }
 
 #[test]
 fn a_migration_reaches_the_running_database_and_leaves_nothing_behind() {
-    let _turn = turn::shared();
-    let Some(mut bed) = compose_tool().and_then(|_| Bed::fleet()) else { return };
+    let Some(mut bed) = compose_tool().and_then(|_| EngineBed::fleet()) else { return };
     for (name, page) in [("web:1", "one"), ("web:2", "two"), ("db:1", "rows")] {
         bed.load(&Image::web(name, page).layer(&[("/bin/migrate", MIGRATE)]));
     }
@@ -92,7 +89,7 @@ fn a_migration_reaches_the_running_database_and_leaves_nothing_behind() {
     let epoch = site.epoch(&bed).unwrap();
     site.say(&bed, "set", "--env THEN=wait --detach").done();
     has_logged(&bed, site, &format!("page two, db rows, alias rows, epoch {epoch}"));
-    let has_migrated = |bed: &Bed| site.say(bed, "exec", "-- cat /data/history").text.contains("migrated wait");
+    let has_migrated = |bed: &EngineBed| site.say(bed, "exec", "-- cat /data/history").text.contains("migrated wait");
     bed.eventually("it has written to the volume", || has_migrated(&bed));
     let running = one_offs(&bed, site).into_iter().find(|it| it["State"] == "running").unwrap();
     let seen = bed.engine(PRIMARY).inspect(running["Id"].as_str().unwrap());
@@ -127,8 +124,7 @@ fn a_migration_reaches_the_running_database_and_leaves_nothing_behind() {
 
 #[test]
 fn a_rollback_after_a_reload_runs_no_earlier_one_off_service_again() {
-    let _turn = turn::shared();
-    let Some(mut bed) = compose_tool().and_then(|_| Bed::new(1)) else { return };
+    let Some(mut bed) = compose_tool().and_then(|_| EngineBed::new(1)) else { return };
     bed.start_fleet();
     bed.load(&Image::web("web:1", "one"));
     let project = "services:

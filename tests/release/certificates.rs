@@ -8,16 +8,12 @@ use std::{
     time::{Duration, Instant},
 };
 
+use postroad_test_support::{
+    acme::{AcmeSite, INGRESS, all_show, named},
+    clients::eventually,
+};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-
-use crate::{
-    clients::eventually,
-    support::{
-        acme::{INGRESS, Site, all_show, named},
-        turn,
-    },
-};
 
 const SHOP: &str = "shop.test";
 
@@ -26,7 +22,7 @@ const PATIENCE: Duration = Duration::from_mins(4);
 
 /// Waits until a host says what is wanted of a name.
 #[track_caller]
-fn until(site: &Site, host: usize, name: &str, wanted: impl Fn(&Value) -> bool) -> Value {
+fn until(site: &AcmeSite, host: usize, name: &str, wanted: impl Fn(&Value) -> bool) -> Value {
     let deadline = Instant::now() + PATIENCE;
     loop {
         let said = site.hosts.say(host, "certificate list");
@@ -41,7 +37,7 @@ fn until(site: &Site, host: usize, name: &str, wanted: impl Fn(&Value) -> bool) 
 
 /// Waits until all nodes of the shop show a later certificate than `before`, and checks it as a client does.
 #[track_caller]
-fn next_certificate(site: &Site, host: usize, before: &Value) -> Value {
+fn next_certificate(site: &AcmeSite, host: usize, before: &Value) -> Value {
     let is_later = |shop: &Value| shop["expires"].as_u64() > before["expires"].as_u64();
     let shop = until(site, host, SHOP, |shop| all_show(shop, "acme") && is_later(shop));
     eventually("a client accepts the certificate", || {
@@ -53,7 +49,7 @@ fn next_certificate(site: &Site, host: usize, before: &Value) -> Value {
 }
 
 /// Has the control node write its alerts to a file, and returns the path.
-fn record_alerts(site: &Site) -> PathBuf {
+fn record_alerts(site: &AcmeSite) -> PathBuf {
     let (program, sent) = (site.hosts.path("notify"), site.hosts.path("notified"));
     fs::write(&program, format!("#!/bin/sh\nread -r json\necho \"$json\" >> {}\n", sent.display())).unwrap();
     fs::set_permissions(&program, Permissions::from_mode(0o700)).unwrap();
@@ -63,7 +59,7 @@ fn record_alerts(site: &Site) -> PathBuf {
     sent
 }
 
-fn serve_shop(site: &Site) -> Value {
+fn serve_shop(site: &AcmeSite) -> Value {
     site.enable();
     site.hosts.say(0, &site.add_line()).done();
     site.hosts.say(0, "workload set shop --from fra-1=https://shop.test --from par-1=https://shop.test").done();
@@ -72,11 +68,10 @@ fn serve_shop(site: &Site) -> Value {
 
 #[test]
 fn certificates_are_renewed_through_either_node_and_outlast_an_absent_authority() {
-    let _turn = turn::shared();
-    let Some(mut site) = Site::start(3, 60) else { return };
+    let Some(mut site) = AcmeSite::start(3, 60) else { return };
     let alerts = record_alerts(&site);
     let (began, mut shop) = (Instant::now(), serve_shop(&site));
-    let has_answered = |site: &Site, host| site.hosts.log(host).contains("/.well-known/acme-challenge/");
+    let has_answered = |site: &AcmeSite, host| site.hosts.log(host).contains("/.well-known/acme-challenge/");
     eventually("fra-1 has logged its answer", || has_answered(&site, 1).then_some(()));
     site.resolve(SHOP, 2);
     shop = next_certificate(&site, 0, &shop);
@@ -104,8 +99,7 @@ fn certificates_are_renewed_through_either_node_and_outlast_an_absent_authority(
 
 #[test]
 fn the_leader_gets_a_certificate_for_itself() {
-    let _turn = turn::shared();
-    let Some(site) = Site::start(3, 86_400) else { return };
+    let Some(site) = AcmeSite::start(3, 86_400) else { return };
     site.open_ingress(0);
     site.resolve(SHOP, 0);
     site.enable();
@@ -119,8 +113,7 @@ fn the_leader_gets_a_certificate_for_itself() {
 
 #[test]
 fn a_damaged_file_is_reported_and_not_replaced_by_an_order() {
-    let _turn = turn::shared();
-    let Some(mut site) = Site::start(3, 86_400) else { return };
+    let Some(mut site) = AcmeSite::start(3, 86_400) else { return };
     site.enable();
     site.hosts.say(0, &format!("{} --from fra-1=https://a.files.test", site.add_line())).done();
     until(&site, 0, "a.files.test", |known| all_show(known, "file"));
@@ -141,8 +134,7 @@ fn a_damaged_file_is_reported_and_not_replaced_by_an_order() {
 
 #[test]
 fn refused_nonces_are_tried_again_at_once_and_a_dead_node_in_the_dns_is_named() {
-    let _turn = turn::shared();
-    let Some(mut site) = Site::start(3, 86_400) else { return };
+    let Some(mut site) = AcmeSite::start(3, 86_400) else { return };
     site.start_authority_refusing(100);
     let addresses = "--from fra-1=https://shop.test --from par-1=https://shop.test";
     site.hosts.say(0, &format!("{} {addresses}", site.add_line())).done();
@@ -160,8 +152,7 @@ fn refused_nonces_are_tried_again_at_once_and_a_dead_node_in_the_dns_is_named() 
 
 #[test]
 fn a_wrong_dns_record_is_explained_and_a_stolen_host_s_key_is_replaced() {
-    let _turn = turn::shared();
-    let Some(site) = Site::start(3, 86_400) else { return };
+    let Some(site) = AcmeSite::start(3, 86_400) else { return };
     let first = serve_shop(&site);
     let before = site.hosts.say(0, "certificate list").done()["now"].as_u64().unwrap();
     // Nothing listens at the address of the first host.
@@ -183,8 +174,7 @@ fn a_wrong_dns_record_is_explained_and_a_stolen_host_s_key_is_replaced() {
 
 #[test]
 fn another_control_node_orders_when_the_leader_dies_and_then_retires_its_account() {
-    let _turn = turn::shared();
-    let Some(mut site) = Site::start(5, 86_400) else { return };
+    let Some(mut site) = AcmeSite::start(5, 86_400) else { return };
     let controls = [(0, "ams-1"), (3, "lon-1"), (4, "mad-1")];
     for (host, name) in controls.into_iter().skip(1) {
         site.hosts.join_control(host, name);

@@ -2,10 +2,9 @@
 
 use std::{env, fs, path::Path};
 
-use crate::support::{
+use postroad_test_support::{
     skip::skip,
     tour::{Program, Tour, http::Recorded, script},
-    turn,
 };
 
 /// The commands of the first release that read a name which has another meaning since: `health`, and a recording's `noun`.
@@ -29,7 +28,6 @@ fn releases() -> Vec<(String, Program)> {
 
 #[test]
 fn our_commands_work_against_earlier_nodes() {
-    let _turn = turn::shared();
     for (commit, earlier) in releases() {
         println!("nodes of {commit}");
         let mut tour = Tour::new(earlier.clone(), Program::own());
@@ -68,7 +66,6 @@ fn our_commands_work_against_earlier_nodes() {
 
 #[test]
 fn earlier_commands_work_against_our_nodes() {
-    let _turn = turn::shared();
     for (commit, earlier) in releases() {
         println!("commands of {commit}");
         let mut tour = Tour::new(Program::own(), earlier.clone());

@@ -1,13 +1,11 @@
 //! Containers reach links by name and are reached without a published port, on real engines.
 
-use rustix::process::Signal;
-use serde_json::Value;
-
-use crate::support::{
-    engines::{Bed, image::Image},
-    turn,
+use postroad_test_support::{
+    engines::{EngineBed, image::Image},
     workloads::node_of,
 };
+use rustix::process::Signal;
+use serde_json::Value;
 
 /// Its very first action is a request to the link `db`. It has a second port, 7000.
 const WEB: &str = "trap 'exit 0' TERM; timeout 20 wget -q -O /www/first http://db:5432/ || echo failed >/www/first; \
@@ -24,23 +22,23 @@ const DB: &str = "http://db:5432/";
 const WGET: &str = "busybox timeout 20 busybox wget -q -O -";
 
 /// Asks from inside a container's network and with its `/etc/hosts`, without the engine.
-fn from_inside(bed: &Bed, host: usize, pid: &Value, url: &str) -> Result<String, String> {
+fn from_inside(bed: &EngineBed, host: usize, pid: &Value, url: &str) -> Result<String, String> {
     bed.engine(host).try_run(&format!("nsenter --target {pid} --net --mount /bin/{WGET} {url}"))
 }
 
 #[track_caller]
-fn reaches(bed: &Bed, host: usize, pid: &Value, url: &str, page: &str) {
+fn reaches(bed: &EngineBed, host: usize, pid: &Value, url: &str, page: &str) {
     bed.eventually(&format!("{url} answers {page}"), || from_inside(bed, host, pid, url).is_ok_and(|it| it == page));
 }
 
 /// The first process of the one running container whose name has `web` in it.
-fn web_on(bed: &Bed, host: usize) -> Option<Value> {
+fn web_on(bed: &EngineBed, host: usize) -> Option<Value> {
     let name = bed.engine(host).running().into_iter().find(|name| name.contains("web"))?;
     Some(bed.engine(host).inspect(&name)["State"]["Pid"].clone()).filter(|pid| pid.as_u64().is_some_and(|pid| pid > 0))
 }
 
 /// A page of `web`, through the address of its `--from`.
-fn page_of_web(bed: &Bed, path: &str) -> String {
+fn page_of_web(bed: &EngineBed, path: &str) -> String {
     let mut page = Err(String::new());
     bed.eventually("web answers", || {
         page = bed.engine(2).try_run(&format!("{WGET} http://127.0.0.1:9000/{path}"));
@@ -53,8 +51,7 @@ fn page_of_web(bed: &Bed, path: &str) -> String {
 // of their clones.
 #[test]
 fn av17_containers_reach_links_by_name_on_every_host_and_keep_their_network() {
-    let _turn = turn::shared();
-    let Some(mut bed) = Bed::fleet() else { return };
+    let Some(mut bed) = EngineBed::fleet() else { return };
     bed.engine(0).run("mkdir db; echo rows >db/index.html; busybox httpd -p 127.0.0.1:5432 -h db </dev/null &>db/log");
     bed.hosts.say(0, "link add db --from par-1=127.0.0.1:15432 --to ams-1=127.0.0.1:5432").done();
     // Only one host has the images, so the others get them over a link.
@@ -77,7 +74,7 @@ fn av17_containers_reach_links_by_name_on_every_host_and_keep_their_network() {
 }
 
 /// Returns the original's first process.
-fn adopt_and_link(bed: &Bed) -> Value {
+fn adopt_and_link(bed: &EngineBed) -> Value {
     let engine = bed.engine(1);
     engine.run("docker network create shop; docker run -d --pull never --name web --network shop -p 8080:80 web:1");
     let network = || {
@@ -101,7 +98,7 @@ fn adopt_and_link(bed: &Bed) -> Value {
     before.0
 }
 
-fn links_follow_their_target_and_need_no_engine(bed: &Bed, original: &Value) {
+fn links_follow_their_target_and_need_no_engine(bed: &EngineBed, original: &Value) {
     bed.hosts.say(0, "workload move api fra-1").done();
     bed.hosts.until(0, "workload show api", |api| node_of(api) == "fra-1");
     reaches(bed, 1, original, "http://api:81/", "api");
@@ -111,7 +108,7 @@ fn links_follow_their_target_and_need_no_engine(bed: &Bed, original: &Value) {
     bed.engine(1).resume();
 }
 
-fn a_link_that_cannot_open_is_reported(bed: &Bed, original: &Value) {
+fn a_link_that_cannot_open_is_reported(bed: &EngineBed, original: &Value) {
     let unlinked = |web: &Value| web["status"]["unlinked"].to_string();
     bed.hosts.say(0, "workload set web --link db:7000").done();
     bed.hosts.until(0, "workload show web", |web| unlinked(web).contains("the link db needs port 7000"));
@@ -123,7 +120,7 @@ fn a_link_that_cannot_open_is_reported(bed: &Bed, original: &Value) {
 }
 
 /// The clone runs on the node of the link's target, where no circuit carries its connections.
-fn a_clone_has_its_links_from_its_start(bed: &Bed) {
+fn a_clone_has_its_links_from_its_start(bed: &EngineBed) {
     bed.hosts.say(0, "workload move web ams-1").done();
     bed.hosts.until(0, "workload show web", |web| node_of(web) == "ams-1");
     let has_link = |pid| from_inside(bed, 0, &pid, DB).is_ok_and(|page| page == "rows");
@@ -139,8 +136,7 @@ fn a_clone_has_its_links_from_its_start(bed: &Bed) {
 
 #[test]
 fn a_container_on_the_network_of_its_host_must_have_its_port_itself() {
-    let _turn = turn::shared();
-    let Some(bed) = Bed::fleet() else { return };
+    let Some(bed) = EngineBed::fleet() else { return };
     bed.load(&Image::web("web:1", "web").script("trap 'exit 0' TERM; httpd -f -p 8080 -h /www & sleep 600 & wait $!"));
     bed.engine(1).run("docker run -d --pull never --name web --network host web:1");
     bed.hosts.say(0, "workload adopt web --yes --on fra-1 --on par-1 --port 8080").done();

@@ -3,13 +3,11 @@
 
 use std::thread;
 
-use serde_json::{Value, json};
-
-use crate::support::{
-    containers::{BACKUP, FRONT, Kind, PRIMARY, SITES, Site, side_by_side},
-    engines::{Bed, engine::compose_tool, image::Image},
-    turn,
+use postroad_test_support::{
+    containers::{BACKUP, ContainerSite, FRONT, Kind, PRIMARY, SITES, side_by_side},
+    engines::{EngineBed, engine::compose_tool, image::Image},
 };
+use serde_json::{Value, json};
 
 /// It answers once the file `/tmp/go` exists, and makes `/tmp/asked` first.
 const SLOW: &str = "#!/bin/sh
@@ -18,8 +16,8 @@ while [ ! -e /tmp/go ]; do sleep 0.1; done
 printf 'Content-Type: text/plain\\r\\n\\r\\nfinished'
 ";
 
-fn fleet() -> Option<Bed> {
-    let bed = compose_tool().and_then(|_| Bed::fleet())?;
+fn fleet() -> Option<EngineBed> {
+    let bed = compose_tool().and_then(|_| EngineBed::fleet())?;
     // Only its own stop signal ends it.
     let script = "trap 'echo stopped by its own signal; exit 0' USR1; echo $POSTROAD_EPOCH >/www/epoch; \
                   httpd -f -p 80 -h /www & wait $!";
@@ -32,7 +30,7 @@ fn fleet() -> Option<Bed> {
     Some(bed)
 }
 
-fn add(bed: &Bed, site: Site, image: &str, flags: &str) {
+fn add(bed: &EngineBed, site: ContainerSite, image: &str, flags: &str) {
     let line = format!("{} {} --failover normal {flags}", site.source(bed, image), site.placement());
     site.say(bed, "add", &line).done();
     site.say(bed, "wait", "--timeout 120").done();
@@ -40,16 +38,15 @@ fn add(bed: &Bed, site: Site, image: &str, flags: &str) {
 }
 
 /// The ids of a site's running containers on a host.
-fn running(bed: &Bed, site: Site, host: usize) -> Vec<String> {
+fn running(bed: &EngineBed, site: ContainerSite, host: usize) -> Vec<String> {
     let containers = site.containers(bed.engine(host));
     containers.iter().filter(|it| it["State"] == "running").map(|it| it["Id"].as_str().unwrap().to_owned()).collect()
 }
 
 #[test]
 fn updates_and_health_checks_keep_containers_serving() {
-    let _turn = turn::shared();
     let Some(bed) = fleet() else { return };
-    let cases: [fn(&Bed); 5] = [
+    let cases: [fn(&EngineBed); 5] = [
         a_deployment_drains_its_old_slot_and_loses_no_request,
         an_original_is_replaced_without_a_gap_and_missed_when_it_is_removed,
         a_project_is_updated_without_a_gap,
@@ -59,7 +56,7 @@ fn updates_and_health_checks_keep_containers_serving() {
     side_by_side(&cases, |case| case(&bed));
 }
 
-fn a_deployment_drains_its_old_slot_and_loses_no_request(bed: &Bed) {
+fn a_deployment_drains_its_old_slot_and_loses_no_request(bed: &EngineBed) {
     let site = SITES[1];
     add(bed, site, "web:1", "--drain 10");
     let host = site.settled(bed);
@@ -83,8 +80,8 @@ fn a_deployment_drains_its_old_slot_and_loses_no_request(bed: &Bed) {
     bed.eventually("the log has the stop signal", has_own_signal);
 }
 
-fn an_original_is_replaced_without_a_gap_and_missed_when_it_is_removed(bed: &Bed) {
-    let site = Site { name: "wiki", kind: Kind::Deployment, port: 8006 };
+fn an_original_is_replaced_without_a_gap_and_missed_when_it_is_removed(bed: &EngineBed) {
+    let site = ContainerSite { name: "wiki", kind: Kind::Deployment, port: 8006 };
     site.run_original(bed);
     site.say(bed, "adopt", &format!("{} --drain 3 --yes", site.placement())).done();
     site.serves(bed, "one");
@@ -106,7 +103,7 @@ fn an_original_is_replaced_without_a_gap_and_missed_when_it_is_removed(bed: &Bed
     site.serves(bed, "two");
 }
 
-fn a_project_is_updated_without_a_gap(bed: &Bed) {
+fn a_project_is_updated_without_a_gap(bed: &EngineBed) {
     let site = SITES[2];
     add(bed, site, "web:1", "--mode available --drain 3");
     site.serves(bed, "one");
@@ -124,7 +121,7 @@ fn a_project_is_updated_without_a_gap(bed: &Bed) {
     site.serves(bed, "two");
 }
 
-fn a_version_that_turns_unhealthy_is_rolled_back_and_a_proven_one_restarted(bed: &Bed) {
+fn a_version_that_turns_unhealthy_is_rolled_back_and_a_proven_one_restarted(bed: &EngineBed) {
     let site = SITES[0];
     add(bed, site, "web:checked", "--health-interval 1");
     let fall_ill = || {
@@ -147,8 +144,8 @@ fn a_version_that_turns_unhealthy_is_rolled_back_and_a_proven_one_restarted(bed:
     site.serves(bed, "checked");
 }
 
-fn a_file_is_applied_once_and_again(bed: &Bed) {
-    let site = Site { name: "blog", kind: Kind::Compose, port: 8004 };
+fn a_file_is_applied_once_and_again(bed: &EngineBed) {
+    let site = ContainerSite { name: "blog", kind: Kind::Compose, port: 8004 };
     let path = bed.hosts.path("blog.toml");
     let text = "[workload]\nname = 'blog'\non = 'par-1'\nmode = 'available'\ncompose = 'blog/compose.yaml'\n\
                 prove_after_seconds = 1\ndrain_seconds = 0\n";
@@ -158,7 +155,7 @@ fn a_file_is_applied_once_and_again(bed: &Bed) {
     apply("--yes").done();
     // Without a change there is nothing to confirm.
     apply("").done();
-    Site { port: 8005, ..site }.source(bed, "web:2");
+    ContainerSite { port: 8005, ..site }.source(bed, "web:2");
     let refused = apply("");
     assert!(refused.text.contains("+ pinned web: web:2"), "{}", refused.text);
     refused.failed(3, "NOT_CONFIRMED");
@@ -168,7 +165,6 @@ fn a_file_is_applied_once_and_again(bed: &Bed) {
 
 #[test]
 fn each_kind_fails_over_in_its_other_mode_to_a_standby_that_was_pruned() {
-    let _turn = turn::shared();
     let Some(mut bed) = fleet() else { return };
     side_by_side(&SITES, |site| {
         add(&bed, *site, "web:1", if site.kind == Kind::Deployment { "--mode strict" } else { "--mode available" });
@@ -178,7 +174,7 @@ fn each_kind_fails_over_in_its_other_mode_to_a_standby_that_was_pruned() {
     });
     let notes = SITES[1].say(&bed, "check", "").json["data"]["notes"].to_string();
     assert!(notes.contains("AVAILABILITY_UPDATE_GAP"), "{notes}");
-    let images = |bed: &Bed| bed.engine(BACKUP).api("GET", "/images/json", &Value::Null).1.to_string();
+    let images = |bed: &EngineBed| bed.engine(BACKUP).api("GET", "/images/json", &Value::Null).1.to_string();
     bed.eventually("the standby runs nothing", || bed.engine(BACKUP).running().is_empty());
     let pruned = bed.engine(BACKUP).run("docker system prune --all --force");
     assert!(pruned.contains("postroad.invalid/"), "{pruned}");

@@ -10,17 +10,13 @@ use std::{
     thread,
 };
 
+use postroad_test_support::engines::{
+    EngineBed,
+    engine::{Cgroups, Product, Setup},
+    image::Image,
+};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
-
-use crate::support::{
-    engines::{
-        Bed,
-        engine::{Cgroups, Product, Setup},
-        image::Image,
-    },
-    turn,
-};
 
 /// Without a lease, one host is enough, and a busy machine costs no replica its epoch.
 const HERE: &str = "--on ams-1 --mode available --prove-after 1";
@@ -32,28 +28,28 @@ const COUNTING: &str = "trap 'exit 0' TERM; echo \"$POSTROAD_EPOCH\" >/www/epoch
                         while :; do n=$((n + 1)); echo \"line $POSTROAD_EPOCH $n\"; sleep 0.2; done";
 
 /// One host with a node, and with the image `web:1`. `POSTROAD_NEWER_ENGINE` may name the programs of another Docker.
-fn host(setup: Setup) -> Option<Bed> {
+fn host(setup: Setup) -> Option<EngineBed> {
     let programs = env::var_os("POSTROAD_NEWER_ENGINE").map(PathBuf::from);
-    let mut bed = Bed::with(&[Setup { programs, ..setup }])?;
+    let mut bed = EngineBed::with(&[Setup { programs, ..setup }])?;
     bed.load(&Image::web("web:1", "one").script(COUNTING));
     bed.start_fleet();
     Some(bed)
 }
 
 #[track_caller]
-fn add_web(bed: &Bed) {
+fn add_web(bed: &EngineBed) {
     bed.hosts.say(0, &format!("workload add web --image web:1 {HERE} {PORT}")).done();
 }
 
 /// The containers with a workload's label, in any state.
-fn containers_of(bed: &Bed, workload: &str) -> Vec<Value> {
+fn containers_of(bed: &EngineBed, workload: &str) -> Vec<Value> {
     let is_of = |container: &Value| container["Labels"]["postroad.workload"] == workload;
     bed.engine(0).containers().into_iter().filter(is_of).collect()
 }
 
 /// Waits until a workload has exactly one container, which runs under a later epoch than `after`.
 #[track_caller]
-fn only_container(bed: &Bed, workload: &str, after: u64) -> (u64, Value) {
+fn only_container(bed: &EngineBed, workload: &str, after: u64) -> (u64, Value) {
     let mut found = None;
     bed.eventually(&format!("{workload} has one container, of an epoch after {after}"), || {
         let [only] = &containers_of(bed, workload)[..] else { return false };
@@ -66,13 +62,13 @@ fn only_container(bed: &Bed, workload: &str, after: u64) -> (u64, Value) {
 }
 
 #[track_caller]
-fn serves(bed: &Bed, epoch: u64) {
+fn serves(bed: &EngineBed, epoch: u64) {
     let page = || bed.engine(0).try_run("timeout 20 busybox wget -q -O - http://127.0.0.1:9000/epoch");
     bed.eventually(&format!("epoch {epoch} answers"), || page().is_ok_and(|page| page == epoch.to_string()));
 }
 
 #[track_caller]
-fn shows(bed: &Bed, line: &str, words: &str) {
+fn shows(bed: &EngineBed, line: &str, words: &str) {
     bed.hosts.until(0, line, |shown| shown.to_string().contains(words));
 }
 
@@ -83,7 +79,7 @@ fn kill(container: &Value) {
 
 /// Waits for a line after `after`, checks that no line has come twice, and returns the number of the last.
 #[track_caller]
-fn logged(bed: &Bed, epoch: u64, after: u64) -> u64 {
+fn logged(bed: &EngineBed, epoch: u64, after: u64) -> u64 {
     let numbers = |logs: &Value| -> Vec<u64> {
         let number = |rest: &str| rest.split('"').next().unwrap().parse().unwrap();
         logs.to_string().split(&format!("\"line {epoch} ")).skip(1).map(number).collect()
@@ -125,8 +121,7 @@ fn lose_answers(socket: &Path, engine: PathBuf, losses: &Arc<Mutex<Vec<[&'static
 
 #[test]
 fn a_missing_or_hung_engine_and_lost_answers_only_delay_a_start() {
-    let _turn = turn::shared();
-    let Some(mut bed) = Bed::new(1) else { return };
+    let Some(mut bed) = EngineBed::new(1) else { return };
     let (socket, losses) = (bed.hosts.path("lossy.sock"), Arc::new(Mutex::new(Vec::new())));
     lose_answers(&socket, bed.engine(0).socket(), &losses);
     bed.hosts.configure(0, &format!("[workload]\nrun = \"on\"\nengine = \"unix://{}\"\n", socket.display()));
@@ -161,7 +156,6 @@ fn a_missing_or_hung_engine_and_lost_answers_only_delay_a_start() {
 
 #[test]
 fn a_replica_outlives_a_live_restore_and_its_node_and_an_old_verdict_does_not_count() {
-    let _turn = turn::shared();
     let Some(mut bed) = host(Setup { arguments: vec!["--live-restore".to_owned()], ..Setup::default() }) else {
         return;
     };
@@ -175,7 +169,7 @@ fn a_replica_outlives_a_live_restore_and_its_node_and_an_old_verdict_does_not_co
     bed.engine(0).stop();
     serves(&bed, epoch);
     bed.engine(0).start();
-    let last_check = |bed: &Bed| {
+    let last_check = |bed: &EngineBed| {
         let log = bed.engine(0).inspect(checked["Id"].as_str().unwrap())["State"]["Health"]["Log"].clone();
         log.as_array().and_then(|log| log.last().cloned())
     };
@@ -197,7 +191,6 @@ fn a_replica_outlives_a_live_restore_and_its_node_and_an_old_verdict_does_not_co
 
 #[test]
 fn after_a_restart_or_a_reboot_our_stopped_containers_are_removed_and_no_others() {
-    let _turn = turn::shared();
     let Some(mut bed) = host(Setup::default()) else { return };
     let labels = "--label postroad.workload=old --label postroad.epoch=1 --label postroad.owner=another";
     bed.engine(0).run(&format!(
@@ -227,7 +220,6 @@ fn after_a_restart_or_a_reboot_our_stopped_containers_are_removed_and_no_others(
 
 #[test]
 fn a_container_gets_secrets_and_limits_runs_commands_and_has_its_failure_explained() {
-    let _turn = turn::shared();
     let Some(bed) = host(Setup { cgroups: Cgroups::Machine, ..Setup::default() }) else { return };
     let exec = |timeout: &str, script: &str| {
         let line = ["--json", "workload", "exec", "web", "--timeout", timeout, "--", "sh", "-c", script];
@@ -266,7 +258,6 @@ fn a_container_gets_secrets_and_limits_runs_commands_and_has_its_failure_explain
 
 #[test]
 fn a_container_that_comes_in_the_originals_place_is_stopped_and_kept() {
-    let _turn = turn::shared();
     let Some(bed) = host(Setup::default()) else { return };
     let run = "docker run --detach --pull never --name web --restart always web:1";
     let original = bed.engine(0).run(run);
@@ -283,7 +274,6 @@ fn a_container_that_comes_in_the_originals_place_is_stopped_and_kept() {
 
 #[test]
 fn podman_runs_and_replaces_a_container() {
-    let _turn = turn::shared();
     let Some(bed) = host(Setup { product: Product::Podman, ..Setup::default() }) else { return };
     add_web(&bed);
     let (first, container) = only_container(&bed, "web", 0);

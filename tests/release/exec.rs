@@ -9,20 +9,16 @@ use std::{
     time::Duration,
 };
 
+use postroad_test_support::{
+    containers::{PASSWORD, SITES},
+    engines::{EngineBed, engine::compose_tool, image::Image},
+    hosts::Hosts,
+    programs,
+    releases::{NO_CONSOLE, Release, hosts_of, switch},
+    streams::{Processes, Streams, Terminal},
+};
 use rustix::process::{Signal, geteuid, kill_process};
 use serde_json::{Value, json};
-
-use crate::{
-    releases::{NO_CONSOLE, Release, hosts_of, join, switch},
-    support::{
-        containers::{PASSWORD, SITES},
-        engines::{Bed, engine::compose_tool, image::Image},
-        hosts::Hosts,
-        programs,
-        streams::{Processes, Streams, Terminal},
-        turn,
-    },
-};
 
 fn runs_workloads(hosts: &Hosts, host: usize) {
     hosts.configure(host, &format!("{NO_CONSOLE}[workload]\nrun = \"on\"\n"));
@@ -37,12 +33,11 @@ fn peak(hosts: &Hosts, host: usize) -> u64 {
 
 #[test]
 fn psql_works_and_so_does_a_dump_of_a_gigabyte() {
-    let _turn = turn::shared();
     let Some(found) = programs::find(&["initdb", "postgres", "psql", "pg_dump", "setpriv"]) else { return };
     let mut hosts = hosts_of(Release::This, 2);
     runs_workloads(&hosts, 1);
     hosts.init_cluster();
-    join(&mut hosts, 1, "db-1", "node");
+    hosts.join_as(1, "db-1", "node");
     let directory = tempfile::tempdir().unwrap();
     let (cluster, place) = (Processes(hosts), directory.path().display());
     fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o777)).unwrap();
@@ -88,8 +83,7 @@ fn psql_works_and_so_does_a_dump_of_a_gigabyte() {
 
 #[test]
 fn a_command_runs_in_a_service_of_a_project_whose_output_is_filtered() {
-    let _turn = turn::shared();
-    let Some(mut bed) = compose_tool().and_then(|_| Bed::fleet()) else { return };
+    let Some(mut bed) = compose_tool().and_then(|_| EngineBed::fleet()) else { return };
     let site = SITES[2];
     bed.engine(1).load(&Image::web("web:1", "one"));
     site.run_original(&bed);
@@ -124,8 +118,7 @@ fn a_command_runs_in_a_service_of_a_project_whose_output_is_filtered() {
 
 #[test]
 fn a_slow_reader_gets_the_end_of_what_a_command_in_a_container_has_written() {
-    let _turn = turn::shared();
-    let Some(mut bed) = Bed::new(1) else { return };
+    let Some(mut bed) = EngineBed::new(1) else { return };
     bed.start_fleet();
     bed.load(&Image::web("web:1", "one"));
     bed.hosts.until(0, "workload add web --image web:1 --on ams-1 --mode available --prove-after 1", |_| true);
@@ -144,7 +137,6 @@ fn a_slow_reader_gets_the_end_of_what_a_command_in_a_container_has_written() {
 
 #[test]
 fn every_control_node_reaches_every_replica() {
-    let _turn = turn::shared();
     let mut hosts = hosts_of(Release::This, 4);
     (2..4).for_each(|host| runs_workloads(&hosts, host));
     hosts.init_cluster();
@@ -152,7 +144,7 @@ fn every_control_node_reaches_every_replica() {
         hosts.join_control(host, name);
         hosts.promote(host, name).done();
     }
-    join(&mut hosts, 3, "web-1", "node");
+    hosts.join_as(3, "web-1", "node");
     let cluster = Processes(hosts);
     cluster.add("app", "/bin/sleep 600", "--on par-1 --on web-1 --replicas 2");
     // A node is connected to two control nodes, so the third has to go through one of them.
@@ -165,11 +157,10 @@ fn every_control_node_reaches_every_replica() {
 
 #[test]
 fn an_earlier_node_or_keeper_refuses_clearly_and_its_output_is_read() {
-    let _turn = turn::shared();
     let mut hosts = hosts_of(Release::Third, 2);
     runs_workloads(&hosts, 1);
     hosts.init_cluster();
-    join(&mut hosts, 1, "web-1", "node");
+    hosts.join_as(1, "web-1", "node");
     let mut cluster = Processes(hosts);
     cluster.add("app", "/bin/sh -c 'echo hello; exec sleep 600'", "--on web-1 --mode available");
     let hosts = &mut cluster.0;

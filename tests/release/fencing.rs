@@ -12,13 +12,11 @@ use std::{
     time::Duration,
 };
 
-use rustix::process::{Signal, kill_process};
-
-use crate::support::{
-    engines::{Bed, image::Image, node_name},
-    turn,
+use postroad_test_support::{
+    engines::{EngineBed, image::Image, node_name},
     workloads::node_of,
 };
+use rustix::process::{Signal, kill_process};
 
 /// A replica that was seen running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,8 +55,7 @@ fn watch(script: String) -> Arc<Mutex<Vec<Sighting>>> {
 // AV-51
 #[test]
 fn a9_two_containers_never_run_while_engines_hang() {
-    let _turn = turn::shared();
-    let Some(mut bed) = Bed::fleet() else { return };
+    let Some(mut bed) = EngineBed::fleet() else { return };
     let cuts = std::env::var("POSTROAD_CUTS").map_or(3, |text| text.parse().expect("a number of cuts"));
     // It ignores its stop signal. The comment tells it from the containers of other tests.
     let script = format!("trap '' TERM; sleep 86400 & wait # {}", bed.hosts.networks().name("a9"));

@@ -2,13 +2,11 @@
 
 use std::{env, fs, process::Command};
 
-use serde_json::{Value, json};
-
-use crate::support::{
-    engines::{Bed, engine::compose_tool, image::Image},
+use postroad_test_support::{
+    engines::{EngineBed, engine::compose_tool, image::Image},
     hosts::CommandOutput,
-    turn,
 };
+use serde_json::{Value, json};
 
 const PROJECT: &str = r#"services:
   web:
@@ -27,15 +25,15 @@ const SECRET: &str = "a-value-that-no-export-has";
 /// Replicas are on this host, and commands on host 0.
 const HOME: usize = 1;
 
-fn bed() -> Option<Bed> {
-    let mut bed = compose_tool().and_then(|_| Bed::new(2))?;
+fn bed() -> Option<EngineBed> {
+    let mut bed = compose_tool().and_then(|_| EngineBed::new(2))?;
     bed.start_fleet();
     bed.engine(HOME).load(&Image::web("web:1", "one"));
     Some(bed)
 }
 
 /// `DIR` stands for the directory of the test's files.
-fn say(bed: &Bed, line: &str) -> CommandOutput {
+fn say(bed: &EngineBed, line: &str) -> CommandOutput {
     let mut said = bed.hosts.say(0, &line.replace("DIR", bed.hosts.path("").to_str().unwrap()));
     if said.exit != 0 {
         said.text += &bed.logs();
@@ -43,42 +41,41 @@ fn say(bed: &Bed, line: &str) -> CommandOutput {
     said
 }
 
-fn write(bed: &Bed, name: &str, text: &str) {
+fn write(bed: &EngineBed, name: &str, text: &str) {
     let path = bed.hosts.path(name);
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     fs::write(path, text).unwrap();
 }
 
-fn write_project(bed: &Bed, folder: &str) {
+fn write_project(bed: &EngineBed, folder: &str) {
     write(bed, &format!("{folder}/stack.yaml"), PROJECT);
     write(bed, &format!("{folder}/.env"), &format!("PASSWORD={SECRET}\n"));
     write(bed, &format!("{folder}/conf/site"), "a setting");
 }
 
-fn export(bed: &Bed, folder: &str) -> Vec<(&'static str, String)> {
+fn export(bed: &EngineBed, folder: &str) -> Vec<(&'static str, String)> {
     say(bed, &format!("export DIR/{folder}")).done();
     let workloads = ["workloads/shop.toml", "workloads/ping.toml", "workloads/pong.toml", "workloads/old.toml"];
     let names = ["cluster.toml", "needs.txt"].into_iter().chain(workloads);
     names.map(|name| (name, fs::read_to_string(bed.hosts.path(folder).join(name)).unwrap())).collect()
 }
 
-fn inside(bed: &Bed, service: &str, script: &str) -> String {
+fn inside(bed: &EngineBed, service: &str, script: &str) -> String {
     let list = format!("docker ps --quiet --filter label=com.docker.compose.service={service}");
     bed.engine(HOME).run(&format!("docker exec $({list}) sh -ec '{script}'"))
 }
 
-fn adopt(bed: &Bed) {
+fn adopt(bed: &EngineBed) {
     bed.engine(HOME).run(&format!("docker run --detach --name old --env KEY={SECRET} web:1"));
     say(bed, "workload adopt old --on fra-1 --yes").done();
 }
 
-fn versions(bed: &Bed) -> [Value; 4] {
+fn versions(bed: &EngineBed) -> [Value; 4] {
     ["shop", "ping", "pong", "old"].map(|name| say(bed, &format!("workload show {name}")).done()["changed"].clone())
 }
 
 #[test]
 fn projects_and_containers_come_back_on_a_new_fleet_and_their_data_outlasts_a_prune() {
-    let _turn = turn::shared();
     let Some(old) = bed() else { return };
     write_project(&old, "checkout");
     for line in [
@@ -139,9 +136,8 @@ fn projects_and_containers_come_back_on_a_new_fleet_and_their_data_outlasts_a_pr
 
 #[test]
 fn a_machine_without_a_node_applies_a_project_that_only_it_can_build() {
-    let _turn = turn::shared();
     let Some(bed) = bed() else { return };
-    let laptop = Bed::new(1).unwrap();
+    let laptop = EngineBed::new(1).unwrap();
     let local = laptop.engine(0);
     local.load(&Image::web("base:1", "one"));
     // Real ssh has tests of its own. This one runs the remote command on the control node.

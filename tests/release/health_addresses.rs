@@ -9,12 +9,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::support::{
-    hosts::{Hosts, THIS_PROGRAM},
+use postroad_test_support::{
+    hosts::Hosts,
+    paths,
     ports::{free_address, free_port},
     programs,
     skip::skip,
-    turn,
 };
 
 /// A claim takes three probes, 10 s apart.
@@ -39,7 +39,6 @@ fn until_records(dns: SocketAddr, wanted: &[&str]) {
 
 #[test]
 fn dns_leaves_out_the_dead_address_of_a_server_and_keeps_the_other() {
-    let _turn = turn::shared();
     if !Command::new("unshare").args(["--mount", "true"]).status().is_ok_and(|status| status.success()) {
         return skip("there is no mount namespace for a hosts file");
     }
@@ -48,7 +47,8 @@ fn dns_leaves_out_the_dead_address_of_a_server_and_keeps_the_other() {
     let (names, wrapper) = (hosts.path("hosts"), hosts.path("with-names"));
     fs::write(&names, "127.0.0.1 localhost\n127.0.0.2 two.test\n127.0.0.3 two.test\n").unwrap();
     let inner = format!("mount --bind {} /etc/hosts; RESOLV_MULTI=on exec \"$0\" \"$@\"", names.display());
-    fs::write(&wrapper, format!("#!/bin/sh\nexec unshare --mount sh -ec '{inner}' {THIS_PROGRAM} \"$@\"\n")).unwrap();
+    let postroad = paths::program();
+    fs::write(&wrapper, format!("#!/bin/sh\nexec unshare --mount sh -ec '{inner}' {postroad} \"$@\"\n")).unwrap();
     fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o700)).unwrap();
     let answering = format!("[health]\ndns_listen = \"{dns}\"\ndns_zone = \"fleet.test\"\n");
     for (host, more) in [(0, ""), (1, answering.as_str())] {
@@ -57,8 +57,7 @@ fn dns_leaves_out_the_dead_address_of_a_server_and_keeps_the_other() {
         hosts.configure(host, &format!("[console]\nserve = \"off\"\n{domain}{more}"));
     }
     hosts.init_cluster();
-    hosts.say(1, &Hosts::join(&hosts.token("node"), "web-1")).done();
-    hosts.start(1);
+    hosts.join_as(1, "web-1", "node");
     let listen = |address: &str| TcpListener::bind((address, port)).unwrap();
     let (first, _second) = (listen("127.0.0.2"), listen("127.0.0.3"));
     hosts.say(0, "setting set health_knock_seconds 10").done();

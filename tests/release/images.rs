@@ -7,17 +7,14 @@ use std::{env, fs};
 
 use postroad_actors::ports::engine::EngineErrorKind;
 use postroad_services::workload::docker::images::local_name;
+use postroad_test_support::engines::{
+    EngineBed,
+    engine::{Product, Setup},
+    image::Image,
+};
 use serde_json::{Value, json};
 
 use self::host::{Host, Source};
-use crate::support::{
-    engines::{
-        Bed,
-        engine::{Product, Setup},
-        image::Image,
-    },
-    turn,
-};
 
 const LAYER_BYTES: usize = 2 << 20;
 const NEW_LAYER_BYTES: usize = 100_000;
@@ -39,9 +36,8 @@ fn setups() -> Vec<Setup> {
 
 #[test]
 fn images_travel_between_engines_without_a_registry() {
-    let _turn = turn::shared();
     let setups = setups();
-    let Some(bed) = Bed::with(&setups) else { return };
+    let Some(bed) = EngineBed::with(&setups) else { return };
     let hosts: Vec<Host<'_>> = (0..setups.len()).map(|number| Host::new(&bed, number)).collect();
     a_version_costs_its_new_layers(&hosts);
     every_engine_pins_an_image_alike(&hosts);
@@ -145,7 +141,7 @@ fn wrong_requests_and_wrong_bytes_change_nothing(from: &Host<'_>, to: &Host<'_>)
     assert_eq!(to.page(&pinned), "private");
 }
 
-fn only_our_own_is_cleaned_up(bed: &Bed, from: &Host<'_>, host: &Host<'_>) {
+fn only_our_own_is_cleaned_up(bed: &EngineBed, from: &Host<'_>, host: &Host<'_>) {
     let image = |name: &str| Image::web(&format!("{name}:1"), &format!("{name} on {}", host.number));
     let [kept, unused, in_use, tagged] = ["kept", "unused", "in-use", "tagged"].map(|name| {
         let pinned = from.build(&image(name));
@@ -195,8 +191,7 @@ fn only_our_own_is_cleaned_up(bed: &Bed, from: &Host<'_>, host: &Host<'_>) {
 
 #[test]
 fn an_image_built_on_one_host_reaches_the_standbys_and_leaves_with_its_workload() {
-    let _turn = turn::shared();
-    let Some(bed) = Bed::fleet() else { return };
+    let Some(bed) = EngineBed::fleet() else { return };
     let hosts = [0, 1, 2].map(|number| Host::new(&bed, number));
     let pinned =
         |host: &Host<'_>| host.listing().iter().filter(|name| name.starts_with("postroad.invalid/web:")).count();

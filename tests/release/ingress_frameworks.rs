@@ -9,13 +9,12 @@ use std::{
     time::Duration,
 };
 
-use crate::support::{
+use postroad_test_support::{
     hosts::{Hosts, PATIENCE},
     ports::free_port,
     programs,
-    site::{Answer, Site, curl},
+    site::{Answer, IngressSite, curl},
     skip::skip,
-    turn,
     workloads::cluster_on,
 };
 
@@ -90,9 +89,8 @@ fn visited<T>(address: &str, work: impl FnOnce() -> T) -> T {
 
 #[test]
 fn django_works_with_its_security_settings_and_its_bad_versions_are_rolled_back() {
-    let _turn = turn::shared();
     let Some(gunicorn) = programs::find(&["gunicorn"]).filter(|_| has_modules("django")) else { return };
-    let Some(site) = Site::start("trusted_proxies = '127.0.0.2'") else { return };
+    let Some(site) = IngressSite::start("trusted_proxies = '127.0.0.2'") else { return };
     let (hosts, port) = (&site.hosts, free_port());
     let mut start = Command::new(PYTHON);
     assert!(
@@ -144,13 +142,11 @@ fn django_works_with_its_security_settings_and_its_bad_versions_are_rolled_back(
 
 #[test]
 fn socket_io_keeps_its_session_by_polling_although_there_are_two_replicas() {
-    let _turn = turn::shared();
     let Some(hosts) = Hosts::apart(3).filter(|_| has_modules("socketio, requests")) else { return };
     let mut hosts = cluster_on(hosts, SOCKET_IO);
     hosts.configure(0, "[workload]\nrun = 'on'\n[http]\nlisten = '127.0.0.1:8080'\n");
     hosts.say(0, "node reload").done();
-    hosts.say(1, &Hosts::join(&hosts.token("node"), "fra-1")).done();
-    hosts.start(1);
+    hosts.join_as(1, "fra-1", "node");
     let program = hosts.path("api").display().to_string();
     let flags = "--port 8000 --env PORT=8000 --replicas 2 --on ams-1 --on fra-1 --from ams-1=http://* --prove-after 1";
     hosts.until(0, &format!("workload add chat --run {program} {flags}"), |_| true);

@@ -7,13 +7,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rustix::process::{Pid, Signal, kill_process};
-
-use crate::support::{
+use postroad_test_support::{
     hosts::{Hosts, PATIENCE},
-    programs, turn,
+    programs,
     workloads::cluster_on,
 };
+use rustix::process::{Pid, Signal, kill_process};
 
 /// The first host is the ingress and the relay, and the others may run replicas.
 const HOSTS: [&str; 4] = ["ams-1", "web-1", "web-2", "web-3"];
@@ -104,7 +103,6 @@ fn until_busy(hosts: &Hosts, host: usize) {
 // A drain fails no request at all, and a crash fails none that is safe to repeat.
 #[test]
 fn no_safe_request_fails_under_load_when_one_replica_is_drained_and_another_killed() {
-    let _turn = turn::shared();
     let Some(_) = programs::find(&["wrk", "python3", "hostname", "ip"]) else { return };
     let Some(hosts) = Hosts::apart(HOSTS.len()) else { return };
     let mut hosts = cluster_on(hosts, SERVER);
@@ -112,8 +110,7 @@ fn no_safe_request_fails_under_load_when_one_replica_is_drained_and_another_kill
     hosts.say(0, "node reload").done();
     for (host, name) in HOSTS.iter().enumerate().skip(1) {
         hosts.configure(host, "[workload]\nrun = \"on\"\n");
-        hosts.say(host, &Hosts::join(&hosts.token("node"), name)).done();
-        hosts.start(host);
+        hosts.join_as(host, name, "node");
     }
     let flags = "--port 8080 --replicas 2 --on web-1 --on web-2 --on web-3 --from ams-1=http://* --prove-after 1";
     hosts.say(0, &format!("workload add api --run {} {flags}", hosts.path("api").display())).done();

@@ -15,12 +15,10 @@ use postroad_cluster::workload::{
     settings::ProcessSignal,
 };
 use postroad_core::time::MonotonicTime;
-
-use crate::{releases::Release, support::turn};
+use postroad_test_support::releases::Release;
 
 #[tokio::test]
 async fn an_earlier_keeper_is_adopted_and_never_ignores_a_setting() {
-    let _turn = turn::shared();
     let data = tempfile::tempdir().unwrap();
     let replicas = Replicas::open(data.path(), Release::Second.program()).unwrap();
     let mut spec = ReplicaSpec {

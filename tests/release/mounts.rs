@@ -2,17 +2,15 @@
 
 use std::fs;
 
-use serde_json::{Value, json};
-
-use crate::support::{
+use postroad_test_support::{
     engines::{
-        Bed,
+        EngineBed,
         engine::{Engine, compose_tool},
         image::Image,
     },
     hosts::CommandOutput,
-    turn,
 };
+use serde_json::{Value, json};
 
 const PROJECT: &str = r#"services:
   web:
@@ -36,8 +34,8 @@ volumes:
 /// Replicas are on this host, and commands on host 0.
 const HOME: usize = 1;
 
-fn bed() -> Option<Bed> {
-    let mut bed = compose_tool().and_then(|_| Bed::new(2))?;
+fn bed() -> Option<EngineBed> {
+    let mut bed = compose_tool().and_then(|_| EngineBed::new(2))?;
     bed.start_fleet();
     bed.engine(HOME).load(&Image::web("web:1", "one"));
     bed.engine(HOME).load(&Image::web("web:2", "two"));
@@ -47,7 +45,7 @@ fn bed() -> Option<Bed> {
 }
 
 /// Writes the project into a directory of this name, and returns the flag that names it.
-fn write(bed: &Bed, name: &str, text: &str) -> String {
+fn write(bed: &EngineBed, name: &str, text: &str) -> String {
     let (engine, place) = (bed.engine(HOME), bed.engine(HOME).path("place"));
     engine.run(&format!(
         "mkdir -p {name}/files {name}/conf; cd {name}; echo A=1 >web.env; echo PLACE={} >.env
@@ -58,7 +56,7 @@ fn write(bed: &Bed, name: &str, text: &str) -> String {
     format!("--compose {}", engine.path(name).join("compose.yaml").display())
 }
 
-fn say(bed: &Bed, line: &str) -> CommandOutput {
+fn say(bed: &EngineBed, line: &str) -> CommandOutput {
     let mut said = bed.hosts.say(0, &format!("workload {line}"));
     if said.exit != 0 {
         said.text += &bed.logs();
@@ -67,7 +65,7 @@ fn say(bed: &Bed, line: &str) -> CommandOutput {
 }
 
 /// Runs a script in the container of a service, original or not.
-fn inside(bed: &Bed, service: &str, script: &str) -> String {
+fn inside(bed: &EngineBed, service: &str, script: &str) -> String {
     let list = format!("docker ps --quiet --filter label=com.docker.compose.service={service}");
     bed.engine(HOME).run(&format!("docker exec $({list}) sh -ec '{script}'"))
 }
@@ -81,7 +79,7 @@ fn kinds(workload: &Value) -> Vec<String> {
     mounts.map(|it| ["service", "target", "kind"].map(|key| it[key].as_str().unwrap()).join(" ")).collect()
 }
 
-fn remove(bed: &Bed, name: &str) {
+fn remove(bed: &EngineBed, name: &str) {
     say(bed, &format!("stop {name}")).done();
     say(bed, &format!("remove {name} --yes")).done();
     let filter = format!("--filter label=postroad.workload={name}");
@@ -96,7 +94,6 @@ const READ: &str = "echo $(cat /files/mark /cache/mark /outside/mark /place/mark
 
 #[test]
 fn an_adopted_project_keeps_its_data_through_updates_and_is_given_back() {
-    let _turn = turn::shared();
     let Some(bed) = bed() else { return };
     let engine = bed.engine(HOME);
     let own = write(
@@ -152,7 +149,6 @@ fn an_adopted_project_keeps_its_data_through_updates_and_is_given_back() {
 
 #[test]
 fn a_project_from_files_gets_its_sources_once_and_finds_them_again() {
-    let _turn = turn::shared();
     let Some(bed) = bed() else { return };
     let engine = bed.engine(HOME);
     let text = PROJECT.replace("    devices: [\"/dev/null:/dev/spare\"]\n    pid: service:db\n", "");
@@ -218,7 +214,6 @@ fn a_project_from_files_gets_its_sources_once_and_finds_them_again() {
 
 #[test]
 fn a_container_keeps_its_volumes_until_they_are_declared_scratch() {
-    let _turn = turn::shared();
     let Some(bed) = bed() else { return };
     let engine = bed.engine(HOME);
     engine.run(
@@ -253,7 +248,6 @@ fn a_container_keeps_its_volumes_until_they_are_declared_scratch() {
 
 #[test]
 fn add_refuses_the_data_of_a_project_that_runs() {
-    let _turn = turn::shared();
     let Some(bed) = bed() else { return };
     let (engine, file) = (bed.engine(HOME), bed.hosts.path("site.yaml"));
     engine.load(&Image::web("plain:1", "one"));

@@ -3,13 +3,11 @@
 use std::fs;
 
 use postroad_client::{Client, plan::jobs};
-use serde_json::{Value, json};
-
-use crate::support::{
-    engines::{Bed, engine::compose_tool, image::Image},
+use postroad_test_support::{
+    engines::{EngineBed, engine::compose_tool, image::Image},
     hosts::CommandOutput,
-    turn,
 };
+use serde_json::{Value, json};
 
 const PROJECT: &str = r#"services:
   web:
@@ -28,8 +26,8 @@ const HOME: usize = 1;
 const AWAY: usize = 2;
 
 /// Three hosts, each with its own `/srv`.
-fn bed() -> Option<Bed> {
-    let mut bed = compose_tool().and_then(|_| Bed::new(3))?;
+fn bed() -> Option<EngineBed> {
+    let mut bed = compose_tool().and_then(|_| EngineBed::new(3))?;
     bed.each(|engine| drop(engine.run("mkdir srv; mount --bind srv /srv")));
     bed.start_fleet();
     // An engine would copy these files into an empty volume.
@@ -39,7 +37,7 @@ fn bed() -> Option<Bed> {
     Some(bed)
 }
 
-fn say(bed: &Bed, line: &str) -> CommandOutput {
+fn say(bed: &EngineBed, line: &str) -> CommandOutput {
     let mut said = bed.hosts.say(0, &format!("workload {line}"));
     if said.exit != 0 {
         said.text += &bed.logs();
@@ -47,7 +45,7 @@ fn say(bed: &Bed, line: &str) -> CommandOutput {
     said
 }
 
-fn inside(bed: &Bed, host: usize, service: &str, script: &str) -> String {
+fn inside(bed: &EngineBed, host: usize, service: &str, script: &str) -> String {
     let list = format!("docker ps --quiet --filter label=com.docker.compose.service={service}");
     let mut output = Err(String::new());
     // An engine runs no command in an original during a pause.
@@ -59,26 +57,25 @@ fn inside(bed: &Bed, host: usize, service: &str, script: &str) -> String {
 }
 
 /// Adds a word to a file in each writable mount.
-fn mark(bed: &Bed, host: usize, word: &str) {
+fn mark(bed: &EngineBed, host: usize, word: &str) {
     inside(bed, host, "web", &format!("for it in files place cache bound; do echo {word} >>/$it/mark; done"));
     inside(bed, host, "db", &format!("echo {word} >>/db/mark; rm -f /db/seed"));
 }
 
 #[track_caller]
-fn assert_marks(bed: &Bed, host: usize, words: &str) {
+fn assert_marks(bed: &EngineBed, host: usize, words: &str) {
     let script = "for it in files place cache bound; do echo $(cat /$it/mark); done; cat /motd; wget -qO- db";
     assert_eq!(inside(bed, host, "web", script), format!("{}hello\ndb:1", format!("{words}\n").repeat(4)));
     assert_eq!(inside(bed, host, "db", "echo $(cat /db/*)"), words, "the image has not filled the volume again");
     assert_eq!(bed.engine(host).run("docker ps --format {{.Ports}} | grep -c :8080"), "1");
 }
 
-fn await_copy(bed: &Bed, owner: &str) -> Value {
+fn await_copy(bed: &EngineBed, owner: &str) -> Value {
     bed.hosts.until(0, "workload data shop", |data| data["owner"] == owner && data["copy"].is_object())
 }
 
 #[test]
 fn an_adopted_project_moves_with_all_its_data_and_comes_back() {
-    let _turn = turn::shared();
     let Some(bed) = bed() else { return };
     let (home, away) = (bed.engine(HOME), bed.engine(AWAY));
     home.run("mkdir -p /srv/shop/files /srv/place /srv/bound; echo hello >/srv/shop/motd");
@@ -123,7 +120,6 @@ fn an_adopted_project_moves_with_all_its_data_and_comes_back() {
 
 #[test]
 fn data_that_cannot_be_copied_soundly_is_refused_with_the_reason() {
-    let _turn = turn::shared();
     let Some(bed) = bed() else { return };
     let home = bed.engine(HOME);
     home.run(

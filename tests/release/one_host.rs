@@ -3,13 +3,11 @@
 
 use std::fs;
 
-use serde_json::{Value, json};
-
-use crate::support::{
-    engines::{Bed, engine::compose_tool, image::Image},
+use postroad_test_support::{
+    engines::{EngineBed, engine::compose_tool, image::Image},
     hosts::CommandOutput,
-    turn,
 };
+use serde_json::{Value, json};
 
 const SHOP: &str = "services:
   web: { image: 'web:1', restart: always, environment: { MODE: hush-1 } }
@@ -19,8 +17,8 @@ const SHOP: &str = "services:
 
 const OVERRIDE: &str = "services: { web: { environment: { MODE: hush-2, TOKEN: hush-3 } } }";
 
-fn one_host() -> Option<Bed> {
-    let mut bed = compose_tool().and_then(|_| Bed::new(1))?;
+fn one_host() -> Option<EngineBed> {
+    let mut bed = compose_tool().and_then(|_| EngineBed::new(1))?;
     bed.start_fleet();
     for (image, page) in [("web:1", "one"), ("web:2", "two")] {
         bed.engine(0).load(&Image::web(image, page));
@@ -29,14 +27,14 @@ fn one_host() -> Option<Bed> {
 }
 
 /// Runs `workload LINE`.
-fn say(bed: &Bed, line: &str) -> CommandOutput {
+fn say(bed: &EngineBed, line: &str) -> CommandOutput {
     let said = bed.hosts.say(0, &format!("workload {line}"));
     assert!(!said.text.contains("hush"), "{line} shows a value: {}", said.text);
     said
 }
 
 /// Writes a file, and returns its path.
-fn write(bed: &Bed, name: &str, text: &str) -> String {
+fn write(bed: &EngineBed, name: &str, text: &str) -> String {
     let path = bed.hosts.path(name);
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     fs::write(&path, text).unwrap();
@@ -49,11 +47,10 @@ fn services(workload: &Value) -> Vec<&str> {
 
 #[test]
 fn a_project_on_one_host_shows_and_keeps_what_it_was_made_from() {
-    let _turn = turn::shared();
     let Some(mut bed) = one_host() else { return };
     let (base, more) = (write(&bed, "shop/compose.yaml", SHOP), write(&bed, "shop/compose.override.yaml", OVERRIDE));
     bed.engine(0).run(&format!("docker-compose -f {base} -f {more} --profile backup up --detach --pull never"));
-    let original = |bed: &Bed| {
+    let original = |bed: &EngineBed| {
         let web = bed.engine(0).inspect("shop-web-1");
         (web["State"]["Pid"].clone(), web["HostConfig"]["RestartPolicy"]["Name"].clone())
     };
@@ -108,7 +105,6 @@ fn a_project_on_one_host_shows_and_keeps_what_it_was_made_from() {
 
 #[test]
 fn two_workloads_on_one_host_each_have_their_own_link_behind_one_alias() {
-    let _turn = turn::shared();
     let Some(bed) = one_host() else { return };
     for (name, image) in [("one", "web:1"), ("two", "web:2")] {
         say(&bed, &format!("add {name} --image {image} --on ams-1 --port 80")).done();
@@ -132,7 +128,6 @@ fn two_workloads_on_one_host_each_have_their_own_link_behind_one_alias() {
 
 #[test]
 fn a_replica_on_one_host_leaves_the_subnet_that_another_project_has_fixed() {
-    let _turn = turn::shared();
     let Some(bed) = one_host() else { return };
     let plain = "services: { app: { image: 'web:1' } }\n";
     say(&bed, &format!("add blog --compose {} --on ams-1", write(&bed, "blog/compose.yaml", plain))).done();
@@ -159,7 +154,6 @@ const SLOW_SHOP: &str = "services:
 
 #[test]
 fn the_first_add_of_a_project_waits_for_its_slow_database() {
-    let _turn = turn::shared();
     let Some(bed) = one_host() else { return };
     let file = write(&bed, "shop/compose.yaml", SLOW_SHOP);
     let added = say(&bed, &format!("add shop --compose {file} --on ams-1 --service web --port 80")).done();

@@ -6,11 +6,10 @@ use std::{
     process::{Command, Stdio},
 };
 
-use crate::support::{
-    programs,
+use postroad_test_support::{
+    paths, programs,
     skip::skip,
     systemd::{INIT, Systemd, first_step},
-    turn,
 };
 
 /// Enough for fetching a Debian root on a slow day.
@@ -77,7 +76,6 @@ fn quoted(path: &Path) -> String {
 
 #[test]
 fn the_checksums_hold_and_lintian_finds_nothing() {
-    let _turn = turn::shared();
     let Some(packages) = Packages::find() else { return };
     let checked = run(&packages.directory, "LC_ALL=C sha256sum --check --strict SHA256SUMS");
     for file in [&packages.deb, &packages.tarball] {
@@ -90,7 +88,6 @@ fn the_checksums_hold_and_lintian_finds_nothing() {
 
 #[test]
 fn the_tarball_has_a_static_program_that_runs_the_demonstration() {
-    let _turn = turn::shared();
     let (Some(packages), Some(_)) = (Packages::find(), programs::find(&["readelf"])) else { return };
     let (place, tarball) = (tempfile::tempdir().unwrap(), quoted(&packages.tarball));
     let run = |script: &str| run(place.path(), script);
@@ -111,7 +108,6 @@ fn the_tarball_has_a_static_program_that_runs_the_demonstration() {
 
 #[test]
 fn the_tarball_is_a_release_that_is_signed_as_minisign_expects() {
-    let _turn = turn::shared();
     let (Some(packages), Some(_)) = (Packages::find(), programs::find(&["minisign"])) else { return };
     let place = tempfile::tempdir().unwrap();
     let (tarball, script) =
@@ -132,7 +128,6 @@ fn the_tarball_is_a_release_that_is_signed_as_minisign_expects() {
 
 #[test]
 fn the_static_program_finds_names_and_keeps_replicas_in_a_root_without_libraries() {
-    let _turn = turn::shared();
     let Some(host) = Packages::find().and_then(|packages| packages.host()) else { return };
     // Unless the program ignores this file, it finds no host and no user.
     let modules = "hosts: mdns4_minimal resolve\npasswd: sss systemd\ngroup: sss systemd\ninitgroups: sss\n";
@@ -173,8 +168,7 @@ fn the_static_program_finds_names_and_keeps_replicas_in_a_root_without_libraries
 
 /// A minimal Debian of this machine's release, from this machine's sources, as an archive that is kept between runs.
 pub(crate) fn debian_root(included: &str) -> PathBuf {
-    let cache = Path::new(env!("CARGO_TARGET_TMPDIR"));
-    fs::create_dir_all(cache).unwrap();
+    let cache = paths::cache();
     let suite = run(cache, ". /etc/os-release; echo $VERSION_CODENAME");
     let archive = cache.join(format!("debian-{suite}-{included}.tar"));
     if !archive.exists() {
@@ -193,7 +187,6 @@ pub(crate) fn debian_root(included: &str) -> PathBuf {
 
 #[test]
 fn the_package_runs_the_demonstration_in_a_clean_debian() {
-    let _turn = turn::shared();
     let (Some(packages), Some(_)) = (Packages::find(), programs::find(&["mmdebstrap", "unshare", "ip"])) else {
         return;
     };
@@ -226,7 +219,6 @@ fn the_package_runs_the_demonstration_in_a_clean_debian() {
 
 #[test]
 fn the_package_runs_a_node_as_its_own_user_from_install_to_purge() {
-    let _turn = turn::shared();
     let Some(host) = Packages::find().and_then(|packages| packages.host()) else { return };
     let main = "$(systemctl show --value -p MainPID postroad)";
     let state = || host.run("systemctl show --value -p ActiveState -p UnitFileState postroad | sort | xargs");

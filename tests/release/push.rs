@@ -9,17 +9,15 @@ use postroad_api::{
 use postroad_client::Client;
 use postroad_cluster::workload::container::PinnedImage;
 use postroad_host::api::frames::Frame;
-use serde_json::{Value, json};
-
-use crate::support::{
+use postroad_test_support::{
     engines::{
-        Bed,
+        EngineBed,
         engine::{Engine, Product, Setup, compose_tool},
         image::Image,
     },
     hosts::CommandOutput,
-    turn,
 };
+use serde_json::{Value, json};
 
 /// What a push may cost besides its new layers.
 const OVERHEAD_BYTES: u64 = 20_000;
@@ -28,21 +26,22 @@ const OVERHEAD_BYTES: u64 = 20_000;
 const NOWHERE: &str = "127.0.0.1:1";
 
 /// The control node has no engine. The two other hosts have one, and an ingress.
-struct Fleet {
-    bed: Bed,
-    laptop: Bed,
+struct FleetWithLaptop {
+    bed: EngineBed,
+    laptop: EngineBed,
 }
 
-impl Fleet {
+impl FleetWithLaptop {
     fn new(setup: &Setup) -> Option<Self> {
         compose_tool()?;
-        let mut bed = Bed::with(&[Setup { product: Product::None, ..Setup::default() }, setup.clone(), setup.clone()])?;
+        let mut bed =
+            EngineBed::with(&[Setup { product: Product::None, ..Setup::default() }, setup.clone(), setup.clone()])?;
         bed.hosts.configure(0, "");
         for host in 1..3 {
             bed.configure(host, "[http]\nlisten = \"0.0.0.0:80\"\nlisten_tls = \"0.0.0.0:443\"\n");
         }
         bed.start_fleet();
-        let laptop = Bed::with(std::slice::from_ref(setup))?;
+        let laptop = EngineBed::with(std::slice::from_ref(setup))?;
         // Real ssh has tests of its own. This one runs the remote command on the control node.
         let ssh = format!(
             "#!/bin/bash\nfor word; do [ \"$word\" != -G ] || exec echo hostname ams-1; done\nexec {} sh -c \"$word\"\n",
@@ -95,19 +94,18 @@ fn sent(workload: &Value) -> u64 {
 
 #[test]
 fn a_push_sends_only_missing_layers_and_changes_no_name_on_a_host() {
-    let _turn = turn::shared();
     let containerd = env::var_os("POSTROAD_NEWER_ENGINE").map(|programs| Setup {
         programs: Some(programs.into()),
         arguments: vec!["--feature".to_owned(), "containerd-snapshotter=true".to_owned()],
         ..Setup::default()
     });
     for setup in [Setup::default()].into_iter().chain(containerd) {
-        let Some(fleet) = Fleet::new(&setup) else { return };
+        let Some(fleet) = FleetWithLaptop::new(&setup) else { return };
         pushes(&fleet);
     }
 }
 
-fn pushes(fleet: &Fleet) {
+fn pushes(fleet: &FleetWithLaptop) {
     let first = Image::web("web:1", "one").noise(1, 3_000_000);
     fleet.local().load(&first);
     fleet.bed.load(&Image::web("web:1", "the operator's own"));
@@ -157,8 +155,7 @@ fn pushes(fleet: &Fleet) {
 
 #[test]
 fn a_false_manifest_gets_no_say_in_what_an_image_of_the_host_means() {
-    let _turn = turn::shared();
-    let Some(fleet) = Fleet::new(&Setup::default()) else { return };
+    let Some(fleet) = FleetWithLaptop::new(&Setup::default()) else { return };
     let engine = fleet.bed.engine(1);
     engine.load(&Image::web("web:1", "one"));
     let id = engine.run("docker image inspect --format {{.Id}} web:1");
@@ -202,8 +199,7 @@ volumes:
 
 #[test]
 fn a_project_is_built_and_stays_with_its_data_and_no_path_of_the_laptop_is_used() {
-    let _turn = turn::shared();
-    let Some(fleet) = Fleet::new(&Setup::default()) else { return };
+    let Some(fleet) = FleetWithLaptop::new(&Setup::default()) else { return };
     let local = fleet.local();
     local.load(&Image::web("base:1", "base"));
     local.run(

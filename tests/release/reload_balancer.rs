@@ -9,17 +9,15 @@ use std::{
     thread,
 };
 
-use rustix::process::{Pid, Signal, kill_process};
-use serde_json::Value;
-
-use crate::support::{
+use postroad_test_support::{
     balancer::Balancer,
     hosts::{Hosts, PATIENCE},
     ports::free_port,
-    postgres::Cluster,
+    postgres::PostgresCluster,
     servers::{APPLICATION_PASSWORD, MONITOR_PASSWORD, until},
-    turn,
 };
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
 
 /// An open `psql`. It does not connect again, since its input is no terminal.
 struct Psql {
@@ -72,7 +70,7 @@ fn monitor() -> String {
 
 /// A balancer over a primary and its standby.
 struct Balanced<'a> {
-    cluster: &'a Cluster,
+    cluster: &'a PostgresCluster,
     rw: u16,
     ro: u16,
     status: &'a dyn Fn() -> Value,
@@ -131,8 +129,7 @@ fn hand_over(balancer: &Balancer) {
 
 #[test]
 fn a_transaction_outlives_reloads_of_a_balancer_without_a_cluster() {
-    let _turn = turn::shared();
-    let Some(cluster) = Cluster::start(1, false) else { return };
+    let Some(cluster) = PostgresCluster::start(1, false) else { return };
     let nodes = format!("db-1 = \"{}\"\ndb-2 = \"{}\"\n", cluster.address(0), cluster.address(1));
     let balancer = Balancer::start("engine = \"postgres\"", &nodes, &monitor(), "max_lag_seconds = 0");
     let (status, reload) = (&|| balancer.status(), &|| hand_over(&balancer));
@@ -142,8 +139,7 @@ fn a_transaction_outlives_reloads_of_a_balancer_without_a_cluster() {
 // The primary is behind a link of the same node, so a session is a flow and a connection of the balancer at once.
 #[test]
 fn a_transaction_outlives_reloads_of_a_node_whose_database_is_behind_a_link() {
-    let _turn = turn::shared();
-    let Some(cluster) = Cluster::start(1, false) else { return };
+    let Some(cluster) = PostgresCluster::start(1, false) else { return };
     let (mut hosts, [rw, ro, admin, link]) = (Hosts::new(2), [(); 4].map(|()| free_port()));
     let ports = format!("rw = \"127.0.0.1:{rw}\"\nro = \"127.0.0.1:{ro}\"\nadmin = \"127.0.0.1:{admin}\"");
     let file =
@@ -152,8 +148,7 @@ fn a_transaction_outlives_reloads_of_a_node_whose_database_is_behind_a_link() {
     fs::set_permissions(hosts.path("orders.toml"), fs::Permissions::from_mode(0o600)).unwrap();
     hosts.configure(1, "[balancers]\norders = \"orders.toml\"\n");
     hosts.init_cluster();
-    hosts.say(1, &Hosts::join(&hosts.token("node"), "web-1")).done();
-    hosts.start(1);
+    hosts.join_as(1, "web-1", "node");
     hosts.say(0, &format!("link add primary --from web-1=127.0.0.1:{link} --to ams-1={}", cluster.address(0))).done();
     let databases = format!("--to db-1=127.0.0.1:{link} --to db-2={}", cluster.address(1));
     hosts.say(0, &format!("balancer add orders {databases} --on web-1")).done();

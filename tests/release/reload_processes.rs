@@ -2,17 +2,14 @@
 
 use std::fs;
 
+use postroad_test_support::{
+    clients::eventually,
+    hosts::Hosts,
+    paths,
+    workloads::{cluster, join_relays},
+};
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
-
-use crate::{
-    clients::eventually,
-    support::{
-        hosts::{Hosts, THIS_PROGRAM},
-        turn,
-        workloads::{cluster, join_relays},
-    },
-};
 
 /// It writes its epoch, its secret and the word that the test has chosen, again and again.
 const PROGRAM: &str = "#!/bin/sh
@@ -39,13 +36,12 @@ fn epoch_at(hosts: &Hosts, word: &str) -> String {
 fn install(hosts: &Hosts) {
     // By another process: a file that this one has open for writing could not be executed while it starts others.
     let new = hosts.path("postroad.new");
-    assert!(std::process::Command::new("cp").arg(THIS_PROGRAM).arg(&new).status().unwrap().success());
+    assert!(std::process::Command::new("cp").arg(paths::program()).arg(&new).status().unwrap().success());
     fs::rename(new, hosts.path("postroad")).unwrap();
 }
 
 #[test]
 fn a_replica_runs_on_through_a_new_program_a_reload_and_a_crash_of_the_worker() {
-    let _turn = turn::shared();
     let mut hosts = cluster("");
     fs::write(hosts.path("api"), PROGRAM.replace("WORD", &hosts.path("word").display().to_string())).unwrap();
     install(&hosts);

@@ -2,20 +2,16 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _, thread, time::Duration};
 
+use postroad_test_support::{
+    clients::eventually,
+    containers::{ContainerSite, FRONT, PRIMARY, SITES, side_by_side},
+    engines::{EngineBed, engine::compose_tool, image::Image},
+    ports::free_port,
+    releases::{NO_CONSOLE, Release, hosts_of, switch},
+    workloads::{NAMES, SERVER, ask},
+};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-
-use crate::{
-    clients::eventually,
-    releases::{NO_CONSOLE, Release, hosts_of, join, switch},
-    support::{
-        containers::{FRONT, PRIMARY, SITES, Site, side_by_side},
-        engines::{Bed, engine::compose_tool, image::Image},
-        ports::free_port,
-        turn,
-        workloads::{NAMES, SERVER, ask},
-    },
-};
 
 /// It asks the link `db` without a pause, and numbers its lines of output.
 const WEB: &str = "trap 'exit 0' TERM; echo $POSTROAD_EPOCH >/www/epoch; : >/www/lost; httpd -p 80 -h /www; n=0; \
@@ -30,7 +26,7 @@ while [ ! -e /tmp/go ]; do sleep 0.1; done
 printf 'Content-Type: text/plain\\r\\n\\r\\nfinished'
 ";
 
-fn add(bed: &Bed, site: Site) {
+fn add(bed: &EngineBed, site: ContainerSite) {
     let flags = format!("{} {} --failover slow --link db", site.source(bed, "web:1"), site.placement());
     site.say(bed, "add", &flags).done();
     site.say(bed, "wait", "--timeout 120").done();
@@ -38,7 +34,7 @@ fn add(bed: &Bed, site: Site) {
 }
 
 /// Waits until the program of each site has reached its link again.
-fn reach_their_link(bed: &Bed) {
+fn reach_their_link(bed: &EngineBed) {
     for site in SITES {
         let asked = || site.get(bed, "/asked").ok().and_then(|number| number.trim().parse::<u64>().ok());
         bed.eventually(&format!("{} reaches its link", site.name), || asked().is_some());
@@ -49,8 +45,7 @@ fn reach_their_link(bed: &Bed) {
 
 #[test]
 fn containers_keep_their_requests_links_and_output_through_reloads() {
-    let _turn = turn::shared();
-    let Some(mut bed) = compose_tool().and_then(|_| Bed::fleet()) else { return };
+    let Some(mut bed) = compose_tool().and_then(|_| EngineBed::fleet()) else { return };
     let engine = bed.engine(PRIMARY);
     let database = "mkdir db; echo rows >db/index.html; busybox httpd -p 127.0.0.1:5432 -h db </dev/null &>db/log";
     bed.engine(FRONT).run(database);
@@ -84,7 +79,7 @@ fn containers_keep_their_requests_links_and_output_through_reloads() {
     assert_eq!(bed.hosts.nodes[PRIMARY].take().unwrap().wait().unwrap().code(), Some(0));
 }
 
-fn output_is_whole(bed: &Bed) {
+fn output_is_whole(bed: &EngineBed) {
     let last: u64 = SITES[0].get(bed, "/asked").ok().and_then(|number| number.trim().parse().ok()).unwrap_or(1);
     let mut numbers = Vec::new();
     bed.eventually("the output has been copied", || {
@@ -98,13 +93,13 @@ fn output_is_whole(bed: &Bed) {
     assert!(numbers.iter().copied().eq(1..=numbers.len() as u64), "{numbers:?}");
 }
 
-fn in_web(bed: &Bed, script: &str) {
+fn in_web(bed: &EngineBed, script: &str) {
     let containers: Vec<Value> = SITES[0].containers(bed.engine(PRIMARY));
     let id = containers.iter().find(|it| it["State"] == "running").unwrap()["Id"].as_str().unwrap();
     bed.engine(PRIMARY).run(&format!("docker exec {id} sh -c '{script}'"));
 }
 
-fn a_reload_waits_for_a_command(bed: &Bed) {
+fn a_reload_waits_for_a_command(bed: &EngineBed) {
     let command = bed.hosts.begin(FRONT, "workload exec web --timeout 120 -- /www/cgi-bin/slow");
     in_web(bed, "until [ -e /tmp/asked ]; do sleep 0.1; done");
     let deferred = bed.hosts.say(PRIMARY, "node reload");
@@ -115,7 +110,7 @@ fn a_reload_waits_for_a_command(bed: &Bed) {
     in_web(bed, "rm /tmp/asked /tmp/go");
 }
 
-fn a_stop_waits_for_a_request(bed: &Bed) {
+fn a_stop_waits_for_a_request(bed: &EngineBed) {
     thread::scope(|scope| {
         let slow = scope.spawn(|| SITES[0].get(bed, "/cgi-bin/slow"));
         in_web(bed, "until [ -e /tmp/asked ]; do sleep 0.1; done");
@@ -129,19 +124,16 @@ fn a_stop_waits_for_a_request(bed: &Bed) {
 
 #[test]
 fn a_replica_of_the_second_release_runs_on_through_a_reload() {
-    let _turn = turn::shared();
     assert_replica_runs_on(Release::Second);
 }
 
 #[test]
 fn a_replica_of_the_third_release_runs_on_through_a_reload() {
-    let _turn = turn::shared();
     assert_replica_runs_on(Release::Third);
 }
 
 #[test]
 fn a_replica_of_the_previous_release_runs_on_through_a_reload() {
-    let _turn = turn::shared();
     assert_replica_runs_on(Release::PREVIOUS);
 }
 
@@ -152,7 +144,7 @@ fn assert_replica_runs_on(release: Release) {
     fs::set_permissions(hosts.path("api"), fs::Permissions::from_mode(0o755)).unwrap();
     hosts.init_cluster();
     for host in [1, 2] {
-        join(&mut hosts, host, NAMES[host], "relay");
+        hosts.join_as(host, NAMES[host], "relay");
     }
     let (program, port) = (hosts.path("api"), free_port());
     let add = format!("workload add api --run {} --on fra-1 --failover normal --env PORT={port}", program.display());

@@ -11,18 +11,15 @@ use std::{
     process::{Command, Stdio},
 };
 
+use postroad_test_support::{
+    archives::Key,
+    clients::{Flow, echo_server, eventually},
+    hosts::{CommandOutput, Hosts},
+    ports::{free_address, free_port},
+    programs,
+};
 use rustix::process::Signal;
 use serde_json::Value;
-
-use crate::{
-    clients::{Flow, echo_server, eventually},
-    support::{
-        archives::Key,
-        hosts::{CommandOutput, Hosts},
-        ports::{free_address, free_port},
-        programs, turn,
-    },
-};
 
 const AMS: usize = 0;
 const FRA: usize = 1;
@@ -286,7 +283,6 @@ fn shell(line: &str) -> String {
 
 #[test]
 fn the_runbook_brings_a_fleet_back_from_every_loss() {
-    let _turn = turn::shared();
     if programs::find(&["age", "age-keygen", "script"]).is_none() {
         return;
     }

@@ -8,12 +8,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use postroad_test_support::hosts::{Hosts, PATIENCE};
 use rustix::process::{Pid, Signal, kill_process};
-
-use crate::support::{
-    hosts::{Hosts, PATIENCE},
-    turn,
-};
 
 const LONGER_THAN_A_HANG: Duration = Duration::from_secs(12);
 
@@ -44,7 +40,6 @@ fn send(pids: &[Pid], signal: Signal) {
 
 #[test]
 fn neither_a_pause_of_both_processes_nor_a_slow_stop_is_a_hang() {
-    let _turn = turn::shared();
     let hosts = node(LONGER_THAN_A_HANG / 2);
     let both = [hosts.supervisor(0), hosts.worker(0)];
     send(&both, Signal::STOP);
@@ -70,7 +65,6 @@ fn neither_a_pause_of_both_processes_nor_a_slow_stop_is_a_hang() {
 
 #[test]
 fn the_previous_program_returns_when_a_new_worker_is_not_ready_in_30_s() {
-    let _turn = turn::shared();
     let hosts = node(Duration::from_mins(2));
     let (supervisor, old) = (hosts.supervisor(0), hosts.worker(0));
     // The old worker is held back until the new one has passed its check and was stopped.

@@ -2,19 +2,15 @@
 
 use std::fs;
 
-use crate::{
+use postroad_test_support::{
     releases::Release,
-    support::{
-        systemd::{INIT, Systemd},
-        turn,
-    },
+    systemd::{INIT, Systemd},
 };
 
 const RUNS: &str = "postroad --json workload show api | grep -q '\"state\":\"running\"'";
 
 #[test]
 fn a_replica_of_the_second_release_goes_on_and_the_next_one_gets_a_unit() {
-    let _turn = turn::shared();
     let Some(host) = Systemd::boot() else { return };
     host.write("/srv/previous", 0o755, fs::read(Release::Second.program()).unwrap());
     host.write("/etc/postroad/postroad.toml", 0o644, "[workload]\nrun = \"on\"\n");

@@ -12,14 +12,13 @@ use std::{
 
 use postroad::boot::RELEASE;
 use postroad_cluster::limits::{ARCHIVE_PART_BYTES, RELEASE_FREE_BYTES_MIN};
-use rustix::process::Signal;
-
-use crate::support::{
+use postroad_test_support::{
     archives::{Key, cut_off, failing_program, script, small_program},
-    hosts::{Hosts, THIS_PROGRAM},
+    hosts::Hosts,
+    paths,
     skip::skip,
-    turn,
 };
+use rustix::process::Signal;
 
 const CONTROL: usize = 0;
 const WEB: usize = 1;
@@ -36,12 +35,13 @@ fn start_with_small_disk(hosts: &mut Hosts) -> PathBuf {
     let (bytes, shown) = (RELEASE_FREE_BYTES_MIN + SPARE_BYTES, releases.display());
     let inner =
         format!("mkdir -pm 700 {shown}; mount -t tmpfs -o size={bytes},mode=700 none {shown}; exec \"$0\" \"$@\"");
-    let text = format!("#!/bin/sh\nexec unshare --mount sh -ec '{inner}' {THIS_PROGRAM} \"$@\"\n");
+    let postroad = paths::program();
+    let text = format!("#!/bin/sh\nexec unshare --mount sh -ec '{inner}' {postroad} \"$@\"\n");
     fs::write(&wrapper, text).unwrap();
     fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o700)).unwrap();
     hosts.programs[WEB] = wrapper;
     hosts.start(WEB);
-    hosts.programs[WEB] = THIS_PROGRAM.into();
+    hosts.programs[WEB] = paths::program().into();
     format!("/proc/{}/root{shown}", hosts.nodes[WEB].as_ref().unwrap().id()).into()
 }
 
@@ -68,7 +68,6 @@ fn programs_in(releases: &Path) -> usize {
 // A failed run is retried.
 #[test]
 fn a_bad_release_stops_at_the_first_node_and_the_hint_leads_on() {
-    let _turn = turn::shared();
     if !Command::new("unshare").args(["--mount", "true"]).status().is_ok_and(|status| status.success()) {
         return skip("there is no mount namespace for a small disk");
     }
@@ -128,7 +127,6 @@ fn a_bad_release_stops_at_the_first_node_and_the_hint_leads_on() {
 
 #[test]
 fn an_update_is_repeated_for_a_node_that_has_lost_it_and_is_restored_paused_abandoned_and_confirmed() {
-    let _turn = turn::shared();
     let (mut hosts, key) = cluster();
     let archive = key.release(&hosts.path(""), NEXT).display().to_string();
     let start = format!("update start {archive} --observe 0s --wait 5min");

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::releases::Release;
+use postroad_test_support::releases::Release;
 
 /// The numbers in the output of `--version`.
 fn version(release: Release) -> Vec<u32> {

@@ -21,10 +21,10 @@ use super::{
 };
 
 /// The hosts that accept requests, fra-1 and par-1. The first host, which orders, accepts none.
-pub(crate) const INGRESS: [usize; 2] = [1, 2];
+pub const INGRESS: [usize; 2] = [1, 2];
 
 /// A process that ends with its test.
-pub(crate) struct Process(pub(crate) Child);
+pub struct Process(pub Child);
 
 impl Drop for Process {
     fn drop(&mut self) {
@@ -33,9 +33,9 @@ impl Drop for Process {
     }
 }
 
-pub(crate) struct Site {
-    pub(crate) hosts: Hosts,
-    pub(crate) pebble: Option<Process>,
+pub struct AcmeSite {
+    pub hosts: Hosts,
+    pub pebble: Option<Process>,
     _resolver: Process,
     ports: Ports,
 }
@@ -95,19 +95,19 @@ fn serve(program: &str, arguments: &[&str], log: PathBuf, ports: &[u16], refused
 }
 
 /// The entry of a name in the output of `certificate list` or `workload show`.
-pub(crate) fn named<'a>(page: &'a Value, name: &str) -> &'a Value {
+pub fn named<'a>(page: &'a Value, name: &str) -> &'a Value {
     page["certificates"].as_array().into_iter().flatten().find(|known| known["name"] == name).unwrap_or(&Value::Null)
 }
 
 /// Whether every node of a name shows a certificate from this source, and all the same one.
-pub(crate) fn all_show(known: &Value, source: &str) -> bool {
+pub fn all_show(known: &Value, source: &str) -> bool {
     let shows = |node: &Value| node["source"] == source && node["expires"] == known["expires"];
     known["nodes"].as_array().is_some_and(|nodes| nodes.iter().all(shows))
 }
 
-impl Site {
+impl AcmeSite {
     /// Three running hosts of `count`, and an authority whose certificates last so many seconds.
-    pub(crate) fn start(count: usize, lifetime: u64) -> Option<Self> {
+    pub fn start(count: usize, lifetime: u64) -> Option<Self> {
         programs::find(&["pebble", "pebble-challtestsrv", "curl", "python3"])?;
         let [plain, tls, console, directory, management, dns, resolver, program] = free_ports(8).try_into().unwrap();
         let ports = Ports { plain, tls, console, directory, management, dns, resolver, program };
@@ -137,12 +137,12 @@ impl Site {
     }
 
     /// Pebble has a new root after each start, and has forgotten its accounts. `roots.pem` collects the roots.
-    pub(crate) fn start_authority(&mut self) {
+    pub fn start_authority(&mut self) {
         self.start_authority_refusing(0);
     }
 
     /// The same with an authority that refuses this share of good nonces.
-    pub(crate) fn start_authority_refusing(&mut self, percent: u8) {
+    pub fn start_authority_refusing(&mut self, percent: u8) {
         self.pebble = None;
         let Ports { directory, management, dns, .. } = self.ports;
         let (config, dns) = (self.file("pebble.json"), format!("127.0.0.1:{dns}"));
@@ -155,7 +155,7 @@ impl Site {
     }
 
     /// Has another running host accept requests.
-    pub(crate) fn open_ingress(&self, host: usize) {
+    pub fn open_ingress(&self, host: usize) {
         configure_ingress(&self.hosts, host, &self.ports);
         self.hosts.say(host, "node reload").done();
     }
@@ -164,12 +164,12 @@ impl Site {
         self.hosts.path(name).display().to_string()
     }
 
-    pub(crate) fn authority_log(&self) -> String {
+    pub fn authority_log(&self) -> String {
         fs::read_to_string(self.file("pebble.log")).unwrap()
     }
 
     /// Has the authority find a name at the address of this host.
-    pub(crate) fn resolve(&self, name: &str, host: usize) {
+    pub fn resolve(&self, name: &str, host: usize) {
         let post = |verb: &str, body: Value| {
             curl(&["--data", &body.to_string(), &format!("http://127.0.0.1:{}/{verb}", self.ports.resolver)]).unwrap();
         };
@@ -178,23 +178,23 @@ impl Site {
     }
 
     /// The command that adds the workload `shop`, on fra-1.
-    pub(crate) fn add_line(&self) -> String {
+    pub fn add_line(&self) -> String {
         let port = self.ports.program;
         format!("workload add shop --run {} --env PORT={port} --port {port} --on fra-1", self.file("api"))
     }
 
     /// The command that adds the link `wiki`, which leads to the same program by way of ams-1.
-    pub(crate) fn link_line(&self) -> String {
+    pub fn link_line(&self) -> String {
         format!("link add wiki --to ams-1=127.0.0.1:{}", self.ports.program)
     }
 
     /// The command that has the cluster order from Pebble, without the agreement to its terms.
-    pub(crate) fn enable_line(&self) -> String {
+    pub fn enable_line(&self) -> String {
         format!("certificate enable https://127.0.0.1:{}/dir --ca {}", self.ports.directory, self.file("pebble.pem"))
     }
 
     /// Has the cluster order from Pebble. After a reload, it waits for the control node's election.
-    pub(crate) fn enable(&self) {
+    pub fn enable(&self) {
         self.hosts.until(0, &format!("{} --agree-terms", self.enable_line()), |_| true);
     }
 
@@ -205,23 +205,23 @@ impl Site {
     }
 
     /// The status with which a host answers a client that trusts only the certificates in this file.
-    pub(crate) fn status(&self, host: usize, name: &str, trusted: &str) -> Result<String, String> {
+    pub fn status(&self, host: usize, name: &str, trusted: &str) -> Result<String, String> {
         self.fetch(host, name, &["--cacert", &self.file(trusted), "--write-out", "%{http_code}"])
     }
 
     /// The chain that a host shows for a name, valid or not. The request itself is for no workload.
-    pub(crate) fn chain(&self, host: usize, name: &str) -> Result<String, String> {
+    pub fn chain(&self, host: usize, name: &str) -> Result<String, String> {
         let chain = self.fetch(host, name, &["--insecure", "--header", "Host: none.test", "--write-out", "%{certs}"]);
         chain.inspect(|chain| assert!(chain.contains("BEGIN CERTIFICATE"), "curl shows no certificates: {chain}"))
     }
 
     /// The status with which a host answers a request without TLS.
-    pub(crate) fn plain_status(&self, host: usize, name: &str) -> String {
+    pub fn plain_status(&self, host: usize, name: &str) -> String {
         let (header, url) = (format!("Host: {name}"), format!("http://{}:{}/", address(host), self.ports.plain));
         curl(&["--output", "/dev/null", "--write-out", "%{http_code}", "--header", &header, &url]).unwrap()
     }
 
-    pub(crate) fn metrics(&self, host: usize) -> String {
+    pub fn metrics(&self, host: usize) -> String {
         curl(&[&format!("http://{}:{}/metrics", address(host), self.ports.console)]).unwrap()
     }
 }

@@ -1,7 +1,7 @@
 //! What a text advises: its commands, as a person would copy them.
 
 /// The beginning of a text, up to the end of its sentence or of the part of it.
-pub(crate) fn phrase(text: &str) -> &str {
+pub fn phrase(text: &str) -> &str {
     let ends = |letter: char| matches!(letter, '"' | '\u{0}' | ';' | ',' | '(' | ')' | '`' | '|' | '>' | '\\' | '…');
     let part = text.split(ends).next().unwrap_or_default();
     let part = part.split(". ").next().unwrap_or_default().split(": ").next().unwrap_or_default();
@@ -23,7 +23,7 @@ fn unquoted(mut text: &str) -> String {
 }
 
 /// The commands in a text, each without `postroad`.
-pub(crate) fn commands(text: &str) -> Vec<String> {
+pub fn commands(text: &str) -> Vec<String> {
     let after = text.match_indices("postroad").filter(|(at, _)| {
         let before = text[..*at].chars().next_back();
         before.is_none_or(|letter| !(letter.is_alphanumeric() || matches!(letter, '/' | '.' | '-' | '_' | '[')))

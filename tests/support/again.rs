@@ -4,7 +4,7 @@ use std::{process::Command, thread};
 
 /// Runs the current test again by `command`, which starts this program, and returns what the test has printed.
 #[track_caller]
-pub(crate) fn run(command: &mut Command) -> String {
+pub fn run(command: &mut Command) -> String {
     // The harness names a thread after its test.
     let test = thread::current().name().expect("a test's own thread").to_owned();
     let output = command.args(["--exact", &test, "--nocapture"]).output().unwrap();

@@ -19,7 +19,7 @@ use postroad_services::release::{
     signature::{NewKey, Signer},
 };
 
-const THIS_PROGRAM: &str = env!("CARGO_BIN_EXE_postroad");
+use super::paths;
 
 /// Copies `$1` to `$2` with the version `$3`; see `src/version.rs`. Other processes write the copy, since a file cannot
 /// be executed while a child of this process may still have it open.
@@ -45,12 +45,12 @@ fn run(command: &mut Command) {
 }
 
 /// A copy of the program under test that reports `version`. Tests share it, so they should share versions too.
-pub(crate) fn program_of(version: &str) -> PathBuf {
-    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("programs");
+pub fn program_of(version: &str) -> PathBuf {
+    let directory = paths::cache().join("programs");
     fs::create_dir_all(&directory).unwrap();
     let lock = File::open(&directory).unwrap();
     lock.lock().unwrap();
-    let build = format!("-{}", fs::metadata(THIS_PROGRAM).unwrap().mtime());
+    let build = format!("-{}", fs::metadata(paths::program()).unwrap().mtime());
     let copy = directory.join(format!("postroad-{version}{build}"));
     if !copy.exists() {
         for entry in fs::read_dir(&directory).unwrap().flatten() {
@@ -59,7 +59,7 @@ pub(crate) fn program_of(version: &str) -> PathBuf {
                 fs::remove_file(entry.path()).unwrap();
             }
         }
-        run(Command::new("sh").args(["-ec", REWRITE, "rewrite", THIS_PROGRAM]).arg(&copy).arg(version));
+        run(Command::new("sh").args(["-ec", REWRITE, "rewrite", paths::program()]).arg(&copy).arg(version));
     }
     lock.unlock().unwrap();
     copy
@@ -75,14 +75,14 @@ fn compile(directory: &Path, name: &str, body: &str) -> PathBuf {
 }
 
 /// A tiny program that becomes [`program_of`] that version.
-pub(crate) fn small_program(directory: &Path, version: &str) -> PathBuf {
+pub fn small_program(directory: &Path, version: &str) -> PathBuf {
     let body = format!("execv(\"{}\", words); return 127;", program_of(version).display());
     compile(directory, &format!("small-{version}"), &body)
 }
 
 /// The same, but it reads `config` in place of the host's configuration. To a test it is thus a release that accepts a
 /// file which the program under test refuses. Without `config` it dies of a signal.
-pub(crate) fn program_reading(directory: &Path, version: &str, config: &Path) -> PathBuf {
+pub fn program_reading(directory: &Path, version: &str, config: &Path) -> PathBuf {
     let (config, program) = (config.display(), program_of(version));
     let body = format!(
         "if (access(\"{config}\", F_OK)) raise(SIGKILL); setenv(\"POSTROAD_CONFIG\", \"{config}\", 1); \
@@ -93,31 +93,31 @@ pub(crate) fn program_reading(directory: &Path, version: &str, config: &Path) ->
 }
 
 /// A program that does nothing for two minutes.
-pub(crate) fn idle_program(directory: &Path) -> PathBuf {
+pub fn idle_program(directory: &Path) -> PathBuf {
     compile(directory, "idle", "return sleep(120);")
 }
 
 /// A program that passes the trial run, and fails as a node.
-pub(crate) fn failing_program(directory: &Path, version: &str) -> PathBuf {
+pub fn failing_program(directory: &Path, version: &str) -> PathBuf {
     let body = format!("return count != 2 || strcmp(words[1], \"--version\") || puts(\"postroad {version}\") < 0;");
     compile(directory, &format!("failing-{version}"), &body)
 }
 
 /// A program for an archive that is never run as a node.
-pub(crate) fn script(directory: &Path, commands: &str) -> PathBuf {
+pub fn script(directory: &Path, commands: &str) -> PathBuf {
     let path = directory.join("script");
     fs::write(&path, format!("#!/bin/sh\n{commands}\n")).unwrap();
     path
 }
 
 /// Removes the end of a file, as an interrupted copy does.
-pub(crate) fn cut_off(path: &Path, bytes: usize) {
+pub fn cut_off(path: &Path, bytes: usize) {
     let content = fs::read(path).unwrap();
     fs::write(path, &content[..content.len() - bytes]).unwrap();
 }
 
 /// An archive as `.ci/package` lays it out, without a signature. It replaces one of the same version and architecture.
-pub(crate) fn unsigned(directory: &Path, version: &str, architecture: &str, program: &Path) -> PathBuf {
+pub fn unsigned(directory: &Path, version: &str, architecture: &str, program: &Path) -> PathBuf {
     let (content, name) = (tempfile::tempdir().unwrap(), format!("postroad-{version}-{architecture}-linux"));
     let top = content.path().join(&name);
     for inner in ["bin", "share/postroad"] {
@@ -136,15 +136,15 @@ pub(crate) fn unsigned(directory: &Path, version: &str, architecture: &str, prog
 }
 
 /// A signing key without a passphrase.
-pub(crate) struct Key {
+pub struct Key {
     /// For `update.keys`.
-    pub(crate) public: String,
-    pub(crate) id: String,
-    pub(crate) file: PathBuf,
+    pub public: String,
+    pub id: String,
+    pub file: PathBuf,
 }
 
 impl Key {
-    pub(crate) fn generate(directory: &Path) -> Self {
+    pub fn generate(directory: &Path) -> Self {
         let key = NewKey::generate(None).unwrap();
         let file = directory.join(format!("{}.key", key.id));
         fs::write(&file, key.secret_file).unwrap();
@@ -152,26 +152,26 @@ impl Key {
     }
 
     /// The configuration of a node that trusts the key. It has no console, whose port is fixed.
-    pub(crate) fn configuration(&self) -> String {
+    pub fn configuration(&self) -> String {
         format!("[console]\nserve = \"off\"\n[update]\nkeys = [\"{}\"]\n", self.public)
     }
 
     /// Writes the signature beside any file, and returns it.
-    pub(crate) fn sign(&self, file: &Path) -> String {
+    pub fn sign(&self, file: &Path) -> String {
         let signer = Signer::parse(&fs::read_to_string(&self.file).unwrap()).unwrap();
         let signature = signer.sign(File::open(file).unwrap(), "a test").unwrap();
         fs::write(file.with_added_extension("minisig"), &signature).unwrap();
         signature
     }
 
-    pub(crate) fn pack(&self, directory: &Path, version: &str, architecture: &str, program: &Path) -> PathBuf {
+    pub fn pack(&self, directory: &Path, version: &str, architecture: &str, program: &Path) -> PathBuf {
         let archive = unsigned(directory, version, architecture, program);
         self.sign(&archive);
         archive
     }
 
     /// A signed release that works.
-    pub(crate) fn release(&self, directory: &Path, version: &str) -> PathBuf {
+    pub fn release(&self, directory: &Path, version: &str) -> PathBuf {
         self.pack(directory, version, ARCH, &small_program(directory, version))
     }
 }

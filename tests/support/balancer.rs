@@ -7,29 +7,28 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use postroad::demo::child::worker_of;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use super::{ports::free_ports, servers::until};
+use super::{paths, ports::free_ports, process::worker_of, servers::until};
 
 /// A running balancer; it stops when this is dropped.
-pub(crate) struct Balancer {
+pub struct Balancer {
     directory: tempfile::TempDir,
     process: Child,
-    pub(crate) rw: u16,
-    pub(crate) ro: u16,
-    pub(crate) admin: u16,
+    pub rw: u16,
+    pub ro: u16,
+    pub admin: u16,
 }
 
 impl Balancer {
     /// Starts one. `nodes` are lines of `[nodes]`, `monitor` and `routing` lines of these sections, `proxy` more of its own.
-    pub(crate) fn start(proxy: &str, nodes: &str, monitor: &str, routing: &str) -> Self {
+    pub fn start(proxy: &str, nodes: &str, monitor: &str, routing: &str) -> Self {
         Self::start_under(&[], proxy, nodes, monitor, routing)
     }
 
     /// Starts one by a program that limits it; `limits` are that program and its arguments.
-    pub(crate) fn start_under(limits: &[&str], proxy: &str, nodes: &str, monitor: &str, routing: &str) -> Self {
+    pub fn start_under(limits: &[&str], proxy: &str, nodes: &str, monitor: &str, routing: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let ports = free_ports(3);
         let (rw, ro, admin) = (ports[0], ports[1], ports[2]);
@@ -47,7 +46,7 @@ impl Balancer {
     }
 
     /// Stops its processes from running, or lets them run again.
-    pub(crate) fn pause(&self, pause: bool) {
+    pub fn pause(&self, pause: bool) {
         let which = if pause { Signal::STOP } else { Signal::CONT };
         for process in [self.supervisor(), self.pid()] {
             kill_process(Pid::from_raw(process.cast_signed()).unwrap(), which).unwrap();
@@ -55,7 +54,7 @@ impl Balancer {
     }
 
     /// Ends its process, and starts another one with the same configuration.
-    pub(crate) fn restart(&mut self) {
+    pub fn restart(&mut self) {
         kill_process(Pid::from_raw(self.process.id().cast_signed()).unwrap(), Signal::TERM).unwrap();
         self.process.wait().unwrap();
         self.process = spawn(&[], self.directory.path().join("proxy.toml"));
@@ -63,20 +62,20 @@ impl Balancer {
     }
 
     /// The process id of its worker.
-    pub(crate) fn pid(&self) -> u32 {
+    pub fn pid(&self) -> u32 {
         until("the balancer's worker", || worker_of(self.supervisor()))
     }
 
-    pub(crate) fn supervisor(&self) -> u32 {
+    pub fn supervisor(&self) -> u32 {
         self.process.id()
     }
 
-    pub(crate) fn log(&self) -> String {
+    pub fn log(&self) -> String {
         fs::read_to_string(self.directory.path().join("balancer.log")).unwrap_or_default()
     }
 
     /// Replaces the list of nodes and reloads it.
-    pub(crate) fn relist(&self, nodes: &str) {
+    pub fn relist(&self, nodes: &str) {
         let file = self.directory.path().join("proxy.toml");
         let text = fs::read_to_string(&file).unwrap();
         let (before, _) = text.split_once("[nodes]\n").unwrap();
@@ -84,7 +83,7 @@ impl Balancer {
     }
 
     /// Replaces a text in the configuration and reloads it.
-    pub(crate) fn edit(&self, from: &str, to: &str) {
+    pub fn edit(&self, from: &str, to: &str) {
         let file = self.directory.path().join("proxy.toml");
         let text = fs::read_to_string(&file).unwrap();
         assert!(text.contains(from), "{text}");
@@ -108,32 +107,32 @@ impl Balancer {
     }
 
     /// `postroad balancer status`.
-    pub(crate) fn ask(&self, arguments: &[&str]) -> std::process::Output {
+    pub fn ask(&self, arguments: &[&str]) -> std::process::Output {
         let admin = format!("127.0.0.1:{}", self.admin);
-        let mut command = Command::new(env!("CARGO_BIN_EXE_postroad"));
+        let mut command = Command::new(paths::program());
         command.env_clear().args(["balancer", "status", "--admin", &admin]).args(arguments).output().unwrap()
     }
 
     #[track_caller]
-    pub(crate) fn status(&self) -> Value {
+    pub fn status(&self) -> Value {
         // A request that a worker has accepted just before its handover gets no answer.
         self.try_status().or_else(|| self.try_status()).unwrap_or_else(|| panic!("no status; log:\n{}", self.log()))
     }
 
     /// The id of the primary.
-    pub(crate) fn primary(&self) -> Option<String> {
+    pub fn primary(&self) -> Option<String> {
         self.status()["primary"].as_str().map(str::to_owned)
     }
 
     /// The status of one node.
-    pub(crate) fn node(&self, id: &str) -> Value {
+    pub fn node(&self, id: &str) -> Value {
         let status = self.status();
         status["nodes"].as_array().unwrap().iter().find(|node| node["node"] == id).cloned().unwrap_or(Value::Null)
     }
 
     /// Waits until exactly these nodes get the writes and the reads.
     #[track_caller]
-    pub(crate) fn settle(&self, primary: &str, readers: &[&str]) {
+    pub fn settle(&self, primary: &str, readers: &[&str]) {
         until(&format!("{primary} as primary and {readers:?} as readers"), || {
             (self.primary().as_deref() == Some(primary) && self.readers() == readers).then_some(())
         });
@@ -141,14 +140,14 @@ impl Balancer {
 
     /// Waits until a text in a node's status contains `part`, and returns that status.
     #[track_caller]
-    pub(crate) fn reported(&self, id: &str, field: &str, part: &str) -> Value {
+    pub fn reported(&self, id: &str, field: &str, part: &str) -> Value {
         until(&format!("{part:?} in {field} of {id}"), || {
             Some(self.node(id)).filter(|node| node[field].as_str().is_some_and(|text| text.contains(part)))
         })
     }
 
     /// The ids of the nodes that get reads.
-    pub(crate) fn readers(&self) -> Vec<String> {
+    pub fn readers(&self) -> Vec<String> {
         let status = self.status();
         let nodes = status["nodes"].as_array().unwrap();
         let reads = nodes.iter().filter(|node| node["reads"] == true);
@@ -157,7 +156,7 @@ impl Balancer {
 }
 
 fn spawn(limits: &[&str], config: PathBuf) -> Child {
-    let words: Vec<&str> = limits.iter().copied().chain([env!("CARGO_BIN_EXE_postroad")]).collect();
+    let words: Vec<&str> = limits.iter().copied().chain([paths::program()]).collect();
     let mut command = Command::new(words[0]);
     command
         .args(&words[1..])
@@ -189,7 +188,7 @@ impl Drop for Balancer {
 
 /// Certificates for the key `server.key` in `directory`, as the manuals of the databases make them: `plain.crt` comes from
 /// `ca.pem` and has no extensions, which is X.509 version 1, and `own.crt` is self-signed.
-pub(crate) fn make_manual_certificates(directory: &Path) {
+pub fn make_manual_certificates(directory: &Path) {
     for arguments in [
         "x509 -req -in server.csr -CA ca.pem -CAkey ca.key -CAcreateserial -days 2 -out plain.crt",
         "req -new -x509 -key server.key -subj /CN=db.example -days 2 -out own.crt",

@@ -14,14 +14,14 @@ use super::ports;
 
 /// The size and colour scheme of a page.
 #[derive(Clone, Copy)]
-pub(crate) struct Mode {
-    pub(crate) dark: bool,
-    pub(crate) width: u32,
-    pub(crate) height: u32,
+pub struct Mode {
+    pub dark: bool,
+    pub width: u32,
+    pub height: u32,
 }
 
 /// A browser, which is closed when this is dropped.
-pub(crate) struct Browser {
+pub struct Browser {
     driver: Child,
     port: u16,
     session: String,
@@ -29,7 +29,7 @@ pub(crate) struct Browser {
 }
 
 impl Browser {
-    pub(crate) fn start() -> Self {
+    pub fn start() -> Self {
         let port = ports::free_port();
         let mut command = Command::new("chromedriver");
         let profile = tempfile::tempdir().unwrap();
@@ -93,7 +93,7 @@ impl Browser {
     }
 
     /// Shows pages like this from now on.
-    pub(crate) fn mode(&mut self, mode: Mode) {
+    pub fn mode(&mut self, mode: Mode) {
         let scheme = if mode.dark { "dark" } else { "light" };
         let features = json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }] });
         self.tell("Emulation.setEmulatedMedia", &features);
@@ -103,30 +103,29 @@ impl Browser {
         self.tell("Emulation.setDeviceMetricsOverride", &metrics);
     }
 
-    #[allow(dead_code, reason = "a release test needs it")]
-    pub(crate) fn trust_any_certificate(&mut self) {
+    pub fn trust_any_certificate(&mut self) {
         self.tell("Security.setIgnoreCertificateErrors", &json!({ "ignore": true }));
     }
 
-    pub(crate) fn open(&mut self, address: &str) {
+    pub fn open(&mut self, address: &str) {
         self.ask("POST", "/url", &json!({ "url": address }));
     }
 
     /// Runs a script and returns its result.
-    pub(crate) fn run(&mut self, script: &str) -> Value {
+    pub fn run(&mut self, script: &str) -> Value {
         self.ask("POST", "/execute/sync", &json!({ "script": script, "args": [] }))
     }
 
-    pub(crate) fn text(&mut self, script: &str) -> String {
+    pub fn text(&mut self, script: &str) -> String {
         self.run(script).as_str().unwrap_or_default().to_owned()
     }
 
-    pub(crate) fn number(&mut self, script: &str) -> f64 {
+    pub fn number(&mut self, script: &str) -> f64 {
         self.run(script).as_f64().unwrap_or(f64::NAN)
     }
 
     /// Presses keys, one after the other.
-    pub(crate) fn keys(&mut self, keys: &str) {
+    pub fn keys(&mut self, keys: &str) {
         let press = |key: char| {
             let value = if key == '\n' { "\u{e007}".to_owned() } else { key.to_string() };
             [json!({ "type": "keyDown", "value": value }), json!({ "type": "keyUp", "value": value })]
@@ -136,25 +135,25 @@ impl Browser {
     }
 
     /// The browser's errors since the last call.
-    pub(crate) fn complaints(&mut self) -> Vec<String> {
+    pub fn complaints(&mut self) -> Vec<String> {
         let log = self.ask("POST", "/se/log", &json!({ "type": "browser" }));
         let severe = log.as_array().unwrap().iter().filter(|entry| entry["level"] == "SEVERE");
         severe.map(|entry| entry["message"].as_str().unwrap_or_default().to_owned()).collect()
     }
 
     /// Whether pages run their scripts from now on.
-    pub(crate) fn scripts(&mut self, run: bool) {
+    pub fn scripts(&mut self, run: bool) {
         self.tell("Emulation.setScriptExecutionDisabled", &json!({ "value": !run }));
     }
 
     /// A screenshot, as a PNG.
-    pub(crate) fn picture_bytes(&mut self) -> Vec<u8> {
+    pub fn picture_bytes(&mut self) -> Vec<u8> {
         let picture = self.ask("GET", "/screenshot", &Value::Null);
         decoded(picture.as_str().unwrap())
     }
 
     /// Saves a screenshot, for people.
-    pub(crate) fn picture(&mut self, path: &Path) {
+    pub fn picture(&mut self, path: &Path) {
         std::fs::write(path, self.picture_bytes()).unwrap();
     }
 }

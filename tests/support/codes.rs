@@ -25,7 +25,7 @@ const KINDS: [(&str, Kind); 11] = [
 const NO_CODES: [&str; 4] = ["value_name =", "==", "!=", "env!("];
 
 /// The product's Rust code without tests and comments, each file in one line.
-pub(crate) fn product(sources: &[Source]) -> Vec<String> {
+pub fn product(sources: &[Source]) -> Vec<String> {
     let is_product = |path: &str| ["src/", "actors/", "cluster/"].iter().any(|start| path.starts_with(start));
     let code = |file: &Source| {
         let lines = file.lines.iter().filter(|line| !line.test).map(|line| line.raw.trim());
@@ -35,7 +35,7 @@ pub(crate) fn product(sources: &[Source]) -> Vec<String> {
 }
 
 /// Every text of capitals, with its kind where the code beside it says so. Variables begin with `POSTROAD_`.
-pub(crate) fn literals(root: &Path) -> Vec<(String, Option<Kind>)> {
+pub fn literals(root: &Path) -> Vec<(String, Option<Kind>)> {
     let outside = fs::read_to_string(root.join("tests/contract/outside.txt")).unwrap();
     let listed = outside.lines().skip_while(|line| *line != "[no codes]").skip(1);
     let listed = listed.take_while(|line| !line.starts_with('[')).filter(|line| !line.starts_with('#'));

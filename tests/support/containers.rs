@@ -7,19 +7,19 @@ use serde_json::Value;
 
 use super::{
     deploys::{Client, get},
-    engines::{Bed, engine::Engine},
+    engines::{EngineBed, engine::Engine},
     hosts::CommandOutput,
 };
 
-pub(crate) const FRONT: usize = 0;
-pub(crate) const PRIMARY: usize = 1;
-pub(crate) const BACKUP: usize = 2;
+pub const FRONT: usize = 0;
+pub const PRIMARY: usize = 1;
+pub const BACKUP: usize = 2;
 
 /// A password in every Compose file, which no command may show.
-pub(crate) const PASSWORD: &str = "correct-horse";
+pub const PASSWORD: &str = "correct-horse";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub enum Kind {
     Container,
     Deployment,
     Compose,
@@ -27,20 +27,20 @@ pub(crate) enum Kind {
 
 /// A workload whose port 80 is reached at `port` of host 0.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Site {
-    pub(crate) name: &'static str,
-    pub(crate) kind: Kind,
-    pub(crate) port: u16,
+pub struct ContainerSite {
+    pub name: &'static str,
+    pub kind: Kind,
+    pub port: u16,
 }
 
-pub(crate) const SITES: [Site; 3] = [
-    Site { name: "web", kind: Kind::Container, port: 8001 },
-    Site { name: "api", kind: Kind::Deployment, port: 8002 },
-    Site { name: "shop", kind: Kind::Compose, port: 8003 },
+pub const SITES: [ContainerSite; 3] = [
+    ContainerSite { name: "web", kind: Kind::Container, port: 8001 },
+    ContainerSite { name: "api", kind: Kind::Deployment, port: 8002 },
+    ContainerSite { name: "shop", kind: Kind::Compose, port: 8003 },
 ];
 
 /// Does something with each item, side by side. All have ended before the first panic goes on.
-pub(crate) fn side_by_side<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
+pub fn side_by_side<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let ended: Vec<_> = thread::scope(|scope| {
         let threads: Vec<_> = items.iter().map(|item| scope.spawn(|| work(item))).collect();
         threads.into_iter().map(thread::ScopedJoinHandle::join).collect()
@@ -48,9 +48,9 @@ pub(crate) fn side_by_side<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R
     ended.into_iter().map(|result| result.unwrap_or_else(|panic| resume_unwind(panic))).collect()
 }
 
-impl Site {
+impl ContainerSite {
     /// Runs `workload VERB NAME FLAGS`.
-    pub(crate) fn say(self, bed: &Bed, verb: &str, flags: &str) -> CommandOutput {
+    pub fn say(self, bed: &EngineBed, verb: &str, flags: &str) -> CommandOutput {
         let mut said = bed.hosts.say(FRONT, &format!("workload {verb} {} {flags}", self.name));
         assert!(!said.text.contains(PASSWORD), "{verb} shows a password: {}", said.text);
         if said.exit != 0 {
@@ -60,7 +60,7 @@ impl Site {
     }
 
     /// The flags of `add` and `adopt` that say where it runs and how it is reached.
-    pub(crate) fn placement(self) -> String {
+    pub fn placement(self) -> String {
         let kind = match self.kind {
             Kind::Container => "",
             Kind::Deployment => "--kind deployment",
@@ -70,7 +70,7 @@ impl Site {
     }
 
     /// The flag that has it run an image. A project has a second service, a fixed name and a published port.
-    pub(crate) fn source(self, bed: &Bed, image: &str) -> String {
+    pub fn source(self, bed: &EngineBed, image: &str) -> String {
         if self.kind != Kind::Compose {
             return format!("--image {image}");
         }
@@ -95,7 +95,7 @@ impl Site {
     }
 
     /// Starts it from `web:1` on the primary, as its owner would without Postroad.
-    pub(crate) fn run_original(self, bed: &Bed) {
+    pub fn run_original(self, bed: &EngineBed) {
         bed.engine(PRIMARY).run(&match self.source(bed, "web:1").strip_prefix("--compose ") {
             Some(file) => format!("docker-compose --file {file} up --detach --pull never"),
             None => format!("docker run --detach --pull never --restart always --name {} web:1", self.name),
@@ -103,33 +103,33 @@ impl Site {
     }
 
     /// What the primary's engine says of the original's web server.
-    pub(crate) fn original(self, bed: &Bed) -> Value {
+    pub fn original(self, bed: &EngineBed) -> Value {
         let suffix = if self.kind == Kind::Compose { "-web" } else { "" };
         bed.engine(PRIMARY).inspect(&format!("{}{suffix}", self.name))
     }
 
     /// The containers that Postroad has created for it, in whatever state.
-    pub(crate) fn containers(self, engine: &Engine) -> Vec<Value> {
+    pub fn containers(self, engine: &Engine) -> Vec<Value> {
         engine.containers().into_iter().filter(|it| it["Labels"]["postroad.workload"] == self.name).collect()
     }
 
-    pub(crate) fn get(self, bed: &Bed, path: &'static str) -> Result<String, String> {
+    pub fn get(self, bed: &EngineBed, path: &'static str) -> Result<String, String> {
         bed.hosts.networks().on(FRONT, move || get(self.port, path))
     }
 
     /// The epoch of the replica that answers. An original has none.
-    pub(crate) fn epoch(self, bed: &Bed) -> Option<u64> {
+    pub fn epoch(self, bed: &EngineBed) -> Option<u64> {
         self.get(bed, "/epoch").ok()?.trim().parse().ok()
     }
 
     #[track_caller]
-    pub(crate) fn serves(self, bed: &Bed, page: &str) {
+    pub fn serves(self, bed: &EngineBed, page: &str) {
         bed.eventually(&format!("{} answers {page}", self.name), || self.get(bed, "/").as_deref() == Ok(page));
     }
 
     /// Waits for a status, and returns it.
     #[track_caller]
-    pub(crate) fn until(self, bed: &Bed, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
+    pub fn until(self, bed: &EngineBed, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
         let mut status = Value::Null;
         bed.eventually(&format!("{} {what}", self.name), || {
             let now = bed.hosts.say(FRONT, &format!("workload show {}", self.name)).json["data"]["status"].take();
@@ -145,7 +145,7 @@ impl Site {
 
     /// Waits until it runs, every relay votes and the other host could take it over. Returns the host that runs it.
     #[track_caller]
-    pub(crate) fn settled(self, bed: &Bed) -> usize {
+    pub fn settled(self, bed: &EngineBed) -> usize {
         let status = self.until(bed, "runs and has a standby", |status| {
             let are_fit =
                 |list: &str| status[list].as_array().is_some_and(|all| all.iter().all(|it| it["obstacle"].is_null()));
@@ -155,7 +155,7 @@ impl Site {
     }
 
     /// Does something while a client asks ten times a second. Returns the number of requests, and those that were lost.
-    pub(crate) fn under_load(self, bed: &Bed, work: impl FnOnce()) -> (usize, Vec<String>) {
+    pub fn under_load(self, bed: &EngineBed, work: impl FnOnce()) -> (usize, Vec<String>) {
         let client = Client::start(bed.hosts.networks(), FRONT, self.port);
         work();
         let answers = client.stop();

@@ -8,7 +8,7 @@ use std::{
 
 use super::{
     engines::{
-        Bed,
+        EngineBed,
         engine::{Product, Setup},
     },
     hosts::Hosts,
@@ -16,34 +16,34 @@ use super::{
 };
 
 /// Where a workload keeps its data, on every host.
-pub(crate) const DATA: &str = "/srv/data";
+pub const DATA: &str = "/srv/data";
 
 /// A running cluster. Host 0 is the control node, all are relays, and [`NAMES`] has their names.
-pub(crate) struct DataHosts {
-    pub(crate) bed: Bed,
+pub struct DataHosts {
+    pub bed: EngineBed,
 }
 
 impl DataHosts {
     /// Nothing where this machine does not allow it. No host has [`DATA`] yet.
-    pub(crate) fn start() -> Option<Self> {
+    pub fn start() -> Option<Self> {
         let at_boot = Some("mkdir -p srv; mount --bind srv /srv");
         let setup = Setup { product: Product::None, at_boot, ..Setup::default() };
-        let mut this = Self { bed: Bed::with(&vec![setup; NAMES.len()])? };
+        let mut this = Self { bed: EngineBed::with(&vec![setup; NAMES.len()])? };
         this.bed.start_fleet();
         Some(this)
     }
 
-    pub(crate) fn hosts(&self) -> &Hosts {
+    pub fn hosts(&self) -> &Hosts {
         &self.bed.hosts
     }
 
     /// How the test reaches the host's [`DATA`], also while the host is off.
-    pub(crate) fn data(&self, host: usize) -> PathBuf {
+    pub fn data(&self, host: usize) -> PathBuf {
         self.bed.engine(host).path(DATA.trim_start_matches('/'))
     }
 
     /// Creates the host's [`DATA`], in which everybody may write.
-    pub(crate) fn create_data(&self, host: usize) -> PathBuf {
+    pub fn create_data(&self, host: usize) -> PathBuf {
         let path = self.data(host);
         fs::create_dir(&path).unwrap();
         fs::set_permissions(&path, Permissions::from_mode(0o777)).unwrap();
@@ -51,7 +51,7 @@ impl DataHosts {
     }
 
     /// Installs a script on all hosts, and returns its path for `--run`.
-    pub(crate) fn program(&self, name: &str, script: &str) -> String {
+    pub fn program(&self, name: &str, script: &str) -> String {
         for host in 0..NAMES.len() {
             let path = self.bed.engine(host).path("srv").join(name);
             fs::write(&path, script).unwrap();
@@ -61,18 +61,18 @@ impl DataHosts {
     }
 
     /// The host falls silent, and its node, keepers and replicas end at once. Its files stay, synced or not.
-    pub(crate) fn kill(&mut self, host: usize) {
+    pub fn kill(&mut self, host: usize) {
         self.bed.power_off(host);
     }
 
     /// Boots a host that was killed, and starts its node.
-    pub(crate) fn revive(&mut self, host: usize) {
+    pub fn revive(&mut self, host: usize) {
         self.bed.power_on(host);
         self.bed.hosts.start(host);
     }
 
     /// Removes the host's [`DATA`] with all that is in it. The node's own directory stays.
-    pub(crate) fn wipe(&self, host: usize) {
+    pub fn wipe(&self, host: usize) {
         fs::remove_dir_all(self.data(host)).unwrap();
     }
 }

@@ -1,10 +1,10 @@
 //! Empty servers with sshd, systemd and Docker, and their operator's laptop. `datacenter.sh` beside this file makes and
 //! removes them, and its first lines say what they have.
 
+pub mod shop;
+
 use std::{
-    fs,
     io::{BufRead as _, BufReader, Read as _, Write as _},
-    path::Path,
     process::{Child, Command, Stdio},
     sync::mpsc::{self, Receiver, RecvTimeoutError},
     thread::{self, sleep},
@@ -14,9 +14,9 @@ use std::{
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::{engines::engine::compose_tool, hosts::THIS_PROGRAM, programs, skip::skip};
+use super::{engines::engine::compose_tool, paths, programs, skip::skip};
 
-pub(crate) const LAPTOP: &str = "laptop";
+pub const LAPTOP: &str = "laptop";
 
 const SERVERS: [&str; 4] = ["ams-1", "fra-1", "par-1", "lon-1"];
 
@@ -33,11 +33,11 @@ printf 'services:\n  web:\n    build: .\n    image: shop/web\n' >compose.yaml"#;
 
 /// The data in what a command has printed with `--json`.
 #[track_caller]
-pub(crate) fn data(output: &str) -> Value {
+pub fn data(output: &str) -> Value {
     serde_json::from_str::<Value>(output).unwrap_or_else(|error| panic!("{error}: {output}"))["data"].take()
 }
 
-pub(crate) struct Datacenter {
+pub struct Datacenter {
     script: Child,
     directory: TempDir,
     servers: &'static [&'static str],
@@ -45,14 +45,14 @@ pub(crate) struct Datacenter {
 
 /// How a command has ended.
 #[derive(Debug)]
-pub(crate) struct Ended {
-    pub(crate) exit: Option<i32>,
-    pub(crate) output: String,
-    pub(crate) errors: String,
+pub struct Ended {
+    pub exit: Option<i32>,
+    pub output: String,
+    pub errors: String,
 }
 
 impl Ended {
-    pub(crate) fn said(&self) -> String {
+    pub fn said(&self) -> String {
         format!("{}\n{}", self.errors, self.output)
     }
 }
@@ -60,7 +60,7 @@ impl Ended {
 impl Datacenter {
     /// So many servers, and a laptop with the project `~/shop` and the file `~/passphrase`. Nothing where this machine
     /// does not allow it.
-    pub(crate) fn start(count: usize) -> Option<Self> {
+    pub fn start(count: usize) -> Option<Self> {
         programs::find(&["sshd", "ssh", "sudo", "ufw", "systemctl", "poweroff", "dbus-daemon", "dockerd", "busybox"])?;
         programs::find(&["pebble", "nginx", "curl", "openssl", "ip", "script", "strip"])?;
         compose_tool()?;
@@ -69,10 +69,9 @@ impl Datacenter {
             return None;
         }
         // Disks of hosts are too large for a /tmp in memory.
-        fs::create_dir_all(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let mut command = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/support/datacenter.sh"));
-        command.arg("start").arg(directory.path().join("hosts")).args([THIS_PROGRAM, &count.to_string()]);
+        let directory = tempfile::tempdir_in(paths::cache()).unwrap();
+        let mut command = Command::new(paths::repository().join("tests/support/datacenter.sh"));
+        command.arg("start").arg(directory.path().join("hosts")).args([paths::program(), &count.to_string()]);
         let mut script = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let mut line = String::new();
         BufReader::new(script.stdout.take().unwrap()).read_line(&mut line).unwrap();
@@ -82,7 +81,7 @@ impl Datacenter {
         Some(datacenter)
     }
 
-    pub(crate) fn servers(&self) -> &'static [&'static str] {
+    pub fn servers(&self) -> &'static [&'static str] {
         self.servers
     }
 
@@ -94,14 +93,14 @@ impl Datacenter {
 
     /// A command of the script, such as `off fra-1`.
     #[track_caller]
-    pub(crate) fn control(&self, words: &[&str]) -> String {
+    pub fn control(&self, words: &[&str]) -> String {
         let output = self.command(words).output().unwrap();
         assert!(output.status.success(), "{words:?}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8_lossy(&output.stdout).trim().to_owned()
     }
 
     /// Runs lines of a shell at `[USER@]HOST`, without a terminal, until one of them fails.
-    pub(crate) fn attempt(&self, at: &str, script: &str) -> Ended {
+    pub fn attempt(&self, at: &str, script: &str) -> Ended {
         let limit = PATIENCE.as_secs().to_string();
         let output = self.command(&["on", at, "timeout", &limit, "bash", "-ec", script]).output().unwrap();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
@@ -110,7 +109,7 @@ impl Datacenter {
 
     /// The output of lines that have to succeed.
     #[track_caller]
-    pub(crate) fn run(&self, at: &str, script: &str) -> String {
+    pub fn run(&self, at: &str, script: &str) -> String {
         let ended = self.attempt(at, script);
         assert!(ended.exit == Some(0), "{at}: {script}: exit {:?}\n{}\n{}", ended.exit, ended.said(), self.logs());
         ended.output
@@ -118,7 +117,7 @@ impl Datacenter {
 
     /// The same, again and again until they succeed with an output that is as wanted.
     #[track_caller]
-    pub(crate) fn until(&self, at: &str, script: &str, is_wanted: impl Fn(&str) -> bool) -> String {
+    pub fn until(&self, at: &str, script: &str, is_wanted: impl Fn(&str) -> bool) -> String {
         let began = Instant::now();
         loop {
             let ended = self.attempt(at, script);
@@ -132,13 +131,13 @@ impl Datacenter {
 
     /// Repeats a command of `postroad` until its data is as wanted.
     #[track_caller]
-    pub(crate) fn until_json(&self, at: &str, words: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
+    pub fn until_json(&self, at: &str, words: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
         data(&self.until(at, &format!("postroad --json {words}"), |output| is_wanted(&data(output))))
     }
 
     /// Waits until the cluster has just these nodes, all alive, and each of them a control node and a relay.
     #[track_caller]
-    pub(crate) fn until_complete(&self, at: &str, names: &[&str]) {
+    pub fn until_complete(&self, at: &str, names: &[&str]) {
         let has_role =
             |node: &Value, role: &str| node["roles"].as_array().is_some_and(|all| all.contains(&role.into()));
         let is_ready = |node: &Value| node["alive"] == true && has_role(node, "control") && has_role(node, "relay");
@@ -151,14 +150,14 @@ impl Datacenter {
 
     /// The server on which a workload runs.
     #[track_caller]
-    pub(crate) fn server_of(&self, workload: &str) -> &'static str {
+    pub fn server_of(&self, workload: &str) -> &'static str {
         let shown =
             self.until_json(LAPTOP, &format!("workload show {workload}"), |it| it["status"]["state"] == "running");
         self.servers.iter().find(|name| shown["status"]["copies"][0]["node"] == **name).expect("a server runs it")
     }
 
     /// Each file that a host has written since it was made, with its size and time. Logs and engines are left out.
-    pub(crate) fn written(&self, host: &str) -> Vec<String> {
+    pub fn written(&self, host: &str) -> Vec<String> {
         let mut command = Command::new("find");
         command.current_dir(self.directory.path().join("hosts").join(host).join("upper"));
         // A machine for CI may add the authority of its proxy to each root that runs on it, at any time.
@@ -172,7 +171,7 @@ impl Datacenter {
     }
 
     /// The end of each node's log.
-    pub(crate) fn logs(&self) -> String {
+    pub fn logs(&self) -> String {
         let log = |host: &&str| {
             format!("== {host}\n{}", self.attempt(host, "journalctl --unit postroad --lines 25 --output cat").said())
         };
@@ -180,7 +179,7 @@ impl Datacenter {
     }
 
     /// Starts lines of a shell on a terminal of the laptop.
-    pub(crate) fn terminal(&self, script: &str) -> Terminal {
+    pub fn terminal(&self, script: &str) -> Terminal {
         let script = format!("set -e; stty cols 100 rows 50; export NO_COLOR=1\n{script}");
         let mut command = self.command(&["on", LAPTOP, "script", "-qfec", &script, "/dev/null"]);
         let mut shell = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
@@ -203,7 +202,7 @@ impl Drop for Datacenter {
 }
 
 /// A command with a person before it, who agrees to all, and takes the default of any other question.
-pub(crate) struct Terminal {
+pub struct Terminal {
     shell: Child,
     printed: Receiver<Vec<u8>>,
     screen: Vec<u8>,
@@ -212,18 +211,18 @@ pub(crate) struct Terminal {
 }
 
 impl Terminal {
-    pub(crate) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.screen).replace("\r\n", "\n")
     }
 
-    pub(crate) fn press(&mut self, keys: &str) {
+    pub fn press(&mut self, keys: &str) {
         // The command may have ended.
         let _ = self.shell.stdin.as_mut().unwrap().write_all(keys.as_bytes());
     }
 
     /// Answers questions until `find` finds something on the screen. Nothing if the command ends before.
     #[track_caller]
-    pub(crate) fn watch<T>(&mut self, mut find: impl FnMut(&str) -> Option<T>) -> Option<T> {
+    pub fn watch<T>(&mut self, mut find: impl FnMut(&str) -> Option<T>) -> Option<T> {
         let began = Instant::now();
         loop {
             assert!(began.elapsed() < PATIENCE, "the command does not end:\n{}", self.text());
@@ -253,7 +252,7 @@ impl Terminal {
 
     /// Answers questions until the command ends. Its output is all that the screen has shown.
     #[track_caller]
-    pub(crate) fn finish(mut self) -> Ended {
+    pub fn finish(mut self) -> Ended {
         self.watch(|_| None::<()>);
         Ended { exit: self.shell.wait().unwrap().code(), output: self.text(), errors: String::new() }
     }

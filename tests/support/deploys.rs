@@ -80,7 +80,7 @@ http.server.ThreadingHTTPServer(('127.0.0.1', 8080), Replica).serve_forever()
 
 /// What the new version does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Version {
+pub enum Version {
     /// It exits at once.
     Crash,
     /// It answers well at first, and later with status 500.
@@ -91,29 +91,29 @@ pub(crate) enum Version {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Case {
-    pub(crate) version: Version,
-    pub(crate) kills_leader: bool,
+pub struct Case {
+    pub version: Version,
+    pub kills_leader: bool,
     /// The seconds after which an unhealthy version turns so.
-    pub(crate) unhealthy_after: u32,
+    pub unhealthy_after: u32,
     /// Flags of the update, in place of the defaults.
-    pub(crate) flags: &'static str,
+    pub flags: &'static str,
 }
 
 /// What the client, the command and the replicas have seen of an update.
 #[derive(Debug)]
-pub(crate) struct Deploy {
-    pub(crate) case: Case,
-    pub(crate) command: CommandOutput,
-    pub(crate) requests: usize,
+pub struct Deploy {
+    pub case: Case,
+    pub command: CommandOutput,
+    pub requests: usize,
     /// How many requests the new version has answered well. A proof without any says little.
-    pub(crate) answered_by_new: usize,
+    pub answered_by_new: usize,
     /// The paths of the requests that failed, each with what came instead of an answer.
-    pub(crate) lost: Vec<(String, String)>,
+    pub lost: Vec<(String, String)>,
     /// The paths that the new version has answered wrongly.
     wrong: BTreeSet<String>,
     /// How many hosts have ever started the new version.
-    pub(crate) hosts_reached: usize,
+    pub hosts_reached: usize,
     /// The versions that answered after the command had ended.
     serving: BTreeSet<String>,
     /// When the new version's defect began, in milliseconds since 1970.
@@ -139,7 +139,7 @@ impl fmt::Display for Case {
 
 /// Runs every version with and without the leader's death, side by side. `hang_flags` are for the version that hangs.
 /// Returns nothing where hosts cannot have networks of their own.
-pub(crate) fn all(hang_flags: &'static str) -> Option<Vec<Deploy>> {
+pub fn all(hang_flags: &'static str) -> Option<Vec<Deploy>> {
     let cases = [Version::Crash, Version::Unhealthy, Version::Hang, Version::Good].into_iter().flat_map(|version| {
         let flags = if version == Version::Hang { hang_flags } else { "" };
         [false, true].map(|kills_leader| Case { version, kills_leader, unhealthy_after: 40, flags })
@@ -161,8 +161,7 @@ fn serving_cluster() -> Option<Hosts> {
             hosts.join_control(host, name);
             hosts.promote(host, name).done();
         } else {
-            hosts.say(host, &Hosts::join(&hosts.token("node"), name)).done();
-            hosts.start(host);
+            hosts.join_as(host, name, "node");
         }
     }
     let add = format!(
@@ -188,7 +187,7 @@ fn serving_cluster() -> Option<Hosts> {
 
 impl Case {
     /// Returns nothing where hosts cannot have networks of their own.
-    pub(crate) fn run(self) -> Option<Deploy> {
+    pub fn run(self) -> Option<Deploy> {
         let mut hosts = serving_cluster()?;
         let version = self.version.as_str();
         let [started, defect, wrong] = [&*format!("started-{version}"), "defect", "wrong"].map(|file| hosts.path(file));
@@ -240,7 +239,7 @@ impl Deploy {
 
     /// Asserts what an operator is promised. The times are the benchmark's subject.
     #[track_caller]
-    pub(crate) fn check(&self) {
+    pub fn check(&self) {
         let Self { case, command, .. } = self;
         let is_good = case.version == Version::Good;
         let (data, said) = (&command.json["data"], format!("{case}: {}", command.text));
@@ -262,7 +261,7 @@ impl Deploy {
 
     /// The seconds from the defect to the failed check, and from that check to the start and to the end of the
     /// rollback. A good version has none of them.
-    pub(crate) fn seconds_of_rollback(&self) -> Option<[f64; 3]> {
+    pub fn seconds_of_rollback(&self) -> Option<[f64; 3]> {
         let rollout = self.rollout();
         let failed = rollout["error"]["at"].as_u64()?;
         let spans = [
@@ -274,14 +273,14 @@ impl Deploy {
     }
 
     /// The seconds from the change to the end of its rollout or rollback.
-    pub(crate) fn seconds(&self) -> Option<f64> {
+    pub fn seconds(&self) -> Option<f64> {
         let [began, ended] = ["began", "since"].map(|time| self.rollout()[time].as_u64());
         Some(Duration::from_millis(ended?.saturating_sub(began?)).as_secs_f64())
     }
 }
 
 /// The body of a good answer from a port of this host, or what came instead.
-pub(crate) fn get(port: u16, path: &str) -> Result<String, String> {
+pub fn get(port: u16, path: &str) -> Result<String, String> {
     let exchange = || {
         let mut tcp = TcpStream::connect(("127.0.0.1", port))?;
         tcp.set_read_timeout(Some(PATIENCE))?;
@@ -297,16 +296,16 @@ pub(crate) fn get(port: u16, path: &str) -> Result<String, String> {
 }
 
 /// A request's path, and what [`get`] made of it.
-pub(crate) type Exchange = (String, Result<String, String>);
+pub type Exchange = (String, Result<String, String>);
 
 /// Begins a request ten times a second, whether or not the earlier ones were answered.
-pub(crate) struct Client {
+pub struct Client {
     is_over: Arc<AtomicBool>,
     thread: Option<JoinHandle<Vec<Exchange>>>,
 }
 
 impl Client {
-    pub(crate) fn start(networks: Networks, host: usize, port: u16) -> Self {
+    pub fn start(networks: Networks, host: usize, port: u16) -> Self {
         let is_over = Arc::new(AtomicBool::new(false));
         let seen = Arc::clone(&is_over);
         let ask = move || {
@@ -325,7 +324,7 @@ impl Client {
         Self { is_over, thread: Some(thread::spawn(move || networks.on(host, ask))) }
     }
 
-    pub(crate) fn stop(mut self) -> Vec<Exchange> {
+    pub fn stop(mut self) -> Vec<Exchange> {
         self.is_over.store(true, Ordering::Relaxed);
         self.thread.take().unwrap().join().unwrap()
     }

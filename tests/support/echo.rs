@@ -6,10 +6,10 @@ use std::{
     thread,
 };
 
-use super::{fleet::eventually, hosts::PATIENCE};
+use super::{hosts::PATIENCE, wait::eventually};
 
 /// Serves until the process ends, and returns where.
-pub(crate) fn serve(listener: TcpListener) -> SocketAddr {
+pub fn serve(listener: TcpListener) -> SocketAddr {
     let address = listener.local_addr().unwrap();
     thread::spawn(move || {
         for tcp in listener.incoming().flatten() {
@@ -21,7 +21,7 @@ pub(crate) fn serve(listener: TcpListener) -> SocketAddr {
 
 /// A new connection that has reached the target of a link.
 #[track_caller]
-pub(crate) fn open(address: SocketAddr) -> TcpStream {
+pub fn open(address: SocketAddr) -> TcpStream {
     let mut opened = None;
     eventually("the link works", || {
         opened = TcpStream::connect(address).ok().filter(works);
@@ -32,7 +32,7 @@ pub(crate) fn open(address: SocketAddr) -> TcpStream {
 
 /// Whether a word comes back. A connection that neither answers nor ends fails the test.
 #[track_caller]
-pub(crate) fn works(mut tcp: &TcpStream) -> bool {
+pub fn works(mut tcp: &TcpStream) -> bool {
     let mut word = [0; 4];
     tcp.set_read_timeout(Some(PATIENCE)).unwrap();
     let answer = tcp.write_all(b"ping").and_then(|()| tcp.read_exact(&mut word));

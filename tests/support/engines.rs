@@ -3,10 +3,8 @@
 //! A host has its own network, `/run` and cgroups, and no route out. So beds share nothing, and no test can pull from
 //! an outside registry. With `POSTROAD_KEEP_BED=MINUTES`, a bed stays up after its test, for a trial by hand.
 
-#[path = "engines/engine.rs"]
-pub(crate) mod engine;
-#[path = "engines/image.rs"]
-pub(crate) mod image;
+pub mod engine;
+pub mod image;
 
 use std::{
     env,
@@ -30,20 +28,20 @@ use super::{
 };
 
 /// The hosts. All that runs on them ends when this is dropped, and also when the test is killed.
-pub(crate) struct Bed {
+pub struct EngineBed {
     /// Before `hosts`, which has the networks and the directory that the engines use until they are dropped.
     engines: Vec<Engine>,
-    pub(crate) hosts: Hosts,
+    pub hosts: Hosts,
 }
 
-impl Bed {
+impl EngineBed {
     /// Hosts with a running Docker engine each, and no node yet. Nothing where this machine does not allow it.
-    pub(crate) fn new(count: usize) -> Option<Self> {
+    pub fn new(count: usize) -> Option<Self> {
         Self::with(&vec![Setup::default(); count])
     }
 
     /// The same, with a setup for each host.
-    pub(crate) fn with(setups: &[Setup]) -> Option<Self> {
+    pub fn with(setups: &[Setup]) -> Option<Self> {
         programs::find(&["busybox", "containerd", "docker", "dockerd", "findmnt", "iptables", "runc", "unshare"])?;
         if setups.iter().any(|setup| setup.product == Product::Podman) {
             programs::find(&["podman"])?;
@@ -62,7 +60,7 @@ impl Bed {
     }
 
     /// Three hosts with Docker, on which a cluster runs; see [`Self::start_fleet`].
-    pub(crate) fn fleet() -> Option<Self> {
+    pub fn fleet() -> Option<Self> {
         let mut bed = Self::new(NAMES.len())?;
         bed.start_fleet();
         Some(bed)
@@ -70,12 +68,10 @@ impl Bed {
 
     /// Starts a node on each host, and waits until all are alive. Host 0 is the control node, all are relays, and
     /// [`node_name`] has their names.
-    pub(crate) fn start_fleet(&mut self) {
+    pub fn start_fleet(&mut self) {
         self.hosts.init_cluster();
         for host in 1..self.engines.len() {
-            let join = Hosts::join(&self.hosts.token("relay"), &node_name(host));
-            self.hosts.say(host, &format!("{join} --advertise {}", self.hosts.address(host))).done();
-            self.hosts.start(host);
+            self.hosts.join_as(host, &node_name(host), "relay");
         }
         let alive = |list: &Value| list["nodes"].as_array().unwrap().iter().filter(|it| it["alive"] == true).count();
         self.hosts.until(0, "node list", |list| alive(list) == self.engines.len());
@@ -83,7 +79,7 @@ impl Bed {
 
     /// Has the host's node run workloads on the host's engine, from its next start on. `more` continues the table
     /// `[workload]`, and may begin other tables.
-    pub(crate) fn configure(&self, host: usize, more: &str) {
+    pub fn configure(&self, host: usize, more: &str) {
         let engine = self.engine(host);
         let mut text = "[workload]\nrun = \"on\"\n".to_owned();
         if engine.product() != Product::None {
@@ -95,18 +91,18 @@ impl Bed {
         self.hosts.configure(host, &(text + more));
     }
 
-    pub(crate) fn engine(&self, host: usize) -> &Engine {
+    pub fn engine(&self, host: usize) -> &Engine {
         &self.engines[host]
     }
 
     /// The host of the node with this name.
     #[track_caller]
-    pub(crate) fn host_of(&self, node: &str) -> usize {
+    pub fn host_of(&self, node: &str) -> usize {
         (0..self.engines.len()).find(|host| node_name(*host) == node).unwrap_or_else(|| panic!("no host is {node:?}"))
     }
 
     /// Does something for all hosts at once.
-    pub(crate) fn each(&self, work: impl Fn(&Engine) + Sync) {
+    pub fn each(&self, work: impl Fn(&Engine) + Sync) {
         thread::scope(|scope| {
             for engine in &self.engines {
                 scope.spawn(|| work(engine));
@@ -115,7 +111,7 @@ impl Bed {
     }
 
     /// Puts an image into every engine.
-    pub(crate) fn load(&self, image: &Image) {
+    pub fn load(&self, image: &Image) {
         self.each(|engine| {
             if engine.product() != Product::None {
                 engine.load(image);
@@ -124,12 +120,12 @@ impl Bed {
     }
 
     /// Pulls the host's cable, or plugs it in again.
-    pub(crate) fn plug(&self, host: usize, is_plugged: bool) {
+    pub fn plug(&self, host: usize, is_plugged: bool) {
         self.hosts.networks().plug(host, is_plugged);
     }
 
     /// The host loses power: it falls silent, and its node, keepers, engine and containers end. Its disk stays.
-    pub(crate) fn power_off(&mut self, host: usize) {
+    pub fn power_off(&mut self, host: usize) {
         self.plug(host, false);
         self.engine(host).power_off();
         if let Some(mut node) = self.hosts.nodes[host].take() {
@@ -138,13 +134,13 @@ impl Bed {
     }
 
     /// Boots the host, with an empty `/run`, and starts its engine. `hosts.start(host)` starts its node.
-    pub(crate) fn power_on(&self, host: usize) {
+    pub fn power_on(&self, host: usize) {
         self.engine(host).boot();
         self.plug(host, true);
     }
 
     /// A loss of power, after which the engine and then the node start again.
-    pub(crate) fn reboot(&mut self, host: usize) {
+    pub fn reboot(&mut self, host: usize) {
         self.power_off(host);
         self.power_on(host);
         self.hosts.start(host);
@@ -152,7 +148,7 @@ impl Bed {
 
     /// Waits for a condition. A failure shows the ends of the logs of all nodes and engines.
     #[track_caller]
-    pub(crate) fn eventually(&self, what: &str, mut holds: impl FnMut() -> bool) {
+    pub fn eventually(&self, what: &str, mut holds: impl FnMut() -> bool) {
         let deadline = Instant::now() + 2 * PATIENCE;
         while !holds() {
             assert!(Instant::now() < deadline, "waited in vain until {what}\n{}", self.logs());
@@ -161,7 +157,7 @@ impl Bed {
     }
 
     /// The ends of the logs of all nodes and engines.
-    pub(crate) fn logs(&self) -> String {
+    pub fn logs(&self) -> String {
         let of_host = |host| {
             let (node, engine) = (last_lines(&self.hosts.log(host), 30), last_lines(&self.engine(host).log(), 8));
             format!("== node of host {host}\n{node}\n== engine of host {host}\n{engine}\n")
@@ -190,7 +186,7 @@ impl Bed {
     }
 }
 
-impl Drop for Bed {
+impl Drop for EngineBed {
     fn drop(&mut self) {
         if let Ok(minutes) = env::var("POSTROAD_KEEP_BED") {
             match minutes.parse::<u32>() {
@@ -202,7 +198,7 @@ impl Drop for Bed {
 }
 
 /// The name of a host's node: `ams-1`, `fra-1`, `par-1`, then `host-3` and so on.
-pub(crate) fn node_name(host: usize) -> String {
+pub fn node_name(host: usize) -> String {
     NAMES.get(host).map_or_else(|| format!("host-{host}"), |name| (*name).to_owned())
 }
 

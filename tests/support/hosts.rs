@@ -9,7 +9,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use postroad::demo::child::worker_of;
 use rustix::{
     event::{PollFd, PollFlags, poll},
     process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open},
@@ -18,46 +17,45 @@ use serde_json::Value;
 
 use super::{
     networks::{Namespaces, Networks},
+    paths,
     ports::free_ports,
+    process::worker_of,
     skip::skip,
 };
 
 /// The timeout of everything, even on a loaded machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(40);
-
-/// The program under test.
-pub(crate) const THIS_PROGRAM: &str = env!("CARGO_BIN_EXE_postroad");
+pub const PATIENCE: Duration = Duration::from_secs(40);
 
 /// Hosts of one cluster, and their processes, which stop when this is dropped.
-pub(crate) struct Hosts {
+pub struct Hosts {
     directory: tempfile::TempDir,
     networks: Option<Namespaces>,
     /// The addresses that nodes use in place of their hosts' usual ones.
-    pub(crate) ips: Vec<IpAddr>,
+    pub ips: Vec<IpAddr>,
     /// The program that is installed on each host.
-    pub(crate) programs: Vec<PathBuf>,
+    pub programs: Vec<PathBuf>,
     /// For each host a program that runs its arguments there, if a host is more than its network.
-    pub(crate) launchers: Vec<PathBuf>,
-    pub(crate) ports: Vec<u16>,
-    pub(crate) nodes: Vec<Option<Child>>,
+    pub launchers: Vec<PathBuf>,
+    pub ports: Vec<u16>,
+    pub nodes: Vec<Option<Child>>,
 }
 
 #[derive(Debug)]
-pub(crate) struct CommandOutput {
-    pub(crate) exit: i32,
-    pub(crate) json: Value,
-    pub(crate) text: String,
+pub struct CommandOutput {
+    pub exit: i32,
+    pub json: Value,
+    pub text: String,
 }
 
 impl CommandOutput {
     #[track_caller]
-    pub(crate) fn done(self) -> Value {
+    pub fn done(self) -> Value {
         assert_eq!(self.exit, 0, "{} {}", self.json, self.text);
         self.json["data"].clone()
     }
 
     #[track_caller]
-    pub(crate) fn failed(self, exit: i32, code: &str) -> String {
+    pub fn failed(self, exit: i32, code: &str) -> String {
         let found = self.json["error"]["code"].as_str().unwrap_or_default().to_owned();
         assert_eq!((self.exit, found.as_str()), (exit, code), "{} {}", self.json, self.text);
         format!("{} {}", self.json["error"]["message"], self.json["error"]["hint"])
@@ -65,18 +63,18 @@ impl CommandOutput {
 }
 
 /// A command that has not ended yet.
-pub(crate) struct RunningCommand {
+pub struct RunningCommand {
     child: Child,
     errors: tempfile::NamedTempFile,
 }
 
 impl RunningCommand {
     /// What it has written to standard error so far.
-    pub(crate) fn progress(&self) -> String {
+    pub fn progress(&self) -> String {
         fs::read_to_string(self.errors.path()).unwrap()
     }
 
-    pub(crate) fn end(self) -> CommandOutput {
+    pub fn end(self) -> CommandOutput {
         let output = self.child.wait_with_output().unwrap();
         let text = fs::read_to_string(self.errors.path()).unwrap() + &String::from_utf8_lossy(&output.stdout);
         let json = serde_json::from_slice(&output.stdout).unwrap_or(Value::Null);
@@ -85,38 +83,38 @@ impl RunningCommand {
 }
 
 impl Hosts {
-    pub(crate) fn new(count: usize) -> Self {
+    pub fn new(count: usize) -> Self {
         let ports = free_ports(count);
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join("passphrase"), "four random words\n").unwrap();
         fs::write(directory.path().join("postroad.toml"), "").unwrap();
-        let programs = vec![THIS_PROGRAM.into(); count];
+        let programs = vec![paths::program().into(); count];
         let nodes = (0..count).map(|_| None).collect();
         Self { directory, networks: None, ips: Vec::new(), programs, launchers: Vec::new(), ports, nodes }
     }
 
     /// Hosts with a network each; nothing where this process may not make any.
-    pub(crate) fn apart(count: usize) -> Option<Self> {
+    pub fn apart(count: usize) -> Option<Self> {
         let mut hosts = Self::new(count);
         hosts.networks = Some(Networks::make(count)?);
         hosts.ports = vec![9_443; count];
         Some(hosts)
     }
 
-    pub(crate) fn networks(&self) -> Networks {
+    pub fn networks(&self) -> Networks {
         self.networks.as_ref().expect("the hosts are apart").networks
     }
 
-    pub(crate) fn path(&self, name: &str) -> PathBuf {
+    pub fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }
 
     /// Gives a host a configuration of its own.
-    pub(crate) fn configure(&self, host: usize, text: &str) {
+    pub fn configure(&self, host: usize, text: &str) {
         fs::write(self.path(&format!("postroad-{host}.toml")), text).unwrap();
     }
 
-    pub(crate) fn address(&self, host: usize) -> String {
+    pub fn address(&self, host: usize) -> String {
         SocketAddr::new(self.ip(host), self.ports[host]).to_string()
     }
 
@@ -126,7 +124,7 @@ impl Hosts {
     }
 
     /// The program on one host, with nothing of this machine's environment.
-    pub(crate) fn command(&self, host: usize, arguments: &[&str]) -> Command {
+    pub fn command(&self, host: usize, arguments: &[&str]) -> Command {
         let program = self.programs[host].to_str().unwrap();
         let mut command = match self.launchers.get(host) {
             Some(launcher) => {
@@ -151,7 +149,7 @@ impl Hosts {
     }
 
     /// Runs a command on a host. Variables before it are for it alone, as in a shell.
-    pub(crate) fn say(&self, host: usize, line: &str) -> CommandOutput {
+    pub fn say(&self, host: usize, line: &str) -> CommandOutput {
         let is_variable = |word: &&str| word.starts_with("POSTROAD_");
         let (variables, words): (Vec<&str>, Vec<&str>) = line.split_whitespace().partition(is_variable);
         let arguments: Vec<&str> = ["--json"].into_iter().chain(words).collect();
@@ -164,7 +162,7 @@ impl Hosts {
     }
 
     /// Starts a command on a host, and does not wait for it. The line must make it end, as by `--timeout`.
-    pub(crate) fn begin(&self, host: usize, line: &str) -> RunningCommand {
+    pub fn begin(&self, host: usize, line: &str) -> RunningCommand {
         let arguments: Vec<&str> = ["--json"].into_iter().chain(line.split_whitespace()).collect();
         let errors = tempfile::NamedTempFile::new().unwrap();
         let mut command = self.command(host, &arguments);
@@ -175,7 +173,7 @@ impl Hosts {
     /// Repeats the command until it answers and its output satisfies `wanted`. A status of a cluster with a problem is
     /// an answer too.
     #[track_caller]
-    pub(crate) fn until(&self, host: usize, line: &str, wanted: impl Fn(&Value) -> bool) -> Value {
+    pub fn until(&self, host: usize, line: &str, wanted: impl Fn(&Value) -> bool) -> Value {
         let deadline = Instant::now() + PATIENCE;
         loop {
             let said = self.say(host, line);
@@ -187,18 +185,18 @@ impl Hosts {
         }
     }
 
-    pub(crate) fn log(&self, host: usize) -> String {
+    pub fn log(&self, host: usize) -> String {
         fs::read_to_string(self.path(&format!("log-{host}"))).unwrap_or_default()
     }
 
-    pub(crate) fn start(&mut self, host: usize) {
+    pub fn start(&mut self, host: usize) {
         let command = self.command(host, &["node"]);
         self.run(host, command);
     }
 
     /// Starts a node whose clocks that count from the host's boot are ahead, as after so long a stop. False if this
     /// machine does not allow that.
-    pub(crate) fn start_after(&mut self, host: usize, off: Duration) -> bool {
+    pub fn start_after(&mut self, host: usize, off: Duration) -> bool {
         const UNSHARE: &str = "/usr/bin/unshare";
         let seconds = off.as_secs().to_string();
         let shift = ["--time", "--boottime", &seconds, "--monotonic", &seconds];
@@ -216,31 +214,31 @@ impl Hosts {
     }
 
     /// Starts a node by a command of its own.
-    pub(crate) fn run(&mut self, host: usize, mut command: Command) {
+    pub fn run(&mut self, host: usize, mut command: Command) {
         let log = fs::OpenOptions::new().create(true).append(true).open(self.path(&format!("log-{host}"))).unwrap();
         let child = command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
         self.nodes[host] = Some(child);
         self.until(host, "status", |_| true);
     }
 
-    pub(crate) fn supervisor(&self, host: usize) -> Pid {
+    pub fn supervisor(&self, host: usize) -> Pid {
         Pid::from_child(self.nodes[host].as_ref().unwrap())
     }
 
     /// The process that does the node's work now.
     #[track_caller]
-    pub(crate) fn worker(&self, host: usize) -> Pid {
+    pub fn worker(&self, host: usize) -> Pid {
         let worker = worker_of(self.nodes[host].as_ref().unwrap().id());
         Pid::from_raw(worker.unwrap_or_else(|| panic!("no worker: {}", self.log(host))).cast_signed()).unwrap()
     }
 
     /// Sends a signal to the supervisor, and waits until both processes have ended.
-    pub(crate) fn signal(&mut self, host: usize, signal: Signal) -> Option<i32> {
+    pub fn signal(&mut self, host: usize, signal: Signal) -> Option<i32> {
         end(&mut self.nodes[host].take().unwrap(), signal)
     }
 
     /// Creates the cluster on host 0 and runs it.
-    pub(crate) fn init_cluster(&mut self) {
+    pub fn init_cluster(&mut self) {
         let (authority, passphrase) = (self.path("authority"), self.path("passphrase"));
         let line = format!(
             "init harbour --name ams-1 --advertise {} --authority {} --passphrase-file {}",
@@ -255,12 +253,12 @@ impl Hosts {
     }
 
     /// The command that joins a host by a token, from the token's JSON.
-    pub(crate) fn join(token: &Value, name: &str) -> String {
+    pub fn join(token: &Value, name: &str) -> String {
         format!("join {} --name {name}", Self::invitation(token))
     }
 
     /// What `join` needs of a token.
-    pub(crate) fn invitation(token: &Value) -> String {
+    pub fn invitation(token: &Value) -> String {
         let text = |key: &str| token[key].as_str().unwrap().to_owned();
         let seeds: Vec<String> = token["seeds"]
             .as_array()
@@ -272,21 +270,26 @@ impl Hosts {
         format!("{seeds} --fingerprint {fingerprint} --token {token}")
     }
 
-    /// Joins a host as a control node, which is not promoted yet, and starts it.
-    pub(crate) fn join_control(&mut self, host: usize, name: &str) {
-        let line = format!("{} --advertise {}", Self::join(&self.token("control"), name), self.address(host));
-        self.say(host, &line).done();
+    /// Joins a host in this role, and starts it. All but a plain node advertise their address.
+    pub fn join_as(&mut self, host: usize, name: &str, role: &str) {
+        let advertise = if role == "node" { String::new() } else { format!("--advertise {}", self.address(host)) };
+        self.say(host, &format!("{} {advertise}", Self::join(&self.token(role), name))).done();
         self.start(host);
     }
 
+    /// Joins a host as a control node, which is not promoted yet, and starts it.
+    pub fn join_control(&mut self, host: usize, name: &str) {
+        self.join_as(host, name, "control");
+    }
+
     /// Gives a control node its vote, on its own host.
-    pub(crate) fn promote(&self, host: usize, name: &str) -> CommandOutput {
+    pub fn promote(&self, host: usize, name: &str) -> CommandOutput {
         let (authority, passphrase) = (self.path("authority"), self.path("passphrase"));
         let (authority, passphrase) = (authority.display(), passphrase.display());
         self.say(host, &format!("control promote {name} --authority {authority} --passphrase-file {passphrase}"))
     }
 
-    pub(crate) fn token(&self, role: &str) -> Value {
+    pub fn token(&self, role: &str) -> Value {
         self.until(0, &format!("token create --role {role}"), |_| true)
     }
 }

@@ -17,10 +17,10 @@ use super::{
 };
 
 /// The balancer's source address, the only one from which the servers read headers.
-pub(crate) const BALANCER: &str = "127.0.0.9";
+pub const BALANCER: &str = "127.0.0.9";
 
 /// A primary and its replicas; the servers stop when it is dropped.
-pub(crate) struct Mariadb {
+pub struct Mariadb {
     home: Home,
     ports: Vec<u16>,
     servers: Vec<Option<Child>>,
@@ -29,7 +29,7 @@ pub(crate) struct Mariadb {
 impl Mariadb {
     /// A primary `1` with `replicas`, `2` and so on; none where MariaDB is not installed.
     #[track_caller]
-    pub(crate) fn start(replicas: usize) -> Option<Self> {
+    pub fn start(replicas: usize) -> Option<Self> {
         let mut cluster = Self::installed(1 + replicas)?;
         for node in 0..=replicas {
             cluster.launch(node, &[]);
@@ -43,7 +43,7 @@ impl Mariadb {
 
     /// The data directories of so many servers, none of which runs yet.
     #[track_caller]
-    pub(crate) fn installed(count: usize) -> Option<Self> {
+    pub fn installed(count: usize) -> Option<Self> {
         programs::find(&["mariadbd", "mariadb-install-db", "mariadb", "openssl"])?;
         let servers = (0..count).map(|_| None).collect();
         let cluster = Self { home: Home::new("mysql"), ports: free_ports(count), servers };
@@ -55,20 +55,20 @@ impl Mariadb {
     }
 
     /// What a server has logged since its start.
-    pub(crate) fn log(&self, node: usize) -> String {
+    pub fn log(&self, node: usize) -> String {
         fs::read_to_string(self.path(&format!("{node}.log"))).unwrap_or_default()
     }
 
-    pub(crate) fn path(&self, name: &str) -> PathBuf {
+    pub fn path(&self, name: &str) -> PathBuf {
         self.home.path(name)
     }
 
-    pub(crate) fn port(&self, node: usize) -> u16 {
+    pub fn port(&self, node: usize) -> u16 {
         self.ports[node]
     }
 
     /// The lines of `[nodes]`.
-    pub(crate) fn lines(&self) -> String {
+    pub fn lines(&self) -> String {
         let lines = self.ports.iter().enumerate().map(|(node, port)| format!("{} = \"127.0.0.1:{port}\"", node + 1));
         lines.collect::<Vec<_>>().join("\n")
     }
@@ -97,7 +97,7 @@ impl Mariadb {
     }
 
     /// Starts the server of a node and waits until it answers. `options` override the usual ones.
-    pub(crate) fn launch(&mut self, node: usize, options: &[&str]) {
+    pub fn launch(&mut self, node: usize, options: &[&str]) {
         let mut server = self.program("mariadbd");
         server.arg("--no-defaults").args(self.directories(node));
         for (option, name) in [("socket", format!("{node}.sock")), ("ssl-ca", "ca.pem".into())] {
@@ -122,7 +122,7 @@ impl Mariadb {
         });
     }
 
-    pub(crate) fn accounts(&self) {
+    pub fn accounts(&self) {
         self.ask(0, &format!("CREATE USER monitor@'{BALANCER}' IDENTIFIED BY '{MONITOR_PASSWORD}'"));
         self.ask(0, &format!("GRANT PROCESS, REPLICATION CLIENT ON *.* TO monitor@'{BALANCER}'"));
         // For the client's own address: the balancer's would be refused.
@@ -137,7 +137,7 @@ impl Mariadb {
         self.ask(0, "CREATE DATABASE shop; GRANT ALL ON shop.* TO application@'127.0.0.1'");
     }
 
-    pub(crate) fn follow(&self, node: usize) {
+    pub fn follow(&self, node: usize) {
         let primary = self.port(0);
         self.ask(
             node,
@@ -152,14 +152,14 @@ impl Mariadb {
 
     /// A node's answer to its administrator.
     #[track_caller]
-    pub(crate) fn ask(&self, node: usize, query: &str) -> String {
+    pub fn ask(&self, node: usize, query: &str) -> String {
         let output = client(self.port(node), "root", "", &[], query);
         assert!(output.status.success(), "{query}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).unwrap().trim().to_owned()
     }
 
     /// Stops a server cleanly.
-    pub(crate) fn stop(&mut self, node: usize) {
+    pub fn stop(&mut self, node: usize) {
         if let Some(mut server) = self.servers[node].take() {
             let _ = kill_process(Pid::from_raw(server.id().cast_signed()).unwrap(), Signal::TERM);
             until("a server's end", || server.try_wait().unwrap());
@@ -168,7 +168,7 @@ impl Mariadb {
 }
 
 /// The `mariadb` client, as a person uses it.
-pub(crate) fn client(port: u16, user: &str, password: &str, more: &[&str], query: &str) -> Output {
+pub fn client(port: u16, user: &str, password: &str, more: &[&str], query: &str) -> Output {
     let mut client = Command::new("mariadb");
     client.env_clear().env("PATH", "/usr/bin:/bin").env("MYSQL_PWD", password).stdin(Stdio::null());
     client.args(["--no-defaults", "--host=127.0.0.1", "--batch", "--skip-column-names", "--connect-timeout=20"]);

@@ -1,18 +1,13 @@
 //! Relays, publishers and viewers of Media over QUIC that others wrote. `pip` installs them once, beside the build.
 
-use std::{
-    env, fs,
-    path::{Path, PathBuf},
-    process::Command,
-    sync::OnceLock,
-};
+use std::{env, fs, path::PathBuf, process::Command, sync::OnceLock};
 
-use super::skip::skip;
+use super::{paths, skip::skip};
 
 const PACKAGES: [&str; 3] = ["aiomoqt==0.13.3", "moq-rs==0.5.1", "moq-ffi==0.4.18"];
 
 /// A Python that has them, or `None` with a printed reason. With `POSTROAD_REQUIRE_ALL=1` that fails.
-pub(crate) fn python() -> Option<PathBuf> {
+pub fn python() -> Option<PathBuf> {
     static INSTALLED: OnceLock<Result<PathBuf, String>> = OnceLock::new();
     let installed = INSTALLED.get_or_init(install).clone();
     if let Err(reason) = &installed {
@@ -22,7 +17,7 @@ pub(crate) fn python() -> Option<PathBuf> {
 }
 
 fn install() -> Result<PathBuf, String> {
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("media-peers");
+    let folder = paths::cache().join("media-peers");
     let (python, installed) = (folder.join("bin/python"), folder.join("installed"));
     // Tests may be processes of their own.
     let lock = fs::File::create(folder.with_extension("lock")).map_err(|error| error.to_string())?;

@@ -17,41 +17,41 @@ use postroad_cluster::balancer::proxy_header::{Header, Parser};
 
 /// What the node reports of itself.
 #[derive(Clone, Debug)]
-pub(crate) struct Says {
-    pub(crate) id: String,
-    pub(crate) epoch: u64,
-    pub(crate) role: String,
+pub struct Says {
+    pub id: String,
+    pub epoch: u64,
+    pub role: String,
     /// The ids of the nodes that stream from it.
-    pub(crate) replicas: String,
+    pub replicas: String,
     /// The version of MySQL that it imitates; none is the custom engine.
-    pub(crate) mysql: Option<&'static str>,
+    pub mysql: Option<&'static str>,
     /// Who gets the connections of clients in place of the application.
-    pub(crate) taker: Option<Sender<TcpStream>>,
+    pub taker: Option<Sender<TcpStream>>,
 }
 
 /// A node; its listener stops when it is dropped.
-pub(crate) struct MysqlNode {
-    pub(crate) address: SocketAddr,
-    pub(crate) says: Arc<Mutex<Says>>,
+pub struct MysqlNode {
+    pub address: SocketAddr,
+    pub says: Arc<Mutex<Says>>,
     ended: Arc<AtomicBool>,
 }
 
 /// Connections from this address are probes, if a proxy with text headers is in between.
-pub(crate) const PROBES_FROM: &str = "127.0.0.9";
+pub const PROBES_FROM: &str = "127.0.0.9";
 
 /// The probe that these nodes answer, for the configuration.
-pub(crate) const CUSTOM: &str = "[custom]\n\
+pub const CUSTOM: &str = "[custom]\n\
     query = \"SELECT @@cluster_node_id AS id, @@cluster_epoch AS term, @@cluster_role AS part\"\n\
     identity = \"id\"\nepoch = \"term\"\nrole = \"part\"\nreplicas = \"replicas\"\nposition = \"position\"\n";
 
 impl MysqlNode {
     /// Starts a node on a free port.
-    pub(crate) fn start(id: &str, role: &str, replicas: &str) -> Self {
+    pub fn start(id: &str, role: &str, replicas: &str) -> Self {
         Self::start_as(None, id, role, replicas)
     }
 
     /// Starts one that answers like MySQL of that version, and refuses statements that it does not know.
-    pub(crate) fn start_as(mysql: Option<&'static str>, id: &str, role: &str, replicas: &str) -> Self {
+    pub fn start_as(mysql: Option<&'static str>, id: &str, role: &str, replicas: &str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let says = Says {
@@ -78,12 +78,12 @@ impl MysqlNode {
     }
 
     /// The line of `[nodes]`.
-    pub(crate) fn line(&self) -> String {
+    pub fn line(&self) -> String {
         format!("{} = \"{}\"\n", self.says.lock().unwrap().id, self.address)
     }
 
     /// Stops listening; connections that are open, such as a probe's, stay.
-    pub(crate) fn close_door(&self) {
+    pub fn close_door(&self) {
         self.ended.store(true, Ordering::Relaxed);
         // The listener checks it at the next connection.
         let _ = TcpStream::connect(self.address);

@@ -9,7 +9,7 @@ const INSIDE: &str = "POSTROAD_TEST_NAMESPACE";
 
 /// Whether this process has a new network namespace, whose loopback is up. If not, the current test has been run in one
 /// that has, or was skipped.
-pub(crate) fn enter() -> bool {
+pub fn enter() -> bool {
     let is_inside = env::var_os(INSIDE).is_some();
     if is_inside {
         run("ip link set lo up");
@@ -22,7 +22,7 @@ pub(crate) fn enter() -> bool {
 }
 
 /// Runs a program of the system.
-pub(crate) fn run(words: &str) {
+pub fn run(words: &str) {
     let mut words = words.split(' ');
     let mut command = Command::new(words.next().unwrap());
     assert!(command.args(words).status().unwrap().success(), "{command:?}");

@@ -20,8 +20,8 @@ use super::{
 
 const NAMES: [&str; 4] = ["ams-1", "fra-1", "web-1", "db-1"];
 /// The consumer and the target node of every link.
-pub(crate) const WEB: usize = 2;
-pub(crate) const DB: usize = 3;
+pub const WEB: usize = 2;
+pub const DB: usize = 3;
 
 /// `VERDICT` decides on the errors for packets that are too large. Redirects would lead the hosts around the router.
 const ROUTER: &str = "
@@ -46,13 +46,13 @@ ip route add fd97::/121 via fd97::fe
 ";
 
 #[derive(Clone, Copy)]
-pub(crate) struct Path {
-    pub(crate) is_ipv6: bool,
-    pub(crate) has_icmp: bool,
+pub struct Path {
+    pub is_ipv6: bool,
+    pub has_icmp: bool,
 }
 
-pub(crate) struct NarrowFleet {
-    pub(crate) hosts: Hosts,
+pub struct NarrowFleet {
+    pub hosts: Hosts,
 }
 
 fn run_in(namespace: &str, script: &str) -> String {
@@ -63,7 +63,7 @@ fn run_in(namespace: &str, script: &str) -> String {
 
 impl NarrowFleet {
     /// Makes the network, and starts no node yet. Returns nothing where this machine does not allow it.
-    pub(crate) fn new(path: Path) -> Option<Self> {
+    pub fn new(path: Path) -> Option<Self> {
         programs::find(&["nft", "ip"])?;
         let mut hosts = Hosts::apart(NAMES.len())?;
         let networks = hosts.networks();
@@ -76,7 +76,7 @@ impl NarrowFleet {
         Some(Self { hosts })
     }
 
-    pub(crate) fn start(&mut self) {
+    pub fn start(&mut self) {
         let hosts = &mut self.hosts;
         hosts.init_cluster();
         for (host, name) in NAMES.iter().enumerate().skip(1) {
@@ -91,7 +91,7 @@ impl NarrowFleet {
     }
 
     /// Links a port of loopback on [`WEB`] to the same one on [`DB`], and waits until both relays can carry it.
-    pub(crate) fn link(&self, port: u16) {
+    pub fn link(&self, port: u16) {
         let name = format!("port-{port}");
         self.hosts.say(0, &format!("link add {name} --from web-1=127.0.0.1:{port} --to db-1=127.0.0.1:{port}")).done();
         let has_two_paths = |circuit: &Value| [0, 1].iter().all(|at| circuit["channels"][at]["candidate"] == true);
@@ -106,7 +106,7 @@ impl NarrowFleet {
         }
     }
 
-    pub(crate) fn connect(&self, port: u16) -> TcpStream {
+    pub fn connect(&self, port: u16) -> TcpStream {
         let tcp = self.hosts.networks().on(WEB, move || TcpStream::connect(("127.0.0.1", port)).unwrap());
         tcp.set_read_timeout(Some(PATIENCE)).unwrap();
         tcp.set_write_timeout(Some(PATIENCE)).unwrap();
@@ -114,7 +114,7 @@ impl NarrowFleet {
     }
 
     /// Kills the relay whose circuit has the most flows.
-    pub(crate) fn kill_busiest_relay(&mut self) {
+    pub fn kill_busiest_relay(&mut self) {
         let status = self.hosts.until(WEB, "status", |_| true);
         let circuits = status["circuits"].as_array().unwrap();
         let busiest = circuits.iter().max_by_key(|circuit| circuit["flows"].as_u64().unwrap()).unwrap();
@@ -123,7 +123,7 @@ impl NarrowFleet {
     }
 
     /// One connection carries messages and transfers in both directions, before and after its relay is killed.
-    pub(crate) fn assert_link_survives_its_relay(&mut self) {
+    pub fn assert_link_survives_its_relay(&mut self) {
         const PORT: u16 = 7_000;
         let listener = self.hosts.networks().on(DB, || TcpListener::bind(("127.0.0.1", PORT)).unwrap());
         thread::spawn(move || {
@@ -146,7 +146,7 @@ impl NarrowFleet {
         assert_echoes(&tcp, 4 << 20);
     }
 
-    pub(crate) fn assert_every_packet_has_fitted(&self) {
+    pub fn assert_every_packet_has_fitted(&self) {
         let networks = self.hosts.networks();
         let counter = || run_in(&networks.name("bridge"), "nft list counter inet router oversized");
         assert!(counter().contains("packets 0 "), "{}", counter());

@@ -16,14 +16,14 @@ use super::skip::skip;
 
 /// The networks of one test's hosts.
 #[derive(Clone, Copy)]
-pub(crate) struct Networks {
+pub struct Networks {
     /// Tells them from those of the other tests in this process.
     number: u32,
 }
 
 /// Removes the networks when it is dropped.
-pub(crate) struct Namespaces {
-    pub(crate) networks: Networks,
+pub struct Namespaces {
+    pub networks: Networks,
     hosts: usize,
 }
 
@@ -35,7 +35,7 @@ fn ip(line: &str) {
 
 impl Networks {
     /// Makes them, or returns nothing where this process may not; with `POSTROAD_REQUIRE_ALL` that fails.
-    pub(crate) fn make(hosts: usize) -> Option<Namespaces> {
+    pub fn make(hosts: usize) -> Option<Namespaces> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         if !rustix::process::geteuid().is_root() {
             skip("network namespaces need root");
@@ -59,17 +59,17 @@ impl Networks {
     }
 
     /// The name of a host's namespace, or with `bridge` that of the switch.
-    pub(crate) fn name(self, host: impl std::fmt::Display) -> String {
+    pub fn name(self, host: impl std::fmt::Display) -> String {
         format!("postroad-{}-{}-{host}", std::process::id(), self.number)
     }
 
     /// The host's address.
-    pub(crate) fn address(host: usize) -> Ipv4Addr {
+    pub fn address(host: usize) -> Ipv4Addr {
         Ipv4Addr::new(10, 97, 0, 1 + host as u8)
     }
 
     /// Pulls the host's cable, or plugs it in again.
-    pub(crate) fn plug(self, host: usize, plugged: bool) {
+    pub fn plug(self, host: usize, plugged: bool) {
         ip(&format!("-n {} link set host{host} {}", self.name("bridge"), if plugged { "up" } else { "down" }));
     }
 
@@ -79,19 +79,19 @@ impl Networks {
     }
 
     /// A program that runs on a host.
-    pub(crate) fn command(self, host: usize, program: &str) -> Command {
+    pub fn command(self, host: usize, program: &str) -> Command {
         let mut command = Command::new("/usr/bin/nsenter");
         command.arg(format!("--net={}", self.file(host))).arg(program);
         command
     }
 
     /// Has a host's firewall drop what comes from these hosts, and from no others.
-    pub(crate) fn block(self, host: usize, sources: &[usize]) {
+    pub fn block(self, host: usize, sources: &[usize]) {
         self.drop_input(host, sources.iter().map(|from| format!("ip saddr {}", Self::address(*from))));
     }
 
     /// Has a host's firewall let no UDP in, or everything.
-    pub(crate) fn block_udp(self, host: usize, is_blocked: bool) {
+    pub fn block_udp(self, host: usize, is_blocked: bool) {
         self.drop_input(host, is_blocked.then(|| "meta l4proto udp".to_owned()).into_iter());
     }
 
@@ -107,7 +107,7 @@ impl Networks {
     }
 
     /// Does something on a host. Sockets that it opens stay there.
-    pub(crate) fn on<T: Send + 'static>(self, host: usize, work: impl FnOnce() -> T + Send + 'static) -> T {
+    pub fn on<T: Send + 'static>(self, host: usize, work: impl FnOnce() -> T + Send + 'static) -> T {
         // A thread of its own: the others of this process stay where they are.
         let thread = std::thread::spawn(move || {
             let namespace = File::open(self.file(host)).unwrap();

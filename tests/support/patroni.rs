@@ -19,10 +19,10 @@ use super::{
 };
 
 /// Seconds that the leader lock outlives its holder's last renewal.
-pub(crate) const LOCK_SECONDS: u64 = 8;
+pub const LOCK_SECONDS: u64 = 8;
 
 /// The cluster; all its processes end when it is dropped.
-pub(crate) struct Patroni {
+pub struct Patroni {
     home: Home,
     programs: Vec<PathBuf>,
     etcd: Option<Child>,
@@ -30,7 +30,7 @@ pub(crate) struct Patroni {
     /// The ports of etcd, PostgreSQL and the REST API.
     etcd_port: u16,
     postgres: u16,
-    pub(crate) rest: u16,
+    pub rest: u16,
     /// Whether the REST API has TLS, and `db-2` the tag `noloadbalance`.
     is_special: bool,
 }
@@ -38,13 +38,13 @@ pub(crate) struct Patroni {
 impl Patroni {
     /// Starts one whose members `db-1` and `db-2` stream; none where a program is not installed.
     #[track_caller]
-    pub(crate) fn start() -> Option<Self> {
+    pub fn start() -> Option<Self> {
         Self::start_with(false)
     }
 
     /// The same. If it `is_special`, the REST API has TLS from the authority in `ca.pem`, and `db-2` the tag `noloadbalance`.
     #[track_caller]
-    pub(crate) fn start_with(is_special: bool) -> Option<Self> {
+    pub fn start_with(is_special: bool) -> Option<Self> {
         let programs = programs::find(&["etcd", "patroni", "pg_controldata", "psql", "openssl"])?;
         let ports = free_ports(4);
         let mut cluster = Self {
@@ -92,7 +92,7 @@ impl Patroni {
         Some(cluster)
     }
 
-    pub(crate) fn path(&self, name: &str) -> PathBuf {
+    pub fn path(&self, name: &str) -> PathBuf {
         self.home.path(name)
     }
 
@@ -101,7 +101,7 @@ impl Patroni {
     }
 
     /// `host:port` of a member's database.
-    pub(crate) fn address(&self, member: usize) -> String {
+    pub fn address(&self, member: usize) -> String {
         format!("{}:{}", Self::host(member), self.postgres)
     }
 
@@ -150,7 +150,7 @@ impl Patroni {
     }
 
     /// The status of a member's answer; none if it does not answer.
-    pub(crate) fn ask(&self, member: usize, method: &str, path: &str, body: &str) -> Option<u16> {
+    pub fn ask(&self, member: usize, method: &str, path: &str, body: &str) -> Option<u16> {
         let mut stream = TcpStream::connect((Self::host(member).as_str(), self.rest)).ok()?;
         stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
         let length = body.len();
@@ -162,7 +162,7 @@ impl Patroni {
 
     /// A database's answer to its administrator.
     #[track_caller]
-    pub(crate) fn query(&self, member: usize, query: &str) -> String {
+    pub fn query(&self, member: usize, query: &str) -> String {
         let to = format!("host={} port={} user=admin dbname=postgres", Self::host(member), self.postgres);
         let mut psql = Command::new(&self.programs[3]);
         psql.env_clear().env("PGCONNECT_TIMEOUT", "5").stdin(Stdio::null());
@@ -172,7 +172,7 @@ impl Patroni {
     }
 
     /// Creates the accounts of the balancer and the application.
-    pub(crate) fn make_accounts(&self) {
+    pub fn make_accounts(&self) {
         self.query(0, &format!("CREATE ROLE monitor LOGIN PASSWORD '{MONITOR_PASSWORD}' IN ROLE pg_monitor"));
         self.query(0, &format!("CREATE ROLE application LOGIN PASSWORD '{APPLICATION_PASSWORD}'"));
         self.query(0, "CREATE TABLE orders (id int PRIMARY KEY)");
@@ -180,13 +180,13 @@ impl Patroni {
     }
 
     /// Kills a member's Patroni. Its database lives on.
-    pub(crate) fn kill_agent(&mut self, member: usize) {
+    pub fn kill_agent(&mut self, member: usize) {
         let mut agent = self.members[member].take().unwrap();
         agent.kill().unwrap();
         agent.wait().unwrap();
     }
 
-    pub(crate) fn log(&self, member: usize) -> String {
+    pub fn log(&self, member: usize) -> String {
         fs::read_to_string(self.path(&format!("{member}.log"))).unwrap_or_default()
     }
 }

@@ -15,7 +15,7 @@ const PORTS: Range<u16> = 10_000..20_000;
 const BLOCK: u16 = 200;
 
 /// A loopback port, for TCP and UDP, that no other test on this machine gets.
-pub(crate) fn free_port() -> u16 {
+pub fn free_port() -> u16 {
     static TAKEN: Mutex<(Vec<File>, Range<u16>)> = Mutex::new((Vec::new(), 0..0));
     let (locks, left) = &mut *TAKEN.lock().unwrap();
     loop {
@@ -28,11 +28,11 @@ pub(crate) fn free_port() -> u16 {
     }
 }
 
-pub(crate) fn free_ports(count: usize) -> Vec<u16> {
+pub fn free_ports(count: usize) -> Vec<u16> {
     (0..count).map(|_| free_port()).collect()
 }
 
-pub(crate) fn free_address() -> SocketAddr {
+pub fn free_address() -> SocketAddr {
     (Ipv4Addr::LOCALHOST, free_port()).into()
 }
 

@@ -20,7 +20,7 @@ use super::{
 const PROGRAMS: [&str; 5] = ["initdb", "postgres", "pg_basebackup", "psql", "openssl"];
 
 /// A cluster; its servers stop when it is dropped.
-pub(crate) struct Cluster {
+pub struct PostgresCluster {
     home: Home,
     /// Where each of [`PROGRAMS`] is.
     programs: Vec<PathBuf>,
@@ -73,16 +73,16 @@ impl Drop for NetworkNamespace {
     }
 }
 
-impl Cluster {
+impl PostgresCluster {
     /// A primary `db-1` with `standbys` that stream from it, `db-2` and so on; none where PostgreSQL is not installed.
     #[track_caller]
-    pub(crate) fn start(standbys: usize, tls: bool) -> Option<Self> {
+    pub fn start(standbys: usize, tls: bool) -> Option<Self> {
         Self::make(standbys, tls, false)
     }
 
-    /// The same without standbys, in a separate network that [`Cluster::cut`] cuts off.
+    /// The same without standbys, in a separate network that [`PostgresCluster::cut`] cuts off.
     #[track_caller]
-    pub(crate) fn start_apart() -> Option<Self> {
+    pub fn start_apart() -> Option<Self> {
         if !rustix::process::geteuid().is_root() {
             skip("network namespaces need root");
             return None;
@@ -107,25 +107,25 @@ impl Cluster {
         Some(cluster)
     }
 
-    pub(crate) fn path(&self, name: &str) -> PathBuf {
+    pub fn path(&self, name: &str) -> PathBuf {
         self.home.path(name)
     }
 
-    pub(crate) fn data(&self, node: usize) -> PathBuf {
+    pub fn data(&self, node: usize) -> PathBuf {
         self.path(&format!("db-{}", node + 1))
     }
 
-    pub(crate) fn port(&self, node: usize) -> u16 {
+    pub fn port(&self, node: usize) -> u16 {
         self.nodes[node].port
     }
 
     /// `host:port` of a node.
-    pub(crate) fn address(&self, node: usize) -> String {
+    pub fn address(&self, node: usize) -> String {
         format!("{}:{}", self.nodes[node].host, self.port(node))
     }
 
     /// Cuts the network to a separate cluster, without any close, or restores it.
-    pub(crate) fn cut(&self, cut: bool) {
+    pub fn cut(&self, cut: bool) {
         let apart = self.namespace.as_ref().unwrap();
         apart.ip(&["link", "set", &apart.near, if cut { "down" } else { "up" }]);
     }
@@ -190,7 +190,7 @@ impl Cluster {
     }
 
     /// Starts the server of a node and waits until it answers.
-    pub(crate) fn launch(&mut self, node: usize) {
+    pub fn launch(&mut self, node: usize) {
         let mut server = self.program("postgres");
         if let (Some(apart), Some((user, group))) = (&self.namespace, self.home.user) {
             let (user, group) = (format!("--reuid={user}"), format!("--regid={group}"));
@@ -240,19 +240,19 @@ impl Cluster {
 
     /// A node's answer to its administrator.
     #[track_caller]
-    pub(crate) fn ask(&self, node: usize, query: &str) -> String {
+    pub fn ask(&self, node: usize, query: &str) -> String {
         let output = self.psql(node, query);
         assert!(output.status.success(), "db-{}: {query}: {}", node + 1, String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).unwrap().trim().to_owned()
     }
 
     /// Makes a standby a primary of the next timeline.
-    pub(crate) fn promote(&self, node: usize) {
+    pub fn promote(&self, node: usize) {
         assert_eq!(self.ask(node, "SELECT pg_promote(true, 60)"), "t");
     }
 
     /// Stops a server cleanly; its clients are disconnected.
-    pub(crate) fn stop(&mut self, node: usize) {
+    pub fn stop(&mut self, node: usize) {
         let Some(mut server) = self.nodes[node].server.take() else { return };
         signal(server.id(), Signal::INT);
         let ended = until("a server's end", || server.try_wait().unwrap());
@@ -260,7 +260,7 @@ impl Cluster {
     }
 
     /// Pauses or resumes the server and its processes: paused, it still accepts TCP, but answers nothing.
-    pub(crate) fn pause(&self, node: usize, pause: bool) {
+    pub fn pause(&self, node: usize, pause: bool) {
         let server = self.nodes[node].server.as_ref().unwrap().id();
         let which = if pause { Signal::STOP } else { Signal::CONT };
         if pause {
@@ -275,13 +275,13 @@ impl Cluster {
     }
 
     /// Pauses or resumes the server's first process alone: open sessions go on, and new ones get no answer.
-    pub(crate) fn pause_accepting(&self, node: usize, pause: bool) {
+    pub fn pause_accepting(&self, node: usize, pause: bool) {
         let server = self.nodes[node].server.as_ref().unwrap().id();
         signal(server, if pause { Signal::STOP } else { Signal::CONT });
     }
 
     /// The demoted primary comes back as a standby of `of`.
-    pub(crate) fn demote(&mut self, node: usize, of: usize) {
+    pub fn demote(&mut self, node: usize, of: usize) {
         self.stop(node);
         let primary = format!("primary_conninfo = 'host=127.0.0.1 port={} user=admin'\n", self.port(of));
         let file = self.data(node).join("postgresql.auto.conf");
@@ -293,7 +293,7 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
+impl Drop for PostgresCluster {
     fn drop(&mut self) {
         for node in &mut self.nodes {
             if let Some(mut server) = node.server.take() {

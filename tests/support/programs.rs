@@ -6,7 +6,7 @@ use super::skip::skip;
 
 /// Where each of `wanted` is, or `None` with a printed reason. With `POSTROAD_REQUIRE_ALL=1` a missing one fails.
 #[track_caller]
-pub(crate) fn find(wanted: &[&str]) -> Option<Vec<PathBuf>> {
+pub fn find(wanted: &[&str]) -> Option<Vec<PathBuf>> {
     let find = |name: &&str| {
         let found = locate(name);
         if found.is_none() {
@@ -22,4 +22,9 @@ fn locate(name: &str) -> Option<PathBuf> {
     // Debian keeps the server's own programs out of the path.
     let extra = ["/usr/lib/postgresql/15/bin", "/usr/sbin", "/sbin"].map(PathBuf::from);
     std::env::split_paths(&path).chain(extra).map(|directory| directory.join(name)).find(|path| path.is_file())
+}
+
+/// Whether a tool is installed; if everything is required, it must be.
+pub fn there(tool: &str) -> bool {
+    find(&[tool]).is_some()
 }

@@ -9,14 +9,14 @@ use std::{
 };
 
 /// The timeout of everything, even on a loaded machine.
-pub(crate) const PATIENCE: Duration = Duration::from_mins(1);
+pub const PATIENCE: Duration = Duration::from_mins(1);
 /// The monitoring account's password.
-pub(crate) const MONITOR_PASSWORD: &str = "watching";
-pub(crate) const APPLICATION_PASSWORD: &str = "working";
+pub const MONITOR_PASSWORD: &str = "watching";
+pub const APPLICATION_PASSWORD: &str = "working";
 
 /// Waits until `done` returns something.
 #[track_caller]
-pub(crate) fn until<T>(what: &str, mut done: impl FnMut() -> Option<T>) -> T {
+pub fn until<T>(what: &str, mut done: impl FnMut() -> Option<T>) -> T {
     let began = Instant::now();
     loop {
         if let Some(value) = done() {
@@ -28,15 +28,15 @@ pub(crate) fn until<T>(what: &str, mut done: impl FnMut() -> Option<T>) -> T {
 }
 
 /// The directory of a cluster of servers, which refuse to run as root.
-pub(crate) struct Home {
+pub struct Home {
     directory: tempfile::TempDir,
     /// The user that they run as, if the tests run as root.
-    pub(crate) user: Option<(u32, u32)>,
+    pub user: Option<(u32, u32)>,
 }
 
 impl Home {
     /// One for servers that run as the account `name`, which their Debian package creates.
-    pub(crate) fn new(name: &str) -> Self {
+    pub fn new(name: &str) -> Self {
         let directory = tempfile::Builder::new().prefix("postroad-servers").tempdir().unwrap();
         fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755)).unwrap();
         let user = rustix::process::geteuid().is_root().then(|| account(name));
@@ -45,16 +45,16 @@ impl Home {
         home
     }
 
-    pub(crate) fn directory(&self) -> &Path {
+    pub fn directory(&self) -> &Path {
         self.directory.path()
     }
 
-    pub(crate) fn path(&self, name: &str) -> PathBuf {
+    pub fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }
 
     /// Makes the servers the owner of a file.
-    pub(crate) fn own(&self, path: &Path) {
+    pub fn own(&self, path: &Path) {
         if let Some((user, group)) = self.user {
             std::os::unix::fs::chown(path, Some(user), Some(group)).unwrap();
         }

@@ -75,20 +75,20 @@ http.server.ThreadingHTTPServer.request_queue_size = 512
 http.server.ThreadingHTTPServer(('127.0.0.1', int(os.environ['PORT'])), Replica).serve_forever()
 ";
 
-pub(crate) struct Site {
-    pub(crate) hosts: Hosts,
-    pub(crate) plain: u16,
-    pub(crate) secure: u16,
+pub struct IngressSite {
+    pub hosts: Hosts,
+    pub plain: u16,
+    pub secure: u16,
 }
 
-impl Site {
+impl IngressSite {
     /// A node with these further lines in `[http]`.
-    pub(crate) fn start(settings: &str) -> Option<Self> {
+    pub fn start(settings: &str) -> Option<Self> {
         Self::start_on(Hosts::new(1), settings)
     }
 
     /// The same on the first of these hosts.
-    pub(crate) fn start_on(mut hosts: Hosts, settings: &str) -> Option<Self> {
+    pub fn start_on(mut hosts: Hosts, settings: &str) -> Option<Self> {
         programs::find(&["python3", "curl"])?;
         let (plain, secure) = (ports::free_port(), ports::free_port());
         let write = |name: &str, text: String, mode: u32| {
@@ -114,7 +114,7 @@ impl Site {
     }
 
     /// Adds a workload at these addresses, and waits until both ports lead to it. Returns the port of its replica.
-    pub(crate) fn add(&self, name: &str, addresses: &[&str]) -> u16 {
+    pub fn add(&self, name: &str, addresses: &[&str]) -> u16 {
         let (port, server) = (ports::free_port(), self.hosts.path("server"));
         let from = addresses.join(" --from ams-1=");
         let flags = format!("--port {port} --env PORT={port} --on ams-1 --mode available --from ams-1={from}");
@@ -131,7 +131,7 @@ impl Site {
     }
 
     /// A connection without TLS from 127.0.0.`source`, on which these bytes are sent.
-    pub(crate) fn send(&self, source: u8, bytes: impl AsRef<[u8]>) -> TcpStream {
+    pub fn send(&self, source: u8, bytes: impl AsRef<[u8]>) -> TcpStream {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         socket.bind(&SocketAddr::from(([127, 0, 0, source], 0)).into()).unwrap();
         socket.connect(&SocketAddr::from((Ipv4Addr::LOCALHOST, self.plain)).into()).unwrap();
@@ -142,7 +142,7 @@ impl Site {
     }
 
     /// A connection over HTTP/2 without TLS, whose client has sent a GET and read the head of the answer.
-    pub(crate) fn get_over_http2(&self, path: &str) -> TcpStream {
+    pub fn get_over_http2(&self, path: &str) -> TcpStream {
         const HEADERS: u8 = 1;
         // GET and http from the static table, then the host and the path as literals (RFC 7541).
         let fields = [&[0x82, 0x86, 0x01, 1, b'a', 0x04, path.len() as u8], path.as_bytes()].concat();
@@ -159,12 +159,12 @@ impl Site {
 
 /// An answer with its head.
 #[derive(Debug)]
-pub(crate) struct Answer(pub(crate) String);
+pub struct Answer(pub String);
 
 impl Answer {
     /// Reads an answer that has a `Content-Length`.
     #[track_caller]
-    pub(crate) fn read(tcp: &mut TcpStream) -> Self {
+    pub fn read(tcp: &mut TcpStream) -> Self {
         let (mut text, mut byte) = (String::new(), [0]);
         while !text.ends_with("\r\n\r\n") {
             assert!(tcp.read_exact(&mut byte).is_ok(), "the answer ends after {text:?}");
@@ -176,23 +176,23 @@ impl Answer {
     }
 
     /// The values of a header.
-    pub(crate) fn header(&self, name: &str) -> Vec<&str> {
+    pub fn header(&self, name: &str) -> Vec<&str> {
         let fields = self.0.lines().take_while(|line| !line.is_empty()).filter_map(|line| line.split_once(": "));
         fields.filter(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, value)| value).collect()
     }
 
     /// 0 if there is none.
-    pub(crate) fn status(&self) -> u16 {
+    pub fn status(&self) -> u16 {
         self.0.split_whitespace().nth(1).and_then(|status| status.parse().ok()).unwrap_or(0)
     }
 
     /// What the replica says that it was sent.
-    pub(crate) fn json(&self) -> Value {
+    pub fn json(&self) -> Value {
         self.0.lines().find_map(|line| serde_json::from_str(line).ok().filter(Value::is_object)).unwrap_or_default()
     }
 }
 
-pub(crate) fn curl(arguments: &[&str]) -> Answer {
+pub fn curl(arguments: &[&str]) -> Answer {
     let mut command = Command::new("curl");
     command.args(["--silent", "--include", "--insecure", "--path-as-is", "--noproxy", "*", "--max-time", "30"]);
     Answer(String::from_utf8(command.args(arguments).output().unwrap().stdout).unwrap())

@@ -6,23 +6,23 @@ use std::{
 };
 
 /// One line.
-pub(crate) struct Line {
+pub struct Line {
     /// From 1.
-    pub(crate) number: usize,
+    pub number: usize,
     /// As written.
-    pub(crate) raw: String,
+    pub raw: String,
     /// With comments and the content of texts replaced by spaces.
-    pub(crate) code: String,
+    pub code: String,
     /// Whether it belongs to a test.
-    pub(crate) test: bool,
+    pub test: bool,
 }
 
 /// One file, by its path from the workspace's root.
-pub(crate) struct Source {
+pub struct Source {
     /// With `/` between its parts.
-    pub(crate) path: String,
+    pub path: String,
     /// All lines.
-    pub(crate) lines: Vec<Line>,
+    pub lines: Vec<Line>,
 }
 
 /// Directories that are not ours or not written by hand.
@@ -33,7 +33,7 @@ const READ: &[&str] = &["rs", "toml", "md", "sh", "yml", "yaml"];
 
 impl Source {
     /// A file from its content. A file that is a test as a whole is known by its place, or named in `test_modules`.
-    pub(crate) fn new(path: &str, text: &str, test_modules: &[String]) -> Self {
+    pub fn new(path: &str, text: &str, test_modules: &[String]) -> Self {
         let code =
             if Path::new(path).extension().is_some_and(|end| end == "rs") { blank(text) } else { text.to_owned() };
         let whole = path.split('/').any(|part| matches!(part, "tests" | "benches" | "examples" | "tests.rs"))
@@ -49,13 +49,13 @@ impl Source {
         Self { path: path.to_owned(), lines }
     }
 
-    pub(crate) fn is_rust(&self) -> bool {
+    pub fn is_rust(&self) -> bool {
         Path::new(&self.path).extension().is_some_and(|end| end == "rs")
     }
 }
 
 /// Every file of the workspace at `root` that the rules read.
-pub(crate) fn all(root: &Path) -> Vec<Source> {
+pub fn all(root: &Path) -> Vec<Source> {
     let mut paths = Vec::new();
     walk(root, &mut paths);
     paths.sort();
@@ -86,7 +86,7 @@ fn walk(directory: &Path, found: &mut Vec<PathBuf>) {
 }
 
 /// The modules that `path` declares for tests only, as paths without `.rs`.
-fn test_modules(path: &str, text: &str) -> Vec<String> {
+pub fn test_modules(path: &str, text: &str) -> Vec<String> {
     let stem = path.strip_suffix(".rs").unwrap_or(path);
     let directory = match stem.rsplit_once('/') {
         Some((directory, "lib" | "main")) => directory,
@@ -120,7 +120,7 @@ fn test_spans(code: &str) -> Vec<std::ops::RangeInclusive<usize>> {
 }
 
 /// `text` with comments and the content of texts and characters replaced by spaces; lines stay where they are.
-pub(crate) fn blank(text: &str) -> String {
+pub fn blank(text: &str) -> String {
     let letters: Vec<char> = text.chars().collect();
     let mut code = String::with_capacity(text.len());
     let mut at = 0;
@@ -148,7 +148,7 @@ pub(crate) fn blank(text: &str) -> String {
 }
 
 /// Whether a letter may stand in a name.
-pub(crate) fn in_word(letter: char) -> bool {
+pub fn in_word(letter: char) -> bool {
     letter.is_alphanumeric() || letter == '_'
 }
 
@@ -187,23 +187,4 @@ fn raw_text(rest: &[char]) -> usize {
     let found =
         body.windows(end.len()).position(|window| window == end).unwrap_or(body.len().saturating_sub(end.len()));
     (hashes + 2 + found + end.len()).min(rest.len())
-}
-
-#[test]
-fn comments_and_texts_are_no_code() {
-    let text = "let a = \"HashMap\"; // HashMap\n/* x\n/* y */ */let b = r#\"unsafe\"#; let c = '\"'; 'a: loop {}";
-    let code = blank(text);
-    assert!(!code.contains("HashMap") && !code.contains("unsafe") && !code.contains('y'), "{code}");
-    assert!(code.contains("let a = ") && code.contains("let b") && code.contains("'a: loop {}"), "{code}");
-    assert_eq!(code.lines().count(), text.lines().count());
-}
-
-#[test]
-fn test_items_are_told_from_others() {
-    let text = "fn a() {}\n#[cfg(test)]\nmod tests {\n    fn b() {}\n}\nfn c() {}\n#[cfg(test)]\nmod d;\nfn e() {}\n";
-    let source = Source::new("cluster/src/x.rs", text, &[]);
-    let tests: Vec<usize> = source.lines.iter().filter(|line| line.test).map(|line| line.number).collect();
-    assert_eq!(tests, [2, 3, 4, 5, 7, 8]);
-    assert_eq!(test_modules("cluster/src/x.rs", text), ["cluster/src/x/d"]);
-    assert_eq!(test_modules("cluster/src/lib.rs", text), ["cluster/src/d"]);
 }

@@ -24,22 +24,22 @@ const STUBBORN: &str = "trap '' HUP TERM PIPE; echo ready; while :; do sleep 1; 
 
 /// A command line up to its flags, such as `exec db`, and the host that it is given on.
 #[derive(Clone, Copy)]
-pub(crate) struct Streams<'a> {
-    pub(crate) hosts: &'a Hosts,
-    pub(crate) from: usize,
-    pub(crate) line: &'a str,
+pub struct Streams<'a> {
+    pub hosts: &'a Hosts,
+    pub from: usize,
+    pub line: &'a str,
 }
 
 /// The outside of a terminal, and the command that runs in it.
-pub(crate) struct Terminal {
+pub struct Terminal {
     outside: File,
     inside: OwnedFd,
-    pub(crate) child: Child,
+    pub child: Child,
     seen: String,
 }
 
 impl Terminal {
-    pub(crate) fn start(mut command: Command) -> Self {
+    pub fn start(mut command: Command) -> Self {
         let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
         let outside = openpt(flags).unwrap();
         unlockpt(&outside).unwrap();
@@ -50,12 +50,12 @@ impl Terminal {
         Self { outside: outside.into(), inside, child, seen: String::new() }
     }
 
-    pub(crate) fn types(&mut self, keys: &str) {
+    pub fn types(&mut self, keys: &str) {
         self.outside.write_all(keys.as_bytes()).unwrap();
     }
 
     #[track_caller]
-    pub(crate) fn shows(&mut self, text: &str) {
+    pub fn shows(&mut self, text: &str) {
         let (deadline, mut buffer) = (Instant::now() + PATIENCE, [0; 4_096]);
         while !self.seen.contains(text) {
             let left = deadline.saturating_duration_since(Instant::now()).try_into().unwrap();
@@ -72,13 +72,13 @@ impl Terminal {
     }
 
     #[track_caller]
-    pub(crate) fn ends_with(mut self, status: i32) {
+    pub fn ends_with(mut self, status: i32) {
         assert_eq!((self.child.wait().unwrap().code(), self.is_raw()), (Some(status), false), "{}", self.seen);
     }
 }
 
 /// A word by which a script's process is found on this machine.
-pub(crate) struct Mark(String);
+pub struct Mark(String);
 
 impl Mark {
     fn new() -> Self {
@@ -93,7 +93,7 @@ impl Mark {
     }
 
     #[track_caller]
-    pub(crate) fn ends(&self) {
+    pub fn ends(&self) {
         let deadline = Instant::now() + PATIENCE;
         while self.runs() {
             assert!(Instant::now() < deadline, "the command runs on unseen");
@@ -103,7 +103,7 @@ impl Mark {
 }
 
 impl Streams<'_> {
-    pub(crate) fn command(self, flags: &str, words: &[&str]) -> Command {
+    pub fn command(self, flags: &str, words: &[&str]) -> Command {
         let line = format!("workload {} {flags} --", self.line);
         let mut command =
             self.hosts.command(self.from, &[&line.split_whitespace().collect::<Vec<_>>(), words].concat());
@@ -111,20 +111,20 @@ impl Streams<'_> {
         command
     }
 
-    pub(crate) fn shell(self, flags: &str, script: &str) -> Command {
+    pub fn shell(self, flags: &str, script: &str) -> Command {
         self.command(flags, &["sh", "-c", script])
     }
 
     /// What a script that has to succeed prints.
     #[track_caller]
-    pub(crate) fn says(self, flags: &str, script: &str) -> String {
+    pub fn says(self, flags: &str, script: &str) -> String {
         let output = self.shell(flags, script).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).unwrap()
     }
 
     /// Starts a script that only a kill ends, and whose input stays open.
-    pub(crate) fn stubborn(self, flags: &str) -> (Child, Mark) {
+    pub fn stubborn(self, flags: &str) -> (Child, Mark) {
         let mark = Mark::new();
         let mut child = self.command(flags, &["sh", "-c", STUBBORN, &mark.0]).stdin(Stdio::piped()).spawn().unwrap();
         let is_ready = child.stdout.as_mut().unwrap().read_exact(&mut [0; 5]).is_ok();
@@ -134,7 +134,7 @@ impl Streams<'_> {
     }
 
     /// Everything below, side by side.
-    pub(crate) fn behave_as_with_docker(self) {
+    pub fn behave_as_with_docker(self) {
         thread::scope(|scope| {
             for check in [Self::pass_bytes, Self::have_a_terminal, Self::end_with_their_client] {
                 scope.spawn(move || check(self));
@@ -142,7 +142,7 @@ impl Streams<'_> {
         });
     }
 
-    pub(crate) fn pass_bytes(self) {
+    pub fn pass_bytes(self) {
         // More than all buffers on the way hold, with every byte, and with Docker's keys for detaching.
         let noise = (0..8_u32 << 20).map(|index| (index.wrapping_mul(2_654_435_761) >> 24) as u8);
         let input: Vec<u8> = [16, 17].into_iter().chain(noise).collect();
@@ -214,11 +214,11 @@ impl Streams<'_> {
 }
 
 /// A cluster whose workloads are processes. Their keepers would outlive its nodes by minutes.
-pub(crate) struct Processes(pub(crate) Hosts);
+pub struct Processes(pub Hosts);
 
 impl Processes {
     /// Adds a workload, and waits until it runs.
-    pub(crate) fn add(&self, name: &str, run: &str, flags: &str) {
+    pub fn add(&self, name: &str, run: &str, flags: &str) {
         let line = format!("workload add {name} --prove-after 1 {flags} --run");
         let words: Vec<&str> = line.split_whitespace().chain([run]).collect();
         let output = self.0.command(0, &words).output().unwrap();

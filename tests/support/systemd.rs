@@ -10,32 +10,28 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{
-    hosts::{PATIENCE, THIS_PROGRAM},
-    programs,
-    skip::skip,
-};
+use super::{hosts::PATIENCE, paths, programs, skip::skip};
 
 /// Creates a cluster of one node, after `postroad` and its flags.
-pub(crate) const INIT: &str = "init harbour --name ams-1 --advertise 127.0.0.1:9443 --authority /tmp/authority \
+pub const INIT: &str = "init harbour --name ams-1 --advertise 127.0.0.1:9443 --authority /tmp/authority \
                                --passphrase-file <(echo four random words)";
 
 /// The host, which has this program as `postroad`. It is gone when this is dropped.
-pub(crate) struct Systemd {
+pub struct Systemd {
     script: Child,
     pid: String,
 }
 
 impl Systemd {
     /// Nothing where this machine does not allow it.
-    pub(crate) fn boot() -> Option<Self> {
+    pub fn boot() -> Option<Self> {
         programs::find(&["systemctl", "unshare", "nsenter", "setpriv", "useradd", "python3"])?;
         if !rustix::process::geteuid().is_root() {
             skip("a systemd in namespaces needs root");
             return None;
         }
         let mut command = Command::new("bash");
-        command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/support/systemd.sh")).arg(THIS_PROGRAM);
+        command.arg(paths::repository().join("tests/support/systemd.sh")).arg(paths::program());
         let mut script = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let mut pid = String::new();
         BufReader::new(script.stdout.take().unwrap()).read_line(&mut pid).unwrap();
@@ -49,12 +45,12 @@ impl Systemd {
     }
 
     /// A file of the host, as this process reaches it. The path must have no symbolic link, which would lead outside.
-    pub(crate) fn path(&self, path: &str) -> PathBuf {
+    pub fn path(&self, path: &str) -> PathBuf {
         Path::new("/proc").join(&self.pid).join("root").join(path.trim_start_matches('/'))
     }
 
     /// Writes a file with this mode, and the directories above it.
-    pub(crate) fn write(&self, path: &str, mode: u32, content: impl AsRef<[u8]>) {
+    pub fn write(&self, path: &str, mode: u32, content: impl AsRef<[u8]>) {
         let path = self.path(path);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&path, content).unwrap();
@@ -81,13 +77,13 @@ impl Systemd {
 
     /// Runs lines of a shell as the host's root, all of which have to succeed, and returns their output.
     #[track_caller]
-    pub(crate) fn run(&self, script: &str) -> String {
+    pub fn run(&self, script: &str) -> String {
         self.expect_success(script, &self.output(script))
     }
 
     /// The same, again and again until they do.
     #[track_caller]
-    pub(crate) fn until(&self, script: &str) -> String {
+    pub fn until(&self, script: &str) -> String {
         let began = Instant::now();
         loop {
             let output = self.output(script);
@@ -100,14 +96,14 @@ impl Systemd {
 
     /// Runs a command of `service`, and then the one that it advises after `label`. It returns all that the first said.
     #[track_caller]
-    pub(crate) fn follow(&self, script: &str, label: &str) -> String {
+    pub fn follow(&self, script: &str, label: &str) -> String {
         let said = self.run(script);
         self.run(advice(&said, label));
         said
     }
 
     /// Shuts the host down in order, and waits until it is.
-    pub(crate) fn shut_down(&self) {
+    pub fn shut_down(&self) {
         // It may be killed before it has heard the answer.
         self.output("systemctl exit");
         let began = Instant::now();
@@ -120,14 +116,14 @@ impl Systemd {
 
 /// The command on the line that begins with `label`. A quoted line break is part of it.
 #[track_caller]
-pub(crate) fn advice<'a>(said: &'a str, label: &str) -> &'a str {
+pub fn advice<'a>(said: &'a str, label: &str) -> &'a str {
     let (_, rest) = said.split_once(&format!("\n{label}")).unwrap_or_else(|| panic!("no {label} in {said}"));
     rest.split_once(": ").unwrap().1.split("\nTo ").next().unwrap()
 }
 
 /// The first command in the list of next steps that `init`, `join` or `control recover` has printed.
 #[track_caller]
-pub(crate) fn first_step(said: &str) -> &str {
+pub fn first_step(said: &str) -> &str {
     let (_, steps) = said.split_once("\nNext:\n").unwrap_or_else(|| panic!("no next steps in {said}"));
     steps.lines().next().unwrap().trim()
 }

@@ -1,8 +1,8 @@
 //! A small cluster that has a little of everything, driven by the steps of `tests/contract/tour.txt`. Its nodes and its
 //! commands may be of different releases.
 
-pub(crate) mod http;
-pub(crate) mod script;
+pub mod http;
+pub mod script;
 
 use std::{
     collections::BTreeMap,
@@ -25,11 +25,12 @@ use self::{
 };
 use super::{
     mysql_node::{CUSTOM, MysqlNode},
+    paths,
     ports::free_address,
 };
 
 /// The bound of every wait, even on a loaded machine.
-pub(crate) const PATIENCE: Duration = Duration::from_mins(1);
+pub const PATIENCE: Duration = Duration::from_mins(1);
 
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -38,10 +39,10 @@ const NODES: [&str; 6] = ["ams-1", "ams-2", "fra-1", "par-1", "lon-1", "web-1"];
 
 /// A build of `postroad`.
 #[derive(Clone)]
-pub(crate) struct Program {
-    pub(crate) path: PathBuf,
+pub struct Program {
+    pub path: PathBuf,
     /// Whether it is the first release, which has no workloads, health servers, alerts or media.
-    pub(crate) is_first: bool,
+    pub is_first: bool,
     /// Whether it is the second release, which lacks some routes of the first.
     is_second: bool,
     is_third: bool,
@@ -49,17 +50,11 @@ pub(crate) struct Program {
 }
 
 impl Program {
-    pub(crate) fn own() -> Self {
-        Self {
-            path: env!("CARGO_BIN_EXE_postroad").into(),
-            is_first: false,
-            is_second: false,
-            is_third: false,
-            is_fourth: false,
-        }
+    pub fn own() -> Self {
+        Self { path: paths::program().into(), is_first: false, is_second: false, is_third: false, is_fourth: false }
     }
 
-    pub(crate) fn at(path: PathBuf) -> Self {
+    pub fn at(path: PathBuf) -> Self {
         let help = Command::new(&path).args(["workload", "--help"]).output();
         let is_first = !help.unwrap_or_else(|error| panic!("{}: {error}", path.display())).status.success();
         let version = Command::new(&path).arg("--version").output().unwrap().stdout;
@@ -73,7 +68,7 @@ impl Program {
     }
 
     /// The program with these words, and with nothing of this machine's environment.
-    pub(crate) fn command(&self, words: &[&str]) -> Command {
+    pub fn command(&self, words: &[&str]) -> Command {
         let mut words = words.to_vec();
         match words.first_mut() {
             Some(noun @ &mut "balancer") if self.is_first => *noun = "balance",
@@ -88,18 +83,18 @@ impl Program {
 
 /// What came of a step.
 #[derive(Debug, Default)]
-pub(crate) struct Outcome {
+pub struct Outcome {
     /// The exit status of a command.
-    pub(crate) exit: Option<i32>,
+    pub exit: Option<i32>,
     /// What was printed or answered, if that is JSON.
-    pub(crate) json: Value,
-    pub(crate) text: String,
+    pub json: Value,
+    pub text: String,
     /// The requests to the node's API that it took.
-    pub(crate) exchanges: Vec<Exchange>,
+    pub exchanges: Vec<Exchange>,
 }
 
 /// The running cluster. Its processes end when this is dropped.
-pub(crate) struct Tour {
+pub struct Tour {
     directory: tempfile::TempDir,
     of_nodes: Program,
     of_commands: Program,
@@ -114,7 +109,7 @@ pub(crate) struct Tour {
 
 impl Tour {
     /// Writes the files of the cluster and starts what stands for other people's servers. No node runs yet.
-    pub(crate) fn new(of_nodes: Program, of_commands: Program) -> Self {
+    pub fn new(of_nodes: Program, of_commands: Program) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let databases = [MysqlNode::start("db-1", "PRIMARY", "db-2"), MysqlNode::start("db-2", "SECONDARY", "")];
         let (api, webhook) = (Log::default(), Log::default());
@@ -208,12 +203,12 @@ impl Tour {
     }
 
     /// The text with a value for each `{name}`.
-    pub(crate) fn fill(&self, text: &str) -> String {
+    pub fn fill(&self, text: &str) -> String {
         self.values.iter().fold(text.to_owned(), |text, (name, value)| text.replace(&format!("{{{name}}}"), value))
     }
 
     /// The steps of a section that both programs can take.
-    pub(crate) fn steps(&self, section: &str) -> Vec<Step> {
+    pub fn steps(&self, section: &str) -> Vec<Step> {
         let is_first = self.of_nodes.is_first || self.of_commands.is_first;
         let is_before_third = is_first || self.of_nodes.is_second || self.of_commands.is_second;
         let is_lacking = |step: &Step| {
@@ -227,7 +222,7 @@ impl Tour {
     }
 
     /// Takes the steps of a section. The requests of a command aside are among those of the steps beside it.
-    pub(crate) fn take_all(&mut self, section: &str) -> Vec<(Step, Outcome)> {
+    pub fn take_all(&mut self, section: &str) -> Vec<(Step, Outcome)> {
         let (mut taken, mut aside) = (Vec::new(), Vec::new());
         for step in self.steps(section) {
             if step.is_aside {
@@ -250,7 +245,7 @@ impl Tour {
     }
 
     /// Takes a step, again and again if it waits for something, and fails unless it ends as the script says.
-    pub(crate) fn take(&mut self, step: &Step) -> Outcome {
+    pub fn take(&mut self, step: &Step) -> Outcome {
         let deadline = Instant::now() + PATIENCE;
         loop {
             let outcome = self.attempt(step);
@@ -277,7 +272,7 @@ impl Tour {
     }
 
     /// Takes a step once, whatever comes of it.
-    pub(crate) fn attempt(&mut self, step: &Step) -> Outcome {
+    pub fn attempt(&mut self, step: &Step) -> Outcome {
         let words = shlex::split(&self.fill(&step.line)).unwrap();
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         let of_text = |text: String| Outcome {

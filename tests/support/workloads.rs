@@ -12,10 +12,10 @@ use serde_json::Value;
 use super::hosts::{Hosts, PATIENCE};
 
 /// The names of the hosts; all are relays and run workloads.
-pub(crate) const NAMES: [&str; 3] = ["ams-1", "fra-1", "par-1"];
+pub const NAMES: [&str; 3] = ["ams-1", "fra-1", "par-1"];
 
 /// A web server that tells everybody its epoch.
-pub(crate) const SERVER: &str = "#!/usr/bin/python3
+pub const SERVER: &str = "#!/usr/bin/python3
 import http.server, os
 class Epoch(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
@@ -26,17 +26,17 @@ http.server.ThreadingHTTPServer(('127.0.0.1', int(os.environ['PORT'])), Epoch).s
 ";
 
 /// The node that runs a workload, from the output of a command.
-pub(crate) fn node_of(workload: &Value) -> &str {
+pub fn node_of(workload: &Value) -> &str {
     workload["status"]["copies"][0]["node"].as_str().unwrap_or_default()
 }
 
 /// A control node, and two hosts that have not joined yet. Each runs workloads, of which `program` is one.
-pub(crate) fn cluster(program: &str) -> Hosts {
+pub fn cluster(program: &str) -> Hosts {
     cluster_on(Hosts::new(NAMES.len()), program)
 }
 
 /// The same on these hosts.
-pub(crate) fn cluster_on(mut hosts: Hosts, program: &str) -> Hosts {
+pub fn cluster_on(mut hosts: Hosts, program: &str) -> Hosts {
     for host in 0..NAMES.len() {
         hosts.configure(host, "[workload]\nrun = \"on\"\n");
     }
@@ -48,16 +48,14 @@ pub(crate) fn cluster_on(mut hosts: Hosts, program: &str) -> Hosts {
 }
 
 /// Has the other hosts join as relays.
-pub(crate) fn join_relays(hosts: &mut Hosts) {
+pub fn join_relays(hosts: &mut Hosts) {
     for (host, name) in NAMES.iter().enumerate().skip(1) {
-        let join = format!("{} --advertise {}", Hosts::join(&hosts.token("relay"), name), hosts.address(host));
-        hosts.say(host, &join).done();
-        hosts.start(host);
+        hosts.join_as(host, name, "relay");
     }
 }
 
 /// The number with which a server answers a request there: its epoch, if it is [`SERVER`].
-pub(crate) fn ask(port: u16) -> Option<u64> {
+pub fn ask(port: u16) -> Option<u64> {
     let mut tcp = TcpStream::connect(("127.0.0.1", port)).ok()?;
     tcp.set_read_timeout(Some(PATIENCE)).ok()?;
     tcp.write_all(b"GET / HTTP/1.0\r\n\r\n").ok()?;

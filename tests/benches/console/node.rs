@@ -32,6 +32,7 @@ use postroad_runtime::{
     registry::RuntimeContext,
     supervisor::{ActorTree, ChildSpec},
 };
+use postroad_test_support::paths;
 use tokio::runtime::Runtime;
 
 use super::sum::{Sum, handles};
@@ -60,7 +61,7 @@ fn created(directory: &Path) -> Config {
         path("data")
     );
     std::fs::write(path("postroad.toml"), file).expect("the directory can be written");
-    let created = Command::new(env!("CARGO_BIN_EXE_postroad"))
+    let created = Command::new(paths::program())
         .args(["--config", &path("postroad.toml"), "init", "bench", "--advertise", "127.0.0.1:9"])
         .args(["--authority", &path("authority"), "--passphrase-file", &path("passphrase")])
         .output()

@@ -5,17 +5,13 @@ use std::{
     time::{Duration, Instant},
 };
 
+use postroad_test_support::bench::{
+    figures::quantile,
+    report::{Report, Table},
+};
 use serde_json::json;
 
-use crate::{
-    load,
-    node::Node,
-    support::{
-        figures::quantile,
-        report::{Report, Table},
-    },
-    tools,
-};
+use crate::{load, node::Node, tools};
 
 const PERIOD_MS: u64 = 200;
 /// Period × `unhealthy_after` + timeout, as `tools::monitor` sets them.

@@ -9,6 +9,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use postroad_test_support::servers::APPLICATION_PASSWORD;
+
 fn connect(to: SocketAddr) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(to)?;
     stream.set_nodelay(true)?;
@@ -85,7 +87,7 @@ const DATABASE: [&str; 3] = ["--host=127.0.0.1", "--username=application", "shop
 
 fn pgbench(program: &Path, port: u16, arguments: &[String]) -> Result<String, String> {
     let mut command = Command::new(program);
-    command.env("PGPASSWORD", super::servers::APPLICATION_PASSWORD).arg(format!("--port={port}"));
+    command.env("PGPASSWORD", APPLICATION_PASSWORD).arg(format!("--port={port}"));
     let output = command.args(arguments).args(DATABASE).output().map_err(|error| error.to_string())?;
     if !output.status.success() {
         return Err(format!("pgbench: {}", String::from_utf8_lossy(&output.stderr)));

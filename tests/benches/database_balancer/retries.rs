@@ -7,18 +7,14 @@ use std::{
 };
 
 use postroad_cluster::balancer::limits::CONNECT_TIMEOUT;
+use postroad_test_support::bench::{
+    figures::quantile,
+    report::{Report, Table},
+};
 use serde_json::json;
 use socket2::{Domain, Socket, Type};
 
-use crate::{
-    load,
-    node::Node,
-    support::{
-        figures::quantile,
-        report::{Report, Table},
-    },
-    tools,
-};
+use crate::{load, node::Node, tools};
 
 /// The time that the next node may add.
 const MAX_MS: f64 = 50.0;

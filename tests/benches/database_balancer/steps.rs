@@ -2,20 +2,22 @@
 
 use std::{collections::BTreeMap, io, path::PathBuf, time::Duration};
 
+use postroad_test_support::{
+    bench::{
+        cost,
+        figures::median,
+        report::{Report, Table},
+        steady::steady,
+    },
+    postgres::PostgresCluster,
+    process::program,
+};
 use rustix::process::{Resource, getrlimit};
 use serde_json::json;
 
 use crate::{
     load,
     node::Node,
-    postgres::Cluster,
-    support::{
-        cost,
-        figures::median,
-        process::program,
-        report::{Report, Table},
-        steady::steady,
-    },
     tools::{self, Tool},
 };
 
@@ -75,7 +77,7 @@ pub(crate) fn compare(chosen: &[&str], size: Size, report: &mut Report) -> Resul
     let directory = tempfile::tempdir().map_err(|error| format!("no directory: {error}"))?;
     let node = Node::start("n1", true).map_err(|error| format!("no node: {error}"))?;
     let pgbench = if chosen.contains(&"transactions") { program("pgbench")? } else { None };
-    let cluster = pgbench.as_ref().and_then(|_| Cluster::start(0, false));
+    let cluster = pgbench.as_ref().and_then(|_| PostgresCluster::start(0, false));
     let postgres = cluster.as_ref().map(|cluster| ([127, 0, 0, 1], cluster.port(0)).into());
     if let (Some(pgbench), Some(cluster)) = (&pgbench, &cluster) {
         load::fill(pgbench, cluster.port(0))?;

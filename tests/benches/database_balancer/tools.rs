@@ -3,12 +3,13 @@
 
 use std::{fs, net::SocketAddr, path::Path, process::Command, time::Duration};
 
-use crate::{
+use postroad_test_support::{
     balancer::Balancer,
-    node::{self, Node},
+    process::{Process, ports, program},
     servers::MONITOR_PASSWORD,
-    support::process::{Process, ports, program},
 };
+
+use crate::node::{self, Node};
 
 /// Threads of each tool: the balancer has one a core, and two at least.
 pub(crate) fn threads() -> usize {

@@ -11,12 +11,11 @@ use std::{
 };
 
 use postroad::demo::fleet::write_private;
+use postroad_test_support::{networks::Networks, paths, process::Process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::{networks::Networks, support::process::Process, tools::said, wan};
-
-const POSTROAD: &str = env!("CARGO_BIN_EXE_postroad");
+use crate::{tools::said, wan};
 
 const RELAY_PORT: u16 = 7_000;
 
@@ -43,7 +42,7 @@ impl Node {
     }
 }
 
-pub(crate) struct Cluster {
+pub(crate) struct GrowingCluster {
     processes: Vec<Process>,
     fingerprint: String,
     links: AtomicU16,
@@ -52,7 +51,7 @@ pub(crate) struct Cluster {
     directory: TempDir,
 }
 
-impl Cluster {
+impl GrowingCluster {
     /// Starts the control node.
     pub(crate) fn found(distant: Option<Networks>) -> Result<Self, String> {
         let directory = tempfile::tempdir().map_err(|error| format!("no directory: {error}"))?;
@@ -160,7 +159,9 @@ impl Cluster {
     }
 
     fn command(&self, node: Node) -> Command {
-        let mut command = self.distant.map_or_else(|| Command::new(POSTROAD), |hosts| hosts.command(node.0, POSTROAD));
+        let mut command = self
+            .distant
+            .map_or_else(|| Command::new(paths::program()), |hosts| hosts.command(node.0, paths::program()));
         command.arg("--config").arg(self.file(node, "toml")).arg("--data").arg(self.file(node, "data"));
         command
     }
@@ -170,7 +171,7 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
+impl Drop for GrowingCluster {
     fn drop(&mut self) {
         // Hundreds of orderly stops, one after the other, would take minutes.
         self.processes.iter_mut().for_each(Process::kill);

@@ -2,20 +2,21 @@
 
 use std::{io, net::SocketAddr, thread, time::Duration};
 
+use postroad_test_support::{
+    bench::{
+        figures::{median, quantile},
+        report::{Report, Table},
+    },
+    networks::Networks,
+    process::program,
+};
 use serde_json::json;
 use tokio::runtime::Runtime;
 
 use crate::{
-    cluster::{Cluster, until},
-    load,
-    networks::Networks,
-    ssh,
+    cluster::{GrowingCluster, until},
+    load, ssh,
     steps::{REST, Size},
-    support::{
-        figures::{median, quantile},
-        process::program,
-        report::{Report, Table},
-    },
     wan::Wan,
 };
 
@@ -43,7 +44,7 @@ pub(crate) fn measure(size: Size, report: &mut Report) -> Result<(), String> {
     let networks = made.networks;
     let wan = Wan::connect(networks, TARGET + 1, DELAY)?;
     let (_server, target) = networks.on(TARGET, crate::begin)?;
-    let mut cluster = Cluster::found(Some(networks))?;
+    let mut cluster = GrowingCluster::found(Some(networks))?;
     cluster.add_relay()?;
     let ends = (cluster.add_node()?, cluster.add_node()?);
     let link = cluster.link(ends.0, ends.1, target)?;

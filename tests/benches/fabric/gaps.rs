@@ -1,11 +1,10 @@
 //! The table of pauses that the steps with drains and kills print.
 
-use serde_json::{Map, json};
-
-use crate::support::{
+use postroad_test_support::bench::{
     figures::quantile,
     report::{Report, Table},
 };
+use serde_json::{Map, json};
 
 /// How the nodes reach their relays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,6 +8,7 @@ use postroad::demo::{
     setup::{CONSUMER, TARGET},
     status::NodeStatus,
 };
+use postroad_test_support::bench::report::Report;
 use tokio::runtime::Runtime;
 
 use crate::{
@@ -15,7 +16,6 @@ use crate::{
     load,
     meter::{Gaps, Meter},
     moves::{AROUND, READY_WITHIN, command},
-    support::report::Report,
     tools::{Tool, said},
 };
 

@@ -8,13 +8,13 @@ use postroad::demo::{
     setup::{self, CONSUMER},
     status::NodeStatus,
 };
+use postroad_test_support::bench::report::Report;
 use tokio::runtime::Runtime;
 
 use crate::{
     gaps::{self, Packets, Row},
     load,
     meter::{Gaps, Meter},
-    support::report::Report,
     tools::{Tool, said},
 };
 

@@ -6,20 +6,22 @@ use std::{
     time::{Duration, Instant},
 };
 
+use postroad_test_support::{
+    bench::{
+        cost,
+        figures::quantile,
+        report::{Report, Table},
+    },
+    process::Process,
+};
 use serde_json::json;
 use tokio::net::TcpStream;
 
 use crate::{
-    cluster::{Cluster, Node},
+    cluster::{GrowingCluster, Node},
     load,
     rest::Rest,
     steps::connections_max,
-    support::{
-        cost,
-        figures::quantile,
-        process::Process,
-        report::{Report, Table},
-    },
 };
 
 /// The pause between the beginnings of two joins: 200 begin within a minute.
@@ -39,7 +41,7 @@ const SESSION_CLOSED: &str = "session closed";
 pub(crate) fn measure(rest: &Rest<'_>, report: &mut Report) -> Result<(), String> {
     let &(count, relay_count) = rest.size.fleets.last().ok_or("no fleet is planned")?;
     connections_max();
-    let mut cluster = Cluster::found(None)?;
+    let mut cluster = GrowingCluster::found(None)?;
     let relays = (1..relay_count).map(|_| cluster.add_relay()).collect::<Result<Vec<Node>, String>>()?;
     eprintln!("{count} nodes join …");
     let began = Instant::now();
@@ -84,7 +86,7 @@ pub(crate) fn measure(rest: &Rest<'_>, report: &mut Report) -> Result<(), String
 /// there. Returns their processes and flows, and how long each took.
 fn join_all(
     rest: &Rest<'_>,
-    cluster: &Cluster,
+    cluster: &GrowingCluster,
     count: usize,
 ) -> Result<Vec<(Process, Vec<TcpStream>, Duration)>, String> {
     let (began, first) = (Instant::now(), cluster.next().0);
@@ -116,7 +118,7 @@ fn join_all(
 }
 
 /// Waits until the fleet has been quiet, and returns how many seconds after `since` that began.
-fn until_rest(cluster: &Cluster, since: Instant) -> Result<f64, String> {
+fn until_rest(cluster: &GrowingCluster, since: Instant) -> Result<f64, String> {
     let look = || (Instant::now(), cost::exact_cpu_seconds(&cluster.pids()), sessions_closed(cluster));
     let (mut began, mut cpu, mut closed) = look();
     while began.duration_since(since) < GIVE_UP_AFTER {
@@ -132,6 +134,6 @@ fn until_rest(cluster: &Cluster, since: Instant) -> Result<f64, String> {
     Err(format!("the fleet is not at rest after {} s", GIVE_UP_AFTER.as_secs()))
 }
 
-fn sessions_closed(cluster: &Cluster) -> usize {
+fn sessions_closed(cluster: &GrowingCluster) -> usize {
     (0..cluster.next().0).map(|node| cluster.log(Node(node)).matches(SESSION_CLOSED).count()).sum()
 }

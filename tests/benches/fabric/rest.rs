@@ -7,17 +7,17 @@ use std::{
     time::{Duration, Instant},
 };
 
+use postroad_test_support::bench::{
+    figures::median,
+    report::{Report, Table},
+};
 use serde_json::json;
 use tokio::{net::TcpStream, runtime::Runtime};
 
 use crate::{
-    cluster::{Cluster, Node, until},
+    cluster::{GrowingCluster, Node, until},
     load, ssh,
     steps::{Size, connections_max},
-    support::{
-        figures::median,
-        report::{Report, Table},
-    },
     tools::Tool,
     usage::{self, Group, HEADINGS},
 };
@@ -47,7 +47,7 @@ pub(crate) struct Rest<'a> {
 impl Rest<'_> {
     /// Nodes without links, with one, and with many, beside three relays.
     pub(crate) fn nodes(&self, report: &mut Report) -> Result<(), String> {
-        let mut cluster = Cluster::found(None)?;
+        let mut cluster = GrowingCluster::found(None)?;
         let relays = [cluster.add_relay()?, cluster.add_relay()?];
         let [alone, consumer, target, hub] = [(); 4].map(|()| cluster.add_node());
         let (alone, consumer, target, hub) = (alone?, consumer?, target?, hub?);
@@ -97,7 +97,7 @@ impl Rest<'_> {
     /// One fleet that grows. Each node has a link to the node before it, so all but the first and last have two.
     pub(crate) fn fleets(&self, report: &mut Report) -> Result<(), String> {
         connections_max();
-        let mut cluster = Cluster::found(None)?;
+        let mut cluster = GrowingCluster::found(None)?;
         let (mut relays, mut nodes) = (Vec::<Node>::new(), Vec::<Node>::new());
         let (mut open, mut json) = (Vec::new(), Vec::new());
         for &(node_count, relay_count) in self.size.fleets {

@@ -1,17 +1,15 @@
 //! Measures several cases in turn, again and again. A machine's speed drifts by more than tools differ, so only figures of the
 //! same round are compared.
 
+use postroad_test_support::bench::{
+    cost,
+    figures::{median, quantile},
+    report::Report,
+    steady::steady,
+};
 use serde_json::{Map, Value, json};
 
-use crate::{
-    support::{
-        cost,
-        figures::{median, quantile},
-        report::Report,
-        steady::steady,
-    },
-    tools::Tool,
-};
+use crate::tools::Tool;
 
 /// What a load has done.
 pub(crate) struct Work {

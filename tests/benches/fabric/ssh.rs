@@ -7,9 +7,12 @@ use std::{
     process::Command,
 };
 
-use crate::{
+use postroad_test_support::{
     networks::Networks,
-    support::process::{Process, ports, program},
+    process::{Process, ports, program},
+};
+
+use crate::{
     tools::{SSH, START_WITHIN, Tool, loopback, started, write},
     wan,
 };

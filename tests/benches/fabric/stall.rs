@@ -5,12 +5,10 @@
 
 use std::process::Command;
 
+use postroad_test_support::{bench::report::Report, paths};
 use serde_json::Value;
 
-use crate::{
-    gaps::{self, Packets, Row},
-    support::report::Report,
-};
+use crate::gaps::{self, Packets, Row};
 
 /// Kills the relay in use this often, for each round trip.
 pub(crate) fn measure(kills: u32, packets: Packets, report: &mut Report) -> Result<(), String> {
@@ -26,7 +24,7 @@ pub(crate) fn measure(kills: u32, packets: Packets, report: &mut Report) -> Resu
 /// The longest stall of each kill in milliseconds, from the demonstration's own report.
 fn stalls(kills: u32, round_trip_ms: u32) -> Result<Vec<f64>, String> {
     eprintln!("{kills} kills with {round_trip_ms} ms of round trip …");
-    let program = env!("CARGO_BIN_EXE_postroad");
+    let program = paths::program();
     let (kills, round_trip_ms) = (kills.to_string(), round_trip_ms.to_string());
     let output = Command::new(program)
         .args([

@@ -2,6 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use postroad_test_support::bench::{
+    cost,
+    figures::{median, quantile},
+    report::{Report, Table},
+};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 use tokio::runtime::Runtime;
@@ -9,11 +14,6 @@ use tokio::runtime::Runtime;
 use crate::{
     load,
     rounds::{self, ByPart, Case, Series, Work, in_turn, ratios},
-    support::{
-        cost,
-        figures::{median, quantile},
-        report::{Report, Table},
-    },
     tools::{self, HAPROXY, POSTROAD, Tool},
 };
 

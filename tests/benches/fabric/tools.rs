@@ -16,9 +16,11 @@ use postroad::{
     },
     output::{errors::Failure, progress::ProgressOutput, result::Style},
 };
+use postroad_test_support::{
+    paths,
+    process::{Process, ports, program},
+};
 use rustix::process::{Pid, Signal, kill_process};
-
-use crate::support::process::{Process, ports, program};
 
 /// HAProxy's name in the tables.
 pub(crate) const HAPROXY: &str = "haproxy TCP";
@@ -148,7 +150,7 @@ pub(crate) const POSTROAD: &str = "postroad";
 /// A Postroad cluster with a link to the target.
 pub(crate) async fn postroad(target: SocketAddr) -> Result<Tool, String> {
     let failed = |error: Failure| said(&error);
-    let mut fleet = Fleet::of(PathBuf::from(env!("CARGO_BIN_EXE_postroad")), &NODES, false).map_err(failed)?;
+    let mut fleet = Fleet::of(PathBuf::from(paths::program()), &NODES, false).map_err(failed)?;
     let story = ProgressOutput::new(Style { colour: false }, true);
     setup::set_up(&mut fleet, &story, target.port()).await.map_err(failed)?;
     let pids = |is_of: &dyn Fn(&str) -> bool| {

@@ -20,24 +20,23 @@ use postroad::{
     },
     output::{progress::ProgressOutput, result::Style},
 };
+use postroad_test_support::{
+    archives::{self, Key},
+    bench::report::{Report, Table},
+    paths,
+    process::{Process, ports},
+};
 use serde_json::{Map, Value, json};
 use tokio::{runtime::Runtime, time::sleep};
 
 use crate::{
     applications::{Applications, Noticed},
-    archives::{self, Key},
     steps::{Size, connections_max},
-    support::{
-        process::{Process, ports},
-        report::{Report, Table},
-    },
     tools::{self, Starter, said},
 };
 
 /// Makes this program the target, at the address in it. Both ends of 10,000 flows would be too many files for one process.
 pub(crate) const TARGET_VARIABLE: &str = "POSTROAD_BENCH_TARGET";
-
-const PROGRAM: &str = env!("CARGO_BIN_EXE_postroad");
 
 const NODES: [Planned; 8] = [
     (FIRST, Role::Control, "1"),
@@ -123,7 +122,7 @@ async fn postroad(directory: &Path, target: SocketAddr, usual: usize, many: usiz
     } else {
         key.pack(directory, &version, env::consts::ARCH, &archives::program_of(&version))
     };
-    let mut fleet = Fleet::of(PathBuf::from(PROGRAM), &NODES, false).map_err(|failure| said(&failure))?;
+    let mut fleet = Fleet::of(PathBuf::from(paths::program()), &NODES, false).map_err(|failure| said(&failure))?;
     for (name, ..) in NODES {
         let file = fs::OpenOptions::new().append(true).open(fleet.directory.join(format!("{name}.toml")));
         writeln!(file.map_err(text)?, "\n[update]\nkeys = \"{}\"", key.public).map_err(text)?;
@@ -176,7 +175,8 @@ fn next_version() -> Result<String, String> {
 /// Runs a strict workload on one of two relays. Returns the file that gets a line at each start of a replica.
 async fn add_workload(fleet: &Fleet) -> Result<PathBuf, String> {
     let (program, starts, port) = (fleet.directory.join("api"), fleet.directory.join("starts"), ports(1)?[0]);
-    let script = format!("#!/bin/sh\necho $$ >>'{}'\nexec '{PROGRAM}' demo --web-server {port}\n", starts.display());
+    let postroad = paths::program();
+    let script = format!("#!/bin/sh\necho $$ >>'{}'\nexec '{postroad}' demo --web-server {port}\n", starts.display());
     fs::write(&program, script).map_err(text)?;
     fs::set_permissions(&program, Permissions::from_mode(0o755)).map_err(text)?;
     let line = format!("workload add api --mode strict --on fra --on ams --port {port} --run");

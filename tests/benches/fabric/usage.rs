@@ -6,11 +6,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use postroad_test_support::bench::cost;
 use serde_json::{Value, json};
 
 use crate::{
-    cluster::{Cluster, Node},
-    support::cost,
+    cluster::{GrowingCluster, Node},
     tools::Tool,
 };
 
@@ -24,7 +24,7 @@ pub(crate) struct Group {
 }
 
 impl Group {
-    pub(crate) fn of_nodes(cluster: &Cluster, nodes: &[Node]) -> Self {
+    pub(crate) fn of_nodes(cluster: &GrowingCluster, nodes: &[Node]) -> Self {
         let addresses: Vec<String> = nodes.iter().map(|node| node.address().to_string()).collect();
         let pids = nodes.iter().map(|node| cluster.pid(*node)).collect();
         // A node's TCP packets here are the keepalives of its local applications' connections.

@@ -14,10 +14,9 @@ use std::{
     time::{Duration, Instant},
 };
 
+use postroad_test_support::networks::Networks;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use rustix::ioctl::{Updater, ioctl, opcode};
-
-use crate::networks::Networks;
 
 const PACKET_BYTES: usize = 1_500;
 

@@ -9,6 +9,13 @@ use std::{
     time::{Duration, Instant},
 };
 
+use postroad_test_support::{
+    bench::{
+        figures::median,
+        report::{Report, Table},
+    },
+    process::{Process, ports, program},
+};
 use serde_json::json;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -18,16 +25,11 @@ use tokio::{
 };
 
 use crate::{
-    cluster::{Cluster, Node, until},
+    cluster::{GrowingCluster, Node, until},
     load,
     rounds::{self, Case, Work, in_turn, ratios},
     ssh,
     steps::{AT_A_TIME, REST, Size},
-    support::{
-        figures::median,
-        process::{Process, ports, program},
-        report::{Report, Table},
-    },
     tools::{self, START_WITHIN, loopback, write},
 };
 
@@ -49,7 +51,7 @@ pub(crate) fn measure(runtime: &Runtime, size: Size, report: &mut Report) -> Res
     let directory = tempfile::tempdir().map_err(|error| format!("no directory: {error}"))?;
     let Some((_nginx, target)) = nginx(directory.path())? else { return Ok(()) };
     let Some(ssh) = ssh::forward(directory.path(), target)? else { return Ok(()) };
-    let mut cluster = Cluster::found(None)?;
+    let mut cluster = GrowingCluster::found(None)?;
     let relays = [Node::LEADER, cluster.add_relay()?, cluster.add_relay()?].map(|relay| cluster.pid(relay));
     let (consumer, server) = (cluster.add_node()?, cluster.add_node()?);
     let parts = vec![

@@ -8,18 +8,18 @@ use std::{
     time::Duration,
 };
 
+use postroad_test_support::{
+    bench::{
+        cost::own_bytes,
+        report::{Report, Table},
+    },
+    hosts::PATIENCE,
+};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Map, json};
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned, crypto::ring};
 
-use crate::{
-    hosts::PATIENCE,
-    support::{
-        cost::own_bytes,
-        report::{Report, Table},
-    },
-    tools::{FAR, NEAR, PAGE, Site, Tool},
-};
+use crate::tools::{ComparedSite, FAR, NEAR, PAGE, Tool};
 
 /// Connections of each kind.
 const CONNECTIONS: usize = 1_000;
@@ -69,7 +69,7 @@ fn connect(tool: &Tool, tls: Option<&Arc<ClientConfig>>, request: &[u8]) -> io::
     Ok(connection)
 }
 
-fn tls_config(site: &Site, protocol: &str) -> Arc<ClientConfig> {
+fn tls_config(site: &ComparedSite, protocol: &str) -> Arc<ClientConfig> {
     let mut roots = RootCertStore::empty();
     roots.add(site.certificate.clone()).expect("the bench has made it");
     let builder = ClientConfig::builder_with_provider(ring::default_provider().into());
@@ -79,7 +79,7 @@ fn tls_config(site: &Site, protocol: &str) -> Arc<ClientConfig> {
     Arc::new(config)
 }
 
-pub(crate) fn measure(site: &Site, report: &mut Report) -> Result<(), String> {
+pub(crate) fn measure(site: &ComparedSite, report: &mut Report) -> Result<(), String> {
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).map_err(|error| error.to_string())?;
     let (mut table, mut figures) = (Table::new(["KiB a connection", "HTTP/1.1", "with TLS", "HTTP/2"]), Map::new());

@@ -2,16 +2,14 @@
 
 use std::{fs, process::Command};
 
+use postroad_test_support::bench::{
+    cost::exact_cpu_seconds,
+    figures::{median, quantile},
+    report::{Report, Table},
+};
 use serde_json::{Map, json};
 
-use crate::{
-    support::{
-        cost::exact_cpu_seconds,
-        figures::{median, quantile},
-        report::{Report, Table},
-    },
-    tools::{FAR, NEAR, NGINX, Site, Tool},
-};
+use crate::tools::{ComparedSite, FAR, NEAR, NGINX, Tool};
 
 /// The CPU time that the ingress may take for a small answer, as a multiple of nginx's.
 const GOALS: [(&str, f64); 2] = [(NEAR, 1.5), (FAR, 3.5)];
@@ -35,7 +33,7 @@ fn plan(step: &str, Tool { path, ports, .. }: &Tool) -> (&'static str, String, &
     }
 }
 
-fn round(site: &Site, tool: &Tool, step: &str, seconds: u32) -> Result<Round, String> {
+fn round(site: &ComparedSite, tool: &Tool, step: &str, seconds: u32) -> Result<Round, String> {
     let ((_, url, flags), log) = (plan(step, tool), site.hosts.path("h2load.log"));
     // It would append.
     fs::write(&log, "").map_err(|error| error.to_string())?;
@@ -55,7 +53,7 @@ fn round(site: &Site, tool: &Tool, step: &str, seconds: u32) -> Result<Round, St
     Ok(Round { cpu_us: cpu * 1e6 / count, per_second: count / f64::from(seconds), p99_ms: quantile(&took, 0.99) / 1e3 })
 }
 
-pub(crate) fn measure(site: &Site, step: &str, is_quick: bool, report: &mut Report) -> Result<(), String> {
+pub(crate) fn measure(site: &ComparedSite, step: &str, is_quick: bool, report: &mut Report) -> Result<(), String> {
     if step == "logged" {
         site.log_requests()?;
     }

@@ -9,18 +9,18 @@ use std::{
 };
 
 use postroad_cluster::limits::FLOW_BUDGET_BYTES;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use serde_json::json;
-
-use crate::{
-    hosts::PATIENCE,
-    support::{
+use postroad_test_support::{
+    bench::{
         cost::own_bytes,
         figures::median,
         report::{Report, Table},
     },
-    tools::{FAR, LARGE_BYTES, NGINX, Site, Tool},
+    hosts::PATIENCE,
 };
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use serde_json::json;
+
+use crate::tools::{ComparedSite, FAR, LARGE_BYTES, NGINX, Tool};
 
 /// The numbers of visitors, each with the MB that all nodes together may take beyond their memory at rest, and the options
 /// of nginx's listeners. With the usual 4 MB for each socket, the larger crowd would use up the kernel's memory for TCP.
@@ -92,7 +92,7 @@ pub(crate) fn measure(report: &mut Report) -> Result<(), String> {
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).map_err(|error| error.to_string())?;
     for (count, goal_mb, options) in CROWDS {
         // New processes, since memory that an earlier load has freed would hide that of the visitors.
-        let site = Site::listening_with(options)?;
+        let site = ComparedSite::listening_with(options)?;
         let mut table = Table::new(["", "MB beyond rest, at most", "MB/s of a fast visitor", "the same alone"]);
         let mut figures = Vec::new();
         let mut own_mb = 0.0;

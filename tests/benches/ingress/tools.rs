@@ -12,13 +12,12 @@ use std::{
 };
 
 use data_encoding::BASE64;
-use tokio_rustls::rustls::pki_types::CertificateDer;
-
-use crate::{
+use postroad_test_support::{
     hosts::{Hosts, PATIENCE},
     ports::free_port,
-    support::process::{Process, program},
+    process::{Process, program},
 };
+use tokio_rustls::rustls::pki_types::CertificateDer;
 
 /// The hosts of the cluster: the relay, which is also the control node, the ingress, and the node of the far replica.
 const RELAY: usize = 0;
@@ -52,7 +51,7 @@ pub(crate) struct Ports {
     pub(crate) logged: u16,
 }
 
-pub(crate) struct Site {
+pub(crate) struct ComparedSite {
     pub(crate) tools: Vec<Tool>,
     pub(crate) certificate: CertificateDer<'static>,
     pub(crate) h2load: PathBuf,
@@ -109,7 +108,7 @@ fn answers(port: u16, path: &str) -> bool {
     asked.is_ok() && answer.ends_with(PAGE)
 }
 
-impl Site {
+impl ComparedSite {
     pub(crate) fn start() -> Result<Self, String> {
         Self::listening_with("")
     }
@@ -151,8 +150,7 @@ impl Site {
         // The web server is no child of a node, so that its CPU time is not counted. A replica only stands for it.
         write(&hosts.path("replica"), "#!/bin/sh\nexec sleep 3600\n", 0o755)?;
         for (host, node) in [(EDGE, "edge-1"), (WEB, "web-1")] {
-            hosts.say(host, &Hosts::join(&hosts.token("node"), node)).done();
-            hosts.start(host);
+            hosts.join_as(host, node, "node");
         }
         for (name, node, port) in [("near", "edge-1", near), ("far", "web-1", far)] {
             let flags = format!("--port {port} --on {node} --mode available --drain 0 --from edge-1=http://*/{name}");
@@ -187,7 +185,7 @@ impl Site {
     }
 }
 
-impl Drop for Site {
+impl Drop for ComparedSite {
     /// Replicas outlive their nodes.
     fn drop(&mut self) {
         for name in ["near", "far"] {

@@ -4,16 +4,17 @@ use std::{array, fs, path::Path, process::Command, time::Duration};
 
 use postroad::demo::media::{certificate, client, cluster::table};
 use postroad_cluster::media::table::RelaySpec;
-use serde::Serialize;
-
-use crate::{
-    audience::{Audience, Load},
-    support::{
+use postroad_test_support::{
+    bench::{
         cost::{exact_cpu_seconds, resident_bytes},
         figures::median,
-        process::{Process, ports},
     },
+    paths,
+    process::{Process, ports},
 };
+use serde::Serialize;
+
+use crate::audience::{Audience, Load};
 
 const START_WITHIN: Duration = Duration::from_secs(30);
 
@@ -107,7 +108,7 @@ fn relay(python: &Path, directory: &Path, port: u16) -> Result<Process, String> 
 fn balancer(directory: &Path, table: &str, listen: u16, admin: u16) -> Result<Process, String> {
     let (file, files) = (directory.join("table.toml"), certificate::files(directory));
     fs::write(&file, table).map_err(|error| error.to_string())?;
-    let mut command = Command::new(env!("CARGO_BIN_EXE_postroad"));
+    let mut command = Command::new(paths::program());
     command.args(["balancer", "media", "--table"]).arg(file);
     command.args(["--listen", &format!("127.0.0.1:{listen}"), "--admin", &format!("127.0.0.1:{admin}")]);
     command.arg("--certificate").arg(files.certificate).arg("--key").arg(files.key);

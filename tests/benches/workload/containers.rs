@@ -7,14 +7,14 @@ use std::{
     time::{Duration, Instant},
 };
 
+use postroad_test_support::{
+    containers::{BACKUP, ContainerSite, FRONT, PRIMARY, SITES},
+    engines::{EngineBed, image::Image},
+    paths,
+};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::{
-    containers::{BACKUP, FRONT, PRIMARY, SITES, Site},
-    engines::{Bed, image::Image},
-    hosts::THIS_PROGRAM,
-    report,
-};
+use crate::report;
 
 const MIB: usize = 1 << 20;
 const BASE_BYTES: usize = 32 * MIB;
@@ -24,7 +24,7 @@ const CHANGE_BYTES: usize = MIB;
 const CONTAINERS: usize = 10;
 
 pub(crate) fn run(rounds: usize) {
-    let mut bed = Bed::fleet().expect("the benchmark of containers needs root and Docker");
+    let mut bed = EngineBed::fleet().expect("the benchmark of containers needs root and Docker");
     let image = Image::web("web:1", "one");
     bed.load(&image);
     bed.load(&image.renamed("web:2").layer(&[("/www/index.html", "two")]));
@@ -40,8 +40,8 @@ pub(crate) fn run(rounds: usize) {
     memory(&bed);
 }
 
-fn accidents(bed: &mut Bed, site: Site, rounds: usize) {
-    let until_next = |bed: &Bed, before: Option<u64>, began: Instant| {
+fn accidents(bed: &mut EngineBed, site: ContainerSite, rounds: usize) {
+    let until_next = |bed: &EngineBed, before: Option<u64>, began: Instant| {
         bed.eventually("the next replica answers", || site.epoch(bed) > before);
         began.elapsed()
     };
@@ -65,7 +65,7 @@ fn accidents(bed: &mut Bed, site: Site, rounds: usize) {
     report("the container's host lost power", by_host);
 }
 
-fn switches(bed: &Bed, site: Site, rounds: usize) {
+fn switches(bed: &EngineBed, site: ContainerSite, rounds: usize) {
     site.serves(bed, "one");
     let (requests, lost) = site.under_load(bed, || {
         for round in 0..rounds {
@@ -77,7 +77,7 @@ fn switches(bed: &Bed, site: Site, rounds: usize) {
 }
 
 /// What a host receives for an image that only the other host has, and then for its next version.
-fn transfers(bed: &Bed, site: Site, image: &Image) {
+fn transfers(bed: &EngineBed, site: ContainerSite, image: &Image) {
     let received =
         || bed.engine(BACKUP).run("grep eth0: /proc/net/dev").split_whitespace().nth(1).unwrap().parse::<usize>();
     let first = image.renamed("large:1").noise(1, BASE_BYTES);
@@ -92,10 +92,10 @@ fn transfers(bed: &Bed, site: Site, image: &Image) {
 }
 
 /// The memory of a host's node and keepers, without the pages of the program that they share.
-fn own_bytes(bed: &Bed, host: usize) -> usize {
+fn own_bytes(bed: &EngineBed, host: usize) -> usize {
     let inode = |path: String| fs::metadata(path).map(|file| file.ino()).ok();
     let node = bed.hosts.nodes[host].as_ref().expect("the node runs").id();
-    let wanted = (inode(THIS_PROGRAM.to_owned()), inode(format!("/proc/{node}/ns/net")));
+    let wanted = (inode(paths::program().to_owned()), inode(format!("/proc/{node}/ns/net")));
     let kibibytes = fs::read_dir("/proc").unwrap().filter_map(|entry| {
         let path = entry.ok()?.path().display().to_string();
         let is_ours = (inode(format!("{path}/exe")), inode(format!("{path}/ns/net"))) == wanted;
@@ -105,7 +105,7 @@ fn own_bytes(bed: &Bed, host: usize) -> usize {
     kibibytes.sum::<usize>() << 10
 }
 
-fn memory(bed: &Bed) {
+fn memory(bed: &EngineBed) {
     let before = own_bytes(bed, PRIMARY);
     for number in 0..CONTAINERS {
         bed.hosts.say(FRONT, &format!("workload add idle-{number} --image web:1 --on fra-1")).done();

@@ -4,9 +4,7 @@
 //! standby's disk, so `sync -f` follows rsync; its time without that is shown too. Postroad's times run from the command
 //! to the status that shows the result.
 
-#[path = "data/database.rs"]
 mod database;
-#[path = "data/files.rs"]
 mod files;
 
 use std::{
@@ -15,14 +13,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use serde_json::Value;
-
-use crate::{
+use postroad_test_support::{
+    bench::report::Report,
     data_hosts::{DATA, DataHosts},
     networks::Networks,
     programs,
-    support::report::Report,
 };
+use serde_json::Value;
 
 const STEPS: [&str; 5] = ["first", "later", "pause", "gap", "files"];
 

@@ -3,10 +3,10 @@
 use std::{fs, process::Command};
 
 use postroad::system::entropy::SystemEntropy;
+use postroad_test_support::programs;
 use postroad_trust::JoinSecret;
 
 use super::folder::Folder;
-use crate::support::programs;
 
 const INIT: &str = "init harbour --name a --advertise 127.0.0.1:9443 --authority authority --passphrase-file";
 

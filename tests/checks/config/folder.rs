@@ -7,6 +7,8 @@ use std::{
     process::{Command, Stdio},
 };
 
+use postroad_test_support::paths;
+
 pub(super) struct Folder(tempfile::TempDir);
 
 impl Folder {
@@ -39,7 +41,7 @@ impl Folder {
 
     /// The exit status and all output.
     pub(super) fn run_with(&self, variables: &[(&str, &str)], arguments: &[&str]) -> (i32, String) {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_postroad"));
+        let mut command = Command::new(paths::program());
         command.env_clear().env("HOME", self.path("home")).env("STATE_DIRECTORY", self.path("state"));
         command.env("POSTROAD_CONFIG", "empty.toml").envs(variables.iter().copied());
         let output = command.current_dir(self.0.path()).stdin(Stdio::null()).args(arguments).output().unwrap();

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use postroad_cluster::refusal::Code;
+use postroad_test_support::codes;
 
 use super::page::{Page, prose, read, root, sources, without_requirements};
-use crate::support::codes;
 
 const LIST: &str = "tests/checks/docs/codes.txt";
 

@@ -2,8 +2,9 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use postroad_test_support::source::{Source, in_word};
+
 use super::page::{Page, grouped, prose, read, sentence, sources, without_requirements};
-use crate::support::source::{Source, in_word};
 
 const LIST: &str = "tests/checks/docs/limits.txt";
 

@@ -30,11 +30,11 @@ use postroad_core::{
     behavior::{Behavior as _, Turn},
     time::{MonotonicTime, WallTime},
 };
+use postroad_test_support::source;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::page::{Page, prose, sources};
-use crate::support::source;
 
 /// Each section with its introduction and the beginnings of its metrics, where `postroad_` may be left out. The first match counts.
 const SECTIONS: [(&str, &str, &[&str]); 9] = [

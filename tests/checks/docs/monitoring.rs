@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, fs, process::Command};
 
+use postroad_test_support::{advised, programs, source::in_word};
 use serde_json::{Value, json};
 
 use super::{
@@ -9,10 +10,7 @@ use super::{
     metrics::{Family, families},
     page::{read, root},
 };
-use crate::{
-    advice,
-    support::{advised, programs, source::in_word},
-};
+use crate::advice;
 
 const RULES: &str = "docs/monitoring/alerts.yml";
 const DASHBOARD: &str = "docs/monitoring/dashboard.json";

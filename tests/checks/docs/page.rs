@@ -2,7 +2,7 @@
 
 use std::{env, fs, path::Path, sync::LazyLock};
 
-use crate::support::source::{self, Source};
+use postroad_test_support::source::{self, Source};
 
 /// The command that rewrites all generated pages.
 const REWRITE: &str = "POSTROAD_DOCS=write cargo test --workspace --test checks docs";

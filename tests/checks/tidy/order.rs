@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use postroad_test_support::source::{Source, in_word};
+
 use super::{
     Breach, breach,
     rules::{ACTORS, CIRCLE_FILES_MAX, DECISIONS, ORDER, Order, REGISTERED},
 };
-use crate::support::source::{Source, in_word};
 
 /// The parts of a path, such as `relays`, `view`.
 type Path<'a> = Vec<&'a str>;

@@ -3,8 +3,9 @@
 
 use std::{collections::BTreeSet, path::Path};
 
+use postroad_test_support::source::{self, Line, Source, in_word};
+
 use super::rules::REQUIREMENTS;
-use crate::support::source::{self, Line, Source, in_word};
 
 /// The page whose table says where Postroad differs on purpose.
 const DIFFERENCES: &str = "docs/design/sessions.md";

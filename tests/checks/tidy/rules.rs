@@ -98,6 +98,8 @@ pub(crate) const IMPORTS: &[Import] = &[
         allowed: &["simulations/"],
         why: "the product never depends on its proof",
     },
+    Import { library: "postroad-test-support", allowed: &["tests/"], why: "the product never depends on its tests" },
+    Import { library: "postroad-fuzz-targets", allowed: &["tests/"], why: "the product never depends on its tests" },
     Import {
         library: "postroad-api",
         allowed: &["actors/src/", "actors/Cargo.toml", "simulations/", "src/", "tests/", "Cargo.toml"],
@@ -419,12 +421,14 @@ pub(crate) const CONTEXT_FIELDS_MAX: usize = 17;
 pub(crate) const EXCEPTIONS: &[(&str, &str)] =
     &[("quinn::udp", "src/host/system/net"), ("quinn::udp", "simulations/src/net")];
 
-/// Manifests that name a library only for such an exception.
+/// Manifests that name a library only for such an exception, or for the servers and files that tests make.
 pub(crate) const MANIFEST_EXCEPTIONS: &[(&str, &str)] = &[
     ("quinn", "src/host/Cargo.toml"),
     ("quinn", "src/services/Cargo.toml"),
     ("quinn", "simulations/Cargo.toml"),
     ("quinn-udp", "simulations/Cargo.toml"),
+    ("rcgen", "tests/support/Cargo.toml"),
+    ("ring", "tests/support/Cargo.toml"),
 ];
 
 /// Words that code may not contain, and where.
@@ -652,6 +656,9 @@ pub(crate) const OLD_WORD_FILES: &[&str] = &[
 
 /// Files that must name what is banned.
 pub(crate) const RULE_FILES: &[&str] = &["tests/checks/tidy.rs", "tests/checks/tidy/"];
+
+/// The one file of the tests that may have `#[path]` and allow dead code: it compiles parsers of the product for fuzzing.
+pub(crate) const INCLUDES_PRODUCT_FILES: &str = "tests/fuzz/targets/lib.rs";
 
 /// The longest file, its tests apart.
 pub(crate) const LINES_MAX: usize = 500;

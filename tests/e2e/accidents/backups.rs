@@ -2,14 +2,12 @@
 
 use std::{fs, io::Write as _, process::Stdio};
 
+use postroad_test_support::{hosts::Hosts, ports::free_address};
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::support::{hosts::Hosts, ports::free_address, turn};
-
 #[test]
 fn a_backup_replaces_the_last_one_or_goes_through_a_pipe() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(1);
     hosts.init_cluster();
     let [file, passphrase, authority] =
@@ -32,7 +30,6 @@ fn a_backup_replaces_the_last_one_or_goes_through_a_pipe() {
 
 #[test]
 fn the_report_of_a_restore_has_true_lists() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(4);
     hosts.init_cluster();
     for (host, name) in [(1, "web-1"), (2, "db-1"), (3, "idle-1")] {

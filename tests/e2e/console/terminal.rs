@@ -6,16 +6,21 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::support::fleet::{Fleet, PATIENCE, POSTROAD, eventually};
+use postroad_test_support::{
+    demo::DemoFleet,
+    paths,
+    wait::{PATIENCE, eventually},
+};
 
 /// A terminal in tmux. It is closed when this is dropped.
 pub(super) struct Pane(String);
 
 impl Pane {
     /// Opens the console of a node.
-    pub(super) fn open(fleet: &Fleet, node: &str) -> Self {
+    pub(super) fn open(fleet: &DemoFleet, node: &str) -> Self {
         let pane = Self(format!("postroad-test-{}-{node}", std::process::id()));
-        let command = format!("{POSTROAD} --data {} console", fleet.directory.join(node).display());
+        let postroad = paths::program();
+        let command = format!("{postroad} --data {} console", fleet.directory.join(node).display());
         // High enough for the state of a busy relay and its first message: the page scrolls to the selected row.
         pane.tmux(&["new-session", "-d", "-s", "console", "-x", "140", "-y", "200", &command]);
         pane
@@ -53,7 +58,7 @@ impl Drop for Pane {
 }
 
 /// The console in a terminal, by its keys.
-pub(crate) fn reads(fleet: &Fleet) {
+pub(crate) fn reads(fleet: &DemoFleet) {
     let pane = Pane::open(fleet, "control-1");
     pane.shows("It survives the loss of any one host");
     pane.shows("control-2");

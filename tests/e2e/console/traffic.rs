@@ -2,16 +2,18 @@
 
 use std::{fs, io::Read as _, net::TcpStream};
 
+use postroad_test_support::{
+    browser::{Browser, Mode},
+    console::{json, request},
+    demo::DemoFleet,
+    mysql_node::{CUSTOM, MysqlNode},
+    ports,
+    wait::{PATIENCE, eventually},
+};
 use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
 
 use super::{check_pages, terminal::Pane};
-use crate::support::{
-    browser::{Browser, Mode},
-    fleet::{Fleet, PATIENCE, eventually, json, request},
-    mysql_node::{CUSTOM, MysqlNode},
-    ports,
-};
 
 /// What a database reports as its role. The balancer quotes it.
 const MARKUP: &str = "<img src=x id=made>";
@@ -45,7 +47,7 @@ fn row_until(console: &str, list: &str, name: &str, mut holds: impl FnMut(&Value
 }
 
 impl Traffic {
-    pub(super) fn add(fleet: &Fleet) -> Self {
+    pub(super) fn add(fleet: &DemoFleet) -> Self {
         let (_, _, empty) = request(&fleet.console, "GET", "/balancers", "");
         assert!(empty.contains("There is no balancer yet") && empty.contains("postroad balancer add"), "{empty}");
         let [rw, ro, admin, broken, target] = [(); 5].map(|()| ports::free_address().to_string());
@@ -82,7 +84,7 @@ impl Traffic {
     }
 
     /// A control node and a relay that is no end of any link show the same fleet.
-    pub(super) fn for_scripts(&self, fleet: &Fleet) {
+    pub(super) fn for_scripts(&self, fleet: &DemoFleet) {
         for console in [fleet.console.clone(), fleet.console_of("par")] {
             let files = row_until(&console, "links", "files", |link| {
                 let moves = |way: &str| link["rate"][way].as_u64() > Some(0);
@@ -145,7 +147,7 @@ impl Traffic {
         assert_eq!(browser.run("return document.getElementById('made')"), Value::Null);
     }
 
-    pub(super) fn in_terminal(&self, fleet: &Fleet) {
+    pub(super) fn in_terminal(&self, fleet: &DemoFleet) {
         let pane = Pane::open(fleet, "web");
         pane.shows("control-2");
         pane.keys(&["i"]);

@@ -9,17 +9,14 @@ use std::{
     thread,
 };
 
+use postroad_test_support::tour::{
+    Program,
+    http::{Exchange, Message, Recorded},
+    script,
+};
 use serde_json::{Value, json};
 
 use super::shape::is_field;
-use crate::support::{
-    tour::{
-        Program,
-        http::{Exchange, Message, Recorded},
-        script,
-    },
-    turn,
-};
 
 fn recorded(release: &str) -> Vec<Recorded> {
     let text = fs::read_to_string(script::path("answers").join(release)).unwrap();
@@ -59,7 +56,6 @@ fn printed(output: &Output) -> Value {
 
 #[test]
 fn commands_read_the_answers_of_every_earlier_release() {
-    let _turn = turn::shared();
     let (mut releases, mut too_old) = (0, 0);
     for file in fs::read_dir(script::path("answers")).unwrap() {
         let release = file.unwrap().file_name().into_string().unwrap();
@@ -95,7 +91,6 @@ fn add_unknown_fields(value: &mut Value) {
 
 #[test]
 fn commands_pass_over_unknown_fields() {
-    let _turn = turn::shared();
     for Recorded { line, exit, mut exchanges, .. } in
         ["ce361c7.jsonl", "28d9111.jsonl", "982b678.jsonl"].into_iter().flat_map(recorded)
     {
@@ -116,7 +111,6 @@ fn changed(line: &str, change: impl FnOnce(&mut Value)) -> Vec<Exchange> {
 
 #[test]
 fn an_unknown_value_is_left_out_with_a_warning_or_is_an_error_that_holds_the_answer() {
-    let _turn = turn::shared();
     let newer = changed("node list", |data| data["nodes"][0]["roles"] = json!(["control", "oracle"]));
     let list = printed(&run("node list --json", &newer).0);
     assert_eq!(list["data"]["nodes"][0]["roles"][1], "oracle");
@@ -131,7 +125,6 @@ fn an_unknown_value_is_left_out_with_a_warning_or_is_an_error_that_holds_the_ans
 
 #[test]
 fn a_change_does_not_drop_what_a_newer_node_has_in_a_specification() {
-    let _turn = turn::shared();
     for (show, change) in [
         ("workload show many-1", "workload set many-1 --copies 3"),
         ("workload show strict-1", "workload disable strict-1 --yes"),

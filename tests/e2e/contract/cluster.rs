@@ -9,20 +9,17 @@ use std::{
 
 use clap::CommandFactory as _;
 use postroad::{api, cli::Cli, console::html::PAGES};
+use postroad_test_support::tour::{
+    Outcome, PATIENCE, Tour,
+    http::{self, Exchange},
+    script::{self, Step},
+};
 use serde_json::Value;
 
 use super::{
     lines::{self, Findings, Lines},
     optional::Optional,
     shape::{self, Shapes},
-};
-use crate::support::{
-    tour::{
-        Outcome, PATIENCE, Tour,
-        http::{self, Exchange},
-        script::{self, Step},
-    },
-    turn,
 };
 
 const API: &str = "json-api.txt";
@@ -231,7 +228,6 @@ fn observe(optional: &Optional) -> (Found, Found) {
 
 #[test]
 fn json_metrics_routes_and_settings_stay() {
-    let _turn = turn::shared();
     let optional = Optional::of_sources();
     let (found, mut steady) = observe(&optional);
     if has_news(&steady, &optional) {

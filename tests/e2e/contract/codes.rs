@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use postroad_cluster::refusal::{Code, Kind};
+use postroad_test_support::codes;
 
 use super::lines::{self, ANY, Lines};
-use crate::support::{codes, turn};
 
 fn statuses(kind: Kind) -> String {
     format!("exit {}, HTTP {}", kind.exit_status(), kind.http_status())
@@ -13,7 +13,6 @@ fn statuses(kind: Kind) -> String {
 
 #[test]
 fn codes_keep_their_statuses() {
-    let _turn = turn::shared();
     if super::other_program().is_some() {
         // Codes are read from the sources, and these are this build's.
         return;

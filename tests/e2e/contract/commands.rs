@@ -2,9 +2,9 @@
 
 use clap::CommandFactory as _;
 use postroad::cli::Cli;
+use postroad_test_support::tour::Program;
 
 use super::lines::{self, Lines};
-use crate::support::{tour::Program, turn};
 
 /// Adds a command of this build under one of its names. An alias counts like a name, though the help hides it.
 fn of_parser(name: &str, command: &clap::Command, found: &mut Lines) {
@@ -86,7 +86,6 @@ fn of_help(program: &Program, words: &[&str], found: &mut Lines) {
 
 #[test]
 fn commands_and_flags_stay() {
-    let _turn = turn::shared();
     let mut found = Lines::default();
     if let Some(program) = super::other_program() {
         of_help(&program, &[], &mut found);

@@ -2,8 +2,9 @@
 
 use std::fs;
 
+use postroad_test_support::tour::Program;
+
 use super::lines::{self, Lines};
-use crate::support::{tour::Program, turn};
 
 /// Each kind of file, the command that prints its example, and one that reads a file.
 const FILES: [(&str, &[&str], &[&str]); 4] = [
@@ -63,7 +64,6 @@ fn is_read(program: &Program, name: &str, kind: &str) -> bool {
 
 #[test]
 fn configuration_keys_stay() {
-    let _turn = turn::shared();
     let (program, mut found) = (super::program(), Lines::default());
     for (file, example, _) in FILES {
         of_example(file, &String::from_utf8(program.command(example).output().unwrap().stdout).unwrap(), &mut found);
@@ -78,7 +78,6 @@ fn configuration_keys_stay() {
 
 #[test]
 fn a_key_that_is_read_is_told_from_one_that_is_gone() {
-    let _turn = turn::shared();
     for (name, kind, expected) in [
         ("node console.act", "string", true),
         ("node console.act on", "value", true),

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, env, fs};
 
-use crate::support::{tour::script, turn};
+use postroad_test_support::tour::script;
 
 /// The type of a name that only has to be there, such as a field that was null.
 pub(super) const ANY: &str = "any";
@@ -150,7 +150,6 @@ fn report(file: &str, sentences: &[String]) -> String {
 
 #[test]
 fn a_new_name_is_lacking_and_a_new_type_is_not() {
-    let _turn = turn::shared();
     let found =
         Lines::parse("a = integer\na = number\nb = any\nb = string\nc = string\npostroad_problem{code} = label");
     assert_eq!(Lines::parse("a = integer\nc = any").lacks(&found.promised()), ["b"]);
@@ -158,7 +157,6 @@ fn a_new_name_is_lacking_and_a_new_type_is_not() {
 
 #[test]
 fn a_removal_or_another_type_breaks_a_line_and_an_addition_does_not() {
-    let _turn = turn::shared();
     let recorded = Lines::parse("a .x = string\na .y = any\n");
     for (found, expected) in [
         ("a .x = string\na .y = any", &[][..]),
@@ -176,7 +174,6 @@ fn a_removal_or_another_type_breaks_a_line_and_an_addition_does_not() {
 
 #[test]
 fn appending_adds_lines_and_removes_none() {
-    let _turn = turn::shared();
     let found = Lines::parse("b = integer\nc = any\nd = any\nd = string\ne = any");
     let appended = Lines::parse("a = string\nb = string\nc = string").with(&found);
     assert_eq!(appended.text(), "a = string\nb = integer\nb = string\nc = string\nd = string\ne = any\n");

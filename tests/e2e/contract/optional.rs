@@ -3,8 +3,9 @@
 
 use std::path::Path;
 
+use postroad_test_support::source;
+
 use super::lines::Lines;
-use crate::support::{source, turn};
 
 /// The names of the fields that the product leaves out while they have no value.
 pub(super) struct Optional(Vec<String>);
@@ -49,7 +50,6 @@ impl Optional {
 
 #[test]
 fn only_a_plain_field_of_a_promised_object_is_certain() {
-    let _turn = turn::shared();
     let mut optional = Optional(Vec::new());
     let attribute = "#[serde(skip_serializing_if = \"Option::is_none\")]";
     let renamed = "#[serde(rename = \"kind\", skip_serializing_if = \"Option::is_none\")]";

@@ -1,9 +1,9 @@
 //! The lines of a JSON value and of a page of metrics.
 
+use postroad_test_support::tour::script;
 use serde_json::{Value, json};
 
 use super::lines::{ANY, Lines};
-use crate::support::{tour::script, turn};
 
 /// Reads JSON as far as the contract goes.
 pub(super) struct Shapes {
@@ -70,7 +70,6 @@ pub(super) fn metrics(text: &str, lines: &mut Lines) {
 
 #[test]
 fn names_in_maps_are_no_fields_and_null_has_no_type() {
-    let _turn = turn::shared();
     let value = json!({ "a": [{ "p50": 1 }, { "p50": 0.5 }], "by": { "ams-1": null, "7": null, "NO_WAY": null }, "raw": { "x": 1 } });
     let mut lines = Lines::default();
     Shapes { opaque: vec![".raw".to_owned()] }.add("s", &value, &mut lines);

@@ -2,13 +2,11 @@
 
 use std::fs;
 
-use serde_json::json;
-
-use crate::support::{
+use postroad_test_support::{
     data_hosts::{DATA, DataHosts},
     hosts::Hosts,
-    turn,
 };
+use serde_json::json;
 
 const WRITER: &str = "#!/bin/sh\nwhile :; do date >>/srv/data/log; sleep 0.2; done\n";
 
@@ -27,7 +25,6 @@ fn prints(hosts: &Hosts, line: &str, parts: &[&str]) {
 
 #[test]
 fn a_workload_gets_a_standby_and_moves_by_the_commands_that_are_suggested() {
-    let _turn = turn::shared();
     let Some(fleet) = DataHosts::start() else { return };
     let (hosts, run) = (fleet.hosts(), fleet.program("app", WRITER));
     fleet.create_data(1);
@@ -75,7 +72,6 @@ fn a_workload_gets_a_standby_and_moves_by_the_commands_that_are_suggested() {
 
 #[test]
 fn a_failed_move_says_why_and_a_promotion_and_a_discard_ask_first() {
-    let _turn = turn::shared();
     let Some(mut fleet) = DataHosts::start() else { return };
     let run = fleet.program("app", WRITER);
     fleet.create_data(1);

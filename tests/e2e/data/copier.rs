@@ -25,8 +25,7 @@ use postroad_host::system::files::SystemThreads;
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use rustix::fs::{XattrFlags, removexattr, setxattr};
 
-use self::bed::{Bed, Host, TestClock, WORKLOAD, tick};
-use crate::support::turn;
+use self::bed::{CopierBed, Host, TestClock, WORKLOAD, tick};
 
 const BLOCK: u64 = 64 << 10;
 
@@ -40,7 +39,7 @@ fn overwrite(path: &Path, offset: u64, bytes: &[u8]) {
     fs::OpenOptions::new().write(true).open(path).unwrap().write_all_at(bytes, offset).unwrap();
 }
 
-fn moving(bed: &Bed) -> Sending {
+fn moving(bed: &CopierBed) -> Sending {
     Sending { ending: Ending::Move { id: 3, stopped: Box::pin(async { Ok(()) }) }, ..bed.sending() }
 }
 
@@ -58,8 +57,7 @@ fn calls(host: &Host) -> Arc<Mutex<Vec<String>>> {
 
 #[tokio::test]
 async fn a_copy_keeps_all_metadata_and_any_name() {
-    let _turn = turn::shared();
-    let mut bed = Bed::new(&[("data/closed/file", b"1"), ("data/first", b"22"), ("data/empty", b"")]).await;
+    let mut bed = CopierBed::new(&[("data/closed/file", b"1"), ("data/first", b"22"), ("data/empty", b"")]).await;
     let data = bed.owner.path("data");
     for name in [&b"-rf\n\x1b[0m *"[..], b"\xff\xfe", &[b'n'; 255]] {
         fs::write(data.join(OsStr::from_bytes(name)), name).unwrap();
@@ -107,8 +105,7 @@ async fn a_copy_keeps_all_metadata_and_any_name() {
 
 #[tokio::test]
 async fn a_later_copy_sends_each_changed_block_once_and_nothing_for_a_new_name() {
-    let _turn = turn::shared();
-    let mut bed = Bed::new(&[("data/old/large", &noise(1, 80))]).await;
+    let mut bed = CopierBed::new(&[("data/old/large", &noise(1, 80))]).await;
     (0..300).for_each(|number| bed.owner.write(&format!("data/many/{number}"), "x"));
     bed.copy().await;
 
@@ -134,8 +131,7 @@ async fn a_later_copy_sends_each_changed_block_once_and_nothing_for_a_new_name()
 
 #[tokio::test]
 async fn unchanged_files_are_walked_once_and_neither_read_nor_frozen() {
-    let _turn = turn::shared();
-    let mut bed = Bed::new(&[("data/file", b"1")]).await;
+    let mut bed = CopierBed::new(&[("data/file", b"1")]).await;
     let first = bed.copy().await;
     let (freezes, calls) = (bed.pauses.count.load(Relaxed), [calls(&bed.owner), calls(&bed.standby)]);
     let began = std::time::Instant::now();
@@ -157,9 +153,8 @@ async fn unchanged_files_are_walked_once_and_neither_read_nor_frozen() {
 
 #[tokio::test]
 async fn stamps_that_are_young_or_from_before_a_jump_of_the_clock_are_not_trusted() {
-    let _turn = turn::shared();
-    let mut bed = Bed::new(&[("data/file", b"1")]).await;
-    let is_read = async |bed: &mut Bed, sending| {
+    let mut bed = CopierBed::new(&[("data/file", b"1")]).await;
+    let is_read = async |bed: &mut CopierBed, sending| {
         let calls = calls(&bed.owner);
         bed.copy_as(sending).await;
         calls.lock().unwrap().contains(&"open data/file".to_owned())
@@ -178,8 +173,7 @@ async fn stamps_that_are_young_or_from_before_a_jump_of_the_clock_are_not_truste
 
 #[tokio::test]
 async fn a_pause_that_is_broken_or_too_long_gives_no_generation() {
-    let _turn = turn::shared();
-    let mut bed = Bed::new(&[("data/file", b"1")]).await;
+    let mut bed = CopierBed::new(&[("data/file", b"1")]).await;
     let first = bed.copy().await;
     bed.owner.write("data/file", "2");
     bed.pauses.is_broken.store(true, Relaxed);
@@ -202,8 +196,7 @@ async fn a_pause_that_is_broken_or_too_long_gives_no_generation() {
 
 #[tokio::test]
 async fn no_disk_is_filled_and_a_full_owner_can_still_move() {
-    let _turn = turn::shared();
-    let mut bed = Bed::new(&[("data/file", &noise(1, 30))]).await;
+    let mut bed = CopierBed::new(&[("data/file", &noise(1, 30))]).await;
     bed.standby.watched.free.store(6_000_000, Relaxed);
     assert!(matches!(bed.try_copy(bed.sending()).await.0, Err(Error::NoRoom(_))));
     assert!(!bed.standby.path("data/file").exists());
@@ -231,8 +224,7 @@ async fn no_disk_is_filled_and_a_full_owner_can_still_move() {
 
 #[tokio::test]
 async fn a_first_copy_that_breaks_off_is_no_generation_and_is_resumed() {
-    let _turn = turn::shared();
-    let mut bed = Bed::new(&[("data/a", &noise(1, 40)), ("data/b", &noise(2, 2))]).await;
+    let mut bed = CopierBed::new(&[("data/a", &noise(1, 40)), ("data/b", &noise(2, 2))]).await;
     bed.standby.watched.hook(|call, place| {
         if (call, place.path) == ("write", b"b") { Err(io::Error::other("broken")) } else { Ok(()) }
     });
@@ -245,8 +237,7 @@ async fn a_first_copy_that_breaks_off_is_no_generation_and_is_resumed() {
 
 #[tokio::test]
 async fn a_move_whose_answer_is_lost_ends_all_the_same_and_nothing_is_sent_back() {
-    let _turn = turn::shared();
-    let mut bed = Bed::new(&[("data/file", &noise(1, 10))]).await;
+    let mut bed = CopierBed::new(&[("data/file", &noise(1, 10))]).await;
     bed.copy().await;
     for is_move in [false, true] {
         overwrite(&bed.owner.path("data/file"), 0, &[u8::from(is_move)]);
@@ -264,8 +255,7 @@ async fn a_move_whose_answer_is_lost_ends_all_the_same_and_nothing_is_sent_back(
 
 #[tokio::test]
 async fn a_move_fails_if_something_still_writes() {
-    let _turn = turn::shared();
-    let mut bed = Bed::new(&[("data/file", b"1")]).await;
+    let mut bed = CopierBed::new(&[("data/file", b"1")]).await;
     let file = bed.owner.path("data/file");
     bed.owner.watched.hook(move |call, _| {
         tick();
@@ -277,8 +267,7 @@ async fn a_move_fails_if_something_still_writes() {
 
 #[tokio::test]
 async fn a_copy_that_somebody_has_changed_is_never_taken_over_and_is_mended() {
-    let _turn = turn::shared();
-    let mut bed = Bed::new(&[("data/directory/file", b"1"), ("data/large", &noise(1, 5))]).await;
+    let mut bed = CopierBed::new(&[("data/directory/file", b"1"), ("data/large", &noise(1, 5))]).await;
     let spoils: [fn(&Host); 4] = [
         |host| host.write("data/directory/file", "2"),
         |host| host.write("data/stray/file", ""),
@@ -300,10 +289,9 @@ async fn a_copy_that_somebody_has_changed_is_never_taken_over_and_is_mended() {
 
 #[tokio::test]
 async fn a_thorough_copy_finds_what_has_changed_without_its_stamp_on_either_host() {
-    let _turn = turn::shared();
-    let mut bed = Bed::new(&[("data/file", &noise(1, 3))]).await;
+    let mut bed = CopierBed::new(&[("data/file", &noise(1, 3))]).await;
     bed.copy().await;
-    let thorough = |bed: &Bed| Sending { is_thorough: true, ..bed.sending() };
+    let thorough = |bed: &CopierBed| Sending { is_thorough: true, ..bed.sending() };
     assert_eq!(bed.copy_as(thorough(&bed)).await.differences, 0);
     bed.standby.watched.is_rotten.store(true, Relaxed);
     let copy = bed.copy_as(thorough(&bed)).await;
@@ -317,8 +305,7 @@ async fn a_thorough_copy_finds_what_has_changed_without_its_stamp_on_either_host
 
 #[tokio::test]
 async fn a_damaged_block_of_the_standby_is_not_used_for_another_file() {
-    let _turn = turn::shared();
-    let mut bed = Bed::new(&[("data/file", &noise(1, 3))]).await;
+    let mut bed = CopierBed::new(&[("data/file", &noise(1, 3))]).await;
     bed.copy().await;
     bed.standby.watched.is_rotten.store(true, Relaxed);
     fs::rename(bed.owner.path("data/file"), bed.owner.path("data/renamed")).unwrap();
@@ -328,8 +315,7 @@ async fn a_damaged_block_of_the_standby_is_not_used_for_another_file() {
 
 #[tokio::test]
 async fn roots_are_added_and_dropped_and_may_be_single_files() {
-    let _turn = turn::shared();
-    let mut bed = Bed::new(&[("data/file", b"1"), ("settings", b"2")]).await;
+    let mut bed = CopierBed::new(&[("data/file", b"1"), ("settings", b"2")]).await;
     let without = bed.copy().await;
     bed.owner.set_roots(&["settings", "data"]);
     assert!(matches!(bed.try_copy(bed.sending()).await.0, Err(Error::Failed(_))));
@@ -354,8 +340,7 @@ async fn roots_are_added_and_dropped_and_may_be_single_files() {
 
 #[tokio::test]
 async fn an_owner_with_an_empty_disk_sends_nothing() {
-    let _turn = turn::shared();
-    let mut bed = Bed::new(&[("data/file", b"1")]).await;
+    let mut bed = CopierBed::new(&[("data/file", b"1")]).await;
     bed.copy().await;
     check_roots(&bed.owner.files, &SystemThreads).await.unwrap();
     fs::rename(bed.owner.path("data"), bed.owner.path("away")).unwrap();
@@ -371,8 +356,7 @@ async fn an_owner_with_an_empty_disk_sends_nothing() {
 
 #[tokio::test]
 async fn a_replaced_owner_keeps_its_files_until_they_are_discarded() {
-    let _turn = turn::shared();
-    let mut bed = Bed::new(&[("data/file", b"1")]).await;
+    let mut bed = CopierBed::new(&[("data/file", b"1")]).await;
     let generation = bed.copy().await.generation;
     bed.owner.write("data/late", "2");
     let elsewhere = Sending { platform: "there".into(), ..bed.sending() };
@@ -401,7 +385,6 @@ async fn a_replaced_owner_keeps_its_files_until_they_are_discarded() {
 
 #[tokio::test]
 async fn the_stored_record_keeps_its_format() {
-    let _turn = turn::shared();
     let mut host = Host::new(&[]);
     host.stand_by(5).await.unwrap();
     let mut bytes = fs::read(host.path("own/record")).unwrap();
@@ -413,7 +396,6 @@ async fn the_stored_record_keeps_its_format() {
 
 #[tokio::test(start_paused = true)]
 async fn an_estimate_counts_the_files_and_finds_the_busy_ones() {
-    let _turn = turn::shared();
     let host = Host::new(&["data", "missing"]);
     host.write("data/directory/quiet", "12345");
     host.write("data/busy", "1");
@@ -429,8 +411,7 @@ async fn an_estimate_counts_the_files_and_finds_the_busy_ones() {
 
 #[tokio::test]
 async fn metadata_that_the_standby_cannot_store_is_refused_before_its_copy_is_touched() {
-    let _turn = turn::shared();
-    let mut bed = Bed::new(&[("data/file", b"1")]).await;
+    let mut bed = CopierBed::new(&[("data/file", b"1")]).await;
     let (first, before) = (bed.copy().await, bed.standby.picture());
     bed.owner.write("data/file", "2");
     // No file system has this namespace.
@@ -443,9 +424,8 @@ async fn metadata_that_the_standby_cannot_store_is_refused_before_its_copy_is_to
 
 #[tokio::test]
 async fn a_file_that_has_a_name_outside_the_data_is_replaced_and_never_written() {
-    let _turn = turn::shared();
     for is_first in [false, true] {
-        let mut bed = Bed::new(&[("data/a", &noise(1, 3)), ("data/mode", b"1"), ("single", b"1")]).await;
+        let mut bed = CopierBed::new(&[("data/a", &noise(1, 3)), ("data/mode", b"1"), ("single", b"1")]).await;
         fs::hard_link(bed.owner.path("data/a"), bed.owner.path("data/b")).unwrap();
         bed.owner.set_roots(&["data", "single"]);
         bed.standby.set_roots(&["data", "single"]);

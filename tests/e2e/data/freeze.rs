@@ -32,14 +32,11 @@ use postroad_cluster::workload::{
     record::Limits,
 };
 use postroad_core::time::MonotonicTime;
+use postroad_test_support::{paths, skip::skip};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
-
-use crate::support::{skip::skip, turn};
-
-const PROGRAM: &str = env!("CARGO_BIN_EXE_postroad");
 
 /// Ends a wait that would fail anyway.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -124,7 +121,8 @@ impl Host {
             containments: vec![kind],
             setup: ProcessSetup::default(),
         };
-        let replica = node.block_on(Replicas::open(self.directory.path(), PROGRAM).unwrap().start(&spec)).unwrap();
+        let replica =
+            node.block_on(Replicas::open(self.directory.path(), paths::program()).unwrap().start(&spec)).unwrap();
         let group = self.record("workloads")["group"].as_str().unwrap_or_default().into();
         self.assert_runs("log");
         (replica, group)
@@ -146,7 +144,8 @@ impl Host {
         }
         let replica = ReplicaId { workload: "db".parse().unwrap(), epoch: Epoch(1) };
         let start = FenceStart { replica, deadline: NO_LEASE, is_tied, subject: FenceSubject::Original(processes) };
-        let handle = node.block_on(SystemFence::with_program(self.directory.path(), PROGRAM).unwrap().open(start));
+        let handle =
+            node.block_on(SystemFence::with_program(self.directory.path(), paths::program()).unwrap().open(start));
         self.record("containers");
         handle.unwrap()
     }
@@ -182,7 +181,6 @@ fn switch(group: &Path, value: &str) {
 
 #[test]
 fn a_frozen_replica_stands_still_and_only_an_unbroken_freeze_is_confirmed() {
-    let _turn = turn::shared();
     let (Some(mut host), node) = (Host::new(), Runtime::new().unwrap()) else { return };
     let (replica, group) = host.start(&node, ContainmentKind::Cgroup);
     let begun = Instant::now();
@@ -209,7 +207,6 @@ fn a_frozen_replica_stands_still_and_only_an_unbroken_freeze_is_confirmed() {
 
 #[test]
 fn a_stop_during_a_freeze_is_graceful() {
-    let _turn = turn::shared();
     let (Some(mut host), node) = (Host::new(), Runtime::new().unwrap()) else { return };
     let (replica, _) = host.start(&node, ContainmentKind::Cgroup);
     node.block_on(replica.freeze(LONG)).unwrap();
@@ -221,7 +218,6 @@ fn a_stop_during_a_freeze_is_graceful() {
 
 #[test]
 fn a_freeze_ends_when_the_node_is_gone_and_the_keeper_is_well_suspended_or_dead() {
-    let _turn = turn::shared();
     thread::scope(|scope| {
         for (signal, at_most) in [(Signal::CONT, SHORT), (Signal::STOP, SHORT), (Signal::KILL, LONG)] {
             scope.spawn(move || {
@@ -238,7 +234,6 @@ fn a_freeze_ends_when_the_node_is_gone_and_the_keeper_is_well_suspended_or_dead(
 
 #[test]
 fn all_containers_of_a_tied_original_freeze_and_one_that_was_paused_stays_so() {
-    let _turn = turn::shared();
     let (Some(mut host), node) = (Host::new(), Runtime::new().unwrap()) else { return };
     let original = host.adopt(&node, &["web", "db"], true);
     node.block_on(original.freeze(LONG)).unwrap();
@@ -272,7 +267,6 @@ fn all_containers_of_a_tied_original_freeze_and_one_that_was_paused_stays_so() {
 
 #[test]
 fn a_replica_without_a_cgroup_or_with_an_earlier_keeper_is_refused_with_a_next_step() {
-    let _turn = turn::shared();
     let (Some(mut host), node) = (Host::new(), Runtime::new().unwrap()) else { return };
     let (replica, _) = host.start(&node, ContainmentKind::PidNamespace);
     assert!(node.block_on(replica.freeze(LONG)).unwrap_err().contains("Run the node as root"));
@@ -282,7 +276,7 @@ fn a_replica_without_a_cgroup_or_with_an_earlier_keeper_is_refused_with_a_next_s
     // Nothing is killed for a record of another boot.
     record["boot"] = json!("another");
     let earlier = tempfile::tempdir().unwrap();
-    let replicas = Replicas::open(earlier.path(), PROGRAM).unwrap();
+    let replicas = Replicas::open(earlier.path(), paths::program()).unwrap();
     fs::write(earlier.path().join("workloads/db-1.json"), record.to_string()).unwrap();
     let listener = UnixListener::bind(earlier.path().join("workloads/db-1.socket")).unwrap();
     let keeper = thread::spawn(move || {

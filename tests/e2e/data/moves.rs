@@ -2,12 +2,8 @@
 
 use std::fs;
 
+use postroad_test_support::data_hosts::{DATA, DataHosts};
 use serde_json::Value;
-
-use crate::support::{
-    data_hosts::{DATA, DataHosts},
-    turn,
-};
 
 const FRA: usize = 1;
 const PAR: usize = 2;
@@ -62,7 +58,6 @@ fn counting() -> Option<DataHosts> {
 
 #[test]
 fn a_move_keeps_every_write_and_a_cancelled_one_leaves_the_workload_where_it_was() {
-    let _turn = turn::shared();
     let Some(fleet) = counting() else { return };
 
     let hold = fleet.data(FRA).with_file_name("hold");
@@ -117,7 +112,6 @@ fn a_move_keeps_every_write_and_a_cancelled_one_leaves_the_workload_where_it_was
 
 #[test]
 fn a_promoted_standby_goes_on_from_its_copy_and_the_old_owner_keeps_its_data_until_it_is_discarded() {
-    let _turn = turn::shared();
     let Some(mut fleet) = counting() else { return };
 
     fleet.kill(FRA);

@@ -4,14 +4,12 @@ use std::{fs, os::unix::fs::PermissionsExt as _};
 
 use postroad_api::status::workload::WorkloadStatus;
 use postroad_core::time::WallTime;
+use postroad_test_support::{
+    console::request,
+    data_hosts::{DATA, DataHosts},
+};
 use rustix::process::Signal;
 use serde_json::{Value, json};
-
-use crate::support::{
-    data_hosts::{DATA, DataHosts},
-    fleet::request,
-    turn,
-};
 
 /// The control node has a network of its own, so this port is free there.
 const CONSOLE: &str = "127.0.0.1:7481";
@@ -20,7 +18,6 @@ const NOW: WallTime = WallTime(1_000_000);
 
 #[test]
 fn the_copy_is_shown_everywhere_and_a_stale_one_is_an_alert() {
-    let _turn = turn::shared();
     let Some(mut fleet) = DataHosts::start() else { return };
     let (notify, alerts) = (fleet.hosts().path("notify"), fleet.hosts().path("alerts"));
     fs::write(&notify, format!("#!/bin/sh\n/bin/cat >>{}\n", alerts.display())).unwrap();
@@ -86,7 +83,6 @@ fn trouble(node: &str, kind: &str) -> Value {
 
 #[test]
 fn a_workload_that_waits_for_its_data_says_why_and_what_to_do() {
-    let _turn = turn::shared();
     let change = |cause, step| json!({ "cause": cause, "step": step, "to": "b", "waits_for": "x" });
     let outcome = |ended: u64| json!({ "cause": "move", "step": "stopping", "to": "a", "ended": ended });
     let automatic = |loss: u32| json!({ "unreachable": ["a"], "promote_after_seconds": 120, "max_loss_seconds": loss });
@@ -122,7 +118,6 @@ fn a_workload_that_waits_for_its_data_says_why_and_what_to_do() {
 
 #[test]
 fn a_stale_copy_has_its_latest_reason_and_a_next_step() {
-    let _turn = turn::shared();
     for (mut data, message, hint) in [
         (json!({}), "every 1 min, but the copy on b is 3 min old", "workload data shop"),
         (json!({ "troubles": trouble("a", "pause-too-short") }), "a says: so it says", "set shop --max-pause"),
@@ -140,7 +135,6 @@ fn a_stale_copy_has_its_latest_reason_and_a_next_step() {
 
 #[test]
 fn a_replaced_owner_becomes_the_standby_by_a_discard() {
-    let _turn = turn::shared();
     assert_eq!(workload("running", &json!({})).way_to_standby(), None);
     let replaced = workload("running", &json!({ "standby": null, "copy": null, "replaced": [{ "node": "b" }] }));
     assert!(replaced.way_to_standby().unwrap().contains("postroad workload data shop --discard b"));

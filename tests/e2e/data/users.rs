@@ -6,12 +6,8 @@ use std::{
     path::Path,
 };
 
+use postroad_test_support::data_hosts::{DATA, DataHosts};
 use rustix::fs::{XattrFlags, setxattr};
-
-use crate::support::{
-    data_hosts::{DATA, DataHosts},
-    turn,
-};
 
 const FRA: usize = 1;
 const PAR: usize = 2;
@@ -44,7 +40,6 @@ fn await_trouble(fleet: &DataHosts, parts: &[&str]) {
 
 #[test]
 fn files_of_root_are_neither_read_nor_discarded() {
-    let _turn = turn::shared();
     let Some(fleet) = DataHosts::start() else { return };
     let data = fleet.create_data(FRA);
     set_mode(&data, 0o755);
@@ -69,7 +64,6 @@ fn files_of_root_are_neither_read_nor_discarded() {
 
 #[test]
 fn an_earlier_copy_still_moves_and_no_setuid_file_of_root_arrives() {
-    let _turn = turn::shared();
     let Some(fleet) = DataHosts::start() else { return };
     let data = fleet.create_data(FRA);
     fs::write(data.join("readme"), "of root").unwrap();
@@ -100,7 +94,6 @@ fn an_earlier_copy_still_moves_and_no_setuid_file_of_root_arrives() {
 
 #[test]
 fn a_standby_refuses_what_it_could_not_apply_and_takes_an_empty_lost_and_found() {
-    let _turn = turn::shared();
     let Some(fleet) = DataHosts::start() else { return };
     let data = fleet.create_data(FRA);
     fs::create_dir(data.join("old")).unwrap();
@@ -127,7 +120,6 @@ fn a_standby_refuses_what_it_could_not_apply_and_takes_an_empty_lost_and_found()
 
 #[test]
 fn a_standby_keeps_its_copy_whole_when_a_new_name_needs_root() {
-    let _turn = turn::shared();
     let Some(fleet) = DataHosts::start() else { return };
     let data = fleet.create_data(FRA);
     set_mode(&data, 0o755);
@@ -164,7 +156,6 @@ fn a_standby_keeps_its_copy_whole_when_a_new_name_needs_root() {
 
 #[test]
 fn a_host_that_no_longer_runs_workloads_takes_no_copy() {
-    let _turn = turn::shared();
     let Some(fleet) = DataHosts::start() else { return };
     let data = fleet.create_data(FRA);
     copy_without_limits(&fleet);

@@ -11,11 +11,11 @@ use postroad_cluster::workload::{
     lease::keeper::Order,
     settings::{ProcessSettings, ProcessSignal},
 };
+use postroad_test_support::paths;
 use rustix::process::geteuid;
 use tempfile::TempDir;
 
-use super::{Host, PATIENCE, STUBBORN, STUBBORN_PROCESSES, kill, kinds, ms, processes, program, wait_until, within};
-use crate::support::turn;
+use super::{Host, PATIENCE, STUBBORN, STUBBORN_PROCESSES, kill, kinds, ms, processes, wait_until, within};
 
 /// Settings with a user that is not root: another one for root, and their own for all others.
 fn ordinary() -> ProcessSettings {
@@ -59,7 +59,6 @@ async fn end(host: &Host, replica: &RunningReplica) {
 
 #[tokio::test]
 async fn a_replica_and_its_checks_have_its_user_directory_and_variables() {
-    let _turn = turn::shared();
     for kind in kinds().await {
         let (host, place) = (Host::new(), open_directory());
         let text = "\u{feff}# comment\r\nexport A='from file'\r\nPOSTROAD_EPOCH=0\r\nhush\r\n";
@@ -93,7 +92,6 @@ async fn a_replica_and_its_checks_have_its_user_directory_and_variables() {
 
 #[tokio::test]
 async fn what_a_host_lacks_or_forbids_is_named_and_nothing_runs() {
-    let _turn = turn::shared();
     let Some(&kind) = kinds().await.first() else { return };
     let (host, place) = (Host::new(), open_directory());
     // Only root could read it.
@@ -123,7 +121,6 @@ async fn what_a_host_lacks_or_forbids_is_named_and_nothing_runs() {
 // A process that changes its user is no longer killed with its parent.
 #[tokio::test]
 async fn a_replica_of_another_user_stops_with_its_keeper() {
-    let _turn = turn::shared();
     for kind in kinds().await {
         let host = Host::new();
         let spec = spec(&host, kind, ordinary(), STUBBORN);
@@ -140,11 +137,10 @@ async fn a_replica_of_another_user_stops_with_its_keeper() {
 
 #[tokio::test]
 async fn the_program_gets_the_reload_signal_and_all_processes_get_the_stop_signal() {
-    let _turn = turn::shared();
     for kind in kinds().await {
         let mut host = Host::new();
         // A node that was started with `nohup` and `&` passes this on.
-        let wrapper = format!("#!/bin/sh\ntrap '' HUP INT QUIT\nexec '{}' \"$@\"\n", program().display());
+        let wrapper = format!("#!/bin/sh\ntrap '' HUP INT QUIT\nexec '{}' \"$@\"\n", paths::program());
         let source = write(&host.data.join("source"), 0o755, &wrapper);
         // A child that another test forks would inherit the open file, which could not run until that child's `exec`.
         outside(&format!("cp -p '{source}' '{source}.sh'"));
@@ -173,7 +169,6 @@ async fn the_program_gets_the_reload_signal_and_all_processes_get_the_stop_signa
 
 #[tokio::test]
 async fn a_check_is_bounded_says_why_it_fails_and_leaves_nothing() {
-    let _turn = turn::shared();
     for kind in kinds().await {
         let host = Host::new();
         let _earlier_node = host.replicas.start(&spec(&host, kind, ordinary(), "exec sleep 600")).await.unwrap();
@@ -204,7 +199,6 @@ async fn a_check_is_bounded_says_why_it_fails_and_leaves_nothing() {
 
 #[tokio::test]
 async fn secrets_reach_the_replica_and_nothing_else() {
-    let _turn = turn::shared();
     for kind in kinds().await {
         let host = Host::new();
         let value = format!("hush-{}", host.policy);

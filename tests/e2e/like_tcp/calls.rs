@@ -7,10 +7,10 @@ use std::{
     time::Duration,
 };
 
+use postroad_test_support::hosts::PATIENCE;
 use socket2::SockRef;
 
 use super::{Seen, Way, compare_ways, connect, content, read};
-use crate::support::{hosts::PATIENCE, turn};
 
 const MESSAGE_BYTES: usize = 1_000;
 
@@ -82,7 +82,6 @@ fn play((_, act, (length, _)): Case, [sender, mut reader]: [TcpStream; 2]) -> Se
 
 #[test]
 fn ordinary_bytes_arrive_whatever_the_sender_does_to_its_socket() {
-    let _turn = turn::shared();
     compare_ways(|ways, _| {
         thread::scope(|scope| {
             let mut playing = Vec::new();
@@ -118,7 +117,6 @@ fn count_arrivals((_, address, accept): Way<'_>) -> usize {
 
 #[test]
 fn a_client_that_sends_and_resets_at_once_is_heard() {
-    let _turn = turn::shared();
     compare_ways(|ways, _| {
         let mut wrong = Vec::new();
         for way in ways {

@@ -13,11 +13,11 @@ use postroad::{
     system::certificate::{CertificateFiles, ServerCertificate},
 };
 use postroad_cluster::media::{placement::RelayState, table::RelaySpec};
+use postroad_test_support::hosts::PATIENCE;
 use rustix::process::Signal;
 use tokio::{sync::mpsc, time::timeout};
 
-use super::support::{Process, Site};
-use crate::support::{hosts::PATIENCE, turn};
+use super::support::{MediaSite, Process};
 
 const DRAFT: u8 = 18;
 
@@ -41,7 +41,7 @@ impl Asked {
 }
 
 /// Starts a relay that hands its requests to the test.
-fn relay(site: &Site, port: u16) -> mpsc::Receiver<Asked> {
+fn relay(site: &MediaSite, port: u16) -> mpsc::Receiver<Asked> {
     let [certificate, key] = ["certificate", "key"].map(|name| site.hosts.path(name));
     let files = CertificateFiles { section: "media", unusable: "UNUSABLE", exposed: "EXPOSED", certificate, key };
     let config = server::config(&Arc::new(ServerCertificate::read(files).unwrap()), &[DRAFT]).unwrap();
@@ -70,13 +70,13 @@ fn relay(site: &Site, port: u16) -> mpsc::Receiver<Asked> {
 
 struct Scene {
     balancer: Process,
-    site: Site,
+    site: MediaSite,
     relays: [mpsc::Receiver<Asked>; 2],
     client: Arc<Session>,
 }
 
 /// Opens a client's session with the balancer.
-async fn connect(site: &Site) -> Result<Arc<Session>, String> {
+async fn connect(site: &MediaSite) -> Result<Arc<Session>, String> {
     let (address, fingerprint) = (format!("127.0.0.1:{}", site.port), Some(site.fingerprint.clone()));
     let (relay, ping_interval) = (&RelaySpec { address, fingerprint, ..RelaySpec::default() }, Duration::from_secs(1));
     let setup = &Setup { path: b"/room?jwt=secret".to_vec(), tokens: vec![b"token".to_vec()], solicits: false };
@@ -86,7 +86,7 @@ async fn connect(site: &Site) -> Result<Arc<Session>, String> {
 /// Runs a test with a client that is connected.
 fn scene(test: impl AsyncFnOnce(&mut Scene)) {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let site = Site::new();
+        let site = MediaSite::new();
         let relays = site.relay_ports.map(|port| relay(&site, port));
         let balancer = site.balancer("drafts = [18]");
         let client = connect(&site).await.unwrap();
@@ -155,7 +155,6 @@ async fn read_all(mut stream: Receiver) -> Result<Vec<u8>, StreamError> {
 
 #[test]
 fn a_restarted_balancer_answers_packets_of_old_sessions_with_resets() {
-    let _turn = turn::shared();
     scene(async |scene| {
         let _subscription = scene.subscribe().await;
         scene.balancer.kill();
@@ -172,7 +171,6 @@ fn a_restarted_balancer_answers_packets_of_old_sessions_with_resets() {
 
 #[test]
 fn streams_datagrams_and_ends_pass_with_their_alias_replaced() {
-    let _turn = turn::shared();
     scene(async |scene| {
         let (mut viewer, mut asked) = scene.subscribe().await;
         asked.session.send_datagram(&[0, 7, 3, 4, 5]);
@@ -192,7 +190,6 @@ fn streams_datagrams_and_ends_pass_with_their_alias_replaced() {
 
 #[test]
 fn a_viewer_that_reads_nothing_holds_its_relay_back() {
-    let _turn = turn::shared();
     scene(async |scene| {
         let (_viewer, asked) = scene.subscribe().await;
         let mut sender = begin(&asked.session, subgroup(7, 0, "")).await;
@@ -218,7 +215,6 @@ async fn write_packet(connection: &quinn::Connection, sender: &mut Sender, objec
 
 #[test]
 fn small_objects_are_read_ahead_only_within_the_window_of_their_session() {
-    let _turn = turn::shared();
     scene(async |scene| {
         let (_viewer, asked) = scene.subscribe().await;
         let connection = &asked.session.connection;
@@ -239,7 +235,6 @@ fn small_objects_are_read_ahead_only_within_the_window_of_their_session() {
 
 #[test]
 fn small_objects_wait_for_a_viewer_that_pauses() {
-    let _turn = turn::shared();
     scene(async |scene| {
         let (_viewer, asked) = scene.subscribe().await;
         let connection = &asked.session.connection;
@@ -260,7 +255,6 @@ fn small_objects_wait_for_a_viewer_that_pauses() {
 
 #[test]
 fn a_move_keeps_updates_and_lets_the_old_relay_finish_its_group() {
-    let _turn = turn::shared();
     scene(async |scene| {
         let (mut viewer, mut old) = scene.subscribe().await;
         let priority = [1, 0x20, 5];
@@ -290,7 +284,6 @@ fn a_move_keeps_updates_and_lets_the_old_relay_finish_its_group() {
 // CA-11: moves are bounded, and an address that is no relay's is not followed.
 #[test]
 fn a_relay_that_sends_one_client_away_again_and_again_is_not_obeyed_for_ever() {
-    let _turn = turn::shared();
     scene(async |scene| {
         let (_viewer, mut asked) = scene.subscribe().await;
         let go_away = GoAway { url: b"moqt://elsewhere.example".to_vec(), timeout: PATIENCE }.message(DRAFT, 0);
@@ -311,7 +304,6 @@ fn a_relay_that_sends_one_client_away_again_and_again_is_not_obeyed_for_ever() {
 // CA-13
 #[test]
 fn the_relay_authorizes_the_client_and_its_refusal_is_shown() {
-    let _turn = turn::shared();
     scene(async |scene| {
         let mut viewer = scene.request(track().integer(0).message(kind::SUBSCRIBE)).await;
         let asked = scene.asked(0).await;
@@ -331,7 +323,6 @@ fn the_relay_authorizes_the_client_and_its_refusal_is_shown() {
 // CA-13
 #[test]
 fn relays_with_another_certificate_or_draft_get_nobody() {
-    let _turn = turn::shared();
     scene(async |scene| {
         let (mut viewer, asked) = scene.subscribe().await;
         scene.site.fingerprint = "0".repeat(64);
@@ -350,7 +341,6 @@ fn relays_with_another_certificate_or_draft_get_nobody() {
 
 #[test]
 fn the_namespaces_of_all_relays_are_merged() {
-    let _turn = turn::shared();
     scene(async |scene| {
         let name = |name, kind| Writer::default().integer(1).bytes(name).message(kind);
         let mut viewer = scene.request(Writer::default().raw(&[0, 0, 0]).message(kind::SUBSCRIBE_NAMESPACE)).await;
@@ -380,7 +370,6 @@ fn the_namespaces_of_all_relays_are_merged() {
 // CA-10
 #[test]
 fn a_track_that_is_pushed_reaches_its_relay() {
-    let _turn = turn::shared();
     scene(async |scene| {
         let mut publisher = scene.request(track().integer(300).integer(0).message(kind::PUBLISH)).await;
         let mut asked = scene.asked(0).await;
@@ -394,7 +383,6 @@ fn a_track_that_is_pushed_reaches_its_relay() {
 
 #[test]
 fn a_relay_that_keeps_talking_does_not_keep_its_viewer() {
-    let _turn = turn::shared();
     scene(async |scene| {
         let (_viewer, mut old) = scene.subscribe().await;
         scene.pin_to(1);
@@ -409,7 +397,6 @@ fn a_relay_that_keeps_talking_does_not_keep_its_viewer() {
 
 #[test]
 fn messages_that_never_end_are_not_collected() {
-    let _turn = turn::shared();
     scene(async |scene| {
         let endless = |kind| Writer::default().integer(kind).raw(&[0xff; 2]).raw(&vec![0; 60_000]).0;
         let mut request = scene.client.open_request().await.unwrap();
@@ -423,8 +410,7 @@ fn messages_that_never_end_are_not_collected() {
 
 #[test]
 fn a_reload_sends_a_client_away_and_the_next_worker_serves_it() {
-    let _turn = turn::shared();
-    let (runtime, mut site) = (tokio::runtime::Runtime::new().unwrap(), Site::new());
+    let (runtime, mut site) = (tokio::runtime::Runtime::new().unwrap(), MediaSite::new());
     let mut relays = runtime.block_on(async { site.relay_ports.map(|port| relay(&site, port)) });
     let (port, certificate, key) = (site.port, site.file("certificate"), site.file("key"));
     site.hosts

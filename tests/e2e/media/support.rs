@@ -13,12 +13,11 @@ use std::{
 
 use data_encoding::{BASE64, HEXLOWER};
 use postroad_cluster::media::view::BalancerReport;
-use rustix::process::{Pid, Signal, kill_process};
-
-use crate::support::{
+use postroad_test_support::{
     hosts::{Hosts, PATIENCE},
     ports::free_port,
 };
+use rustix::process::{Pid, Signal, kill_process};
 
 /// The names of the relays.
 pub(crate) const RELAYS: [&str; 2] = ["ams", "fra"];
@@ -98,7 +97,7 @@ impl Drop for Process {
 }
 
 /// The ports and files of a balancer and its relays.
-pub(crate) struct Site {
+pub(crate) struct MediaSite {
     pub(crate) hosts: Hosts,
     pub(crate) fingerprint: String,
     pub(crate) port: u16,
@@ -106,7 +105,7 @@ pub(crate) struct Site {
     admin: u16,
 }
 
-impl Site {
+impl MediaSite {
     pub(crate) fn new() -> Self {
         let (hosts, made) = (Hosts::new(2), rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap());
         for (file, of, bytes) in [

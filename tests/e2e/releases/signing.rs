@@ -10,11 +10,10 @@ use std::{
 };
 
 use postroad_cluster::archive::Description;
-
-use crate::support::{
+use postroad_test_support::{
     archives::{Key, cut_off, script, unsigned},
-    hosts::{CommandOutput, Hosts, THIS_PROGRAM},
-    programs, turn,
+    hosts::{CommandOutput, Hosts},
+    paths, programs,
 };
 
 fn archive_on(hosts: &Hosts) -> PathBuf {
@@ -41,7 +40,6 @@ fn minisign(hosts: &Hosts, line: &str, typed: &str) -> String {
 
 #[test]
 fn minisign_verifies_our_signature_and_signs_with_our_key() {
-    let _turn = turn::shared();
     let Some(_) = programs::find(&["minisign"]) else { return };
     let hosts = Hosts::new(1);
     let (archive, key, passphrase) = (archive_on(&hosts), hosts.path("release.key"), hosts.path("passphrase"));
@@ -64,7 +62,6 @@ fn minisign_verifies_our_signature_and_signs_with_our_key() {
 
 #[test]
 fn keys_and_signatures_of_minisign_work_in_both_of_its_formats() {
-    let _turn = turn::shared();
     let Some(_) = programs::find(&["minisign"]) else { return };
     let hosts = Hosts::new(1);
     let (archive, other) = (archive_on(&hosts), Key::generate(&hosts.path("")));
@@ -93,7 +90,6 @@ fn keys_and_signatures_of_minisign_work_in_both_of_its_formats() {
 
 #[test]
 fn each_defect_of_an_archive_or_its_signature_has_its_own_refusal() {
-    let _turn = turn::shared();
     let hosts = Hosts::new(1);
     let (archive, key, other) = (archive_on(&hosts), Key::generate(&hosts.path("")), Key::generate(&hosts.path("")));
     let (beside, trusted) = (archive.with_added_extension("minisig"), [key.public.as_str()]);
@@ -128,11 +124,10 @@ fn each_defect_of_an_archive_or_its_signature_has_its_own_refusal() {
 
 #[test]
 fn the_program_describes_itself_for_its_archive() {
-    let _turn = turn::shared();
-    let output = Command::new(THIS_PROGRAM).args(["update", "describe"]).output().unwrap();
+    let output = Command::new(paths::program()).args(["update", "describe"]).output().unwrap();
     let description: Description = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(description.defect(), None);
     assert_eq!((description.version.as_str(), description.architecture.as_str()), (postroad::boot::RELEASE, ARCH));
-    let sum = Command::new("sha256sum").arg(THIS_PROGRAM).output().unwrap().stdout;
+    let sum = Command::new("sha256sum").arg(paths::program()).output().unwrap().stdout;
     assert!(sum.starts_with(description.program_sha256.to_string().as_bytes()));
 }

@@ -20,12 +20,8 @@ use postroad_services::release::{
     signature::TrustedKeys,
     store::SystemReleases,
 };
+use postroad_test_support::archives::{Key, script, unsigned};
 use tokio::runtime::Runtime;
-
-use crate::support::{
-    archives::{Key, script, unsigned},
-    turn,
-};
 
 struct Node {
     directory: tempfile::TempDir,
@@ -130,7 +126,6 @@ impl Node {
 
 #[test]
 fn a_transfer_goes_on_where_it_stopped_and_counts_only_with_its_hash() {
-    let _turn = turn::shared();
     let mut node = Node::new();
     let (id, total) = digest(&b"0123456789"[..]).unwrap();
     let append = |node: &Node, offset, bytes: &[u8]| node.store.append(id, total, offset, bytes.to_vec());
@@ -152,7 +147,6 @@ fn a_transfer_goes_on_where_it_stopped_and_counts_only_with_its_hash() {
 
 #[test]
 fn a_node_keeps_few_archives_and_only_new_ones_without_an_update() {
-    let _turn = turn::shared();
     let node = Node::new();
     for number in 0..20 {
         node.wait(node.store.append(Digest([number; 32]), 2, 0, vec![0])).unwrap();
@@ -169,7 +163,6 @@ fn a_node_keeps_few_archives_and_only_new_ones_without_an_update() {
 
 #[test]
 fn no_claim_of_a_control_node_makes_a_node_run_a_program() {
-    let _turn = turn::shared();
     let node = Node::new();
     let (stranger, ran) = (Key::generate(node.data()), node.data().join("ran"));
     let telling = format!(": >{}; echo postroad 0.4.0", ran.display());
@@ -204,7 +197,6 @@ fn no_claim_of_a_control_node_makes_a_node_run_a_program() {
 
 #[test]
 fn a_signed_archive_writes_nothing_but_its_program() {
-    let _turn = turn::shared();
     let node = Node::new();
     let good = node.release("0.4.0");
     let repack = |commands: &str| {
@@ -234,7 +226,6 @@ fn a_signed_archive_writes_nothing_but_its_program() {
 
 #[test]
 fn a_program_that_fails_its_trial_run_is_removed() {
-    let _turn = turn::shared();
     let node = Node::new();
     for (commands, reason) in [("echo no libc >&2; exit 7", "no libc"), ("echo postroad 0.4.1", "postroad 0.4.1")] {
         let archive = node.receive_script("0.4.0", ARCH, commands, &node.key);
@@ -245,7 +236,6 @@ fn a_program_that_fails_its_trial_run_is_removed() {
 
 #[test]
 fn a_reboot_starts_the_last_release_that_was_healthy() {
-    let _turn = turn::shared();
     let mut node = Node::new();
     assert_eq!(node.reboot().program, node.own_program());
     assert!(!node.data().join("releases").exists());
@@ -277,7 +267,6 @@ fn a_reboot_starts_the_last_release_that_was_healthy() {
 
 #[test]
 fn a_package_takes_the_place_of_an_update_unless_it_is_older() {
-    let _turn = turn::shared();
     let mut node = Node::new();
     let (id, installed) = node.update("0.5.0", 1);
     let later = |own| choice::later_release(node.data(), own);
@@ -303,7 +292,6 @@ fn a_package_takes_the_place_of_an_update_unless_it_is_older() {
 
 #[test]
 fn an_installed_program_that_is_damaged_gives_way_until_it_is_installed_again() {
-    let _turn = turn::shared();
     let mut node = Node::new();
     for (number, damage) in [(1, "chmod a-x"), (2, "truncate --size 12"), (3, "rm")] {
         let archive = node.release("0.4.0");
@@ -323,7 +311,6 @@ fn an_installed_program_that_is_damaged_gives_way_until_it_is_installed_again() 
 
 #[test]
 fn a_node_goes_back_one_step_and_keeps_only_the_programs_for_that() {
-    let _turn = turn::shared();
     let mut node = Node::new();
     node.update("0.4.0", 1);
     node.update("0.5.0", 2);

@@ -2,17 +2,16 @@
 
 use std::fs;
 
+use postroad_test_support::{hosts::Hosts, wait::eventually};
 use rustix::process::{Signal, kill_process};
 
 use super::{
     answering, cluster,
     laptop::{Laptop, NAMES},
 };
-use crate::support::{fleet::eventually, hosts::Hosts, turn};
 
 #[test]
 fn a_fresh_laptop_is_told_how_to_get_a_cluster() {
-    let _turn = turn::shared();
     let hosts = Hosts::new(1);
     let Some(laptop) = Laptop::beside(&hosts) else { return };
     for line in ["status", "workload list", "node list"] {
@@ -23,7 +22,6 @@ fn a_fresh_laptop_is_told_how_to_get_a_cluster() {
 
 #[test]
 fn a_host_that_hangs_is_passed_over_and_a_damaged_note_of_that_does_no_harm() {
-    let _turn = turn::shared();
     let Some((hosts, laptop)) = cluster() else { return };
     fs::write(laptop.path(".config/postroad/contexts/harbour.last"), b"\xff gone").unwrap();
     assert_eq!(answering(&laptop, ""), "ams-1");
@@ -37,7 +35,6 @@ fn a_host_that_hangs_is_passed_over_and_a_damaged_note_of_that_does_no_harm() {
 
 #[test]
 fn the_host_that_reaches_the_leader_is_asked_and_then_asked_first() {
-    let _turn = turn::shared();
     let Some(mut hosts) = Hosts::apart(NAMES.len()) else { return };
     let Some(laptop) = Laptop::beside(&hosts) else { return };
     hosts.init_cluster();

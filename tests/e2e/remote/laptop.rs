@@ -9,14 +9,14 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use serde_json::Value;
-
-use crate::support::{
-    fleet::eventually,
-    hosts::{CommandOutput, Hosts, THIS_PROGRAM},
+use postroad_test_support::{
+    hosts::{CommandOutput, Hosts},
+    paths,
     ports::free_port,
     programs,
+    wait::eventually,
 };
+use serde_json::Value;
 
 /// The nodes, which are also ssh's aliases for their hosts.
 pub(super) const NAMES: [&str; 3] = ["ams-1", "fra-1", "par-1"];
@@ -89,7 +89,7 @@ impl Laptop {
         );
         fs::write(path("sshd_config"), settings).unwrap();
         fs::create_dir(path("hosts")).unwrap();
-        std::os::unix::fs::symlink(THIS_PROGRAM, path("hosts/postroad")).unwrap();
+        std::os::unix::fs::symlink(paths::program(), path("hosts/postroad")).unwrap();
         // ssh finds its configuration by the user's account, whatever HOME says.
         script(&path("bin/ssh"), &format!("exec {} -F {at}/ssh_config \"$@\"", ssh.display()));
         script(&path("bin/xdg-open"), &format!("echo \"$1\" >{at}/opening; mv {at}/opening {at}/opened"));
@@ -115,7 +115,7 @@ impl Laptop {
     }
 
     pub(super) fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(THIS_PROGRAM);
+        let mut command = Command::new(paths::program());
         command.env_clear().env("USER", "kim").env("HOME", self.home.path()).env("XDG_RUNTIME_DIR", self.home.path());
         command.env("PATH", format!("{}:/usr/bin:/bin", self.path("bin").display()));
         // Root's default is the machine's own directory.

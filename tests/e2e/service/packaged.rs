@@ -1,9 +1,6 @@
 //! A host that has the package's program, unit and user. `tests/release/package.rs` installs the package itself.
 
-use crate::support::{
-    systemd::{INIT, Systemd, advice, first_step},
-    turn,
-};
+use postroad_test_support::systemd::{INIT, Systemd, advice, first_step};
 
 const PACKAGE: &str = "rm /usr/local/bin/postroad; useradd --system postroad
 touch /usr/bin/postroad; mount --bind /run/test/postroad /usr/bin/postroad
@@ -25,7 +22,6 @@ fn stop(host: &Systemd, pid: &str) {
 
 #[test]
 fn root_administers_a_node_that_runs_as_the_packages_user() {
-    let _turn = turn::shared();
     let Some(host) = Systemd::boot() else { return };
     host.write("/etc/postroad/postroad.toml", 0o644, "# Nothing is set.\n");
     host.run(PACKAGE);

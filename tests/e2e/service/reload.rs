@@ -8,18 +8,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rustix::process::{Signal, kill_process};
-
-use crate::support::{
-    fleet::eventually,
+use postroad_test_support::{
     hosts::{Hosts, PATIENCE},
     ports::free_address,
-    turn,
+    wait::eventually,
 };
+use rustix::process::{Signal, kill_process};
 
 #[test]
 fn sighup_replaces_the_worker_only_for_keys_that_need_it() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(1);
     let [certificate, key, orders] = ["console.pem", "console.key", "orders.toml"].map(|name| hosts.path(name));
     let renew = || {

@@ -5,14 +5,12 @@ use std::{
     process::{Child, Stdio},
 };
 
+use postroad_test_support::{hosts::Hosts, networks::Networks};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::support::{hosts::Hosts, networks::Networks, turn};
-
 #[test]
 fn a_host_names_its_cluster_whether_or_not_its_node_runs() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(1);
     assert_eq!(hosts.say(0, "service inspect").done(), json!({ "member": null }));
     assert!(!hosts.path("data-0").exists());
@@ -33,7 +31,6 @@ fn read(child: &mut Child, beginning: &str) -> String {
 
 #[test]
 fn a_probe_reaches_a_running_node_and_another_probe_but_no_closed_port() {
-    let _turn = turn::shared();
     let Some(mut hosts) = Hosts::apart(3) else { return };
     hosts.init_cluster();
     let mut probes = [1, 2].map(|host| {

@@ -2,10 +2,7 @@
 
 use std::{fs::File, io::read_to_string};
 
-use crate::support::{
-    systemd::{INIT, Systemd},
-    turn,
-};
+use postroad_test_support::systemd::{INIT, Systemd};
 
 /// It takes a moment to stop, and notes when it has.
 const PROGRAM: &str = "#!/bin/sh
@@ -26,7 +23,6 @@ const RUNS: &str = "postroad --json workload show api | grep -q '\"state\":\"run
 
 #[test]
 fn replicas_have_delegated_cgroups_outlive_the_node_and_stop_in_order() {
-    let _turn = turn::shared();
     let Some(host) = Systemd::boot() else { return };
     host.write("/etc/postroad/postroad.toml", 0o644, "[workload]\nrun = \"on\"\n");
     host.write("/etc/systemd/system/database.service", 0o644, DATABASE);

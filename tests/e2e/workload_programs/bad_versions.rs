@@ -6,16 +6,16 @@ use std::{
     net::{TcpListener, TcpStream},
 };
 
+use postroad_test_support::{
+    hosts::{Hosts, PATIENCE},
+    programs,
+    wait::eventually,
+    workloads::{NAMES, cluster_on, join_relays, node_of},
+};
 use rustix::process::Signal;
 use serde_json::Value;
 
 use super::Server;
-use crate::support::{
-    fleet::eventually,
-    hosts::{Hosts, PATIENCE},
-    programs, turn,
-    workloads::{NAMES, cluster_on, join_relays, node_of},
-};
 
 /// Checks the host and the protocol as Django does with `ALLOWED_HOSTS` and `SECURE_SSL_REDIRECT`.
 const STRICT_SITE: &str = "import http.server, sys
@@ -109,7 +109,6 @@ fn set(server: &Server, flags: &[&str]) -> (i32, String) {
 
 #[test]
 fn a_check_asks_as_a_visitor_does_and_a_redirect_is_a_warning() {
-    let _turn = turn::shared();
     let Some((server, run)) = site() else { return };
     server.add(&run(200), &["--health", "/up", "--from", "ams-1=https://shop.example"]).unwrap();
     server.hosts.say(0, "workload wait app").done();
@@ -128,7 +127,6 @@ fn a_check_asks_as_a_visitor_does_and_a_redirect_is_a_warning() {
 
 #[test]
 fn a_port_that_another_program_holds_passes_no_check() {
-    let _turn = turn::shared();
     let Some((server, run)) = site() else { return };
     let stranger = TcpListener::bind(("127.0.0.1", server.port)).unwrap();
     server.add("/bin/sleep 600", &["--detach"]).unwrap();
@@ -150,7 +148,6 @@ fn a_port_that_another_program_holds_passes_no_check() {
 
 #[test]
 fn a_bad_deploy_after_a_failed_rollback_returns_to_the_revision_that_served() {
-    let _turn = turn::shared();
     let Some((server, run)) = site() else { return };
     server.write("first.py", STRICT_SITE);
     server.add(&run(200).replace("site.py", "first.py"), &["--drain", "0"]).unwrap();
@@ -166,7 +163,6 @@ fn a_bad_deploy_after_a_failed_rollback_returns_to_the_revision_that_served() {
 
 #[test]
 fn a_version_that_answers_with_errors_gets_its_share_and_fails_its_trial() {
-    let _turn = turn::shared();
     let Some(three) = Three::start("--on any --replicas 3 --drain 0 --from ams-1=http://example.org") else { return };
     let hosts = &three.0;
     eventually("the ingress answers", || three.count(10, 200) == 10);
@@ -205,7 +201,6 @@ fn a_version_that_answers_with_errors_gets_its_share_and_fails_its_trial() {
 
 #[test]
 fn a_version_that_fails_by_its_answers_leaves_its_output_without_secrets() {
-    let _turn = turn::shared();
     let Some(three) = Three::start("--on fra-1 --on par-1 --from ams-1=http://example.org") else { return };
     let hosts = &three.0;
     fs::write(hosts.path("key"), "sesame").unwrap();
@@ -224,7 +219,6 @@ fn a_version_that_fails_by_its_answers_leaves_its_output_without_secrets() {
 
 #[test]
 fn a_restart_halts_at_the_first_replica_that_fails() {
-    let _turn = turn::shared();
     let Some(three) = Three::start("--on any --replicas 3 --drain 0") else { return };
     let hosts = &three.0;
     let before = hosts.say(0, "workload set api --prove-after 20").done();
@@ -244,7 +238,6 @@ fn a_restart_halts_at_the_first_replica_that_fails() {
 
 #[test]
 fn the_only_replica_leaves_a_host_on_which_it_cannot_start() {
-    let _turn = turn::shared();
     let Some(three) = Three::start("--on fra-1 --on par-1 --mode available") else { return };
     let hosts = &three.0;
     assert_eq!(node_of(&hosts.say(0, "workload show api").done()), "fra-1");
@@ -256,7 +249,6 @@ fn the_only_replica_leaves_a_host_on_which_it_cannot_start() {
 
 #[test]
 fn a_stranger_gets_no_visitor_of_a_strict_replica() {
-    let _turn = turn::shared();
     let Some(three) = Three::start("--on fra-1 --on par-1 --from ams-1=127.0.0.1:9000") else { return };
     let (hosts, networks) = (&three.0, three.0.networks());
     let stranger = networks.on(1, || TcpListener::bind("127.0.0.1:8081").unwrap());

@@ -2,10 +2,10 @@
 
 use std::fs;
 
+use postroad_test_support::wait::eventually;
 use rustix::process::Signal;
 
 use super::Server;
-use crate::support::{fleet::eventually, turn};
 
 const APP: &str = "/bin/sh -c 'echo \"starts $VERSION on $(cat schema)\" >>history; exec sleep 600'";
 
@@ -19,7 +19,6 @@ echo $VERSION >schema
 
 #[test]
 fn a_migration_runs_once_before_each_revision_and_its_failure_stops_nothing() {
-    let _turn = turn::shared();
     let mut server = Server::start("");
     server.write("migrate", MIGRATE);
     server.write("password", "correct-horse");

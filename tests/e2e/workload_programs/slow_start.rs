@@ -2,18 +2,19 @@
 
 use std::{thread::sleep, time::Duration};
 
+use postroad_test_support::paths;
+
 use super::Server;
-use crate::support::{hosts::THIS_PROGRAM, turn};
 
 /// Commands give up after 30 s in which no replica is starting.
 const SLOW_START: Duration = Duration::from_secs(40);
 
 #[test]
 fn commands_wait_for_the_start_period_unless_they_have_a_timeout() {
-    let _turn = turn::shared();
     let server = Server::start("");
     let hosts = &server.hosts;
-    let serve = format!("exec '{THIS_PROGRAM}' demo --web-server {}", server.port);
+    let postroad = paths::program();
+    let serve = format!("exec '{postroad}' demo --web-server {}", server.port);
     server.write("app.sh", &format!("echo recovering\nuntil rm ready 2>/dev/null; do sleep 0.2; done\n{serve}\n"));
     server.write("ready", "");
     server.add("/bin/sh app.sh", &["--drain", "0"]).unwrap();

@@ -2,12 +2,7 @@
 
 #![no_main]
 
-#[path = "../targets/authority.rs"]
-mod target;
-#[path = "../targets/mutation.rs"]
-#[allow(dead_code, reason = "each target needs some of it")]
-mod mutation;
-
 use postroad_fuzz as _;
+use postroad_fuzz_targets::authority;
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| target::run(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| authority::run(data));

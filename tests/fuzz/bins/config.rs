@@ -2,9 +2,7 @@
 
 #![no_main]
 
-#[path = "../targets/config.rs"]
-mod target;
-
 use postroad_fuzz as _;
+use postroad_fuzz_targets::config;
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| target::run(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| config::run(data));

@@ -2,10 +2,7 @@
 
 #![no_main]
 
-#[path = "../targets/http.rs"]
-#[allow(dead_code, reason = "only the test needs the seeds")]
-mod target;
-
 use postroad_fuzz as _;
+use postroad_fuzz_targets::http;
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| target::run(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| http::run(data));

@@ -2,9 +2,7 @@
 
 #![no_main]
 
-#[path = "../targets/lane.rs"]
-mod target;
-
 use postroad_fuzz as _;
+use postroad_fuzz_targets::lane;
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| target::run(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| lane::run(data));

@@ -2,12 +2,7 @@
 
 #![no_main]
 
-#[path = "../targets/mutation.rs"]
-#[allow(dead_code, reason = "each target needs some of it")]
-mod mutation;
-#[path = "../targets/proxy_header.rs"]
-mod target;
-
 use postroad_fuzz as _;
+use postroad_fuzz_targets::proxy_header;
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| target::run(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| proxy_header::run(data));

@@ -21,7 +21,7 @@ fn good() -> &'static (Vec<u8>, Fingerprint) {
 
 /// The data as a file, and as edits of a valid one. If it opens, it is the encrypted authority: only blanks and the
 /// text around it may differ.
-pub(crate) fn run(data: &[u8]) {
+pub fn run(data: &[u8]) {
     let (good, fingerprint) = good();
     let near = edited(good, data);
     for file in [data, &near] {

@@ -39,7 +39,7 @@ fn good() -> &'static Good {
 }
 
 /// The data as one certificate, and as edits of one certificate of a good chain.
-pub(crate) fn run(data: &[u8]) {
+pub fn run(data: &[u8]) {
     let good = good();
     let Some((which, data)) = data.split_first() else { return };
     let place = usize::from(*which) % good.chain.len();

@@ -5,7 +5,7 @@ use std::fs;
 use postroad_host::config::{self, Sources};
 
 /// The data as a configuration file.
-pub(crate) fn run(data: &[u8]) {
+pub fn run(data: &[u8]) {
     let directory = tempfile::tempdir().expect("a directory for temporary files");
     let file = directory.path().join("postroad.toml");
     fs::write(&file, data).expect("a file in it");

@@ -4,7 +4,8 @@ use hickory_proto::{
     op::{Edns, Message, MessageType, Query},
     rr::{Name, RecordType},
 };
-use postroad::health::dns::zone::{Room, Server, UDP_BYTES_MAX, Zone};
+
+use super::services::health::dns::zone::{Room, Server, UDP_BYTES_MAX, Zone};
 
 /// A zone with a route whose addresses exceed a packet.
 fn zone() -> Zone {
@@ -17,7 +18,7 @@ fn zone() -> Zone {
 }
 
 /// Good requests, some of them with options.
-pub(crate) fn requests() -> Vec<Vec<u8>> {
+pub fn requests() -> Vec<Vec<u8>> {
     let names = ["shop.fleet.example.", "_shop._tcp.fleet.example.", "web-7.fleet.example.", "fleet.example.", "a.b."];
     let types = [RecordType::A, RecordType::AAAA, RecordType::SRV, RecordType::SOA, RecordType::ANY];
     let each = names.iter().flat_map(|name| types.iter().map(move |wanted| (name, *wanted)));
@@ -36,7 +37,7 @@ pub(crate) fn requests() -> Vec<Vec<u8>> {
 }
 
 /// Answers the data in each room.
-pub(crate) fn run(data: &[u8]) {
+pub fn run(data: &[u8]) {
     thread_local!(static ZONE: Zone = zone());
     for (room, bytes_max) in [(Room::Udp, UDP_BYTES_MAX), (Room::Question, UDP_BYTES_MAX), (Room::Tcp, u16::MAX)] {
         let Some(answer) = ZONE.with(|zone| zone.answer(data, room)) else { continue };

@@ -1,13 +1,10 @@
 //! HTTP/1.1 that is parsed by hand: a replica's answers at the ingress, and an ingress's requests at the replica's node.
 
-#[path = "../../../src/ingress/upstream/http1/decode.rs"]
-mod decode;
-
 use bytes::Bytes;
 use hyper::Method;
 use postroad_cluster::workload::request_starts::RequestStarts;
 
-use self::decode::{ENDED, Head};
+use super::decode::{self, ENDED, Head};
 
 /// The status, the body, and how many bytes follow an answer after which its connection is reused.
 type Read = (Option<u16>, Vec<u8>, Option<usize>);
@@ -37,7 +34,7 @@ fn find_starts(bytes: &[u8], size: usize) -> (Vec<usize>, bool) {
     (found, starts.is_between())
 }
 
-pub(crate) fn seeds() -> Vec<Vec<u8>> {
+pub fn seeds() -> Vec<Vec<u8>> {
     let seeds: [&[u8]; 6] = [
         b"HTTP/1.1 200 OK\r\nContent-Length: 2, 2\r\nSet-Cookie: a\r\n\r\nab",
         b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2;x=y\r\nab\r\nA\r\n0123456789\r\n0\r\nSum: 7\r\n\r\n",
@@ -50,7 +47,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
 }
 
 /// How the bytes are cut changes nothing.
-pub(crate) fn run(data: &[u8]) {
+pub fn run(data: &[u8]) {
     let size = 1 + data.len() % 23;
     for method in [Method::GET, Method::HEAD] {
         assert_eq!(read_answer(data, size, &method).ok(), read_answer(data, usize::MAX, &method).ok());

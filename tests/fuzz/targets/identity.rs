@@ -1,10 +1,11 @@
 //! A node's stored identity, changed.
 
-use postroad_actors::identity::NodeIdentity;
 use postroad_core::codec;
 
+use super::node_identity::NodeIdentity;
+
 /// The data as a stored identity. Neither its text nor an error shows a key.
-pub(crate) fn run(data: &[u8]) {
+pub fn run(data: &[u8]) {
     match codec::decode::<NodeIdentity>(data) {
         Ok(kept) => {
             let again = codec::encode(&kept);

@@ -32,7 +32,7 @@ impl TcpRead for Pieces {
     }
 }
 
-pub(crate) fn run(bytes: &[u8]) {
+pub fn run(bytes: &[u8]) {
     let Some((piece, bytes)) = bytes.split_first() else { return };
     greeting(bytes, usize::from(*piece) + 1);
     records(bytes, usize::from(*piece) + 1);

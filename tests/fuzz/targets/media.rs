@@ -1,15 +1,16 @@
 //! Media over QUIC: anybody may send anything. What a balancer passes on means the same but for its numbers.
 
-use postroad::media::wire::{
+use postroad_cluster::media::limits::DRAFTS;
+
+use super::services::media::wire::{
     GoAway, Message, Owner, Reader, Request, Setup, StreamHeader, Writer, datagram_header, kind, with_owner,
 };
-use postroad_cluster::media::limits::DRAFTS;
 
 /// The body of a SUBSCRIBE with a token and a priority.
 const SUBSCRIBE: &[u8] = b"\x02\x02\x04live\x05final\x02hd\x02\x03\x03\x03\x00t\x1d\x07";
 
 /// Good bodies of messages, a whole message, and the beginning of a stream.
-pub(crate) fn seeds() -> Vec<Vec<u8>> {
+pub fn seeds() -> Vec<Vec<u8>> {
     let seeds: [&[u8]; 8] = [
         SUBSCRIBE,
         b"\x02\x01\x01\x04live\x02hd\x01\x02\x81\x2c\x04\x01\x20\x07",
@@ -24,7 +25,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
 }
 
 /// Reads the data as everything that a peer can send. As a body it needs no length, which few edits would leave right.
-pub(crate) fn run(data: &[u8]) {
+pub fn run(data: &[u8]) {
     if let Some(message) = Message::read(&mut Reader(data)) {
         assert!(!message.reason().contains(char::is_control));
         assert_eq!(Message::read(&mut Reader(&message.encode().expect("it has fitted"))), Some(message));

@@ -4,7 +4,7 @@
 use postroad_core::time::Entropy;
 
 /// `good` with the edits that `data` describes, four bytes each: where, what, and how.
-pub(crate) fn edited(good: &[u8], data: &[u8]) -> Vec<u8> {
+pub fn edited(good: &[u8], data: &[u8]) -> Vec<u8> {
     let mut bytes = good.to_vec();
     for edit in data.chunks_exact(4) {
         let [low, high, value, kind] = [edit[0], edit[1], edit[2], edit[3]];
@@ -29,7 +29,7 @@ pub(crate) fn edited(good: &[u8], data: &[u8]) -> Vec<u8> {
 
 /// Repeatable random numbers: the valid input must be the same in every run.
 #[derive(Debug)]
-pub(crate) struct Repeating(pub(crate) u8);
+pub struct Repeating(pub u8);
 
 impl Entropy for Repeating {
     fn fill(&self, bytes: &mut [u8]) {

@@ -248,7 +248,7 @@ async fn at_a_node(data: &[u8]) {
 }
 
 /// The data as one packet, and as what a kernel has received.
-pub(crate) fn run(data: &[u8]) {
+pub fn run(data: &[u8]) {
     headers(data);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
     runtime.block_on(async {

@@ -45,7 +45,7 @@ fn good(data: &[u8]) -> Header {
 }
 
 /// Reads the data, a valid header and an edited one; the result is the same for pieces of any size.
-pub(crate) fn run(data: &[u8]) {
+pub fn run(data: &[u8]) {
     let header = good(data);
     let bytes = header.encode();
     let back = read(&bytes, usize::MAX);

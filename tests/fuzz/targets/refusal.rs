@@ -36,7 +36,7 @@ fn refuse(protocol: Protocol, mut bytes: &[u8], size: usize) -> Vec<Step> {
 }
 
 /// Refuses the data, and edits of a good beginning; the answers are the same for pieces of any size.
-pub(crate) fn run(data: &[u8]) {
+pub fn run(data: &[u8]) {
     let parameters = b"user\0alice\0database\0shop\0\0";
     let mut good = Vec::new();
     for code in [80_877_104_u32, 80_877_103] {

@@ -61,7 +61,7 @@ fn good() -> &'static Good {
 }
 
 /// The data as edits of an encoded snapshot and of an encoded grant.
-pub(crate) fn run(data: &[u8]) {
+pub fn run(data: &[u8]) {
     let good = good();
     if let Ok(snapshot) = codec::decode::<SignedSnapshot>(&edited(&codec::encode(&good.snapshot), data)) {
         let code = verify_snapshot(&snapshot, &good.anchors, None).err().map(|error| error.code().as_str());

@@ -3,7 +3,7 @@
 use postroad_cluster::limits::TCP_PACKET_BYTES_MAX;
 use postroad_transport::tcp_fallback::stream::first_packet;
 
-pub(crate) fn run(bytes: &[u8]) {
+pub fn run(bytes: &[u8]) {
     let mut rest = bytes;
     while let Ok(Some(packet)) = first_packet(rest) {
         assert!((1..=TCP_PACKET_BYTES_MAX).contains(&packet.len()));

@@ -5,7 +5,7 @@ use postroad_trust::{JoinSecret, PublicKey};
 use super::mutation::{Repeating, edited};
 
 /// Reads the data as a token, and as edits of a good one; an accepted token prints as it was written.
-pub(crate) fn run(data: &[u8]) {
+pub fn run(data: &[u8]) {
     let good = JoinSecret::generate(&Repeating(7));
     let text = String::from_utf8_lossy(data).into_owned();
     let near = String::from_utf8_lossy(&edited(good.to_text().as_bytes(), data)).into_owned();

@@ -51,7 +51,7 @@ fn apply(bytes: &[u8]) -> bool {
 }
 
 /// Everything that comes over a wire or from a disk.
-pub(crate) const READERS: &[Reader] = &[
+pub const READERS: &[Reader] = &[
     read::<Command>,
     apply,
     read::<Outcome>,
@@ -86,7 +86,7 @@ pub(crate) const READERS: &[Reader] = &[
 ];
 
 /// The first byte selects the type of the rest.
-pub(crate) fn run(data: &[u8]) {
+pub fn run(data: &[u8]) {
     if let Some((kind, bytes)) = data.split_first() {
         READERS[usize::from(*kind) % READERS.len()](bytes);
     }

@@ -9,13 +9,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use serde_json::{Value, json};
-use tar::{Builder, EntryType, Header};
-
-use super::disk;
-use crate::support::{
+use postroad_test_support::{
     engines::{
-        Bed,
+        EngineBed,
         engine::{Setup, compose_tool},
         image::Image,
         node_name,
@@ -24,6 +20,10 @@ use crate::support::{
     programs,
     skip::skip,
 };
+use serde_json::{Value, json};
+use tar::{Builder, EntryType, Header};
+
+use super::disk;
 
 /// The host that has the data at first, and its standby. Commands and checks run on host 0.
 pub(super) const FIRST: usize = 1;
@@ -51,7 +51,7 @@ volumes: { postgres: , mariadb: , mapped: }
 ";
 
 pub(super) struct Bank {
-    pub(super) bed: Bed,
+    pub(super) bed: EngineBed,
     /// Where [`FIRST`] has the directory of each store.
     pub(super) sources: BTreeMap<String, String>,
 }
@@ -123,7 +123,7 @@ impl Bank {
             skip("python3-psycopg2, python3-pymysql or python3-redis is not on this machine");
             return None;
         }
-        let mut bed = Bed::with(&[Setup::default(), setup.clone(), setup])?;
+        let mut bed = EngineBed::with(&[Setup::default(), setup.clone(), setup])?;
         bed.start_fleet();
         bed.load(&image());
         bed.load(&image().renamed("redis:1").set("Volumes", json!({ "/data/redis": {} })));

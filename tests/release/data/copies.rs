@@ -18,12 +18,9 @@ use postroad_copier::{
     mutation::{CopyFault, plant},
     ports::{Freezer, Pending, Threads},
 };
+use postroad_test_support::engines::{engine::Setup, node_name};
 
 use super::bank::{Bank, FIRST, Found, SECOND, STORES};
-use crate::support::{
-    engines::{engine::Setup, node_name},
-    turn,
-};
 
 /// A busy machine needs the long pause.
 const FLAGS: &str = "--copy-every 1 --max-pause 10";
@@ -34,7 +31,6 @@ fn rounds() -> usize {
 
 #[test]
 fn each_copy_of_five_stores_is_intact_and_shows_one_moment() {
-    let _turn = turn::shared();
     let Some(bank) = Bank::adopt(FLAGS) else { return };
     bank.until("there is a copy", |data| {
         let mut troubles = data["troubles"].as_array().unwrap().iter();
@@ -56,7 +52,6 @@ fn each_copy_of_five_stores_is_intact_and_shows_one_moment() {
 
 #[test]
 fn a_move_there_and_back_keeps_every_acknowledged_write() {
-    let _turn = turn::shared();
     let Some(bank) = Bank::adopt("--max-pause 10") else { return };
     for (from, to) in [(FIRST, SECOND), (SECOND, FIRST)] {
         let starts = bank.starts().len();
@@ -138,7 +133,6 @@ async fn copy_without_freeze(bank: &Bank) -> Result<Found, postroad_copier::Erro
 
 #[tokio::test]
 async fn copies_without_a_freeze_fail_the_same_checks() {
-    let _turn = turn::shared();
     let setup = Setup { at_boot: Some("mkdir -p srv; mount --bind srv /srv"), ..Setup::default() };
     let Some(bank) = Bank::adopt_on(setup, "--copy-every 3600 --max-pause 10") else { return };
     // The copier would otherwise give up when a file vanishes in its last pass.

@@ -2,7 +2,7 @@
 
 use std::{fs, path::PathBuf, process::Command};
 
-use crate::support::engines::{Bed, engine::Setup};
+use postroad_test_support::engines::{EngineBed, engine::Setup};
 
 /// The kernel lets go of an image some time after its host has ended, and would mount the dead file system again.
 const MOUNT: &str = r#"for disk in node work; do
@@ -25,12 +25,12 @@ pub(super) fn setup() -> Setup {
 }
 
 /// How the test reaches a file of a host that has power.
-pub(super) fn reach(bed: &Bed, host: usize, path: impl Into<PathBuf>) -> PathBuf {
+pub(super) fn reach(bed: &EngineBed, host: usize, path: impl Into<PathBuf>) -> PathBuf {
     bed.engine(host).inside(path.into().to_str().unwrap())
 }
 
 /// The host stands still at once, so that none of its processes sees the disks fail. Then it loses all that is unsynced.
-pub(super) fn cut_power(bed: &mut Bed, host: usize) {
+pub(super) fn cut_power(bed: &mut EngineBed, host: usize) {
     let engine = bed.engine(host);
     fs::write(engine.inside("/sys/fs/cgroup/cgroup.freeze"), "1").unwrap();
     bed.plug(host, false);
@@ -43,12 +43,12 @@ pub(super) fn cut_power(bed: &mut Bed, host: usize) {
 }
 
 /// Whether the last cut has lost the writes that were made just before it. A sync that was under way may have saved them.
-pub(super) fn has_lost_writes(bed: &Bed, host: usize) -> bool {
+pub(super) fn has_lost_writes(bed: &EngineBed, host: usize) -> bool {
     let file = |disk| reach(bed, host, bed.engine(host).path(disk)).join("unsynced");
     ["node", "work"].into_iter().all(|disk| fs::read(file(disk)).unwrap_or_default().is_empty())
 }
 
 /// Gives a host that is off an empty disk for its workloads. Its engine still has its images and containers.
-pub(super) fn replace(bed: &Bed, host: usize) {
+pub(super) fn replace(bed: &EngineBed, host: usize) {
     fs::remove_file(bed.engine(host).path("work.image")).unwrap();
 }

@@ -7,11 +7,12 @@ use std::{
     time::{Duration, Instant},
 };
 
+use postroad_test_support::{engines::node_name, hosts::PATIENCE};
+
 use super::{
     bank::{Bank, FIRST, JOURNAL, SECOND, STORES, generation},
     disk,
 };
-use crate::support::{engines::node_name, hosts::PATIENCE, turn};
 
 /// A busy machine needs the long pause. The shorter lease saves 25 s after each cut of the owner.
 const FLAGS: &str = "--copy-every 3 --max-pause 10 --failover normal";
@@ -188,24 +189,20 @@ fn cut_moves(is_owner_cut: bool) {
 
 #[test]
 fn a_copy_stays_whole_when_the_owner_loses_power() {
-    let _turn = turn::shared();
     cut_copies(FIRST);
 }
 
 #[test]
 fn a_copy_stays_whole_when_the_standby_loses_power() {
-    let _turn = turn::shared();
     cut_copies(SECOND);
 }
 
 #[test]
 fn a_move_loses_no_write_when_the_old_owner_loses_power() {
-    let _turn = turn::shared();
     cut_moves(true);
 }
 
 #[test]
 fn a_move_loses_no_write_when_the_new_owner_loses_power() {
-    let _turn = turn::shared();
     cut_moves(false);
 }

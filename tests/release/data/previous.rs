@@ -2,16 +2,13 @@
 
 use std::fs;
 
-use crate::{
-    releases::{Release, switch},
-    support::{
-        data_hosts::{DATA, DataHosts},
-        engines::{
-            Bed,
-            engine::{Product, Setup},
-        },
-        turn,
+use postroad_test_support::{
+    data_hosts::{DATA, DataHosts},
+    engines::{
+        EngineBed,
+        engine::{Product, Setup},
     },
+    releases::{Release, switch},
 };
 
 const FRA: usize = 1;
@@ -19,10 +16,9 @@ const PAR: usize = 2;
 
 #[test]
 fn an_upgraded_standby_takes_the_data_over_and_gives_it_back() {
-    let _turn = turn::shared();
     let at_boot = Some("mkdir -p srv; mount --bind srv /srv");
     let setup = Setup { product: Product::None, at_boot, ..Setup::default() };
-    let Some(mut bed) = Bed::with(&vec![setup; 3]) else { return };
+    let Some(mut bed) = EngineBed::with(&vec![setup; 3]) else { return };
     bed.hosts.programs.fill(Release::PREVIOUS.program());
     bed.start_fleet();
     let mut fleet = DataHosts { bed };

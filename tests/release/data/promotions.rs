@@ -2,13 +2,13 @@
 
 use std::{fs, thread::sleep, time::Duration};
 
+use postroad_test_support::engines::node_name;
 use serde_json::Value;
 
 use super::{
     bank::{Bank, FIRST, SECOND, generation},
     disk,
 };
-use crate::support::{engines::node_name, turn};
 
 const FLAGS: &str = "--copy-every 3 --max-pause 10 --failover normal";
 
@@ -57,7 +57,6 @@ fn discard(bank: &Bank, host: usize) {
 
 #[test]
 fn a_replaced_owner_never_starts_again_with_its_data_or_without() {
-    let _turn = turn::shared();
     let Some(mut bank) = Bank::adopt(FLAGS) else { return };
     // Until a restart, an owner that has had no lease is promoted only after ten minutes.
     bank.say("restart bank").done();
@@ -90,7 +89,6 @@ fn a_replaced_owner_never_starts_again_with_its_data_or_without() {
 
 #[test]
 fn an_owner_that_returns_empty_neither_starts_nor_overwrites_the_standby() {
-    let _turn = turn::shared();
     let Some(mut bank) = Bank::adopt(FLAGS) else { return };
     bank.say("restart bank").done();
     bank.next_copy();

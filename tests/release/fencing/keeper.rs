@@ -11,25 +11,26 @@ use postroad_actors::ports::{
     fence::{Fence as _, FenceStart, FenceSubject, FirstProcess},
     replica::ReplicaEnd,
 };
-use postroad_cluster::id::Name;
-use postroad_cluster::workload::{
-    lease::{claimant::Cause, keeper::Order},
-    record::Limits,
-    settings::ProcessSignal,
+use postroad_cluster::{
+    id::Name,
+    workload::{
+        lease::{claimant::Cause, keeper::Order},
+        record::Limits,
+        settings::ProcessSignal,
+    },
 };
 use postroad_core::time::MonotonicTime;
-use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
-
-use super::node::{IMAGE, Node, WORKLOAD, gated, is_alive, replica, status};
-use crate::support::{
+use postroad_test_support::{
     engines::{
-        Bed,
+        EngineBed,
         engine::{Cgroups, Product, Setup},
         image::Image,
     },
     hosts::PATIENCE,
-    turn,
 };
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
+
+use super::node::{IMAGE, Node, WORKLOAD, gated, is_alive, replica, status};
 
 /// It ignores its stop signal, and has a child in another session.
 const STUBBORN: &str = "trap '' TERM; setsid sleep 600 & while :; do sleep 1; done";
@@ -40,9 +41,9 @@ const IDLE: &str = "while :; do sleep 600 & wait $!; done";
 const STOPPED: ReplicaEnd = ReplicaEnd { cause: Cause::Kept, failure: None, kill: None };
 
 /// `POSTROAD_NEWER_ENGINE` names a directory with the programs of another Docker.
-fn bed(product: Product) -> Option<Bed> {
+fn bed(product: Product) -> Option<EngineBed> {
     let programs = std::env::var_os("POSTROAD_NEWER_ENGINE").filter(|_| product == Product::Docker).map(Into::into);
-    let bed = Bed::with(&[Setup { product, programs, ..Setup::default() }])?;
+    let bed = EngineBed::with(&[Setup { product, programs, ..Setup::default() }])?;
     bed.load(&Image::busybox(IMAGE));
     Some(bed)
 }
@@ -53,7 +54,6 @@ fn signal(process: &FirstProcess, signal: Signal) {
 
 #[test]
 fn containers_are_fenced_without_docker() {
-    let _turn = turn::shared();
     let Some(bed) = bed(Product::Docker) else { return };
     a_stop_closes_the_gate_and_then_signals_and_kills(&bed);
     a_queued_start_runs_nothing(&bed);
@@ -66,14 +66,13 @@ fn containers_are_fenced_without_docker() {
 
 #[test]
 fn containers_are_fenced_without_podman() {
-    let _turn = turn::shared();
     let Some(bed) = bed(Product::Podman) else { return };
     a_stop_closes_the_gate_and_then_signals_and_kills(&bed);
     a_queued_start_runs_nothing(&bed);
     containers_end_with_their_keeper(&bed);
 }
 
-fn a_stop_closes_the_gate_and_then_signals_and_kills(bed: &Bed) {
+fn a_stop_closes_the_gate_and_then_signals_and_kills(bed: &EngineBed) {
     let node = Node::start(bed.engine(0));
     let keeper = node.open(&gated());
     let gate = keeper.gate().unwrap();
@@ -109,7 +108,7 @@ fn a_stop_closes_the_gate_and_then_signals_and_kills(bed: &Bed) {
     bed.eventually("the replica's cgroup is removed", || !node.engine.inside(&gate.cgroup).exists());
 }
 
-fn a_queued_start_runs_nothing(bed: &Bed) {
+fn a_queued_start_runs_nothing(bed: &EngineBed) {
     let node = Node::start(bed.engine(0));
     let keeper = node.open(&gated());
     let container = node.create(Some(&keeper), "echo ran >/shared/late");
@@ -125,7 +124,7 @@ fn a_queued_start_runs_nothing(bed: &Bed) {
 }
 
 /// Ends the node and then the replica's keeper, and returns the next node, which has not looked for replicas yet.
-fn kill_node_and_keeper<'a>(bed: &'a Bed, node: Node<'a>, start: &FenceStart) -> Node<'a> {
+fn kill_node_and_keeper<'a>(bed: &'a EngineBed, node: Node<'a>, start: &FenceStart) -> Node<'a> {
     let keeper = node.keeper_pid(start);
     drop(node);
     kill_process(keeper, Signal::KILL).unwrap();
@@ -141,7 +140,7 @@ fn expect_lost_keeper(node: &Node) {
     assert!(node.ended(&found[0].handle).failure.unwrap().contains("its keeper"));
 }
 
-fn containers_end_with_their_keeper(bed: &Bed) {
+fn containers_end_with_their_keeper(bed: &EngineBed) {
     let (node, start) = (Node::start(bed.engine(0)), gated());
     let keeper = node.open(&start);
     let running = node.run(&keeper, STUBBORN);
@@ -154,7 +153,7 @@ fn containers_end_with_their_keeper(bed: &Bed) {
     expect_lost_keeper(&node);
 }
 
-fn the_next_node_kills_what_is_not_tied(bed: &Bed) {
+fn the_next_node_kills_what_is_not_tied(bed: &EngineBed) {
     let (node, start) = (Node::start(bed.engine(0)), FenceStart { is_tied: false, ..gated() });
     let keeper = node.open(&start);
     let running = node.run(&keeper, STUBBORN);
@@ -173,7 +172,7 @@ fn the_next_node_kills_what_is_not_tied(bed: &Bed) {
     assert_eq!(node.ended(&keeper).failure.unwrap(), "its container has stopped");
 }
 
-fn a_tied_program_behaves_as_usual(bed: &Bed) {
+fn a_tied_program_behaves_as_usual(bed: &EngineBed) {
     let node = Node::start(bed.engine(0));
     let keeper = node.open(&gated());
     let main = node.run(&keeper, &format!("trap 'exit 7' HUP; echo yes >/shared/trapped; {IDLE}"));
@@ -205,7 +204,7 @@ fn a_tied_program_behaves_as_usual(bed: &Bed) {
 }
 
 /// The kernel shields the first process of a namespace from its own crash for as long as it is traced.
-fn a_crash_ends_a_tied_program(bed: &Bed) {
+fn a_crash_ends_a_tied_program(bed: &EngineBed) {
     let node = Node::start(bed.engine(0));
     let keeper = node.open(&gated());
     let script = "ulimit -c 0; ulimit -s 512; until [ -e /shared/crash ]; do usleep 20000; done; f() { f; }; f";
@@ -217,7 +216,7 @@ fn a_crash_ends_a_tied_program(bed: &Bed) {
     assert_eq!(state()["ExitCode"], 128 + 11);
 }
 
-fn nothing_runs_after_a_proof_in_the_middle_of_a_start(bed: &Bed) {
+fn nothing_runs_after_a_proof_in_the_middle_of_a_start(bed: &EngineBed) {
     const ROUNDS: u32 = 10;
     let node = Node::start(bed.engine(0));
     let mut whole = Duration::ZERO;
@@ -244,8 +243,7 @@ fn nothing_runs_after_a_proof_in_the_middle_of_a_start(bed: &Bed) {
 
 #[test]
 fn a_limit_that_is_not_in_force_is_reported() {
-    let _turn = turn::shared();
-    let Some(bed) = Bed::with(&[Setup { cgroups: Cgroups::Machine, ..Setup::default() }]) else { return };
+    let Some(bed) = EngineBed::with(&[Setup { cgroups: Cgroups::Machine, ..Setup::default() }]) else { return };
     bed.load(&Image::busybox(IMAGE));
     let (node, limits) = (Node::start(bed.engine(0)), Limits { tasks: Some(20), ..Limits::default() });
     let subject = FenceSubject::Gated { cgroup_driver: CgroupDriver::Cgroupfs, limits, secrets: Vec::new() };
@@ -267,7 +265,6 @@ fn a_limit_that_is_not_in_force_is_reported() {
 
 #[test]
 fn an_original_is_held_given_back_killed_and_sealed() {
-    let _turn = turn::shared();
     let Some(mut bed) = bed(Product::Docker) else { return };
     let (node, workload) = (Node::start(bed.engine(0)), WORKLOAD.parse::<Name>().unwrap());
     let both = [node.launch(None, STUBBORN), node.launch(None, STUBBORN)];

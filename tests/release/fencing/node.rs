@@ -22,17 +22,13 @@ use postroad_cluster::workload::{
     record::Limits,
 };
 use postroad_core::time::MonotonicTime;
+use postroad_test_support::{engines::engine::Engine, hosts::PATIENCE, paths};
 use rustix::{
     process::Pid,
     thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space},
 };
 use serde_json::{Value, json};
 use tokio::runtime::{Builder, Runtime};
-
-use crate::support::{
-    engines::engine::Engine,
-    hosts::{PATIENCE, THIS_PROGRAM},
-};
 
 pub(super) const IMAGE: &str = "localhost/box:1";
 pub(super) const WORKLOAD: &str = "my-shop";
@@ -81,9 +77,10 @@ impl<'a> Node<'a> {
     pub(super) fn start(engine: &'a Engine) -> Self {
         let host = engine.host_pid();
         // The keeper begins with the host's files, and joins its cgroups of version 2 here.
+        let postroad = paths::program();
         let script = format!(
             "#!/bin/sh\necho $$ >\"$(/usr/bin/findmnt -nft cgroup2 -o TARGET)/host/cgroup.procs\"\n\
-             exec /usr/bin/nsenter --target {host} --cgroup '{THIS_PROGRAM}' \"$@\"\n"
+             exec /usr/bin/nsenter --target {host} --cgroup '{postroad}' \"$@\"\n"
         );
         engine.install("keeper", &script);
         fs::create_dir_all(engine.path("shared")).unwrap();

@@ -1,10 +1,9 @@
 //! Containers on the usual host: systemd runs the node, the keepers and Docker, and makes Docker's cgroups.
 
-use crate::support::{
+use postroad_test_support::{
     engines::image::Image,
     programs,
     systemd::{INIT, Systemd},
-    turn,
 };
 
 /// The host may not change settings of the kernel, so its containers get no bridge.
@@ -22,7 +21,6 @@ const PROGRAM: &str = "trap 'exit 0' TERM; sleep 86400 & wait";
 
 #[test]
 fn a_replica_has_a_slice_and_an_original_is_sealed() {
-    let _turn = turn::shared();
     let Some(_) = programs::find(&["busybox", "docker", "dockerd"]) else { return };
     let Some(host) = Systemd::boot() else { return };
     let on_engine = |script: &str| format!("export DOCKER_HOST=unix:///run/test/engine.sock\n{script}");

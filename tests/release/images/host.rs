@@ -21,16 +21,15 @@ use postroad_services::workload::docker::{
     client::Client,
     images::{Credentials, Images, local_name},
 };
+use postroad_test_support::engines::{EngineBed, engine::Engine, image::Image};
 use postroad_transport::network::Pending;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, copy, duplex, split};
 
-use crate::support::engines::{Bed, engine::Engine, image::Image};
-
 const BUFFER_BYTES: usize = 64 << 10;
 
 pub(super) struct Host<'a> {
-    bed: &'a Bed,
+    bed: &'a EngineBed,
     pub(super) number: usize,
     pub(super) engine: &'a Engine,
     images: Images,
@@ -38,7 +37,7 @@ pub(super) struct Host<'a> {
 
 impl<'a> Host<'a> {
     /// A second one for the same number is the node after a restart.
-    pub(super) fn new(bed: &'a Bed, number: usize) -> Self {
+    pub(super) fn new(bed: &'a EngineBed, number: usize) -> Self {
         let engine = bed.engine(number);
         let search_path = format!("{}:/usr/bin:/bin", engine.path("bin").display()).into();
         let credentials = Credentials { directory: engine.path("client"), search_path };

@@ -3,17 +3,17 @@
 use std::{collections::BTreeSet, fs, process::Child};
 
 use postroad_actors::ports::engine::EngineErrorKind;
-use serde_json::json;
-
-use super::{host::Host, setups};
-use crate::support::{
+use postroad_test_support::{
     engines::{
-        Bed,
+        EngineBed,
         engine::{Product, Setup, compose_tool},
         image::Image,
     },
-    programs, turn,
+    programs,
 };
+use serde_json::json;
+
+use super::{host::Host, setups};
 
 /// On host 0.
 const REGISTRY: &str = "10.97.0.1:5000";
@@ -29,7 +29,7 @@ echo "credentials not found in native keychain"; exit 1
 struct Registry(Child);
 
 impl Registry {
-    fn start(bed: &Bed) -> Self {
+    fn start(bed: &EngineBed) -> Self {
         let engine = bed.engine(0);
         let config = json!({
             "version": "0.1",
@@ -66,10 +66,9 @@ fn push(builder: &Host<'_>, image: &Image) {
 
 #[test]
 fn a_projects_pull_policy_is_followed_at_each_update() {
-    let _turn = turn::shared();
     let setup = Setup { arguments: vec!["--insecure-registry".to_owned(), REGISTRY.to_owned()], ..Setup::default() };
     let tools = programs::find(&["docker-registry"]).and_then(|_| compose_tool());
-    let Some(mut bed) = tools.and_then(|_| Bed::with(&[setup])) else { return };
+    let Some(mut bed) = tools.and_then(|_| EngineBed::with(&[setup])) else { return };
     bed.start_fleet();
     let (builder, name, _registry) = (Host::new(&bed, 0), format!("{REGISTRY}/web:stable"), Registry::start(&bed));
     log_in(&builder);
@@ -92,13 +91,12 @@ fn a_projects_pull_policy_is_followed_at_each_update() {
 // AV-5
 #[test]
 fn images_come_from_a_private_registry_by_digest() {
-    let _turn = turn::shared();
     let mut setups = setups();
     setups.retain(|setup| setup.product == Product::Docker);
     for setup in &mut setups {
         setup.arguments.extend(["--insecure-registry".to_owned(), REGISTRY.to_owned()]);
     }
-    let Some(bed) = programs::find(&["docker-registry"]).and_then(|_| Bed::with(&setups)) else { return };
+    let Some(bed) = programs::find(&["docker-registry"]).and_then(|_| EngineBed::with(&setups)) else { return };
     let hosts: Vec<Host<'_>> = (0..setups.len()).map(|number| Host::new(&bed, number)).collect();
     let (builder, standbys) = hosts.split_first().unwrap();
     let (name, registry) = (format!("{REGISTRY}/shop/web:stable"), Registry::start(&bed));

@@ -3,10 +3,7 @@
 
 use std::{fs, path::PathBuf, thread::sleep, time::Duration};
 
-use crate::support::{
-    engines::{Bed, engine::compose_tool, image::Image},
-    turn,
-};
+use postroad_test_support::engines::{EngineBed, engine::compose_tool, image::Image};
 
 /// The pause before its last line shows a service that stops while another still needs it.
 const SERVICE: &str = r#"note() { echo "$NAME $*" >>/journal/all; }
@@ -58,7 +55,7 @@ enum Owner {
 }
 
 struct Scenario<'a> {
-    bed: &'a Bed,
+    bed: &'a EngineBed,
     owner: Owner,
     directory: PathBuf,
     /// How many lines of the journal have been taken.
@@ -100,7 +97,7 @@ impl Scenario<'_> {
     }
 }
 
-fn journal(bed: &Bed, owner: Owner, name: &str) -> Vec<Vec<String>> {
+fn journal(bed: &EngineBed, owner: Owner, name: &str) -> Vec<Vec<String>> {
     let mut it = Scenario { bed, owner, directory: bed.hosts.path(name), taken: 0 };
     bed.engine(0).run(&format!("mkdir -p -m 777 {0}/journal; umask 0; touch {0}/journal/all", it.directory.display()));
     it.write("app:1");
@@ -128,8 +125,7 @@ fn journal(bed: &Bed, owner: Owner, name: &str) -> Vec<Vec<String>> {
 
 #[test]
 fn services_start_restart_and_stop_as_under_compose() {
-    let _turn = turn::shared();
-    let Some(mut bed) = compose_tool().and_then(|_| Bed::new(1)) else { return };
+    let Some(mut bed) = compose_tool().and_then(|_| EngineBed::new(1)) else { return };
     bed.start_fleet();
     for version in ["1", "2"] {
         bed.load(&Image::busybox(&format!("app:{version}")).layer(&[("/version", version)]).script(SERVICE));

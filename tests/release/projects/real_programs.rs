@@ -11,16 +11,14 @@ use std::{
     time::Duration,
 };
 
+use postroad_test_support::{
+    deploys::get,
+    engines::{EngineBed, engine::compose_tool, image::Image},
+    programs,
+};
 use serde_json::{Value, json};
 
-use crate::{
-    package::debian_root,
-    support::{
-        deploys::get,
-        engines::{Bed, engine::compose_tool, image::Image},
-        programs, turn,
-    },
-};
+use crate::package::debian_root;
 
 const PACKAGES: &str = "gunicorn,postgresql,python3-django,python3-psycopg2,python3-redis,redis-server";
 
@@ -89,7 +87,7 @@ struct Writes {
     failed: usize,
 }
 
-fn load_images(bed: &Bed) {
+fn load_images(bed: &EngineBed) {
     let debian = Image::of_root("debian:1", fs::read(debian_root(PACKAGES)).unwrap());
     let volume = json!({ "/data": {} });
     bed.load(&debian.renamed("postgres:15").script(POSTGRES).set("StopSignal", json!("SIGINT")));
@@ -101,27 +99,28 @@ fn load_images(bed: &Bed) {
     }
 }
 
-fn write_project(bed: &Bed, image: &str) -> String {
+fn write_project(bed: &EngineBed, image: &str) -> String {
     let path = bed.hosts.path("shop/compose.yaml");
     fs::create_dir_all(bed.hosts.path("shop/uploads")).unwrap();
     fs::write(&path, PROJECT.replace("WEB", image)).unwrap();
     path.display().to_string()
 }
 
-fn serves(bed: &Bed, version: &str) {
+fn serves(bed: &EngineBed, version: &str) {
     let answer = || bed.hosts.networks().on(0, || get(PORT, "/"));
     bed.eventually(&format!("version {version} serves"), || answer().as_deref() == Ok(version));
 }
 
 #[test]
 fn a_real_site_is_adopted_updated_rolled_back_and_rebooted_without_losing_a_write() {
-    let _turn = turn::shared();
-    let Some(mut bed) = programs::find(&["mmdebstrap"]).and(compose_tool()).and_then(|_| Bed::new(1)) else { return };
+    let Some(mut bed) = programs::find(&["mmdebstrap"]).and(compose_tool()).and_then(|_| EngineBed::new(1)) else {
+        return;
+    };
     bed.start_fleet();
     load_images(&bed);
     bed.engine(0).run(&format!("docker-compose --file {} up --detach --pull never", write_project(&bed, "shop:1")));
     serves(&bed, "1");
-    let process = |bed: &Bed| -> Value { bed.engine(0).inspect("shop-db-1")["State"]["Pid"].clone() };
+    let process = |bed: &EngineBed| -> Value { bed.engine(0).inspect("shop-db-1")["State"]["Pid"].clone() };
     let postgres = process(&bed);
 
     let (writes, is_over) = (Arc::new(Mutex::new(Writes::default())), Arc::new(AtomicBool::new(false)));
@@ -137,18 +136,19 @@ fn a_real_site_is_adopted_updated_rolled_back_and_rebooted_without_losing_a_writ
             }
         });
     });
-    let goes_on = |bed: &Bed| {
+    let goes_on = |bed: &EngineBed| {
         let before = writes.lock().unwrap().acknowledged.len();
         bed.eventually("writes succeed", || writes.lock().unwrap().acknowledged.len() > before + 5);
     };
-    let say = |bed: &Bed, line: &str| bed.hosts.say(0, line);
+    let say = |bed: &EngineBed, line: &str| bed.hosts.say(0, line);
     goes_on(&bed);
     say(&bed, "workload adopt shop --service web --port 80 --prove-after 3 --yes").done();
     say(&bed, "node reload").done();
     goes_on(&bed);
     assert_eq!(writes.lock().unwrap().failed, 0, "the adoption or the reload has cost a request");
 
-    let deploy = |bed: &Bed, image| say(bed, &format!("workload set shop --compose {}", write_project(bed, image)));
+    let deploy =
+        |bed: &EngineBed, image| say(bed, &format!("workload set shop --compose {}", write_project(bed, image)));
     deploy(&bed, "shop:2").done();
     serves(&bed, "2");
     let bad = deploy(&bed, "shop:bad");
@@ -160,7 +160,7 @@ fn a_real_site_is_adopted_updated_rolled_back_and_rebooted_without_losing_a_writ
     goes_on(&bed);
     assert_eq!(process(&bed), postgres);
 
-    let host_name = |bed: &Bed| say(bed, "workload exec shop --service db -- uname -n").done()["stdout"].clone();
+    let host_name = |bed: &EngineBed| say(bed, "workload exec shop --service db -- uname -n").done()["stdout"].clone();
     let before = host_name(&bed);
     bed.reboot(0);
     goes_on(&bed);

@@ -1,21 +1,15 @@
 //! Three control nodes with a link and a strict workload lose hosts. The operator does only what the hints say.
 
-#[path = "../../support/advised.rs"]
-mod advised;
-
 use std::fs;
 
+use postroad_test_support::{
+    advised,
+    clients::{Flow, echo_server},
+    hosts::{Hosts, PATIENCE},
+    ports::free_address,
+};
 use rustix::process::Signal;
 use serde_json::Value;
-
-use crate::{
-    clients::{Flow, echo_server},
-    support::{
-        hosts::{Hosts, PATIENCE},
-        ports::free_address,
-        turn,
-    },
-};
 
 const NAMES: [&str; 3] = ["ams-1", "ams-2", "ams-3"];
 
@@ -70,7 +64,6 @@ fn await_replica(hosts: &Hosts) {
 
 #[test]
 fn the_hints_lead_from_a_reinstalled_host_and_from_a_lost_majority_to_a_running_workload() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(3);
     fs::write(hosts.path("postroad.toml"), "[workload]\nrun = \"on\"\n").unwrap();
     hosts.init_cluster();

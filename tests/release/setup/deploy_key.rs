@@ -1,9 +1,8 @@
 //! A key for CI, in the `authorized_keys` of a real sshd.
 
-use super::{ADD, UNATTENDED, until_served};
-use crate::support::{
-    datacenter::{Datacenter, LAPTOP},
-    turn,
+use postroad_test_support::datacenter::{
+    Datacenter, LAPTOP,
+    shop::{ADD, UNATTENDED, until_served},
 };
 
 /// Has ssh offer only the key `~/ci`, on a connection of its own.
@@ -11,7 +10,6 @@ const AS_CI: &str = "export PATH=~/ci-bin:$PATH POSTROAD_CONTEXT=admin@ams-1 XDG
 
 #[test]
 fn a_deploy_key_deploys_images_and_changes_nothing_else() {
-    let _turn = turn::shared();
     let Some(datacenter) = Datacenter::start(1) else { return };
     datacenter.control(&["dns", "shop.example.org", "ams-1"]);
     datacenter.run(

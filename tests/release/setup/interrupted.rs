@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::{SETUP, UNATTENDED};
-use crate::support::{
-    datacenter::{Datacenter, LAPTOP, Terminal},
-    turn,
+use postroad_test_support::datacenter::{
+    Datacenter, LAPTOP, Terminal,
+    shop::{SETUP, UNATTENDED},
 };
 
 /// How the lines end with which the steps begin.
@@ -27,7 +26,6 @@ fn next_step(screen: &str, cut_at: &BTreeSet<String>) -> Option<String> {
 
 /// Runs the command again and again, and cuts it off at the first step of a server that has not been cut off before.
 fn goes_on_after(cut: impl Fn(&Datacenter, &mut Terminal)) {
-    let _turn = turn::shared();
     let Some(datacenter) = Datacenter::start(3) else { return };
     let (mut cut_at, mut failed) = (BTreeSet::new(), 0);
     loop {

@@ -1,9 +1,8 @@
 //! What `setup` refuses before it has changed any server.
 
-use super::{SETUP, UNATTENDED};
-use crate::support::{
-    datacenter::{Datacenter, LAPTOP},
-    turn,
+use postroad_test_support::datacenter::{
+    Datacenter, LAPTOP,
+    shop::{SETUP, UNATTENDED},
 };
 
 /// A fault of the last server, so that the others are found fit first.
@@ -72,7 +71,6 @@ fn assert_refused(datacenter: &Datacenter, command: &str, untouched: &[&str], wo
 
 #[test]
 fn an_unfit_server_is_refused_before_any_is_changed() {
-    let _turn = turn::shared();
     let Some(datacenter) = Datacenter::start(3) else { return };
     let all = datacenter.servers();
     for Case { fault, mend, user, code, says } in CASES {

@@ -9,11 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::until_served;
-use crate::support::{
-    datacenter::{Datacenter, LAPTOP},
-    turn,
-};
+use postroad_test_support::datacenter::{Datacenter, LAPTOP, shop::until_served};
 
 /// Whether a line is the one on the page, whatever its indentation and the widths of its columns.
 fn fits(shown: &str, line: &str) -> bool {
@@ -54,7 +50,6 @@ fn follow(datacenter: &Datacenter, commands: &str, shown: &str) {
 
 #[test]
 fn the_page_leads_through_a_deploy_a_rollback_and_a_lost_server() {
-    let _turn = turn::shared();
     let Some(datacenter) = Datacenter::start(3) else { return };
     let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/getting-started.md")).unwrap();
     let blocks: Vec<(&str, &str)> =

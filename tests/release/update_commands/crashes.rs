@@ -2,11 +2,11 @@
 
 use std::fs;
 
+use postroad_test_support::{hosts::Hosts, servers::until};
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 
 use super::{CONTROL, NEXT, RELEASE, WEB, cluster, until_releases};
-use crate::support::{hosts::Hosts, servers::until, turn};
 
 /// Kills the worker of a host, and waits until the next one answers.
 fn crash(hosts: &Hosts, host: usize) {
@@ -19,7 +19,6 @@ fn crash(hosts: &Hosts, host: usize) {
 
 #[test]
 fn a_release_whose_worker_crashes_fails_at_the_first_node() {
-    let _turn = turn::shared();
     let (mut hosts, key) = cluster();
     let archive = key.release(&hosts.path(""), NEXT).display().to_string();
     hosts.start(WEB);
@@ -35,7 +34,6 @@ fn a_release_whose_worker_crashes_fails_at_the_first_node() {
 
 #[test]
 fn the_status_of_a_finished_update_names_a_node_that_has_gone_back() {
-    let _turn = turn::shared();
     let (mut hosts, key) = cluster();
     let start = format!("update start {} --observe 0s --wait 2min", key.release(&hosts.path(""), NEXT).display());
     hosts.start(WEB);
@@ -56,15 +54,13 @@ fn the_status_of_a_finished_update_names_a_node_that_has_gone_back() {
 // The control node is the leader, so its own alert has to begin between two crashes.
 #[test]
 fn a_worker_that_keeps_crashing_is_named_by_a_problem_an_alert_and_the_diagnosis() {
-    let _turn = turn::shared();
     let mut hosts = Hosts::new(2);
     hosts.configure(
         CONTROL,
         "[console]\nserve = \"off\"\n[alert]\ncommand = \"/bin/true\"\nbegins_after_seconds = 600\n",
     );
     hosts.init_cluster();
-    hosts.say(WEB, &Hosts::join(&hosts.token("node"), "web-1")).done();
-    hosts.start(WEB);
+    hosts.join_as(WEB, "web-1", "node");
     hosts.until(WEB, "status", |_| true);
     for (host, name) in [(WEB, "web-1"), (CONTROL, "ams-1")] {
         for _ in 0..3 {

@@ -28,6 +28,7 @@ use super::{
     },
     image::Image,
 };
+use crate::paths;
 
 const CONTAINERD: &str = r#"version = 2
 disabled_plugins = ["io.containerd.grpc.v1.cri", "io.containerd.internal.v1.opt"]
@@ -46,19 +47,19 @@ runtime = "runc"
 
 /// What is installed on a host.
 #[derive(Clone, Default)]
-pub(crate) struct Setup {
-    pub(crate) product: Product,
-    pub(crate) cgroups: Cgroups,
+pub struct Setup {
+    pub product: Product,
+    pub cgroups: Cgroups,
     /// Further arguments of the engine, such as `--live-restore`.
-    pub(crate) arguments: Vec<String>,
+    pub arguments: Vec<String>,
     /// A directory whose programs replace this machine's, such as those of a newer engine.
-    pub(crate) programs: Option<PathBuf>,
+    pub programs: Option<PathBuf>,
     /// Lines of a shell that run at each boot before the engine starts, such as those that mount disks.
-    pub(crate) at_boot: Option<&'static str>,
+    pub at_boot: Option<&'static str>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Product {
+pub enum Product {
     #[default]
     Docker,
     Podman,
@@ -67,7 +68,7 @@ pub(crate) enum Product {
 }
 
 #[derive(Clone, Copy, Default)]
-pub(crate) enum Cgroups {
+pub enum Cgroups {
     /// Version 2 alone. On a machine that has both versions it has no controllers, so limits have no effect.
     #[default]
     Unified,
@@ -83,7 +84,7 @@ struct Processes {
     engine: Option<Child>,
 }
 
-pub(crate) struct Engine {
+pub struct Engine {
     directory: PathBuf,
     networks: Networks,
     host: usize,
@@ -92,7 +93,7 @@ pub(crate) struct Engine {
 }
 
 /// The Compose tool, or nothing with a printed reason. A host has it as `docker-compose` and `docker compose`.
-pub(crate) fn compose_tool() -> Option<PathBuf> {
+pub fn compose_tool() -> Option<PathBuf> {
     let tool = find_compose();
     if tool.is_none() {
         skip("POSTROAD_COMPOSE names no Compose tool");
@@ -137,7 +138,7 @@ impl Engine {
     }
 
     /// Puts a script first in the host's `PATH`, such as a credential helper.
-    pub(crate) fn install(&self, name: &str, script: &str) {
+    pub fn install(&self, name: &str, script: &str) {
         let path = self.path("bin").join(name);
         // It may be a link to a program of this machine.
         let _ = fs::remove_file(&path);
@@ -149,35 +150,35 @@ impl Engine {
         self.processes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn product(&self) -> Product {
+    pub fn product(&self) -> Product {
         self.setup.product
     }
 
     /// A file on the host's disk, which has the same path for the test. `client` is the host's `DOCKER_CONFIG`.
-    pub(crate) fn path(&self, name: &str) -> PathBuf {
+    pub fn path(&self, name: &str) -> PathBuf {
         self.directory.join(name)
     }
 
-    pub(crate) fn socket(&self) -> PathBuf {
+    pub fn socket(&self) -> PathBuf {
         self.path("docker.sock")
     }
 
     /// A process that is in the host's namespaces for as long as the host has power.
-    pub(crate) fn host_pid(&self) -> String {
+    pub fn host_pid(&self) -> String {
         self.processes().host.as_ref().expect("the host has power").1.clone()
     }
 
     /// How the test reaches a path that only the host has, such as one below `/run` or `/sys/fs/cgroup`.
-    pub(crate) fn inside(&self, path: &str) -> PathBuf {
+    pub fn inside(&self, path: &str) -> PathBuf {
         Path::new("/proc").join(self.host_pid()).join("root").join(path.trim_start_matches('/'))
     }
 
-    pub(crate) fn log(&self) -> String {
+    pub fn log(&self) -> String {
         String::from_utf8_lossy(&fs::read(self.path("log")).unwrap_or_default()).into_owned()
     }
 
     /// A program on the host, with `DOCKER_HOST` set. It keeps its pid, and ends with the host at the latest.
-    pub(crate) fn command(&self, program: impl AsRef<OsStr>) -> Command {
+    pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new(self.path("enter"));
         command.env_clear().env("HOME", &self.directory).current_dir(&self.directory).arg(program).stdin(Stdio::null());
         command
@@ -185,7 +186,7 @@ impl Engine {
 
     /// Runs lines of a shell on the host, in the directory of [`Self::path`]. It returns their output, or all that they
     /// printed if a line failed.
-    pub(crate) fn try_run(&self, script: &str) -> Result<String, String> {
+    pub fn try_run(&self, script: &str) -> Result<String, String> {
         let limit = (2 * PATIENCE).as_secs().to_string();
         let output = self.command("timeout").args([&limit, "bash", "-ec", script]).output().unwrap();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
@@ -195,7 +196,7 @@ impl Engine {
 
     /// The same for lines that have to succeed.
     #[track_caller]
-    pub(crate) fn run(&self, script: &str) -> String {
+    pub fn run(&self, script: &str) -> String {
         match self.try_run(script) {
             Ok(said) => said,
             Err(error) => panic!("on host {}: {script}\n{error}", self.host),
@@ -203,7 +204,7 @@ impl Engine {
     }
 
     /// Sends a request to the engine, and does not wait: a hung engine carries it out later.
-    pub(crate) fn send(&self, method: &str, path: &str, body: &[u8]) -> io::Result<Request> {
+    pub fn send(&self, method: &str, path: &str, body: &[u8]) -> io::Result<Request> {
         let mut stream = UnixStream::connect(self.socket())?;
         stream.set_read_timeout(Some(2 * PATIENCE))?;
         stream.set_write_timeout(Some(2 * PATIENCE))?;
@@ -215,7 +216,7 @@ impl Engine {
 
     /// The status and the answer of a request. It is much cheaper than the `docker` command. A null body is left out.
     #[track_caller]
-    pub(crate) fn api(&self, method: &str, path: &str, body: &Value) -> (u16, Value) {
+    pub fn api(&self, method: &str, path: &str, body: &Value) -> (u16, Value) {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         match self.send(method, path, body.as_bytes()).and_then(Request::answer) {
             Ok(answer) => answer,
@@ -225,7 +226,7 @@ impl Engine {
 
     /// What `docker inspect` says of a container, or null if there is none.
     #[track_caller]
-    pub(crate) fn inspect(&self, container: &str) -> Value {
+    pub fn inspect(&self, container: &str) -> Value {
         let (status, answer) = self.api("GET", &format!("/containers/{container}/json"), &Value::Null);
         // Podman answers 500 for a container that it removes at that moment.
         assert!(
@@ -237,7 +238,7 @@ impl Engine {
 
     /// All containers, the stopped ones too, as the engine lists them.
     #[track_caller]
-    pub(crate) fn containers(&self) -> Vec<Value> {
+    pub fn containers(&self) -> Vec<Value> {
         let (status, answer) = self.api("GET", "/containers/json?all=1", &Value::Null);
         assert_eq!(status, 200, "{answer}");
         answer.as_array().unwrap().clone()
@@ -245,7 +246,7 @@ impl Engine {
 
     /// The sorted names of the containers that run.
     #[track_caller]
-    pub(crate) fn running(&self) -> Vec<String> {
+    pub fn running(&self) -> Vec<String> {
         let name = |container: &Value| container["Names"][0].as_str().unwrap().trim_start_matches('/').to_owned();
         let mut names: Vec<String> = self.containers().iter().filter(|it| it["State"] == "running").map(name).collect();
         names.sort();
@@ -253,17 +254,17 @@ impl Engine {
     }
 
     #[track_caller]
-    pub(crate) fn load(&self, image: &Image) {
+    pub fn load(&self, image: &Image) {
         let (status, answer) = self.send("POST", "/images/load?quiet=1", &image.archive()).unwrap().answer().unwrap();
         assert!(status == 200 && answer.to_string().contains("Loaded image"), "{}: {status} {answer}", image.name());
     }
 
     /// The engine and its containerd stand still. Connections are still accepted, and containers run on.
-    pub(crate) fn hang(&self) {
+    pub fn hang(&self) {
         self.signal(Signal::STOP);
     }
 
-    pub(crate) fn resume(&self) {
+    pub fn resume(&self) {
         self.signal(Signal::CONT);
     }
 
@@ -275,12 +276,12 @@ impl Engine {
     }
 
     /// The engine crashes. Its containers run on.
-    pub(crate) fn kill(&self) {
+    pub fn kill(&self) {
         self.end(Signal::KILL);
     }
 
     /// The engine ends in order. Without `--live-restore` it stops its containers first.
-    pub(crate) fn stop(&self) {
+    pub fn stop(&self) {
         self.end(Signal::TERM);
     }
 
@@ -292,13 +293,13 @@ impl Engine {
     }
 
     /// Stops the engine in order, and starts it again.
-    pub(crate) fn restart(&self) {
+    pub fn restart(&self) {
         self.stop();
         self.start();
     }
 
     /// Starts the engine after it has ended, and waits until it answers.
-    pub(crate) fn start(&self) {
+    pub fn start(&self) {
         let address = format!("unix://{}", self.socket().display());
         let mut command = match self.setup.product {
             Product::None => return,
@@ -336,10 +337,10 @@ impl Engine {
         }
     }
 
-    pub(crate) fn boot(&self) {
+    pub fn boot(&self) {
         assert!(self.processes().host.is_none(), "the host has power already");
         let mut command = Command::new("bash");
-        command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/support/engines/host.sh")).arg(&self.directory);
+        command.arg(paths::repository().join("tests/support/engines/host.sh")).arg(&self.directory);
         command.arg(self.networks.name(self.host)).arg(self.networks.name("bridge")).arg(match self.setup.cgroups {
             Cgroups::Unified => "unified",
             Cgroups::Machine => "machine",
@@ -382,11 +383,11 @@ impl Drop for Engine {
 }
 
 /// A request that an engine has been sent. Dropping it closes its connection.
-pub(crate) struct Request(UnixStream);
+pub struct Request(UnixStream);
 
 impl Request {
     /// The status and the body: as JSON if it is that, and else as a string.
-    pub(crate) fn answer(mut self) -> io::Result<(u16, Value)> {
+    pub fn answer(mut self) -> io::Result<(u16, Value)> {
         let mut bytes = Vec::new();
         self.0.read_to_end(&mut bytes)?;
         let text = String::from_utf8_lossy(&bytes);

@@ -29,7 +29,7 @@ static BUSYBOX: LazyLock<Vec<u8>> = LazyLock::new(|| {
 const WEB: &str = "trap 'exit 0' TERM; echo \"$POSTROAD_EPOCH\" >/www/epoch; httpd -f -p 80 -h /www & wait $!";
 
 #[derive(Clone)]
-pub(crate) struct Image {
+pub struct Image {
     name: String,
     /// Archives, the lowest first.
     layers: Vec<Vec<u8>>,
@@ -39,7 +39,7 @@ pub(crate) struct Image {
 
 impl Image {
     /// A shell and its tools, in one layer of 2 MB. The name has a tag, as in `web:1`.
-    pub(crate) fn busybox(name: &str) -> Self {
+    pub fn busybox(name: &str) -> Self {
         let architecture = match std::env::consts::ARCH {
             "x86_64" => "amd64",
             "aarch64" => "arm64",
@@ -50,22 +50,24 @@ impl Image {
     }
 
     /// The files of this archive, such as those of a distribution, in place of busybox.
-    pub(crate) fn of_root(name: &str, archive: Vec<u8>) -> Self {
+    pub fn of_root(name: &str, archive: Vec<u8>) -> Self {
         Self { layers: vec![archive], ..Self::busybox(name) }.set("Env", json!(["PATH=/usr/sbin:/usr/bin"]))
     }
 
     /// A web server on port 80 that answers `/` with `page`, and `/epoch` with its epoch and a line break.
-    pub(crate) fn web(name: &str, page: &str) -> Self {
+    pub fn web(name: &str, page: &str) -> Self {
         Self::busybox(name).layer(&[("/www/index.html", page)]).script(WEB).set("ExposedPorts", json!({ "80/tcp": {} }))
     }
 
     /// The same image under another name, as the base of a next version.
-    pub(crate) fn renamed(&self, name: &str) -> Self {
+    #[must_use]
+    pub fn renamed(&self, name: &str) -> Self {
         Self { name: name.to_owned(), ..self.clone() }
     }
 
     /// Adds a layer with these files, which everybody may read and execute.
-    pub(crate) fn layer(mut self, files: &[(&str, impl AsRef<[u8]>)]) -> Self {
+    #[must_use]
+    pub fn layer(mut self, files: &[(&str, impl AsRef<[u8]>)]) -> Self {
         let mut layer = Builder::new(Vec::new());
         for (path, content) in files {
             append(&mut layer, path.trim_start_matches('/'), content.as_ref());
@@ -75,7 +77,8 @@ impl Image {
     }
 
     /// Adds a layer with so many bytes that do not compress, and that differ from seed to seed.
-    pub(crate) fn noise(self, seed: u64, bytes: usize) -> Self {
+    #[must_use]
+    pub fn noise(self, seed: u64, bytes: usize) -> Self {
         let mut state = seed;
         let next = |_| {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -86,27 +89,30 @@ impl Image {
     }
 
     /// Makes these lines of a shell the image's command.
-    pub(crate) fn script(self, script: &str) -> Self {
+    #[must_use]
+    pub fn script(self, script: &str) -> Self {
         self.set("Cmd", json!(["sh", "-c", script]))
     }
 
     /// Sets a field of the image's configuration, such as `Env`, `Healthcheck`, `StopSignal` or `Volumes`.
-    pub(crate) fn set(mut self, field: &str, value: Value) -> Self {
+    #[must_use]
+    pub fn set(mut self, field: &str, value: Value) -> Self {
         self.config[field] = value;
         self
     }
 
     /// Has the image claim another architecture, such as `riscv64`.
-    pub(crate) fn architecture(self, architecture: &str) -> Self {
+    #[must_use]
+    pub fn architecture(self, architecture: &str) -> Self {
         Self { architecture: architecture.to_owned(), ..self }
     }
 
-    pub(crate) fn name(&self) -> &str {
+    pub fn name(&self) -> &str {
         &self.name
     }
 
     /// What `docker save` would write.
-    pub(crate) fn archive(&self) -> Vec<u8> {
+    pub fn archive(&self) -> Vec<u8> {
         let mut archive = Builder::new(Vec::new());
         let digests: Vec<String> = self.layers.iter().map(|layer| sha256(layer)).collect();
         let files: Vec<String> = digests.iter().map(|digest| format!("{digest}.tar")).collect();

@@ -19,34 +19,34 @@ use serde_json::Value;
 
 /// A request with its answer.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Exchange {
-    pub(crate) method: String,
-    pub(crate) path: String,
-    pub(crate) request: Value,
-    pub(crate) status: u16,
-    pub(crate) answer: Value,
+pub struct Exchange {
+    pub method: String,
+    pub path: String,
+    pub request: Value,
+    pub status: u16,
+    pub answer: Value,
 }
 
 /// A command with how it has ended, and with all that its node has answered.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Recorded {
-    pub(crate) line: String,
-    pub(crate) exit: Option<i32>,
+pub struct Recorded {
+    pub line: String,
+    pub exit: Option<i32>,
     /// The code of its error.
-    pub(crate) error: Option<String>,
-    pub(crate) exchanges: Vec<Exchange>,
+    pub error: Option<String>,
+    pub exchanges: Vec<Exchange>,
 }
 
-pub(crate) type Log = Arc<Mutex<Vec<Exchange>>>;
+pub type Log = Arc<Mutex<Vec<Exchange>>>;
 
 /// A request or a response. A body of unknown length, which is a stream, is left unread.
-pub(crate) struct Message {
+pub struct Message {
     head: String,
-    pub(crate) body: String,
+    pub body: String,
 }
 
 impl Message {
-    pub(crate) fn read(from: &mut impl BufRead) -> io::Result<Self> {
+    pub fn read(from: &mut impl BufRead) -> io::Result<Self> {
         let mut message = Self { head: String::new(), body: String::new() };
         while !message.head.ends_with("\r\n\r\n") {
             if from.read_line(&mut message.head)? == 0 {
@@ -59,11 +59,11 @@ impl Message {
     }
 
     /// A word of the first line: the method and the path of a request, or the version and the status of a response.
-    pub(crate) fn word(&self, at: usize) -> &str {
+    pub fn word(&self, at: usize) -> &str {
         self.head.split_whitespace().nth(at).unwrap_or_default()
     }
 
-    pub(crate) fn header(&self, name: &str) -> &str {
+    pub fn header(&self, name: &str) -> &str {
         let mut headers = self.head.lines().filter_map(|line| line.split_once(": "));
         headers.find(|(found, _)| found.eq_ignore_ascii_case(name)).map_or("", |(_, value)| value)
     }
@@ -79,20 +79,14 @@ impl Message {
     }
 }
 
-pub(crate) fn ask(
-    mut stream: impl Read + Write,
-    host: &str,
-    method: &str,
-    path: &str,
-    body: &str,
-) -> io::Result<Message> {
+pub fn ask(mut stream: impl Read + Write, host: &str, method: &str, path: &str, body: &str) -> io::Result<Message> {
     let head = format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\nContent-Length: {}\r\n\r\n", body.len());
     Message { head, body: body.to_owned() }.send(&mut stream)?;
     Message::read(&mut BufReader::new(stream))
 }
 
 /// Passes the requests at `socket` on to `node`. It ends with the tests' process.
-pub(crate) fn proxy(socket: &Path, node: PathBuf, log: Log) {
+pub fn proxy(socket: &Path, node: PathBuf, log: Log) {
     let listener = UnixListener::bind(socket).unwrap();
     let pass_on = move |client: UnixStream| {
         let request = Message::read(&mut BufReader::new(&client))?;
@@ -107,7 +101,7 @@ pub(crate) fn proxy(socket: &Path, node: PathBuf, log: Log) {
 }
 
 /// Answers every request with `true`, and notes what is posted. It ends with the tests' process.
-pub(crate) fn web_server(posts: Log) -> TcpListener {
+pub fn web_server(posts: Log) -> TcpListener {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let shared = listener.try_clone().unwrap();
     thread::spawn(move || {

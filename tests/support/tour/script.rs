@@ -3,14 +3,15 @@
 use std::{fs, path::PathBuf};
 
 use super::Outcome;
+use crate::paths;
 
 /// A file of the contract.
-pub(crate) fn path(name: &str) -> PathBuf {
-    [env!("CARGO_MANIFEST_DIR"), "tests/contract", name].iter().collect()
+pub fn path(name: &str) -> PathBuf {
+    paths::repository().join("tests/contract").join(name)
 }
 
 /// The lines under `[name]` in a file of the contract, without comments.
-pub(crate) fn lines_under(file: &str, name: &str) -> Vec<String> {
+pub fn lines_under(file: &str, name: &str) -> Vec<String> {
     let (text, heading) = (fs::read_to_string(path(file)).unwrap(), format!("[{name}]"));
     let lines = text.lines().skip_while(|line| *line != heading).skip(1).take_while(|line| !line.starts_with('['));
     let lines: Vec<String> =
@@ -19,31 +20,31 @@ pub(crate) fn lines_under(file: &str, name: &str) -> Vec<String> {
     lines
 }
 
-pub(crate) fn section(name: &str) -> Vec<Step> {
+pub fn section(name: &str) -> Vec<Step> {
     lines_under("tour.txt", name).iter().map(|line| Step::parse(line)).collect()
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Step {
+pub struct Step {
     /// Whether the first release lacks what it needs.
-    pub(crate) needs_second: bool,
+    pub needs_second: bool,
     /// Whether the nodes of the second release do.
-    pub(crate) is_lost_in_second: bool,
+    pub is_lost_in_second: bool,
     /// Whether the first two releases do.
-    pub(crate) needs_third: bool,
+    pub needs_third: bool,
     /// Whether the first three releases do.
-    pub(crate) needs_fourth: bool,
+    pub needs_fourth: bool,
     /// Whether the first four releases do.
-    pub(crate) needs_fifth: bool,
-    pub(crate) node: String,
-    pub(crate) line: String,
+    pub needs_fifth: bool,
+    pub node: String,
+    pub line: String,
     /// A pointer into the JSON, and the text of the value that it waits for; without a text, any value but null.
-    pub(crate) until: Option<(String, Option<String>)>,
+    pub until: Option<(String, Option<String>)>,
     /// Names for later steps, each with a pointer into the JSON.
-    pub(crate) keeps: Vec<(String, String)>,
-    pub(crate) fails: bool,
+    pub keeps: Vec<(String, String)>,
+    pub fails: bool,
     /// Whether the next steps begin while this command runs.
-    pub(crate) is_aside: bool,
+    pub is_aside: bool,
 }
 
 impl Step {

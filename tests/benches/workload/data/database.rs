@@ -7,16 +7,16 @@ use std::{
     time::Duration,
 };
 
-use serde_json::json;
-
-use super::{MB, OFTEN, OWNER, Pair, SETTINGS, number_after};
-use crate::{
-    data_hosts::DATA,
-    support::{
+use postroad_test_support::{
+    bench::{
         figures::{median, quantile},
         report::{Report, Table},
     },
+    data_hosts::DATA,
 };
+use serde_json::json;
+
+use super::{MB, OFTEN, OWNER, Pair, SETTINGS, number_after};
 
 const PROGRAMS: &str = "/usr/lib/postgresql/15/bin";
 const AS_USER: &str = "setpriv --reuid 65534 --regid 65534 --clear-groups";

@@ -8,14 +8,14 @@ use std::{
     time::Instant,
 };
 
+use postroad_test_support::{
+    bench::report::{Report, Table},
+    data_hosts::DATA,
+};
 use rand::{Rng as _, RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::json;
 
 use super::{MB, OFTEN, OWNER, Pair, Rsync, SETTINGS, STANDBY};
-use crate::{
-    data_hosts::DATA,
-    support::report::{Report, Table},
-};
 
 /// Half of the 2 GB is in small files, and half in large ones.
 const SMALL: (usize, usize) = (49_980, 20_000);

@@ -289,14 +289,14 @@ impl Freezer for Pauses {
 
 pub(super) type Outcomes = (Result<Record, Error>, Result<Record, Error>);
 
-pub(super) struct Bed {
+pub(super) struct CopierBed {
     pub(super) owner: Host,
     pub(super) standby: Host,
     pub(super) term: u64,
     pub(super) pauses: Arc<Pauses>,
 }
 
-impl Bed {
+impl CopierBed {
     /// The owner has a directory `data` with these files.
     pub(super) async fn new(files: &[(&str, &[u8])]) -> Self {
         let (mut owner, mut standby) = (Host::new(&["data"]), Host::new(&["data"]));

@@ -11,12 +11,10 @@ use postroad_host::system::files::SystemFiles;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::io::{AsyncWriteExt as _, duplex};
 
-use super::bed::{Bed, Host, picture};
-use crate::support::turn;
+use super::bed::{CopierBed, Host, picture};
 
 #[test]
 fn no_call_leaves_its_root_or_opens_anything_but_a_file() {
-    let _turn = turn::shared();
     let host = Host::new(&[]);
     host.write("outside/secret", "mine");
     host.write("data/file", "");
@@ -56,9 +54,8 @@ fn no_call_leaves_its_root_or_opens_anything_but_a_file() {
 
 #[tokio::test]
 async fn a_path_that_leaves_the_data_is_refused() {
-    let _turn = turn::shared();
     for (honest, hostile) in [("zz/victim", "../victim"), ("zz/victim", "ln/victim"), ("zz/victim", "zz/../../")] {
-        let mut bed = Bed::new(&[("data/zz/victim", b"evil")]).await;
+        let mut bed = CopierBed::new(&[("data/zz/victim", b"evil")]).await;
         symlink("..", bed.owner.path("data/ln")).unwrap();
         bed.standby.write("victim", "good");
         let rewrite = |_, frame: &mut Vec<u8>| {
@@ -75,8 +72,7 @@ async fn a_path_that_leaves_the_data_is_refused() {
 
 #[tokio::test]
 async fn a_frame_with_any_byte_changed_leaves_a_whole_generation() {
-    let _turn = turn::shared();
-    let mut bed = Bed::new(&[("data/directory/file", b"0")]).await;
+    let mut bed = CopierBed::new(&[("data/directory/file", b"0")]).await;
     bed.copy().await;
     let mut random = StdRng::seed_from_u64(1);
     for round in 0..60_u8 {
@@ -101,8 +97,7 @@ async fn a_frame_with_any_byte_changed_leaves_a_whole_generation() {
 
 #[tokio::test(start_paused = true)]
 async fn a_silent_or_boundless_peer_ends_the_copy_and_freezes_nothing() {
-    let _turn = turn::shared();
-    let mut bed = Bed::new(&[("data/file", b"1")]).await;
+    let mut bed = CopierBed::new(&[("data/file", b"1")]).await;
     for (bytes, why) in
         [(&[][..], "silent for 30 s"), (&[255; 8], "too long"), (&[1, 0, 0, 0, 0, 0, 0, 0, 9], "format 9")]
     {
@@ -117,8 +112,7 @@ async fn a_silent_or_boundless_peer_ends_the_copy_and_freezes_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn a_peer_that_is_busy_for_long_is_not_taken_for_silent() {
-    let _turn = turn::shared();
-    let mut bed = Bed::new(&[("data/file", b"1")]).await;
+    let mut bed = CopierBed::new(&[("data/file", b"1")]).await;
     let stopped = Box::pin(async {
         tokio::time::sleep(Duration::from_mins(5)).await;
         Ok(())
@@ -129,8 +123,7 @@ async fn a_peer_that_is_busy_for_long_is_not_taken_for_silent() {
 
 #[tokio::test]
 async fn a_refusal_stays_one_line_and_is_no_loss_of_this_host() {
-    let _turn = turn::shared();
-    let mut bed = Bed::new(&[]).await;
+    let mut bed = CopierBed::new(&[]).await;
     let (mut near, mut far) = duplex(1 << 16);
     refuse(&mut far, &Error::Lost(format!("gone\n\x1b[2J{}", "!".repeat(1000)))).await;
     let sending = bed.sending();

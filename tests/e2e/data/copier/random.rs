@@ -10,8 +10,7 @@ use std::{
 use postroad_copier::{Ending, Sending, files::Root};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
-use super::bed::{Bed, Picture, picture, tick};
-use crate::support::turn;
+use super::bed::{CopierBed, Picture, picture, tick};
 
 /// One change among few names, so that they collide. Most fail, which is as good.
 fn change(random: &mut StdRng, data: &Path) -> io::Result<()> {
@@ -36,7 +35,7 @@ fn change(random: &mut StdRng, data: &Path) -> io::Result<()> {
 
 async fn world(seed: u64) {
     let mut random = StdRng::seed_from_u64(seed);
-    let mut bed = Bed::new(&[]).await;
+    let mut bed = CopierBed::new(&[]).await;
     let (mut last, mut last_picture) = (None, Picture::new());
     for round in 0..8 {
         let (directory, data) = (bed.owner.directory.path().to_owned(), bed.owner.path("data"));
@@ -92,7 +91,6 @@ async fn world(seed: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn each_generation_is_the_owners_files_at_one_moment() {
-    let _turn = turn::shared();
     for seed in 0..3 {
         world(seed).await;
     }

@@ -1,0 +1,56 @@
+//! Tests that need the machine alone, since they assert short durations. Cargo runs one test program at a time,
+//! but the tests of one program side by side: a second test here needs `--test-threads 1`.
+
+use std::fs;
+
+use postroad_test_support::demo::{assert_all_gone, demo};
+use serde_json::Value;
+
+#[test]
+fn two_relays_die_one_is_drained_and_nothing_is_lost() {
+    let temporary = tempfile::tempdir().unwrap();
+    let output = demo(temporary.path(), &["--once", "--json"]).output().unwrap();
+    let story = String::from_utf8_lossy(&output.stderr);
+    let answer: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert!(output.status.success(), "{answer:#} {story}");
+    let data = &answer["data"];
+    assert_eq!((answer["version"].as_u64(), data["ok"].as_bool()), (Some(1), Some(true)), "{answer:#}");
+    for direction in ["upload", "download"] {
+        let direction = &data["transfer"][direction];
+        assert_eq!((direction["received"].as_u64(), direction["equal"].as_bool()), (Some(4 << 20), Some(true)));
+        assert_eq!(direction["sent_sha256"], direction["received_sha256"]);
+    }
+    assert_eq!((data["endings"]["flows"].as_u64(), data["endings"]["clean"].as_u64()), (Some(7), Some(7)));
+    assert!(data["chatty"]["answers"].as_u64().is_some_and(|answers| answers > 100), "{data:#}");
+    let events = data["events"].as_array().unwrap();
+    assert_eq!(events.len(), 2);
+    for event in events {
+        // The flows continued over another relay while theirs was down.
+        assert!(event["moved_to"].is_string() && event["moved_to"] != event["relay"], "{event}");
+        assert!(event["flows"].as_u64().is_some_and(|flows| flows > 0), "{event}");
+        assert!(event["longest_stall_ms"].as_u64().is_some_and(|stall| stall <= 5_000), "{event}");
+    }
+    // A planned move hardly stalls flows.
+    let drains = data["drains"].as_array().unwrap();
+    assert_eq!(drains.len(), 1);
+    for drain in drains {
+        assert!(drain["moved_to"].is_string() && drain["moved_to"] != drain["relay"], "{drain}");
+        assert!(drain["flows"].as_u64().is_some_and(|flows| flows > 0), "{drain}");
+        assert!(drain["longest_gap_ms"].as_u64().is_some_and(|gap| gap <= 2_000), "{drain}");
+    }
+    // Both sockets of all seven flows were handed over, the transfers included, and the checks above show that each went on.
+    let reload = &data["reloads"][0];
+    assert_eq!((&reload["kept"], &reload["reset"]), (&14.into(), &0.into()), "{data:#} {story}");
+    let nodes = data["place"]["nodes"].as_array().unwrap();
+    assert_eq!(nodes.len(), 8);
+    assert!(story.lines().count() > 8 && story.contains("nothing lost"), "{story}");
+    assert!(story.lines().all(|line| line.chars().count() <= 100), "{story}");
+    // Where this host lets nobody run a workload, the story says so.
+    if !data["takeover"].is_null() {
+        let rollback = &data["rollback"];
+        assert_eq!((&rollback["failed"], &rollback["restored"]), (&2.into(), &1.into()), "{data:#} {story}");
+        assert!(rollback["answers"].as_u64() > Some(0), "{rollback}");
+    }
+    assert_all_gone(temporary.path());
+    assert_eq!(fs::read_dir(temporary.path()).unwrap().count(), 0, "its directory is left");
+}

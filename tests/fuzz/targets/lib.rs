@@ -1,0 +1,42 @@
+//! The fuzz targets: each is the function `run` of a module. `tests/checks/fuzz.rs` runs them on edits of good input,
+//! and the programs in `tests/fuzz/bins/` run them under libFuzzer.
+
+// The product's files below would bring their unit tests, which run in their own crates.
+#![cfg(not(test))]
+
+pub mod authority;
+pub mod certificate;
+pub mod config;
+pub mod dns;
+pub mod http;
+pub mod identity;
+pub mod lane;
+pub mod media;
+pub mod mutation;
+pub mod packet;
+pub mod proxy_header;
+pub mod refusal;
+pub mod snapshot;
+pub mod tcp_packets;
+pub mod token;
+pub mod wire;
+
+// This decoder is private to the ingress.
+#[path = "../../../src/ingress/upstream/http1/decode.rs"]
+mod decode;
+
+// These files are compiled here since their crates, the actors and the services, take minutes to build with coverage.
+#[path = "../../../actors/src/identity.rs"]
+#[allow(dead_code, reason = "the node needs the rest")]
+pub mod node_identity;
+#[path = "../../../src/services"]
+pub mod services {
+    pub mod health {
+        pub mod dns {
+            pub mod zone;
+        }
+    }
+    pub mod media {
+        pub mod wire;
+    }
+}

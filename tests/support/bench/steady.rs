@@ -1,0 +1,57 @@
+//! Detects whether the machine was busy with something else during a step, and repeats the step then.
+
+use std::fs;
+
+/// A step is repeated when the hypervisor took more than this share of the machine's time.
+const STEAL_MAX: f64 = 0.05;
+
+/// How often a step is tried before its last results are used with a warning.
+const ATTEMPTS: u32 = 4;
+
+/// The results, and how much of the machine was missing meanwhile.
+#[derive(Clone, Copy, Debug)]
+pub struct Steady<T> {
+    /// The results.
+    pub value: T,
+    /// The share of the machine's time that the hypervisor gave to others.
+    pub steal: f64,
+}
+
+/// CPU time of the whole machine in `/proc/stat`, in hundredths of a second.
+#[derive(Clone, Copy)]
+struct Machine {
+    total: u64,
+    steal: u64,
+}
+
+impl Machine {
+    fn now() -> Self {
+        let stat = fs::read_to_string("/proc/stat").expect("every Linux has /proc/stat");
+        let fields = stat.lines().next().unwrap_or_default().split_whitespace().skip(1);
+        // The time of guests is included in that of users.
+        let fields: Vec<u64> = fields.take(8).map(|field| field.parse().unwrap_or(0)).collect();
+        Self { total: fields.iter().sum(), steal: fields.get(7).copied().unwrap_or(0) }
+    }
+}
+
+/// Measures a step, and repeats it if the hypervisor took too much of the machine.
+pub fn steady<T>(what: &str, mut step: impl FnMut() -> Result<T, String>) -> Result<Steady<T>, String> {
+    let mut attempt = 1;
+    loop {
+        let before = Machine::now();
+        let value = step().map_err(|reason| format!("{what}: {reason}"))?;
+        let after = Machine::now();
+        let total = after.total.saturating_sub(before.total).max(1) as f64;
+        let steal = after.steal.saturating_sub(before.steal) as f64 / total;
+        if steal <= STEAL_MAX || attempt == ATTEMPTS {
+            if steal > STEAL_MAX {
+                eprintln!(
+                    "{what}: {:.0} % of the machine was stolen in every attempt; the result is doubtful",
+                    steal * 100.0
+                );
+            }
+            return Ok(Steady { value, steal });
+        }
+        attempt += 1;
+    }
+}

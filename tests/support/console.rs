@@ -1,0 +1,60 @@
+//! Requests to a node's console.
+
+use std::{
+    io::{Read, Write},
+    net::TcpStream,
+};
+
+use serde_json::Value;
+
+use super::wait::{PATIENCE, eventually};
+
+/// One request as bytes; status, head and body.
+pub fn request(console: &str, method: &str, path: &str, headers: &str) -> (u16, String, String) {
+    send(console, method, path, headers, "")
+}
+
+fn send(console: &str, method: &str, path: &str, headers: &str, body: &str) -> (u16, String, String) {
+    let address = console.trim_start_matches("http://");
+    let mut stream = TcpStream::connect(address).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    let host = if headers.contains("Host:") { String::new() } else { format!("Host: {address}\r\n") };
+    // In one piece: a server that refuses by the head and closes would answer a later body with a reset.
+    let request = format!("{method} {path} HTTP/1.1\r\n{host}{headers}Connection: close\r\n\r\n{body}");
+    stream.write_all(request.as_bytes()).unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).unwrap();
+    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+    let status = head.split(' ').nth(1).unwrap().parse().unwrap();
+    (status, head.to_lowercase(), body.to_owned())
+}
+
+/// The form of the page Act, as a page of `origin` sends it; status and answer.
+pub fn act_from(origin: &str, console: &str, form: &str) -> (u16, String) {
+    let length = form.len();
+    let headers =
+        format!("Origin: {origin}\r\nContent-Type: application/x-www-form-urlencoded\r\nContent-Length: {length}\r\n");
+    let (status, head, body) = send(console, "POST", "/act", &headers, form);
+    (status, format!("{head}\n{body}"))
+}
+
+/// The form of the page Act, as the console's own page sends it.
+pub fn act(console: &str, form: &str) -> (u16, String) {
+    act_from(console, console, form)
+}
+
+pub fn json(console: &str, path: &str) -> Value {
+    let (status, _, body) = request(console, "GET", path, "Accept: application/json\r\n");
+    let value: Value = serde_json::from_str(&body).unwrap_or_else(|error| panic!("{path}: {status} {error}: {body}"));
+    assert_eq!(status, 200, "{path}: {value}");
+    value
+}
+
+/// Waits until the console has a report of every node.
+pub fn all_are_heard(console: &str) {
+    eventually("every node is heard", || {
+        let overview = json(console, "/");
+        let cards = overview["data"]["cards"].as_array().unwrap();
+        cards.len() == 8 && cards.iter().all(|card| card["heard"]["stats"].is_object())
+    });
+}

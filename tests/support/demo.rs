@@ -1,0 +1,141 @@
+//! The demonstration: as the running cluster that the tests of the console share, and as a command under test.
+
+use std::{
+    fs,
+    io::{BufRead, BufReader},
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+    sync::mpsc::channel,
+    thread,
+    time::{Duration, Instant},
+};
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+
+use super::{paths, wait::PATIENCE};
+
+/// A running demonstration. It stops when this is dropped.
+pub struct DemoFleet {
+    process: Child,
+    /// The console of the first control node, as `http://127.0.0.1:PORT`.
+    pub console: String,
+    pub directory: PathBuf,
+}
+
+impl DemoFleet {
+    /// Starts it; the relay in use is killed this many times first.
+    pub fn start(deaths: u32) -> Self {
+        let arguments = "demo --act --transfer-mib 1 --flows 8 --drains 0 --reloads 0 --blocks 0 --deaths".split(' ');
+        let deaths = deaths.to_string();
+        let mut process =
+            Command::new(paths::program()).args(arguments).arg(deaths).stdout(Stdio::piped()).spawn().unwrap();
+        let lines = BufReader::new(process.stdout.take().unwrap()).lines();
+        let (sender, receiver) = channel();
+        thread::spawn(move || {
+            for line in lines.map_while(Result::ok) {
+                println!("{line}");
+                let _ = sender.send(line);
+            }
+        });
+        let (mut directory, mut console) = (None, None);
+        let until = Instant::now() + 2 * PATIENCE;
+        while console.is_none() {
+            let wait = until.saturating_duration_since(Instant::now());
+            let line = receiver.recv_timeout(wait).expect("the demonstration tells its console's address");
+            if let Some((_, path)) = line.split_once(" nodes on this machine, in ") {
+                directory = Some(PathBuf::from(path.trim()));
+            }
+            console = line.split_whitespace().find(|word| word.starts_with("http://")).map(str::to_owned);
+        }
+        Self { process, console: console.unwrap(), directory: directory.expect("it says where it is") }
+    }
+
+    /// The demonstration itself, which restarts nodes that have ended.
+    pub fn pid(&self) -> Pid {
+        Pid::from_raw(self.process.id().cast_signed()).unwrap()
+    }
+
+    pub fn pid_of(&self, node: &str) -> Pid {
+        self.try_pid_of(node).unwrap_or_else(|| panic!("{node} does not run"))
+    }
+
+    /// The node's supervisor.
+    pub fn try_pid_of(&self, node: &str) -> Option<Pid> {
+        let config = self.directory.join(format!("{node}.toml"));
+        let own = |entry: &Path| {
+            let line = fs::read(entry.join("cmdline")).ok()?;
+            let line = String::from_utf8_lossy(&line).into_owned();
+            // The path makes it a process of this fleet and of no other.
+            (line.contains(config.to_str()?) && line.ends_with("node\0")).then_some(())?;
+            (line.split('\0').nth(1) != Some("worker")).then_some(())?;
+            Pid::from_raw(entry.file_name()?.to_str()?.parse().ok()?)
+        };
+        fs::read_dir("/proc").unwrap().find_map(|entry| own(&entry.ok()?.path()))
+    }
+
+    /// The console of a node, by its configuration.
+    pub fn console_of(&self, node: &str) -> String {
+        let text = fs::read_to_string(self.directory.join(format!("{node}.toml"))).unwrap();
+        let (_, console) = text.split_once("[console]").unwrap();
+        let address = console.split('"').nth(1).unwrap();
+        format!("http://{address}")
+    }
+
+    pub fn run(&self, node: &str, arguments: &[&str]) -> Value {
+        let output = Command::new(paths::program())
+            .arg("--json")
+            .arg("--data")
+            .arg(self.directory.join(node))
+            .args(arguments)
+            .output()
+            .unwrap();
+        let text = String::from_utf8_lossy(&output.stdout).into_owned();
+        serde_json::from_str(&text).unwrap_or_else(|error| panic!("{arguments:?}: {error}: {text}"))
+    }
+
+    /// A token for acting from a node's console.
+    pub fn token(&self, node: &str, name: &str, role: &str) -> String {
+        let made = self.run(node, &["console", "--make-token", name, "--role", role]);
+        made["data"]["token"].as_str().unwrap_or_else(|| panic!("{made}")).to_owned()
+    }
+}
+
+impl Drop for DemoFleet {
+    fn drop(&mut self) {
+        // A failed test may have left it paused.
+        let _ = kill_process(self.pid(), Signal::CONT);
+        let _ = kill_process(self.pid(), Signal::TERM);
+        let until = Instant::now() + Duration::from_secs(15);
+        while Instant::now() < until && self.process.try_wait().is_ok_and(|ended| ended.is_none()) {
+            thread::sleep(Duration::from_millis(50));
+        }
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+/// The demonstration with its directory in `temporary`, small enough for a build without optimizations.
+pub fn demo(temporary: &Path, arguments: &[&str]) -> Command {
+    let mut command = Command::new(paths::program());
+    command.args(["demo", "--transfer-mib", "4", "--flows", "5"]).args(arguments).env("TMPDIR", temporary);
+    command
+}
+
+/// Processes whose command line names `temporary`: their place in /proc, and that line.
+pub fn processes(temporary: &Path) -> Vec<(PathBuf, String)> {
+    let name = temporary.display().to_string();
+    let all = fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path());
+    let lines = all.filter_map(|place| Some((fs::read(place.join("cmdline")).ok()?, place)));
+    let lines = lines.map(|(line, place)| (place, String::from_utf8_lossy(&line).replace('\0', " ")));
+    lines.filter(|(_, line)| line.contains(&name)).collect()
+}
+
+/// Waits until no process of the demonstration is left.
+pub fn assert_all_gone(temporary: &Path) {
+    let until = Instant::now() + Duration::from_mins(1);
+    while !processes(temporary).is_empty() {
+        assert!(Instant::now() < until, "left: {:?}", processes(temporary));
+        thread::sleep(Duration::from_millis(50));
+    }
+}

@@ -1,0 +1,46 @@
+//! Where the program under test, the repository and the tests' cache are.
+//!
+//! Cargo compiles these paths into tests and benches but not into a library, so they are found at run time.
+
+use std::{
+    env, fs,
+    path::{Path, PathBuf},
+    sync::LazyLock,
+};
+
+/// Names the program under test. Cargo sets it, and so does a test that copies itself out of the build directory.
+pub const PROGRAM_VARIABLE: &str = "CARGO_BIN_EXE_postroad";
+
+static PROGRAM: LazyLock<String> = LazyLock::new(|| {
+    let path = env::var_os(PROGRAM_VARIABLE).map_or_else(program_beside_deps, PathBuf::from);
+    assert!(path.is_file(), "{} is missing: build it, or name the program in {PROGRAM_VARIABLE}", path.display());
+    path.into_os_string().into_string().expect("the path of the program is text")
+});
+
+static CACHE: LazyLock<PathBuf> = LazyLock::new(|| {
+    let target = Path::new(program()).ancestors().nth(2).expect("the program is in the directory of a profile");
+    let cache = target.join("tmp");
+    fs::create_dir_all(&cache).unwrap();
+    cache
+});
+
+/// The program under test.
+pub fn program() -> &'static str {
+    &PROGRAM
+}
+
+/// For a test that cargo has not started. Tests and benches are in `PROFILE/deps`, and the program is in `PROFILE`.
+fn program_beside_deps() -> PathBuf {
+    let test = env::current_exe().unwrap();
+    test.ancestors().nth(2).expect("a test is in the directory deps").join("postroad")
+}
+
+/// The directory `tmp` of the build, for files that outlive a test.
+pub fn cache() -> &'static Path {
+    &CACHE
+}
+
+/// The root of the repository.
+pub(crate) fn repository() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this crate is in tests/support")
+}

@@ -1,0 +1,59 @@
+//! The programs of the releases, and how a host changes from one to another.
+
+use std::{env, path::PathBuf};
+
+use rustix::process::Signal;
+
+use super::{hosts::Hosts, paths};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Release {
+    /// It has neither health servers nor workloads, and reads format 0.
+    First,
+    /// It reads level 1.
+    Second,
+    /// It reads level 2.
+    Third,
+    /// It reads level 3.
+    Fourth,
+    This,
+}
+
+impl Release {
+    pub const PREVIOUS: Self = Self::Fourth;
+
+    pub fn program(self) -> PathBuf {
+        let commit = match self {
+            Self::First => "eb353e5",
+            Self::Second => "ce361c7",
+            Self::Third => "28d9111",
+            Self::Fourth => "982b678",
+            Self::This => return paths::program().into(),
+        };
+        let directory = env::var_os("POSTROAD_RELEASES").expect("run these tests by .ci/run release");
+        let program = PathBuf::from(directory).join(format!("postroad-{commit}"));
+        assert!(program.is_file(), "{} is missing; .ci/run release builds it", program.display());
+        program
+    }
+}
+
+/// Hosts that have a release installed, and nothing running.
+pub fn hosts_of(release: Release, count: usize) -> Hosts {
+    let mut hosts = Hosts::new(count);
+    for host in 0..count {
+        hosts.programs[host] = release.program();
+        hosts.configure(host, NO_CONSOLE);
+    }
+    hosts
+}
+
+/// Without it, a node listens on the console's fixed port.
+pub const NO_CONSOLE: &str = "[console]\nserve = \"off\"\n";
+
+/// Stops a node in order, and starts it with the program of another release.
+pub fn switch(hosts: &mut Hosts, host: usize, release: Release) {
+    println!("host {host} changes to {release:?}");
+    assert_eq!(hosts.signal(host, Signal::TERM), Some(0), "{}", hosts.log(host));
+    hosts.programs[host] = release.program();
+    hosts.start(host);
+}
