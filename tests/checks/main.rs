@@ -3,6 +3,7 @@
 mod advice;
 mod aliases;
 mod balancer_config;
+mod builds;
 mod config;
 mod docs;
 mod fuzz;

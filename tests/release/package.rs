@@ -6,6 +6,7 @@ use std::{
     process::{Command, Stdio},
 };
 
+use postroad_core::planted;
 use postroad_test_support::{
     paths, programs,
     skip::skip,
@@ -83,6 +84,20 @@ fn the_checksums_hold_and_lintian_finds_nothing() {
     }
     if programs::find(&["lintian"]).is_some() {
         run(&packages.directory, &format!("lintian --no-cfg --fail-on error,warning {}", quoted(&packages.deb)));
+    }
+}
+
+#[test]
+fn no_packaged_program_has_planted_defects() {
+    let Some(packages) = Packages::find() else { return };
+    let place = tempfile::tempdir().unwrap();
+    let tarball = quoted(&packages.tarball);
+    let deb = quoted(&packages.deb);
+    run(place.path(), &format!("tar -xf {tarball} --strip-components 1; dpkg-deb --extract {deb} deb"));
+    let has_notice = |program: &Path| String::from_utf8_lossy(&fs::read(program).unwrap()).contains(planted::NOTICE);
+    assert!(has_notice(Path::new(paths::program())), "the program of the tests has them, and must say so");
+    for program in ["bin/postroad", "deb/usr/bin/postroad"] {
+        assert!(!has_notice(&place.path().join(program)), "{program}");
     }
 }
 
