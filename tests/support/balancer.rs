@@ -2,6 +2,7 @@
 
 use std::{
     fs,
+    net::SocketAddr,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
@@ -10,7 +11,13 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use super::{paths, ports::free_ports, process::worker_of, servers::until};
+use super::{
+    mysql_node::CUSTOM,
+    paths,
+    ports::{free_address, free_ports},
+    process::worker_of,
+    servers::until,
+};
 
 /// A running balancer; it stops when this is dropped.
 pub struct Balancer {
@@ -183,6 +190,31 @@ impl Drop for Balancer {
         if std::thread::panicking() {
             eprintln!("the balancer's log:\n{}", self.log());
         }
+    }
+}
+
+/// The ports of a balancer that is a role of a node.
+pub struct RolePorts {
+    pub rw: SocketAddr,
+    pub ro: SocketAddr,
+    pub admin: SocketAddr,
+}
+
+impl RolePorts {
+    pub fn free() -> Self {
+        Self { rw: free_address(), ro: free_address(), admin: free_address() }
+    }
+
+    /// The file of the balancer; `more` has lines before its sections. Its timeout is long, since a probe that a busy
+    /// machine delays would close the write connections.
+    pub fn file(&self, more: &str) -> String {
+        let Self { rw, ro, admin } = self;
+        format!(
+            "{more}\n[proxy]\nrw = \"{rw}\"\nro = \"{ro}\"\nadmin = \"{admin}\"\nengine = \"custom\"\n\
+             [monitor]\nuser = \"monitor\"\npassword = \"watching\"\ntls = \"disabled\"\n\
+             period_ms = 300\ntimeout_ms = 30000\n\
+             [routing]\nproxy_protocol = true\nmax_lag_seconds = 0\n{CUSTOM}"
+        )
     }
 }
 

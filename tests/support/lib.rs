@@ -32,6 +32,7 @@ pub mod echo;
 pub mod engines;
 pub mod hosts;
 pub mod mariadb;
+pub mod media_commands;
 pub mod media_peers;
 pub mod mysql_node;
 pub mod namespace;

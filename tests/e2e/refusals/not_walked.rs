@@ -72,7 +72,7 @@ pub(crate) const NOT_WALKED: &[(&str, &[&str])] = &[
         "minisign_verifies_our_signature_and_signs_with_our_key in tests/e2e/releases/signing.rs",
         &["SIGNING_KEY_EXISTS"],
     ),
-    ("a_table_is_published_compared_and_restored in tests/e2e/media_commands.rs", &["MEDIA_VERSION_UNKNOWN"]),
+    ("a_table_is_published_compared_and_restored in tests/capabilities/media.rs", &["MEDIA_VERSION_UNKNOWN"]),
     (
         "what_needs_the_next_level_is_refused_with_the_nodes_that_are_behind in simulations/tests/worlds/level.rs",
         &["LEVEL_TOO_LOW"],
@@ -347,7 +347,7 @@ pub(crate) const NOT_WALKED: &[(&str, &[&str])] = &[
     ("three_control_nodes_lose_one_and_take_it_back in tests/e2e/commands.rs", &["QUORUM_WOULD_BE_LOST"]),
     ("a_dead_node_is_a_problem_from_any_node_and_a_removed_one_ends in tests/e2e/commands.rs", &["NODE_REMOVED"]),
     ("a_relay_that_joins_and_never_connects_ends_with_the_reason in tests/e2e/commands.rs", &["NOT_CONNECTED"]),
-    ("a_node_runs_a_balancer_by_the_clusters_list in tests/e2e/balancer_role.rs", &["BALANCER_NOT_LISTED"]),
+    ("a_node_runs_a_balancer_by_the_clusters_list in tests/capabilities/databases.rs", &["BALANCER_NOT_LISTED"]),
     ("commands_read_the_answers_of_every_earlier_release in tests/e2e/contract/answers.rs", &["NODE_TOO_OLD"]),
     (
         "a_change_does_not_drop_what_a_newer_node_has_in_a_specification in tests/e2e/contract/answers.rs",

@@ -1,0 +1,35 @@
+//! Waiting for what takes a cluster long, such as a verdict or the end of a lease.
+
+use std::{
+    thread,
+    time::{Duration, Instant},
+};
+
+use postroad_test_support::hosts::Hosts;
+use serde_json::Value;
+
+/// A verdict takes half a minute, and probes that a busy machine delays do not count for it.
+const PATIENCE: Duration = Duration::from_mins(5);
+
+/// Each look starts the program, which takes processor time from the nodes.
+const BETWEEN_LOOKS: Duration = Duration::from_millis(500);
+
+/// Repeats a command on a host until its data is as wanted, and returns that data.
+#[track_caller]
+pub(crate) fn until(hosts: &Hosts, host: usize, line: &str, wanted: impl Fn(&Value) -> bool) -> Value {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        let said = hosts.say(host, line);
+        let data = &said.json["data"];
+        if !data.is_null() && wanted(data) {
+            return data.clone();
+        }
+        assert!(Instant::now() < deadline, "{line} on host {host}: {}", said.text);
+        thread::sleep(BETWEEN_LOOKS);
+    }
+}
+
+/// The items of a list in a command's data.
+pub(crate) fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}

@@ -1,0 +1,49 @@
+//! A media balancer without a cluster, and what tests of the media commands need to read and write.
+
+use std::{
+    fs::{self, File, Permissions},
+    os::unix::fs::PermissionsExt as _,
+};
+
+use data_encoding::BASE64;
+
+use super::hosts::Hosts;
+
+/// The host of a balancer without a cluster. It accepts sessions, which makes it a relay that is up.
+pub const ALONE: usize = 3;
+
+#[track_caller]
+pub fn assert_has(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "{part:?} is not in\n{text}");
+    }
+}
+
+/// What a command prints for people, warnings last.
+pub fn printed(hosts: &Hosts, host: usize, line: &str) -> String {
+    let output = hosts.command(host, &line.split(' ').collect::<Vec<_>>()).output().unwrap();
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
+
+/// Writes a file that is closed to others, and returns its path.
+pub fn file(hosts: &Hosts, name: &str, text: &str) -> String {
+    let path = hosts.path(name);
+    fs::write(&path, text).unwrap();
+    fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
+    path.display().to_string()
+}
+
+/// Makes a certificate and starts [`ALONE`] with it. Returns the fingerprint as openssl prints it.
+pub fn start_alone(hosts: &mut Hosts, admin: &str) -> String {
+    let made = rcgen::generate_simple_self_signed(["example.org".to_owned()]).unwrap();
+    let pem = |of: &str, bytes: &[u8]| format!("-----BEGIN {of}-----\n{}\n-----END {of}-----\n", BASE64.encode(bytes));
+    let certificate = file(hosts, "media.pem", &pem("CERTIFICATE", made.cert.der()));
+    let key = file(hosts, "media.key", &pem("PRIVATE KEY", &made.signing_key.serialize_der()));
+    let table = file(hosts, "alone.toml", "max_age_seconds = 90\n[relays.a]\naddress = '127.0.0.1:1'\n");
+    let mut command = hosts.command(ALONE, &["balancer", "media", "--table", &table, "--admin", admin]);
+    command.args(["--listen", &hosts.address(ALONE), "--certificate", &certificate, "--key", &key]);
+    command.stderr(File::create(hosts.path(&format!("log-{ALONE}"))).unwrap());
+    hosts.nodes[ALONE] = Some(command.spawn().unwrap());
+    hosts.until(ALONE, &format!("balancer status --admin {admin}"), |report| report["version"] == 1);
+    format!("sha256 Fingerprint={}", postroad_trust::sha256(&[made.cert.der()]).map(|it| format!("{it:02X}")).join(":"))
+}
