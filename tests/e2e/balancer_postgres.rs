@@ -3,6 +3,7 @@
 use std::{
     fs,
     process::{Command, Output, Stdio},
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 
@@ -12,6 +13,7 @@ use postroad_test_support::{
     servers::{APPLICATION_PASSWORD, MONITOR_PASSWORD, until},
 };
 use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
 
 /// Period, timeout and misses of these tests. On a busy machine, a healthy server may take two seconds to answer.
 const PERIOD_MS: u64 = 300;
@@ -68,20 +70,27 @@ fn reached(port: u16) -> Result<String, String> {
 struct Session {
     runtime: tokio::runtime::Runtime,
     client: tokio_postgres::Client,
-    ended: tokio::task::JoinHandle<()>,
+    /// When the connection was closed. The test itself may look much later, after a slow command.
+    closed_at: Arc<OnceLock<Instant>>,
 }
 
 impl Session {
     fn open(port: u16) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let (client, ended) = runtime.block_on(async {
+        let (client, connection) = runtime.block_on(async {
             let mut config = tokio_postgres::Config::new();
             config.user("application").password(APPLICATION_PASSWORD).dbname("shop");
             let stream = tokio::net::TcpStream::connect(("127.0.0.1", port)).await.unwrap();
-            let (client, connection) = config.connect_raw(stream, tokio_postgres::NoTls).await.unwrap();
-            (client, tokio::spawn(async move { drop(connection.await) }))
+            config.connect_raw(stream, tokio_postgres::NoTls).await.unwrap()
         });
-        Self { runtime, client, ended }
+        let closed_at = Arc::new(OnceLock::new());
+        let noted = Arc::clone(&closed_at);
+        runtime.spawn(async move {
+            // An error is a close too.
+            let _ = connection.await;
+            noted.set(Instant::now()).unwrap();
+        });
+        Self { runtime, client, closed_at }
     }
 
     fn node(&self) -> Option<String> {
@@ -93,13 +102,13 @@ impl Session {
     }
 
     fn is_open(&self) -> bool {
-        !self.ended.is_finished()
+        self.closed_at.get().is_none()
     }
 
     /// How long it takes from `since` until the connection is closed.
     #[track_caller]
     fn closed_after(&self, since: Instant) -> Duration {
-        until("the close of a write session", || self.ended.is_finished().then(|| since.elapsed()))
+        until("the close of a write session", || self.closed_at.get().copied()).saturating_duration_since(since)
     }
 }
 
@@ -163,21 +172,51 @@ fn http(port: u16, path: &str) -> String {
 
 // A session that runs a command counts, also one that does not use the balancer; the probe's own does not.
 fn active_sessions_are_counted(cluster: &PostgresCluster, balancer: &Balancer) {
+    // It runs until it is cancelled, so that the slowest probe sees it.
+    let command = "DO $$ BEGIN PERFORM pg_sleep(150); EXCEPTION WHEN query_canceled THEN NULL; END $$";
+    let sleeping = "FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
     std::thread::scope(|scope| {
-        scope.spawn(|| cluster.ask(1, "SELECT pg_sleep(3)"));
+        scope.spawn(|| cluster.ask(1, command));
+        until("the command", || (cluster.ask(1, &format!("SELECT count(*) {sleeping}")) == "1").then_some(()));
         let node = until("an active session", || Some(balancer.node("db-2")).filter(|node| node["active"] == 1));
+        cluster.ask(1, &format!("SELECT pg_cancel_backend(pid) {sleeping}"));
         assert_eq!(node["score"], 4, "{node}");
     });
     until("its end", || (balancer.node("db-2")["active"] == 0).then_some(()));
 }
 
 // D3: no replica falls behind a primary that is idle for 30 s, with a limit of 2 s.
+//
+// PostgreSQL writes by itself up to 15 s after a change, and when it vacuums. A replica is then rightly behind until a
+// probe has seen it replay that, which a busy machine may delay beyond the limit. So the 30 s begin again after a write
+// or a silent probe, and never for a replica that is known to have everything.
 fn idle_primary(balancer: &Balancer) {
+    const ATTEMPTS: usize = 4;
+    for _ in 0..ATTEMPTS {
+        balancer.settle("db-1", &["db-2", "db-3"]);
+        let Some(replica) = replica_without_reads(balancer, Duration::from_secs(30)) else { return };
+        println!("a replica got no reads: {replica}");
+        assert!(replica["lag_bytes"].as_u64() > Some(0) || replica["healthy"] == false, "{replica}");
+    }
+    panic!("a replica lost its reads in each of {ATTEMPTS} attempts");
+}
+
+/// Watches the reads for so long, and returns the status of the first replica that gets none.
+fn replica_without_reads(balancer: &Balancer, duration: Duration) -> Option<Value> {
     let began = Instant::now();
-    while began.elapsed() < Duration::from_secs(30) {
-        assert_eq!(balancer.readers(), ["db-2", "db-3"]);
+    while began.elapsed() < duration {
+        let status = balancer.status();
+        let nodes = status["nodes"].as_array().unwrap();
+        let node = |id: &str| nodes.iter().find(|node| node["node"] == id).unwrap();
+        assert_eq!(node("db-1")["reads"], false, "{status}");
+        for id in ["db-2", "db-3"] {
+            if node(id)["reads"] != true {
+                return Some(node(id).clone());
+            }
+        }
         std::thread::sleep(Duration::from_millis(500));
     }
+    None
 }
 
 // D2

@@ -151,6 +151,7 @@ const SAVER: &str = "#!/bin/sh
 exec 9>DIR/lock
 flock -n 9 || echo \"epoch $POSTROAD_EPOCH\" >>DIR/doubles
 trap 'printf saving; sleep $(cat DIR/needs); echo $POSTROAD_EPOCH >>DIR/saved; exit' TERM
+: >DIR/ready
 while :; do sleep 0.1; done
 ";
 
@@ -161,18 +162,23 @@ fn a_slow_program_gets_its_time_to_stop() {
     join_relays(&mut hosts);
     let needs = |seconds: &str| fs::write(hosts.path("needs"), seconds).unwrap();
     let saved = || fs::read_to_string(hosts.path("saved")).unwrap_or_default().lines().count();
+    // A replica counts as running before its shell has set the trap, and would end without saving until then.
+    let await_trap = || eventually("the new replica handles SIGTERM", || fs::remove_file(hosts.path("ready")).is_ok());
     let warned = |line: &str| {
         let said = hosts.say(0, line);
         let warnings = said.json["warnings"].to_string();
         (said.done(), warnings)
     };
     hosts.say(0, &format!("workload add api --run {} --on fra-1 --on par-1", hosts.path("api").display())).done();
+    await_trap();
     needs("3");
     assert_eq!((warned("workload restart api").1, saved()), ("[]".to_owned(), 1));
+    await_trap();
     needs("9");
     let (drained, warnings) = warned("node drain fra-1");
     assert_eq!((node_of(&drained["moved"][0]), warnings.as_str(), saved()), ("par-1", "[]", 2));
 
+    await_trap();
     refused(hosts.say(0, "workload set api --stop-timeout 0"), "WORKLOAD_INVALID");
     hosts.say(0, "workload set api --stop-timeout 1").done();
     let (stopped, warnings) = warned("workload stop api");
@@ -188,6 +194,7 @@ fn a_slow_program_gets_its_time_to_stop() {
     needs("3");
     hosts.say(0, "workload set api --stop-timeout= --on ams-1").done();
     hosts.say(0, "workload start api").done();
+    await_trap();
     assert!(!hosts.say(0, "workload check api").text.contains("AVAILABILITY_SINGLE_POINT"));
     hosts.say(0, "workload remove api --force --yes").done();
     assert_eq!((saved(), hosts.path("doubles").exists()), (3, false));
@@ -200,6 +207,7 @@ fn a_slow_program_gets_its_time_to_stop() {
         .done();
     // The relays of the other two hosts would let a spare step in for the only control node.
     hosts.until(2, "workload show web", |workload| workload["status"]["single_points"] == serde_json::json!([]));
+    await_trap();
     assert_eq!((warned("workload stop web").1, saved()), ("[]".to_owned(), 4));
     let logs = hosts.say(0, "workload logs web").done();
     assert_eq!(logs["logs"][0]["node"], "par-1", "{logs}");

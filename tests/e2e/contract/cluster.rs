@@ -39,8 +39,14 @@ const STEADY_ROUNDS: usize = 4;
 
 const BETWEEN_ROUNDS: Duration = Duration::from_secs(1);
 
-/// It shows for a while after a relay has failed. An overloaded node blames no relay, so the failure may have to be repeated.
-const FAILING_RELAYS: &str = "GET /api/console/overview .cards[].heard.stats.failing_relays[]";
+/// It has an item for 30 s after a node has counted a relay's failure, which may be less than a round of reading takes.
+const FAILING_RELAYS: &str = "diagnose .overview.cards[].heard.stats.failing_relays[]";
+
+/// How often a relay is made to fail for that. An overloaded node may sit out a short failure, and then blames no relay.
+const RELAY_FAILURES_MAX: usize = 8;
+
+/// How long a failure may take to show. An overloaded node checks its relays only every 20 s.
+const FAILURE_SHOWS_WITHIN: Duration = Duration::from_secs(30);
 
 /// Lines by their file.
 type Found = BTreeMap<&'static str, Lines>;
@@ -163,6 +169,27 @@ fn settings(tour: &mut Tour, found: &mut Lines) {
     }
 }
 
+/// Makes a relay fail, and repeats `diagnose` alone until it has shown that. If it never does, the contract names the
+/// missing lines.
+fn show_failing_relay(tour: &mut Tour, found: &mut Found) {
+    let step = |node: &str, line: &str| Step { node: node.to_owned(), line: line.to_owned(), ..Step::default() };
+    let failure = step("web-1", "link test link-1 --seconds 1 --kill-relay --yes");
+    let diagnose = step("ams-1", "diagnose");
+    let shapes = Shapes::new();
+    let is_shown = |found: &Found| found[COMMANDS].has(FAILING_RELAYS, "array");
+    for _ in 0..RELAY_FAILURES_MAX {
+        if is_shown(found) {
+            return;
+        }
+        tour.attempt(&failure);
+        let deadline = Instant::now() + FAILURE_SHOWS_WITHIN;
+        while !is_shown(found) && Instant::now() < deadline {
+            thread::sleep(BETWEEN_ROUNDS);
+            note(&shapes, &diagnose, &tour.attempt(&diagnose), found);
+        }
+    }
+}
+
 /// Whether the contract has a line that another round of reading may bring: one of a source that `round` has.
 fn is_incomplete(found: &Found, round: &Found) -> bool {
     [API, COMMANDS, EXITS, METRICS].into_iter().any(|file| {
@@ -203,17 +230,17 @@ fn observe(optional: &Optional) -> (Found, Found) {
     for (method, path) in api::routes().filter(|_| is_own) {
         once.get_mut(ROUTES).unwrap().add(format!("api {method} {}", pattern(&format!("/api/{path}"))), "route");
     }
-    let (mut found, deadline) = (once.clone(), Instant::now() + PATIENCE);
+    let mut found = once.clone();
     let mut steady = take_all(&mut tour, "read");
     merge(&mut found, &steady);
+    if is_own {
+        show_failing_relay(&mut tour, &mut found);
+    }
+    let deadline = Instant::now() + PATIENCE;
     for rounds in 1.. {
         let is_waiting = is_own && is_incomplete(&found, &steady) && Instant::now() < deadline;
         if !is_waiting && (rounds >= STEADY_ROUNDS || !has_news(&steady, optional)) {
             break;
-        }
-        if is_waiting && rounds % 2 == 0 && !found[API].has(FAILING_RELAYS, "array") {
-            let line = "link test link-1 --seconds 1 --kill-relay --yes".to_owned();
-            tour.attempt(&Step { node: "web-1".to_owned(), line, ..Step::default() });
         }
         thread::sleep(BETWEEN_ROUNDS);
         let round = take_all(&mut tour, "read");

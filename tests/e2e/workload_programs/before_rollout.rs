@@ -37,6 +37,8 @@ fn a_migration_runs_once_before_each_revision_and_its_failure_stops_nothing() {
     fs::remove_file(server.path("broken")).unwrap();
     server.hosts.say(0, "workload retry app").done();
     server.hosts.say(0, "workload wait app").done();
+    // Its health check passes before its shell has written anything.
+    eventually("the replica has begun", || history(&server).contains("starts 1"));
     assert_eq!(history(&server), "migrates to 1\nmigrates to 1\nstarts 1 on 1\n");
     let replica = server.keepers();
 
@@ -73,6 +75,7 @@ fn a_migration_runs_once_before_each_revision_and_its_failure_stops_nothing() {
 
     fs::remove_file(server.path("locked")).unwrap();
     server.hosts.say(0, "workload set app --env VERSION=4").done();
+    eventually("the replica has begun", || history(&server).contains("starts 4"));
     assert!(
         history(&server).ends_with("migrates to 2\nmigrates to 3\nmigrates to 4\nstarts 4 on 4\n"),
         "{}",
