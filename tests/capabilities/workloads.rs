@@ -6,6 +6,7 @@ use std::fs;
 
 use postroad_test_support::{
     hosts::Hosts,
+    skip::skip,
     streams::Processes,
     workloads::{NAMES, cluster, join_relays, node_of},
 };
@@ -36,6 +37,13 @@ fn is_writing(hosts: &Hosts, workload: &Value) -> bool {
     epoch_of(workload).is_some_and(|epoch| written_epochs(hosts).contains(&epoch))
 }
 
+/// Why the system gives a replica no namespaces, as Ubuntu and most containers do for other users than root.
+fn refusal_of_host(workload: &Value) -> Option<&str> {
+    let reason = workload["status"]["reason"].as_str()?;
+    let is_refusal = reason.contains("user namespace") || reason.contains("a new /proc was refused");
+    is_refusal.then_some(reason)
+}
+
 #[test]
 fn a_workload_fails_over_when_its_node_is_killed() {
     let mut processes = Processes(cluster(WRITER));
@@ -44,7 +52,11 @@ fn a_workload_fails_over_when_its_node_is_killed() {
     until(hosts, 0, "status", |status| status["relays"]["ready"] == NAMES.len());
     let add = format!("workload add api --run {} --on fra-1 --on par-1 --detach", hosts.path("api").display());
     hosts.say(0, &add).done();
-    let before = until(hosts, 0, SHOW, |workload| is_writing(hosts, workload));
+    let before = until(hosts, 0, SHOW, |workload| is_writing(hosts, workload) || refusal_of_host(workload).is_some());
+    if let Some(refusal) = refusal_of_host(&before) {
+        skip(format!("this user may run no workload here: {refusal}"));
+        return;
+    }
 
     let (killed, survivor) = if node_of(&before) == "fra-1" { (1, 2) } else { (2, 1) };
     hosts.signal(killed, Signal::KILL);
