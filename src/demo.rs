@@ -1,18 +1,29 @@
-//! `postroad demo`: a whole cluster of real processes on loopback, with traffic, relays that are killed, one that
-//! is drained, and a reload of both ends.
+//! `postroad demo`: a whole cluster of real processes on loopback, which shows each capability and how it is built.
 //!
-//! [`fleet`] has the processes ([`child`] one of them, [`ports`] their ports, `delay_proxy` delayed packets), [`setup`]
-//! the commands that create the cluster, [`traffic`] and [`target`] the applications at both ends ([`test_data`] their
-//! data, [`stall_meter`] their stalls), [`scenario`] the killed relays, [`drain`] the drain, `reload` the reload,
-//! `block` the server that a zone does not reach, [`takeover`] the node of a workload that dies, `bad_deploy` its
-//! broken version, [`interactive`] the time afterwards, [`status`] the nodes' status, and [`report`] the results.
-//! [`media`] is a demonstration of its own; `lifetime` begins and ends both.
+//! | heading | steps |
+//! |---|---|
+//! | the cluster | [`setup`] creates it, and `election` kills its leader |
+//! | links | [`scenario`] kills relays, [`drain`] drains one, and `reload` reloads both ends |
+//! | health | `block` cuts a zone off from a server |
+//! | workloads | [`takeover`] kills a workload's node, and `bad_deploy` deploys a broken version |
+//! | the database balancer | `database` promotes a new primary |
+//! | the media balancer | `media::new_table` publishes a new version of the table |
+//! | actors | `supervision` makes an actor fail |
+//!
+//! [`fleet`] has the processes ([`child`] one of them, [`ports`] their ports, `delay_proxy` delayed packets), and
+//! [`status`] what they report. [`traffic`] and [`target`] are the applications at both ends of the link ([`test_data`]
+//! their data, [`stall_meter`] their stalls). `story` prints the lines, `deadline` bounds the waits, [`report`] has the
+//! results, and [`interactive`] the time afterwards. [`media`] is also a demonstration of its own; `lifetime` begins
+//! and ends both.
 
 mod bad_deploy;
 mod block;
 pub mod child;
+mod database;
+mod deadline;
 pub(crate) mod delay_proxy;
 pub mod drain;
+mod election;
 pub mod fleet;
 pub mod interactive;
 mod lifetime;
@@ -25,6 +36,8 @@ pub mod scenario;
 pub mod setup;
 pub mod stall_meter;
 pub mod status;
+mod story;
+mod supervision;
 pub mod takeover;
 pub mod target;
 pub mod test_data;
@@ -38,10 +51,15 @@ use std::{
 
 use postroad_host::output::{errors::Failure, format, progress::ProgressOutput, result::Output};
 use serde_json::{Value, json};
-use tokio::net::TcpListener;
+use tokio::{net::TcpListener, task::JoinSet};
 
+use database::Database;
 use fleet::Fleet;
-use report::{Report, milliseconds};
+use media::new_table::{self, MediaRelays};
+use report::{Report, STALL_MAX, milliseconds};
+
+/// Whether this is a build for development, as `cargo run` makes it, which is many times slower than a release.
+pub(crate) const IS_DEBUG_BUILD: bool = cfg!(debug_assertions);
 
 /// The options of the demonstration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,11 +88,37 @@ pub struct Options {
     pub round_trip: Duration,
 }
 
+impl Options {
+    /// Whether no step is turned off. A run that turns one off measures or tests the others, so it also leaves out the
+    /// steps that have no option: the election, the balancers and the actor.
+    const fn is_whole(&self) -> bool {
+        self.deaths > 0 && self.drains > 0 && self.reloads > 0 && self.blocks > 0 && self.takeovers > 0
+    }
+}
+
+/// What the steps outside the [`Report`] have observed, for scripts. Each is null if its step was left out.
+#[derive(Default)]
+struct Observations {
+    election: Value,
+    rollback: Value,
+    database: Value,
+    media: Value,
+    actor: Value,
+}
+
+/// What is left after the last step.
+struct Shown {
+    report: Report,
+    observations: Observations,
+    /// The servers behind the balancers run on, so that the console shows them.
+    _backends: Option<(Database, MediaRelays)>,
+}
+
 /// Runs the demonstration from start to end.
 ///
 /// # Errors
-/// What stopped it, or what was wrong: `DEMO_BYTES_WRONG`, `DEMO_ENDINGS_WRONG`,
-/// `DEMO_STALLED`. All its processes have ended then.
+/// What stopped it, or what was wrong: `DEMO_BYTES_WRONG`, `DEMO_ENDINGS_WRONG`, and with [`Options::once`]
+/// `DEMO_STALLED` after the last step. All its processes have ended then.
 pub fn run(options: &Options, progress: &ProgressOutput) -> Result<Output, Failure> {
     lifetime::run(Fleet::make(options.keep)?, progress, async |fleet| {
         if options.act {
@@ -90,19 +134,18 @@ pub fn run(options: &Options, progress: &ProgressOutput) -> Result<Output, Failu
 async fn until_signal(fleet: &mut Fleet, options: &Options, progress: &ProgressOutput) -> Result<Output, Failure> {
     let asked_to_end = lifetime::signals()?;
     tokio::pin!(asked_to_end);
+    let (listener, port) = listen_as_target().await?;
     let shown = tokio::select! {
         biased;
         name = &mut asked_to_end => return Err(lifetime::interrupted(name)),
-        shown = tell(fleet, options, progress) => shown?,
+        shown = Box::pin(show_all(fleet, options, progress, &listener, port)) => shown?,
     };
-    let (listener, report, rollback) = shown;
-    let mut data = report.json(&place(fleet, options));
-    data["rollback"] = rollback;
-    if let Err(failure) = report.verdict() {
-        return Err(fleet.with_log(failure.details(data), setup::CONSUMER));
-    }
+    let data = json(&shown.report, &shown.observations, fleet, options);
     if options.once {
-        interactive::next(progress);
+        interactive::suggest_after_end(progress);
+        if let Err(failure) = shown.report.verdict() {
+            return Err(fleet.with_log(failure.details(data), setup::CONSUMER));
+        }
         return Ok(Output::new(data, ""));
     }
     interactive::suggest(fleet, progress).await;
@@ -114,67 +157,133 @@ async fn until_signal(fleet: &mut Fleet, options: &Options, progress: &ProgressO
     Ok(lifetime::stopped(data, progress))
 }
 
-/// All steps of the demonstration. The JSON is that of the bad deploy.
-async fn tell(
+/// The listener of the link's target, and its port.
+async fn listen_as_target() -> Result<(Arc<TcpListener>, u16), Failure> {
+    let failed = |error| {
+        Failure::failed("DEMO_NO_PORTS", format!("could not listen for the link's target on 127.0.0.1: {error}"))
+    };
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(failed)?;
+    let port = listener.local_addr().map_err(failed)?.port();
+    Ok((Arc::new(listener), port))
+}
+
+/// All steps of the demonstration. `listener` is the link's target, on `port`.
+async fn show_all(
     fleet: &mut Fleet,
     options: &Options,
     progress: &ProgressOutput,
-) -> Result<(Arc<TcpListener>, Report, Value), Failure> {
+    listener: &Arc<TcpListener>,
+    port: u16,
+) -> Result<Shown, Failure> {
     let began = Instant::now();
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await;
-    let service = listener.and_then(|listener| Ok((listener.local_addr()?.port(), Arc::new(listener))));
-    let (port, listener) = service.map_err(|error| {
-        Failure::failed("DEMO_NO_PORTS", format!("could not listen for the link's target on 127.0.0.1: {error}"))
-    })?;
+    let mut observations = Observations::default();
     let count = fleet.members().len();
     let directory = fleet.directory.display();
     progress.line(format!("{}: {count} nodes on this machine, in {directory}", progress.style().heading("Postroad")));
-    {
-        // Probes are answered while the cluster is set up.
-        let probed = tokio::spawn(target::serve(Arc::clone(&listener), traffic::Traffic::new(0, 0)));
-        let set_up = setup::set_up(fleet, progress, port).await;
-        probed.abort();
-        set_up?;
+    progress.line("Each node is a real process. ✗ is a failure that is caused on purpose, ✓ what was then observed.");
+    if IS_DEBUG_BUILD {
+        progress.line("This is a debug build, so the load is lighter and the pauses are longer than in a release.");
     }
-    let mut report = scenario::show(fleet, progress, &listener, options).await?;
-    if options.blocks > 0 && report.verdict().is_ok() {
+
+    story::heading(progress, "The cluster: nodes join by their seeds, and elect a leader");
+    setup::form_cluster(fleet, progress).await?;
+    if options.is_whole() {
+        observations.election = election::show(fleet, progress).await?;
+    }
+
+    story::heading(progress, "Links: a connection outlives its relay");
+    open_link(fleet, progress, listener, port).await?;
+    let mut report = scenario::show(fleet, progress, listener, options).await?;
+    if let Err(failure) = report.check_delivery() {
+        report.took = began.elapsed();
+        let data = json(&report, &observations, fleet, options);
+        return Err(fleet.with_log(failure.details(data), setup::CONSUMER));
+    }
+    tell_delivery(&report, progress);
+
+    if options.blocks > 0 {
+        story::heading(progress, "Health: a vote finds a blocked server");
         report.blocked = Some(block::show(fleet, progress).await?);
     }
-    let shows_workload = options.takeovers > 0 && report.verdict().is_ok();
-    let takeover = if shows_workload { takeover::show(fleet, progress).await? } else { None };
-    let mut rollback = Value::Null;
-    if let Some((_, ingress)) = takeover {
-        rollback = bad_deploy::show(fleet, progress, ingress).await?;
-        // A replica outlives its node for some seconds, and nothing is to be left.
-        fleet.step(setup::FIRST, &["workload", "stop", takeover::SERVICE], None)?.run().await?;
+
+    if options.takeovers > 0 {
+        story::heading(progress, "Workloads: a program fails over, and a bad deploy is rolled back");
+        if let Some((takeover, ingress)) = takeover::show(fleet, progress).await? {
+            report.takeover = Some(takeover);
+            observations.rollback = bad_deploy::show(fleet, progress, ingress).await?;
+            // A replica outlives its node for some seconds, and nothing is to be left.
+            fleet.step(setup::FIRST, &["workload", "stop", takeover::SERVICE], None)?.run().await?;
+        }
     }
-    report.takeover = takeover.map(|(takeover, _)| takeover);
+
+    let mut backends = None;
+    if options.is_whole() {
+        story::heading(progress, "Database balancer: writes follow a new primary");
+        let (database, failover) = database::show(fleet, progress).await?;
+        observations.database = failover;
+
+        story::heading(progress, "Media balancer: a new version of its table is activated");
+        let (media_relays, activation) = new_table::show(fleet, progress).await?;
+        observations.media = activation;
+        backends = Some((database, media_relays));
+
+        story::heading(progress, "Actors: a supervisor restarts one that fails");
+        observations.actor = supervision::show(fleet, progress, listener).await?;
+    }
+
     report.took = began.elapsed();
-    if report.verdict().is_ok() {
-        progress.line(ending(&report, progress));
+    progress.line("");
+    progress.line(format!("All steps took {} s.", report.took.as_secs()));
+    Ok(Shown { report, observations, _backends: backends })
+}
+
+/// Opens the link, and answers its probes meanwhile.
+async fn open_link(
+    fleet: &mut Fleet,
+    progress: &ProgressOutput,
+    listener: &Arc<TcpListener>,
+    port: u16,
+) -> Result<(), Failure> {
+    let mut serving = JoinSet::new();
+    serving.spawn(target::serve(Arc::clone(listener), traffic::Traffic::new(0, 0)));
+    setup::open_link(fleet, progress, port).await?;
+    serving.shutdown().await;
+    Ok(())
+}
+
+/// Says that everything has arrived, and whether a flow stalled for too long.
+fn tell_delivery(report: &Report, progress: &ProgressOutput) {
+    let bytes = format::bytes(report.upload.bytes);
+    let took = story::seconds(report.transfer_took);
+    story::observed(progress, &format!("{bytes} went each way in {took}, and have the same SHA-256 at both ends"));
+    let answers = format::count(report.answers);
+    let flows = report.clean_ends;
+    let stall = milliseconds(report.longest_stall);
+    story::observed(
+        progress,
+        &format!("{answers} messages were answered in order, {flows} flows ended cleanly; longest stall {stall} ms"),
+    );
+    if report.longest_stall > STALL_MAX {
+        let allowed = STALL_MAX.as_secs();
+        story::warning(
+            progress,
+            &format!(
+                "that stall is longer than the {allowed} s that are allowed, probably because this machine is busy; \
+                 no byte was lost, and the demonstration goes on"
+            ),
+        );
     }
-    Ok((listener, report, rollback))
 }
 
-fn ending(report: &Report, progress: &ProgressOutput) -> String {
-    let hash = report.upload.sent_sha256.as_deref().map_or("", |hash| &hash[..12]);
-    let back = report.download.sent_sha256.as_deref().map_or("", |hash| &hash[..12]);
-    format!(
-        "  {} {} each way in {}: both ends have the same hash ({hash}…, {back}…)\n  \
-         {} {} messages answered in order, {} flows ended cleanly, longest stall {} ms; {} in all",
-        progress.style().good("✓"),
-        format::bytes(report.upload.bytes),
-        seconds(report.transfer_took),
-        progress.style().good("✓"),
-        format::count(report.answers),
-        report.clean_ends,
-        milliseconds(report.longest_stall),
-        seconds(report.took),
-    )
-}
-
-fn seconds(duration: Duration) -> String {
-    format!("{:.1} s", duration.as_secs_f64())
+/// All results, for scripts.
+fn json(report: &Report, observations: &Observations, fleet: &Fleet, options: &Options) -> Value {
+    let mut data = report.json(&place(fleet, options));
+    data["election"] = observations.election.clone();
+    data["rollback"] = observations.rollback.clone();
+    data["database"] = observations.database.clone();
+    data["media"] = observations.media.clone();
+    data["actor"] = observations.actor.clone();
+    data
 }
 
 /// The paths and ports, for scripts.

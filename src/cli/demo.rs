@@ -8,20 +8,27 @@ use postroad_host::output::{errors::Failure, progress::ProgressOutput, result::O
 use super::Context;
 use crate::demo::{self, Options};
 
-/// Watch a cluster on this machine outlive killed nodes and a bad deploy
+// The load on the link. Without optimization, the full load would take both cores of a small machine for minutes.
+const TRANSFER_MIB: u64 = if demo::IS_DEBUG_BUILD { 32 } else { 256 };
+const FLOWS: u64 = if demo::IS_DEBUG_BUILD { 10 } else { 50 };
+
+/// Watch a cluster on this machine show every capability, and outlive failures
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad demo --once\n\n\
-                        Starts three control nodes with their relays, three more relays and two plain nodes, as \
-                        processes on 127.0.0.1. While a large transfer and 50 connections with small messages use a \
-                        link, the demonstration kills the relay in use twice, drains and resumes a relay, and \
-                        reloads the nodes at both ends of the link. Next it blocks a web server from one zone, which \
-                        the cluster detects. Last it kills the node that runs a workload, and deploys a broken \
-                        version of it, which is rolled back.\n\n\
+                        Starts three control nodes, three relays and two plain nodes, as processes on loopback. They \
+                        join by their seeds, and elect a new Raft leader when theirs is killed. Then a link outlives \
+                        its relay, a vote finds a blocked server, a workload fails over and a bad deploy is rolled \
+                        back, writes follow a database's new primary, a new version of a media table is activated, \
+                        and a supervisor restarts a failed actor. The database nodes are small stand-ins. All this \
+                        takes about two minutes, and needs neither root nor another program.\n\n\
+                        The cluster then runs until Ctrl-C, and the demonstration prints the address of its \
+                        console.\n\n\
                         All files are in postroad-demo-PROCESS in the system's temporary directory, and are removed \
                         at the end unless something failed. The nodes stop with this process, even if it is \
                         killed.\n\n\
-                        With --once, the exit status is 0 only if every byte arrived intact, every connection closed \
-                        cleanly and none stalled for more than 5 s.")]
+                        If a connection stalls for more than 5 s, as it may on a busy machine, the demonstration \
+                        says so and goes on. With --once, the exit status is 0 only if every step succeeded, every \
+                        byte arrived intact, every connection closed cleanly and none stalled for that long.")]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct Command {
     #[command(subcommand)]
@@ -36,10 +43,10 @@ pub struct Command {
     #[arg(long)]
     act: bool,
     /// The size of the transfer each way, in MiB
-    #[arg(long, hide = true, value_name = "MIB", default_value_t = 256, value_parser = clap::value_parser!(u64).range(1..=65_536))]
+    #[arg(long, hide = true, value_name = "MIB", default_value_t = TRANSFER_MIB, value_parser = clap::value_parser!(u64).range(1..=65_536))]
     transfer_mib: u64,
     /// How many flows of small messages there are
-    #[arg(long, hide = true, value_name = "COUNT", default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..=500))]
+    #[arg(long, hide = true, value_name = "COUNT", default_value_t = FLOWS, value_parser = clap::value_parser!(u64).range(1..=500))]
     flows: u64,
     /// How many times the relay in use is killed
     #[arg(long, hide = true, value_name = "COUNT", default_value_t = 2, value_parser = clap::value_parser!(u32).range(0..=1_000))]

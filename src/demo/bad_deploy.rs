@@ -9,22 +9,20 @@ use std::{
     time::{Duration, Instant},
 };
 
-use postroad_admin::console::prose::wrap;
 use postroad_api::status::workload::{RolloutStatus, WorkloadState};
 use postroad_cluster::workload::rollout::RolloutState;
-use postroad_host::output::{errors::Failure, format, progress::ProgressOutput};
+use postroad_host::output::{errors::Failure, progress::ProgressOutput};
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 
 use super::{
+    deadline::Deadline,
     fleet::Fleet,
     report::milliseconds,
     setup::FIRST,
-    takeover::{ASK_EVERY, BROKEN, SERVED_WITHIN, SERVICE, ask, status},
+    story,
+    takeover::{ASK_EVERY, BROKEN, SERVICE, ask, describe_requests, status},
 };
-
-/// The time between two looks at the rollout. Each is a process.
-const LOOK_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Stops the client when it is dropped, also by Ctrl-C.
 struct Asking(Arc<AtomicBool>);
@@ -40,14 +38,10 @@ impl Drop for Asking {
 /// # Errors
 /// A command that failed, or that the earlier version did not return.
 pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput, ingress: u16) -> Result<Value, Failure> {
-    let (style, asking) = (progress.style(), Asking(Arc::new(AtomicBool::new(true))));
+    let asking = Asking(Arc::new(AtomicBool::new(true)));
     let goes_on = Arc::clone(&asking.0);
     let client = spawn_blocking(move || client(ingress, &goes_on));
-    progress.line(format!(
-        "  {} a version of {} that cannot start is deployed",
-        style.bad("✗"),
-        style.heading(SERVICE)
-    ));
+    story::accident(progress, &format!("a version of {SERVICE} that cannot start is deployed"));
     let (began, broken) = (Instant::now(), format!("{BROKEN}=1"));
     fleet.step(FIRST, &["workload", "set", SERVICE, "--env", &broken, "--detach"], None)?.run().await?;
     let rollout = rolled_back(fleet).await?;
@@ -55,14 +49,8 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput, ingress: 
     drop(asking);
     let (longest, answers, lost) = client.await.unwrap_or_default();
     let (failed, restored) = (rollout.revision, rollout.target());
-    let story = format!(
-        "revision {failed} failed, and revision {restored} is back after {}: {} requests were answered, the slowest in \
-         {}, and {lost} were lost",
-        format::duration(took),
-        format::count(answers),
-        format::duration(longest),
-    );
-    progress.line(wrap(&format!("  {} ", style.good("✓")), &story).join("\n"));
+    let requests = describe_requests(longest, answers, lost);
+    story::observed(progress, &format!("revision {restored} is back after {}: {requests}", story::seconds(took)));
     Ok(json!({
         "failed": failed,
         "restored": restored,
@@ -86,18 +74,13 @@ fn client(port: u16, goes_on: &AtomicBool) -> (Duration, u64, u64) {
 }
 
 async fn rolled_back(fleet: &mut Fleet) -> Result<RolloutStatus, Failure> {
-    let until = Instant::now() + SERVED_WITHIN;
+    let deadline = Deadline::new("the workload is rolled back", FIRST);
     loop {
-        fleet.check_alive()?;
         let shown = status(&fleet.step(FIRST, &["workload", "show", SERVICE], None)?.run().await?)?;
         let serves = shown.state == WorkloadState::Running;
         if let Some(rollout) = shown.rollout.filter(|it| serves && it.state == RolloutState::RolledBack) {
             return Ok(rollout);
         }
-        if Instant::now() > until {
-            let message = format!("waited {} s until {SERVICE} was rolled back", SERVED_WITHIN.as_secs());
-            return Err(fleet.with_log(Failure::failed("DEMO_WAITED", message), FIRST));
-        }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        deadline.pause(fleet).await?;
     }
 }

@@ -11,7 +11,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use postroad_admin::console::prose::wrap;
 use postroad_api::{
     compat::tolerant,
     page::health::Mesh,
@@ -26,7 +25,12 @@ use tokio::{
     time::sleep,
 };
 
-use super::{fleet::Fleet, setup::FIRST};
+use super::{
+    deadline::{Deadline, PATIENCE},
+    fleet::Fleet,
+    setup::FIRST,
+    story,
+};
 
 /// The server, and the route that it serves.
 const SERVER: &str = "shop";
@@ -37,10 +41,6 @@ pub(super) const BLOCKED_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 pub(super) const OPEN_ZONE: &str = "north";
 /// The least time between two probes that the cluster allows.
 const PROBE_SECONDS: &str = "10";
-/// Three failed probes in a row, the vote, and a margin for a slow machine.
-const VERDICT_WITHIN: Duration = Duration::from_mins(2);
-/// The time between two looks.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 /// The part of a request that is read; a probe has less.
 const REQUEST_BYTES_MAX: usize = 4_096;
 
@@ -79,7 +79,7 @@ async fn answer(mut stream: TcpStream, dropped: bool) {
     // A client that is gone needs no answer.
     if let Ok(1..) = stream.read(&mut request).await {
         if dropped {
-            return sleep(VERDICT_WITHIN).await;
+            return sleep(PATIENCE).await;
         }
         let _ = stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\nconnection: close\r\n\r\nopen").await;
     }
@@ -93,24 +93,29 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result
     let shop = Shop::open().await.map_err(|error| {
         Failure::failed("DEMO_NO_PORTS", format!("could not listen for the web server on 127.0.0.1: {error}"))
     })?;
-    let (address, style) = (format!("127.0.0.1:{}", shop.port), progress.style());
+    let address = format!("127.0.0.1:{}", shop.port);
     fleet.step(FIRST, &["setting", "set", "health_probe_seconds", PROBE_SECONDS], None)?.run().await?;
     let add = ["health", "server", "add", SERVER, "--address", &address, "--probe", "http", "--route", SERVER];
     fleet.step(FIRST, &add, None)?.run().await?;
-    progress.line(format!(
-        "  every node starts to probe the web server {} with its clients' protocol",
-        style.heading(SERVER)
-    ));
+    story::note(
+        progress,
+        &format!(
+            "nodes in the zones {OPEN_ZONE} and {BLOCKED_ZONE} probe the web server {SERVER} every {PROBE_SECONDS} s, \
+             and vote on it"
+        ),
+    );
     wait(fleet, "every zone reaches the server", |server| zones(server) == [BLOCKED_ZONE, OPEN_ZONE]).await?;
     shop.blocks.store(true, Ordering::Relaxed);
     let blocked = Instant::now();
-    progress.line(format!("  {} a firewall starts to block the server from the zone {BLOCKED_ZONE}", style.bad("✗")));
+    story::accident(
+        progress,
+        &format!("a firewall blocks {SERVER} from {BLOCKED_ZONE}; a node votes against it after three failed probes"),
+    );
     let is_hidden = |server: &ServerHealth| server.state == ServerState::Unreachable;
     let server = wait(fleet, "the server has its verdict", is_hidden).await?;
     let took = blocked.elapsed();
     let evidence = server.evidence.unwrap_or_default();
-    let verdict = format!("verdict after {}: {evidence}", format::duration(took));
-    progress.line(wrap(&format!("  {} ", style.good("✓")), &verdict).join("\n"));
+    story::observed(progress, &format!("verdict after {}: {evidence}", format::duration(took)));
     // The web server ends here, and the cluster would be failing for as long as the demonstration goes on.
     fleet.step(FIRST, &["health", "server", "remove", SERVER, "--yes"], None)?.run().await?;
     Ok(took)
@@ -129,9 +134,8 @@ fn zones(server: &ServerHealth) -> Vec<&str> {
 }
 
 async fn wait(fleet: &mut Fleet, what: &str, wanted: impl Fn(&ServerHealth) -> bool) -> Result<ServerHealth, Failure> {
-    let until = Instant::now() + VERDICT_WITHIN;
+    let deadline = Deadline::new(what, FIRST);
     loop {
-        fleet.check_alive()?;
         let data = fleet.step(FIRST, &["health"], None)?.run().await?;
         let mesh: Mesh = tolerant::known(&data).map_err(|error| {
             Failure::failed("DEMO_STATUS_UNKNOWN", format!("the servers of {FIRST} have an unknown format: {error}"))
@@ -139,10 +143,6 @@ async fn wait(fleet: &mut Fleet, what: &str, wanted: impl Fn(&ServerHealth) -> b
         if let Some(server) = mesh.servers.into_iter().find(|server| wanted(server)) {
             return Ok(server);
         }
-        if Instant::now() > until {
-            let message = format!("waited {} s until {what}", VERDICT_WITHIN.as_secs());
-            return Err(fleet.with_log(Failure::failed("DEMO_WAITED", message), FIRST));
-        }
-        sleep(LOOK_INTERVAL).await;
+        deadline.pause(fleet).await?;
     }
 }

@@ -5,11 +5,13 @@ use std::time::{Duration, Instant};
 use postroad_host::output::{errors::Failure, progress::ProgressOutput};
 
 use super::{
+    deadline::PATIENCE,
     fleet::Fleet,
     report::{Drained, milliseconds},
-    scenario::{READY_WITHIN, watch},
+    scenario::{next_relay, watch},
     setup::CONSUMER,
     status::NodeStatus,
+    story,
     traffic::Traffic,
 };
 
@@ -26,29 +28,19 @@ const AFTER: Duration = Duration::from_millis(500);
 pub(super) async fn drain(fleet: &mut Fleet, progress: &ProgressOutput, traffic: &Traffic) -> Result<Drained, Failure> {
     let what = "a relay carries the flows, and another one could";
     let carried = |seen: &NodeStatus| seen.in_use().is_some() && seen.has_spares();
-    let seen = fleet.wait_until(CONSUMER, what, READY_WITHIN, carried).await?;
+    let seen = fleet.wait_until(CONSUMER, what, PATIENCE, carried).await?;
     let relay = seen.in_use().unwrap_or_default().to_owned();
     let flows = seen.flows_of(&relay);
-    let style = progress.style();
-    progress.line(format!(
-        "  {} {} is drained while it carries {flows} flows",
-        style.warning("→"),
-        style.heading(&relay)
-    ));
+    story::change(progress, &format!("{relay} is drained for maintenance while it carries {flows} flows"));
     traffic.begin_window();
     let began = Instant::now();
     fleet.step(ASKED, &["relay", "drain", &relay], None)?.run().await?;
     let took = began.elapsed();
     watch(fleet, traffic, AFTER).await?;
     let gap = traffic.window();
-    let moved_to = fleet.status(CONSUMER).await?.in_use().map(str::to_owned);
+    let moved_to = next_relay(fleet, &relay).await?;
     fleet.step(ASKED, &["relay", "resume", &relay], None)?.run().await?;
-    progress.line(format!(
-        "  {} {} carries them now: longest gap {}, drained in {:.1} s; {relay} is resumed",
-        style.good("✓"),
-        style.heading(moved_to.as_deref().unwrap_or("another relay")),
-        style.heading(format!("{} ms", milliseconds(gap))),
-        took.as_secs_f64(),
-    ));
-    Ok(Drained { relay, flows, moved_to, gap, took })
+    let gap_ms = milliseconds(gap);
+    story::observed(progress, &format!("{moved_to} carries them now: longest gap {gap_ms} ms; {relay} is resumed"));
+    Ok(Drained { relay, flows, moved_to: Some(moved_to), gap, took })
 }

@@ -17,6 +17,7 @@ use tokio::time::sleep;
 
 use super::{
     child::{self, Child},
+    deadline::PATIENCE,
     delay_proxy::DelayProxy,
     member::Member,
     ports,
@@ -25,10 +26,8 @@ use super::{
 
 /// A Unix socket's path has at most 107 bytes; this leaves room for the node's directory and the socket's name.
 const DIRECTORY_BYTES_MAX: usize = 80;
-/// The timeout of a command.
-const COMMAND_WITHIN: Duration = Duration::from_secs(30);
 /// How long nodes may take to stop by themselves.
-const STOP_WITHIN: Duration = Duration::from_secs(3);
+const STOP_WITHIN: Duration = Duration::from_secs(10);
 /// The time between two checks of a node's status.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Lines of a log that a failure shows.
@@ -364,10 +363,10 @@ impl Step {
             let hint = format!("Its node's log: {}", self.log.display());
             Failure::failed("DEMO_STEP_FAILED", format!("{what} {said}")).hint(hint)
         };
-        let answer = child::run(self.command, self.place, COMMAND_WITHIN).await;
+        let answer = child::run(self.command, self.place, PATIENCE).await;
         let answer = answer.map_err(|error| failed(format!("could not be run: {error}")))?;
         let Some(status) = answer.status else {
-            return Err(failed(format!("has not ended after {} s", COMMAND_WITHIN.as_secs())));
+            return Err(failed(format!("has not ended after {} s", PATIENCE.as_secs())));
         };
         let envelope: Value = serde_json::from_str(&answer.stdout).unwrap_or_default();
         // A status of a fleet with a problem is an answer too.

@@ -15,8 +15,8 @@ use super::{
     fleet::{Fleet, Role},
     report::milliseconds,
     scenario::{RunningTraffic, ready_again},
-    setup::CONSUMER,
-    target,
+    setup::{CONSUMER, FIRST},
+    story, target,
     traffic::{self, Traffic},
 };
 
@@ -116,33 +116,37 @@ async fn back(
 pub async fn suggest(fleet: &Fleet, progress: &ProgressOutput) {
     let program = std::env::current_exe().unwrap_or_else(|_| Path::new("postroad").to_path_buf());
     let program = program.display();
-    let style = progress.style();
     let in_use = fleet.status(CONSUMER).await.ok().and_then(|seen| seen.in_use().map(str::to_owned));
     let victim = in_use.and_then(|name| Some((name.clone(), fleet.member(&name).ok()?.pid()?)));
-    let data = |name: &str| fleet.directory.join(name).display().to_string();
-    progress.line("");
-    progress.line(style.heading("The cluster runs until Ctrl-C, with the flows of small messages still open. Try:"));
-    if let Some(first) = fleet.members().first() {
-        progress.line(format!(
-            "    http://127.0.0.1:{}    {}",
-            first.console,
-            style.dim("# the console, which shows every node")
-        ));
-    }
-    progress.line(format!("    {program} --data {} status", data("control-1")));
-    progress.line(format!("    {program} --data {} status --verbose", data(CONSUMER)));
-    if let Some((name, pid)) = victim {
-        progress.line(format!("    kill -9 {pid}    {}", style.dim(format!("# {name}, which carries the flows now"))));
-    }
-    for member in fleet.members().iter().filter(|member| member.port.is_some()) {
-        let pid = member.pid().map_or_else(|| "not running".to_owned(), |pid| format!("process {pid}"));
-        progress.line(style.dim(format!("    {:<10} {pid}, log {}", member.name, member.log.display())));
-    }
     next(progress);
+    story::note(progress, "This cluster runs until Ctrl-C, with flows open, and restarts any node that you kill:");
+    story::to_copy(progress, &format!("{program} --data {} status", fleet.directory.join(FIRST).display()));
+    if let Some((name, pid)) = victim {
+        let comment = progress.style().dim(format!("# {name}, the link's relay"));
+        story::to_copy(progress, &format!("kill -9 {pid}    {comment}"));
+    }
+    if let Some(first) = fleet.members().first() {
+        story::note(progress, "The console shows every node, with its actors and their messages:");
+        story::to_copy(progress, &format!("http://127.0.0.1:{}", first.console));
+    }
+    suggest_replay(progress);
+}
+
+/// What to try when the cluster ends with the last step.
+pub(super) fn suggest_after_end(progress: &ProgressOutput) {
+    next(progress);
+    story::note(progress, "The console shows every node, with its actors and their messages. It ends with this run;");
+    story::note(progress, "without --once, the cluster keeps running and the console's address is printed here.");
+    suggest_replay(progress);
+}
+
+fn suggest_replay(progress: &ProgressOutput) {
+    story::note(progress, "The same actors run in simulated worlds full of faults. To replay one, in a checkout:");
+    story::to_copy(progress, "cargo run --bin simulations -- replay 17");
 }
 
 /// The next step after the demonstration.
 pub fn next(progress: &ProgressOutput) {
-    progress.line("");
-    progress.line("Next: your own servers, with postroad setup; see docs/getting-started.md.");
+    story::heading(progress, "Next");
+    story::note(progress, "Set up your own servers with postroad setup; see docs/getting-started.md.");
 }

@@ -2,12 +2,14 @@
 //! killed.
 //!
 //! [`cluster`] has the processes and [`certificate`] their certificate, `card` the picture and `page` the page that plays
-//! it. `relay` and [`client`] speak Media over QUIC by `peer` and [`track`].
+//! it. `relay` and [`client`] speak Media over QUIC by `peer` and [`track`]. `new_table` uses the same parts for a step
+//! of `postroad demo`.
 
 mod card;
 pub mod certificate;
 pub mod client;
 pub mod cluster;
+pub(super) mod new_table;
 mod page;
 mod peer;
 mod relay;
@@ -32,6 +34,7 @@ use self::{
     track::Track,
 };
 use super::{
+    deadline::PATIENCE,
     fleet::{self, Fleet, Role},
     lifetime,
     report::milliseconds,
@@ -40,8 +43,6 @@ use super::{
 
 /// How often the agent is asked, and the page's button is looked at.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// The timeout of a step, even on a slow machine.
-const STEP_WITHIN: Duration = Duration::from_secs(40);
 /// How long a relay stays dead, so that people see it.
 const DEAD_FOR: Duration = Duration::from_secs(3);
 /// A relay is killed after this time if nobody has pressed the button.
@@ -86,6 +87,26 @@ pub fn run_relay(port: u16, directory: &Path) -> Result<Output, Failure> {
     lifetime::runtime()?.block_on(relay::serve(port, directory)).map(|()| Output::default())
 }
 
+/// Publishes the test card as `track` at the balancer on `port`, and lets `viewer` watch. A client that ends says why.
+fn start_clients(port: u16, fingerprint: &str, track: &Arc<Track>, viewer: &Arc<Viewer>) -> JoinSet<String> {
+    let mut clients = JoinSet::new();
+    let balancer = client::server(port, fingerprint);
+    let track = Arc::clone(track);
+    let server = balancer.clone();
+    clients.spawn(async move {
+        let dialer = Dialer::default();
+        tokio::select! {
+            biased;
+            () = card::play(&track) => "the test card has ended".to_owned(),
+            why = client::publish(&dialer, &server, &track) => format!("the publisher has ended: {why}"),
+        }
+    });
+    let viewer = Arc::clone(viewer);
+    clients
+        .spawn(async move { format!("the viewer has ended: {}", viewer.watch(&Dialer::default(), &balancer).await) });
+    clients
+}
+
 struct Demo<'a> {
     cluster: Cluster<'a>,
     progress: &'a ProgressOutput,
@@ -109,28 +130,11 @@ impl<'a> Demo<'a> {
         let mut demo =
             Self { cluster, progress, page, track: Arc::default(), viewer: Arc::default(), clients: JoinSet::new() };
         demo.wait_until("both media relays are up", |_, status| status.is_ready).await?;
-        demo.start_clients();
+        demo.clients = start_clients(demo.cluster.port, &demo.cluster.fingerprint, &demo.track, &demo.viewer);
         let status = demo.wait_until("the viewer has the picture", |demo, _| demo.viewer.newest().is_some()).await?;
         let rate = card::FRAMES_PER_SECOND;
         progress.line(format!("  a viewer gets a test card, {rate} frames a second, over {}", demo.place(&status)));
         Ok(demo)
-    }
-
-    fn start_clients(&mut self) {
-        let balancer = client::server(self.cluster.port, &self.cluster.fingerprint);
-        let (track, server) = (Arc::clone(&self.track), balancer.clone());
-        self.clients.spawn(async move {
-            let dialer = Dialer::default();
-            tokio::select! {
-                biased;
-                () = card::play(&track) => "the test card has ended".to_owned(),
-                why = client::publish(&dialer, &server, &track) => format!("the publisher has ended: {why}"),
-            }
-        });
-        let viewer = Arc::clone(&self.viewer);
-        self.clients.spawn(async move {
-            format!("the viewer has ended: {}", viewer.watch(&Dialer::default(), &balancer).await)
-        });
     }
 
     async fn open_page(&self) -> Result<(), Failure> {
@@ -200,7 +204,7 @@ impl<'a> Demo<'a> {
     }
 
     async fn wait_until(&mut self, what: &str, wanted: impl Fn(&Self, &Status) -> bool) -> Result<Status, Failure> {
-        let until = Instant::now() + STEP_WITHIN;
+        let until = Instant::now() + PATIENCE;
         while Instant::now() < until {
             let status = self.check().await?;
             if wanted(self, &status) {
@@ -208,7 +212,7 @@ impl<'a> Demo<'a> {
             }
             sleep(CHECK_INTERVAL).await;
         }
-        let message = format!("waited {} s until {what}", STEP_WITHIN.as_secs());
+        let message = format!("waited {} s until {what}", PATIENCE.as_secs());
         Err(self.cluster.fleet.with_log(Failure::failed("DEMO_WAITED", message), FIRST))
     }
 }

@@ -1,15 +1,18 @@
-//! The demonstration's reload: both ends of the link replace their processes at once, under load.
+//! The demonstration's reloads: both ends of the link replace their processes at once, under load, and a node takes a
+//! new section of its configuration.
 
 use std::time::{Duration, Instant};
 
 use postroad_host::output::{errors::Failure, progress::ProgressOutput};
 
 use super::{
-    fleet::Fleet,
+    deadline::PATIENCE,
+    fleet::{Fleet, write_private},
     report::{Reloaded, milliseconds},
-    scenario::{READY_WITHIN, watch},
+    scenario::watch,
     setup::{CONSUMER, TARGET},
     status::NodeStatus,
+    story,
     traffic::Traffic,
 };
 
@@ -25,28 +28,32 @@ pub(super) async fn reload(
     progress: &ProgressOutput,
     traffic: &Traffic,
 ) -> Result<Reloaded, Failure> {
-    let style = progress.style();
-    progress.line(format!(
-        "  {} {} and {} are reloaded at once: new processes take over both ends of {} flows",
-        style.warning("→"),
-        style.heading(CONSUMER),
-        style.heading(TARGET),
-        traffic.flows(),
-    ));
+    let flows = traffic.flows();
+    story::change(
+        progress,
+        &format!("{CONSUMER} and {TARGET} are reloaded at once: new processes take over both ends of {flows} flows"),
+    );
     traffic.begin_window();
     let began = Instant::now();
     let step = |node| fleet.step(node, &["node", "reload"], None);
     let answers: [_; 2] = tokio::try_join!(step(CONSUMER)?.run(), step(TARGET)?.run())?.into();
     let took = began.elapsed();
     let [kept, reset] = ["kept", "reset"].map(|key| answers.iter().filter_map(|answer| answer[key].as_u64()).sum());
-    fleet.wait_until(CONSUMER, "the new circuit has a spare path", READY_WITHIN, NodeStatus::has_spares).await?;
+    fleet.wait_until(CONSUMER, "the new circuit has a spare path", PATIENCE, NodeStatus::has_spares).await?;
     watch(fleet, traffic, AFTER).await?;
     let gap = traffic.window();
-    progress.line(format!(
-        "  {} {kept} sockets were handed over and {reset} reset: longest gap {}, reloaded after {:.1} s",
-        style.good("✓"),
-        style.heading(format!("{} ms", milliseconds(gap))),
-        took.as_secs_f64(),
-    ));
+    let gap_ms = milliseconds(gap);
+    story::observed(progress, &format!("{kept} sockets were handed over and {reset} reset: longest gap {gap_ms} ms"));
     Ok(Reloaded { kept, reset, gap, took })
+}
+
+/// Adds a section to the configuration of a running node, and reloads the node.
+///
+/// # Errors
+/// If the configuration cannot be written, or the node refuses it.
+pub(super) async fn with_section(fleet: &Fleet, node: &str, section: &str) -> Result<(), Failure> {
+    let member = fleet.member(node)?;
+    write_private(&member.config, &format!("{}{section}", member.configured()?))?;
+    fleet.step(node, &["node", "reload"], None)?.run().await?;
+    Ok(())
 }

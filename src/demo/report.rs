@@ -203,6 +203,18 @@ impl Report {
     /// # Errors
     /// What was wrong, the worst first.
     pub fn verdict(&self) -> Result<(), Failure> {
+        self.check_delivery()?;
+        if self.longest_stall > STALL_MAX {
+            let found = milliseconds(self.longest_stall);
+            let allowed = milliseconds(STALL_MAX);
+            let message = format!("a flow stalled for {found} ms, and {allowed} ms are allowed");
+            return Err(Failure::failed("DEMO_STALLED", message));
+        }
+        Ok(())
+    }
+
+    /// Whether bytes and endings were right. A busy machine explains a stall, but none of these faults.
+    pub(super) fn check_delivery(&self) -> Result<(), Failure> {
         let of = |wanted: fn(&Fault) -> bool| {
             let said: Vec<&str> = self.faults.iter().filter(|fault| wanted(fault)).map(Fault::message).collect();
             let more = said.len().saturating_sub(FAULTS_SHOWN);
@@ -229,11 +241,6 @@ impl Report {
         if self.clean_ends != self.flows {
             let message = format!("only {} of {} flows have ended by an end of file", self.clean_ends, self.flows);
             return Err(Failure::failed("DEMO_ENDINGS_WRONG", message));
-        }
-        if self.longest_stall > STALL_MAX {
-            let (found, allowed) = (milliseconds(self.longest_stall), milliseconds(STALL_MAX));
-            let message = format!("a flow stalled for {found} ms, and {allowed} ms are allowed");
-            return Err(Failure::failed("DEMO_STALLED", message));
         }
         Ok(())
     }
@@ -302,6 +309,16 @@ mod tests {
             it.upload = Direction { bytes: 0, received: 0, sent_sha256: None, received_sha256: None, equal: false };
         };
         assert_eq!(code(none), None, "no transfer was requested");
+    }
+
+    #[test]
+    fn a_long_stall_fails_the_verdict_but_not_the_delivery() {
+        let mut report = good();
+        report.longest_stall = 2 * STALL_MAX;
+        assert!(report.check_delivery().is_ok());
+        assert_eq!(report.json(&Value::Null)["ok"], false);
+        report.clean_ends -= 1;
+        assert_eq!(report.check_delivery().unwrap_err().code, "DEMO_ENDINGS_WRONG");
     }
 
     #[test]

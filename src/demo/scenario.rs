@@ -15,13 +15,15 @@ use tokio::{
 };
 
 use super::{
-    Options, drain,
+    Options,
+    deadline::PATIENCE,
+    drain,
     fleet::{Fleet, Role},
     reload,
     report::{Direction, Event, Report, milliseconds},
     setup::{CONSUMER, TARGET},
     status::NodeStatus,
-    target,
+    story, target,
     traffic::{self, Flows, Traffic},
 };
 
@@ -29,12 +31,6 @@ use super::{
 const QUIET: Duration = Duration::from_secs(2);
 /// How long a killed relay stays down: too long for the flows to have waited for it.
 const AWAY: Duration = Duration::from_secs(2);
-/// The timeout for a restarted relay to be ready.
-pub(super) const READY_WITHIN: Duration = Duration::from_secs(40);
-/// The timeout of the transfers, once they run.
-const TRANSFER_WITHIN: Duration = Duration::from_mins(2);
-/// The timeout for flows to end.
-const END_WITHIN: Duration = Duration::from_secs(15);
 /// The time between two checks of the traffic.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -99,13 +95,12 @@ pub async fn show(
     let began = Instant::now();
     let traffic = Traffic::new(options.transfer_bytes, options.flows);
     let mut running = RunningTraffic::start(Arc::clone(&traffic), fleet.link_port, listener, progress);
-    progress.line(format!(
-        "  {} are sent each way, throttled until the last event is over\n  {} flows (TCP connections) exchange \
-         100 bytes every {} ms",
-        format::bytes(options.transfer_bytes),
-        options.flows,
-        traffic::CHAT_EVERY.as_millis()
-    ));
+    let bytes = format::bytes(options.transfer_bytes);
+    let flows = options.flows;
+    story::note(
+        progress,
+        &format!("it carries {bytes} each way, and small messages in {flows} more flows (TCP connections)"),
+    );
     let mut events = Vec::new();
     for _ in 0..options.deaths {
         watch(fleet, &traffic, QUIET).await?;
@@ -123,19 +118,27 @@ pub async fn show(
     }
     watch(fleet, &traffic, QUIET / 2).await?;
     traffic.pace.full_speed();
-    let ended = timeout(TRANSFER_WITHIN, async { while running.flows.transfers.join_next().await.is_some() {} });
-    if ended.await.is_err() && traffic.faults().is_empty() {
-        let message = format!(
-            "after {} s only {:.0} % of the transfer have arrived",
-            TRANSFER_WITHIN.as_secs(),
-            traffic.share() * 100.0
-        );
-        return Err(fleet.with_log(Failure::failed("DEMO_STALLED", message), CONSUMER));
-    }
+    finish_transfers(fleet, &traffic, &mut running.flows).await?;
     let transfer_took = began.elapsed();
     progress.end_progress();
     end(&traffic, &mut running.flows).await;
     Ok(Report { drains, reloads, ..report(&traffic, events, transfer_took) })
+}
+
+/// Waits for the end of the transfers. They may be slow, as long as they move. Broken ones are in the report.
+async fn finish_transfers(fleet: &mut Fleet, traffic: &Traffic, flows: &mut Flows) -> Result<(), Failure> {
+    loop {
+        let share_before = traffic.share();
+        let ended = timeout(PATIENCE, async { while flows.transfers.join_next().await.is_some() {} }).await;
+        if ended.is_ok() || !traffic.faults().is_empty() {
+            return Ok(());
+        }
+        if traffic.share() <= share_before {
+            let percent = share_before * 100.0;
+            let message = format!("the transfer has stood still at {percent:.0} % for {} s", PATIENCE.as_secs());
+            return Err(fleet.with_log(Failure::failed("DEMO_STALLED", message), CONSUMER));
+        }
+    }
 }
 
 /// Ends the flows of small messages, and waits until the target has seen every end. Missing ends are in the report.
@@ -148,7 +151,7 @@ async fn end(traffic: &Traffic, flows: &mut Flows) {
         }
     };
     // After the timeout the count of clean ends shows what is missing.
-    let _ = timeout(END_WITHIN, all).await;
+    let _ = timeout(PATIENCE, all).await;
 }
 
 fn report(traffic: &Traffic, events: Vec<Event>, transfer_took: Duration) -> Report {
@@ -192,35 +195,36 @@ pub(super) async fn watch(fleet: &mut Fleet, traffic: &Traffic, time: Duration) 
 async fn death(fleet: &mut Fleet, progress: &ProgressOutput, traffic: &Traffic) -> Result<Event, Failure> {
     let what = "a relay carries the flows, and another one could";
     let carried = |seen: &NodeStatus| seen.in_use().is_some() && seen.has_spares();
-    let seen = fleet.wait_until(CONSUMER, what, READY_WITHIN, carried).await?;
+    let seen = fleet.wait_until(CONSUMER, what, PATIENCE, carried).await?;
     let relay = seen.in_use().unwrap_or_default().to_owned();
     let flows = seen.flows_of(&relay);
     traffic.begin_window();
     let died = Instant::now();
     let pid = fleet.kill(&relay)?;
-    let style = progress.style();
     let who = match fleet.member(&relay)?.role {
-        Role::Control => format!("the relay on {}", style.heading(&relay)),
-        Role::Relay | Role::Node => format!("relay {}", style.heading(&relay)),
+        Role::Control => format!("the relay on {relay}"),
+        Role::Relay | Role::Node => format!("the relay {relay}"),
     };
-    progress.line(format!(
-        "  {} {who} is killed (SIGKILL to process {pid}) while it carries {flows} flows",
-        style.bad("✗")
-    ));
+    story::accident(progress, &format!("{who} is killed (SIGKILL to process {pid}) while it carries {flows} flows"));
     watch(fleet, traffic, AWAY).await?;
-    let moved_to = fleet.status(CONSUMER).await?.in_use().map(str::to_owned);
+    let moved_to = next_relay(fleet, &relay).await?;
     fleet.start(&relay)?;
     let back_after = ready_again(fleet, &relay, died).await?;
     watch(fleet, traffic, Duration::ZERO).await?;
     let stall = traffic.window();
-    progress.line(format!(
-        "  {} {} carries them now: longest stall {}, nothing lost; {relay} is back after {}",
-        style.good("✓"),
-        style.heading(moved_to.as_deref().unwrap_or("another relay")),
-        style.heading(format!("{} ms", milliseconds(stall))),
-        format::duration(back_after),
-    ));
-    Ok(Event { relay, pid, flows, moved_to, stall, back_after })
+    let stall_ms = milliseconds(stall);
+    story::observed(
+        progress,
+        &format!("{moved_to} carries them now: longest stall {stall_ms} ms, nothing lost; {relay} is back"),
+    );
+    Ok(Event { relay, pid, flows, moved_to: Some(moved_to), stall, back_after })
+}
+
+/// Waits until another relay than `former` carries the flows, and returns its name.
+pub(super) async fn next_relay(fleet: &mut Fleet, former: &str) -> Result<String, Failure> {
+    let has_moved = |seen: &NodeStatus| seen.in_use().is_some_and(|relay| relay != former);
+    let seen = fleet.wait_until(CONSUMER, "another relay carries the flows", PATIENCE, has_moved).await?;
+    Ok(seen.in_use().unwrap_or_default().to_owned())
 }
 
 /// Waits until a restarted relay is usable: both ends have a session with it, and the circuit has a spare.
@@ -230,13 +234,13 @@ async fn death(fleet: &mut Fleet, progress: &ProgressOutput, traffic: &Traffic) 
 pub async fn ready_again(fleet: &mut Fleet, relay: &str, since: Instant) -> Result<Duration, Failure> {
     let what = format!("{relay} is ready again");
     if fleet.member(relay)?.role == Role::Control {
-        fleet.wait_until(relay, &what, READY_WITHIN, NodeStatus::has_leader).await?;
+        fleet.wait_until(relay, &what, PATIENCE, NodeStatus::has_leader).await?;
     }
     // If it does not restart, the failure shows the relay's own log.
     for end in [TARGET, CONSUMER] {
-        let reached = fleet.wait_until(end, &what, READY_WITHIN, |seen| seen.reaches(relay)).await;
+        let reached = fleet.wait_until(end, &what, PATIENCE, |seen| seen.reaches(relay)).await;
         reached.map_err(|failure| fleet.with_log(Failure { hint: None, ..failure }, relay))?;
     }
-    fleet.wait_until(CONSUMER, "the circuit has a spare path again", READY_WITHIN, NodeStatus::has_spares).await?;
+    fleet.wait_until(CONSUMER, "the circuit has a spare path again", PATIENCE, NodeStatus::has_spares).await?;
     Ok(since.elapsed())
 }

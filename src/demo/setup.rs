@@ -1,14 +1,13 @@
 //! Creates the demonstration's cluster, with the same commands that set up a real one.
 
-use std::time::Duration;
-
 use postroad_host::output::{errors::Failure, progress::ProgressOutput};
 use serde_json::Value;
 use tokio::task::JoinSet;
 
 use super::{
+    deadline::PATIENCE,
     fleet::{Fleet, Role, Step, write_private},
-    traffic,
+    story, traffic,
 };
 
 /// The name of the cluster.
@@ -21,34 +20,45 @@ pub const FIRST: &str = "control-1";
 pub const CONSUMER: &str = "web";
 /// The node that connects to its target.
 pub const TARGET: &str = "db";
-/// The timeout of a step, even on a slow machine.
-const STEP_WITHIN: Duration = Duration::from_secs(40);
 
 /// Sets everything up until the link carries bytes to `target_port`.
 ///
 /// # Errors
 /// The step that failed, with the log to read.
 pub async fn set_up(fleet: &mut Fleet, progress: &ProgressOutput, target_port: u16) -> Result<(), Failure> {
+    form_cluster(fleet, progress).await?;
+    open_link(fleet, progress, target_port).await
+}
+
+/// Creates the cluster, and lets every other node join it.
+pub(super) async fn form_cluster(fleet: &mut Fleet, progress: &ProgressOutput) -> Result<(), Failure> {
     let fingerprint = found(fleet).await?;
-    progress.line(format!("  {} creates the cluster {}", FIRST, progress.style().heading(CLUSTER)));
+    let seed = fleet.member(FIRST)?.address();
+    story::note(progress, &format!("{FIRST} creates the cluster {CLUSTER}; its address {seed} is the first seed"));
     let others = control_nodes(fleet, &fingerprint).await?;
     if !others.is_empty() {
         let count = others.len() + 1;
-        progress.line(format!(
-            "  {} join and are promoted: there are {count} control nodes, each with its own relay",
-            listed(&others)
-        ));
+        let others = listed(&others);
+        story::observed(progress, &format!("{others} join by that seed: {count} control nodes keep the state by Raft"));
     }
     let ready = relays_and_nodes(fleet, &fingerprint).await?;
-    let (relays, nodes) = (listed(&fleet.names(Role::Relay)), listed(&fleet.names(Role::Node)));
-    progress.line(format!("  relays {relays} join, each with its own host, power and uplink (simulated)"));
-    progress.line(format!("  nodes {nodes} join; all {ready} relays are ready"));
+    let newcomers = listed(&[fleet.names(Role::Relay), fleet.names(Role::Node)].concat());
+    story::observed(progress, &format!("{newcomers} join, with the control nodes as their seeds"));
+    let plain = listed(&fleet.names(Role::Node));
+    story::note(progress, &format!("all but {plain} are relays: {ready} are ready to forward encrypted packets"));
+    Ok(())
+}
+
+/// Adds the link, and waits until it carries bytes to `target_port`.
+pub(super) async fn open_link(fleet: &mut Fleet, progress: &ProgressOutput, target_port: u16) -> Result<(), Failure> {
     link(fleet, target_port).await?;
-    progress.line(format!(
-        "  link {} opens: {CONSUMER} listens on 127.0.0.1:{}, {TARGET} connects to 127.0.0.1:{target_port}",
-        progress.style().heading(LINK),
-        fleet.link_port
-    ));
+    let port = fleet.link_port;
+    story::note(
+        progress,
+        &format!(
+            "the link {LINK} leads from port {port} on {CONSUMER}, through a relay, to port {target_port} on {TARGET}"
+        ),
+    );
     Ok(())
 }
 
@@ -82,7 +92,7 @@ pub(super) async fn found(fleet: &mut Fleet) -> Result<String, Failure> {
     let words = ["init", CLUSTER, "--name", FIRST, "--advertise", &address];
     let created = step_with_authority(fleet, FIRST, &words)?.run().await?;
     fleet.start(FIRST)?;
-    fleet.wait_until(FIRST, "the first control node leads", STEP_WITHIN, |seen| seen.agrees_with(1)).await?;
+    fleet.wait_until(FIRST, "the first control node leads", PATIENCE, |seen| seen.agrees_with(1)).await?;
     text(&created, "fingerprint", FIRST)
 }
 
@@ -94,13 +104,13 @@ async fn control_nodes(fleet: &mut Fleet, fingerprint: &str) -> Result<Vec<&'sta
         fleet.start(name)?;
     }
     for name in &others {
-        fleet.wait_until(name, &format!("{name} runs"), STEP_WITHIN, |_| true).await?;
+        fleet.wait_until(name, &format!("{name} runs"), PATIENCE, |_| true).await?;
         let words = ["control", "promote", name];
         step_with_authority(fleet, name, &words)?.run().await?;
     }
     let count = fleet.names(Role::Control).len();
     let agree = |seen: &super::status::NodeStatus| seen.agrees_with(count);
-    fleet.wait_until(FIRST, "all control nodes agree", STEP_WITHIN, agree).await?;
+    fleet.wait_until(FIRST, "all control nodes agree", PATIENCE, agree).await?;
     Ok(others)
 }
 
@@ -115,7 +125,7 @@ async fn relays_and_nodes(fleet: &mut Fleet, fingerprint: &str) -> Result<usize,
     }
     let count = fleet.members().iter().filter(|member| member.port.is_some()).count();
     let ready = |seen: &super::status::NodeStatus| seen.relays_ready() == count;
-    fleet.wait_until(FIRST, "all relays are ready", STEP_WITHIN, ready).await?;
+    fleet.wait_until(FIRST, "all relays are ready", PATIENCE, ready).await?;
     Ok(count)
 }
 
@@ -157,15 +167,15 @@ async fn link(fleet: &mut Fleet, target_port: u16) -> Result<(), Failure> {
     let from = format!("{CONSUMER}=127.0.0.1:{}", fleet.link_port);
     let to = format!("{TARGET}=127.0.0.1:{target_port}");
     fleet.step(FIRST, &["link", "add", LINK, "--from", &from, "--to", &to], None)?.run().await?;
-    fleet.wait_until(TARGET, "a relay holds the link's endpoint", STEP_WITHIN, |seen| seen.registered_at() > 0).await?;
-    fleet.wait_until(CONSUMER, "the consumer listens", STEP_WITHIN, super::status::NodeStatus::listens).await?;
+    fleet.wait_until(TARGET, "a relay holds the link's endpoint", PATIENCE, |seen| seen.registered_at() > 0).await?;
+    fleet.wait_until(CONSUMER, "the consumer listens", PATIENCE, super::status::NodeStatus::listens).await?;
     let listener = (std::net::Ipv4Addr::LOCALHOST, fleet.link_port).into();
-    if let Err(error) = traffic::probe(listener, STEP_WITHIN).await {
+    if let Err(error) = traffic::probe(listener, PATIENCE).await {
         let message = format!("the link is open but carries no data: {error}");
         return Err(fleet.with_log(Failure::failed("DEMO_LINK_SILENT", message), CONSUMER));
     }
     let what = "the circuit has a ready path over a second relay";
-    fleet.wait_until(CONSUMER, what, STEP_WITHIN, super::status::NodeStatus::has_spares).await?;
+    fleet.wait_until(CONSUMER, what, PATIENCE, super::status::NodeStatus::has_spares).await?;
     Ok(())
 }
 

@@ -5,6 +5,7 @@ use postroad_api::status::{
     node::Status,
     relays::{Circuit, Link, RelayState},
 };
+use postroad_cluster::{id::Version, media::placement};
 use serde::Deserialize;
 
 #[derive(Clone, Debug, Deserialize)]
@@ -60,6 +61,40 @@ impl NodeStatus {
     /// Whether the control plane has a leader.
     pub fn has_leader(&self) -> bool {
         self.0.control.as_ref().is_some_and(|control| control.leader.is_some())
+    }
+
+    /// The name of the leader, if this node knows one.
+    pub(super) fn leader(&self) -> Option<&str> {
+        let control = self.0.control.as_ref()?;
+        let leader = control.members.iter().find(|member| Some(member.id) == control.leader)?;
+        Some(&leader.name)
+    }
+
+    /// The newest Raft term that this node knows.
+    pub(super) fn term(&self) -> u64 {
+        self.0.control.as_ref().map_or(0, |control| control.term)
+    }
+
+    /// The number of one of this node's links.
+    pub(super) fn link_id(&self, name: &str) -> Option<u64> {
+        self.0.links.iter().find(|link| link.name.as_str() == name).map(|link| link.id.0)
+    }
+
+    /// Whether this node's media balancer takes requests, and places them by this version of the table or a later one.
+    pub(super) fn has_media_table(&self, version: Version) -> bool {
+        self.0.media.as_ref().is_some_and(|media| media.unavailable.is_none() && media.version >= Some(version))
+    }
+
+    /// How many media relays this node's media balancer reaches.
+    pub(super) fn media_relays_up(&self) -> usize {
+        let Some(media) = &self.0.media else { return 0 };
+        media.relays.values().filter(|health| health.state == placement::RelayState::Up).count()
+    }
+
+    /// Whether viewers have got media from `relay` through this node's media balancer.
+    pub(super) fn passes_media_from(&self, relay: &str) -> bool {
+        let Some(media) = &self.0.media else { return false };
+        media.namespaces.iter().any(|load| load.relay.as_str() == relay && load.bytes > 0)
     }
 
     /// Whether so many control nodes vote, all certified, and no change of them is pending.

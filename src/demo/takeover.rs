@@ -7,18 +7,18 @@ use std::{
     time::{Duration, Instant},
 };
 
-use postroad_admin::console::prose::wrap;
 use postroad_api::{
     compat::tolerant,
     status::workload::{WorkloadState, WorkloadStatus},
     types::Workload,
 };
 use postroad_host::output::{errors::Failure, format, progress::ProgressOutput};
-use tokio::task::spawn_blocking;
 
 use super::{
+    deadline::{Deadline, PATIENCE},
     fleet::Fleet,
     setup::{CONSUMER, FIRST},
+    story,
 };
 
 /// The workload, and the nodes that may run it.
@@ -28,8 +28,6 @@ const NODES: [&str; 2] = ["fra", "ams"];
 pub(super) const ASK_EVERY: Duration = Duration::from_millis(100);
 /// Requests before the accident, for comparison.
 const QUIET: Duration = Duration::from_secs(2);
-/// The lease, the start of the next replica, and a margin for a slow machine.
-pub(super) const SERVED_WITHIN: Duration = Duration::from_secs(40);
 /// The variable that makes the web server a broken version.
 pub(super) const BROKEN: &str = "DEMO_BROKEN";
 /// The longest request that is read.
@@ -73,7 +71,7 @@ pub fn serve(port: u16) -> io::Result<()> {
 /// The epoch of the replica that answers.
 pub(super) fn ask(port: u16) -> Option<u64> {
     let mut server = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).ok()?;
-    server.set_read_timeout(Some(SERVED_WITHIN)).ok()?;
+    server.set_read_timeout(Some(PATIENCE)).ok()?;
     server.write_all(b"GET / HTTP/1.1\r\nhost: shop\r\n\r\n").ok()?;
     let mut answer = String::new();
     server.read_to_string(&mut answer).ok()?;
@@ -86,7 +84,7 @@ fn client(port: u16) -> JoinHandle<(Duration, u64, u64)> {
     spawn(move || {
         let (mut longest, mut answers, mut lost) = (Duration::ZERO, 0, 0);
         let (began, mut first, mut next) = (Instant::now(), None, None);
-        while next.is_none_or(|since: Instant| since.elapsed() < QUIET) && began.elapsed() < 2 * SERVED_WITHIN {
+        while next.is_none_or(|since: Instant| since.elapsed() < QUIET) && began.elapsed() < PATIENCE {
             let asked = Instant::now();
             match ask(port) {
                 Some(epoch) => {
@@ -119,7 +117,7 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result
     let [port, ingress] = ports().map_err(|error| {
         Failure::failed("DEMO_NO_PORTS", format!("could not find ports for the web server on 127.0.0.1: {error}"))
     })?;
-    let (style, executable) = (progress.style(), fleet.executable().display());
+    let executable = fleet.executable().display();
     let (run, port) = (format!("'{executable}' demo --web-server {port}"), port.to_string());
     let from = format!("{CONSUMER}=127.0.0.1:{ingress}");
     let add = ["workload", "add", SERVICE, "--run", &run, "--port", &port, "--from", &from, "--prove-after", "1"];
@@ -127,36 +125,45 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result
     let added = status(&fleet.step(FIRST, &[&add[..], &on[..]].concat(), None)?.run().await?)?;
     if added.state != WorkloadState::Running {
         let why = added.reason.unwrap_or_default();
-        progress.line(wrap(&format!("  {} ", style.warning("→")), &format!("no workload is shown: {why}")).join("\n"));
+        story::warning(progress, &format!("no workload is shown: {why}"));
         return Ok(None);
     }
     let node = added.replicas.first().map(|replica| replica.node.clone()).unwrap_or_default();
-    progress.line(format!(
-        "  {} runs the web server {}, and a client on {CONSUMER} sends it ten requests a second",
-        style.heading(&node),
-        style.heading(SERVICE)
-    ));
+    story::note(
+        progress,
+        &format!("{node} runs the web server {SERVICE}, and a client on {CONSUMER} sends it ten requests a second"),
+    );
     let client = client(ingress);
     tokio::time::sleep(QUIET).await;
     let pid = fleet.kill(&node)?;
-    progress.line(format!("  {} {} is killed (SIGKILL to process {pid})", style.bad("✗"), style.heading(&node)));
-    let answered = spawn_blocking(move || client.join().unwrap_or_default()).await;
-    let (longest, answers, lost) = answered.unwrap_or_default();
+    story::accident(progress, &format!("{node} is killed (SIGKILL to process {pid}), and its lease runs out"));
+    // A blocking join would keep the runtime, and so Ctrl-C, waiting for the client.
+    while !client.is_finished() {
+        tokio::time::sleep(ASK_EVERY).await;
+    }
+    let (longest, answers, lost) = client.join().unwrap_or_default();
+    let to = next_node(fleet, &node).await?;
     fleet.start(&node)?;
-    let shown = status(&fleet.step(FIRST, &["workload", "show", SERVICE], None)?.run().await?)?;
-    let to = shown.replicas.first().map(|replica| replica.node.clone()).filter(|to| *to != node);
-    let Some(to) = to else {
-        let message = format!("no other node runs {SERVICE} {} s after its node was killed", SERVED_WITHIN.as_secs());
-        return Err(fleet.with_log(Failure::failed("DEMO_WAITED", message), FIRST));
-    };
-    progress.line(format!(
-        "  {} {} runs it now: one request took {}, {} others were answered as usual, {lost} were lost",
-        style.good("✓"),
-        style.heading(&to),
-        style.heading(format::duration(longest)),
-        format::count(answers.saturating_sub(1)),
-    ));
+    story::observed(progress, &format!("{to} runs it now: {}", describe_requests(longest, answers, lost)));
     Ok(Some((Takeover { from: node, to, longest, answers, lost }, ingress)))
+}
+
+/// What a client has noticed, as part of a sentence.
+pub(super) fn describe_requests(longest: Duration, answers: u64, lost: u64) -> String {
+    let requests = format::count(answers + lost);
+    format!("{lost} of {requests} requests failed, and the slowest took {}", story::seconds(longest))
+}
+
+/// Waits until the cluster reports the workload on another node than `killed`, and returns that node.
+async fn next_node(fleet: &mut Fleet, killed: &str) -> Result<String, Failure> {
+    let deadline = Deadline::new("another node runs the workload", FIRST);
+    loop {
+        let shown = status(&fleet.step(FIRST, &["workload", "show", SERVICE], None)?.run().await?)?;
+        if let Some(replica) = shown.replicas.into_iter().find(|replica| replica.node != killed) {
+            return Ok(replica.node);
+        }
+        deadline.pause(fleet).await?;
+    }
 }
 
 pub(super) fn status(answer: &serde_json::Value) -> Result<WorkloadStatus, Failure> {

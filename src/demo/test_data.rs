@@ -16,13 +16,22 @@ impl Content {
 
     /// Fills `piece` with the next bytes.
     pub fn fill(&mut self, piece: &mut [u8]) {
-        for eight in piece.chunks_mut(8) {
-            self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-            let mut mixed = self.0;
-            mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-            mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-            eight.copy_from_slice(&(mixed ^ (mixed >> 31)).to_le_bytes()[..eight.len()]);
+        // Whole words are assigned, since a build without optimization checks every copy of a slice at length.
+        let (words, rest) = piece.as_chunks_mut::<8>();
+        for word in words {
+            *word = self.next_word();
         }
+        if !rest.is_empty() {
+            rest.copy_from_slice(&self.next_word()[..rest.len()]);
+        }
+    }
+
+    const fn next_word(&mut self) -> [u8; 8] {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut mixed = self.0;
+        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        (mixed ^ (mixed >> 31)).to_le_bytes()
     }
 }
 

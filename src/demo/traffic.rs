@@ -21,6 +21,7 @@ use tokio::{
 };
 
 use super::{
+    deadline::PATIENCE,
     stall_meter::StallMeter,
     test_data::{Content, MESSAGE_BYTES, message},
 };
@@ -35,8 +36,6 @@ const PACE_EVERY: Duration = Duration::from_millis(10);
 const PACE_BYTES_MAX: u64 = 1 << 20;
 /// A paced transfer always plans this time for the rest, so it slows down, and even 1 MiB lasts for two minutes.
 const PACE_DURATION: Duration = Duration::from_secs(16);
-/// The timeout of a connection to a listener on this host.
-const CONNECT_WITHIN: Duration = Duration::from_secs(5);
 /// The length of a flow's hello: its kind and a number.
 pub(super) const HELLO_BYTES: usize = 16;
 /// The length of a transfer's trailer: the count of its bytes and their hash.
@@ -322,7 +321,7 @@ async fn connect(listener: SocketAddr, flow: &str, kind: Kind, number: u64) -> R
         stream.write_all(&kind.hello(number)).await?;
         Ok(stream)
     };
-    let connected = timeout(CONNECT_WITHIN, connected).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+    let connected = timeout(PATIENCE, connected).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
     connected.map_err(|error| Fault::of(flow, "connecting", &error))
 }
 

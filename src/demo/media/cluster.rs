@@ -33,6 +33,28 @@ pub fn table(relays: &[(&str, u16)], fingerprint: &str) -> String {
     text
 }
 
+/// Creates the certificate in `directory`. Returns the section that makes a node a balancer on `port`, and the
+/// certificate's fingerprint.
+pub(super) fn prepare_balancer(directory: &Path, port: u16) -> Result<(String, String), Failure> {
+    let files = certificate::files(directory);
+    let fingerprint = certificate::create(&files)?;
+    let quoted = |path: &Path| toml_edit::Value::from(path.display().to_string());
+    let certificate = quoted(&files.certificate);
+    let key = quoted(&files.key);
+    let section = format!("\n[media]\nlisten = \"127.0.0.1:{port}\"\ncertificate = {certificate}\nkey = {key}\n");
+    Ok((section, fingerprint))
+}
+
+/// Starts a media relay with the certificate of [`prepare_balancer`].
+pub(super) fn start_relay(fleet: &Fleet, name: &str, port: u16) -> Result<Child, Failure> {
+    let mut command = Command::new(fleet.executable());
+    command.args(["demo", "media", "--relay", &port.to_string(), "--directory"]).arg(&fleet.directory);
+    let log = fleet.directory.join(format!("{name}.log"));
+    Child::start(&mut command, &log, &log).map_err(|error| {
+        Failure::failed("DEMO_NOT_STARTED", format!("could not start the media relay {name}: {error}"))
+    })
+}
+
 /// Where the cluster places the test card.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct Status {
@@ -58,12 +80,9 @@ impl<'a> Cluster<'a> {
     /// Starts everything, and publishes the table.
     pub(super) async fn start(fleet: &'a mut Fleet) -> Result<Self, Failure> {
         // This cluster has no link that would need the port.
-        let (files, port) = (certificate::files(&fleet.directory), fleet.link_port);
-        let fingerprint = certificate::create(&files)?;
-        let quoted = |path: &Path| toml_edit::Value::from(path.display().to_string());
-        let (certificate, key) = (quoted(&files.certificate), quoted(&files.key));
-        fleet
-            .append(&format!("\n[media]\nlisten = \"127.0.0.1:{port}\"\ncertificate = {certificate}\nkey = {key}\n"))?;
+        let port = fleet.link_port;
+        let (section, fingerprint) = prepare_balancer(&fleet.directory, port)?;
+        fleet.append(&section)?;
         setup::found(fleet).await?;
 
         let ports = ports::free(RELAYS.len(), port.into()).map_err(|error| {
@@ -85,13 +104,7 @@ impl<'a> Cluster<'a> {
             if self.running.get_mut(name).is_some_and(|process| process.ended().is_none()) {
                 continue;
             }
-            let (mut command, directory) = (Command::new(self.fleet.executable()), &self.fleet.directory);
-            command.args(["demo", "media", "--relay", &port.to_string(), "--directory"]).arg(directory);
-            let log = directory.join(format!("{name}.log"));
-            let process = Child::start(&mut command, &log, &log).map_err(|error| {
-                Failure::failed("DEMO_NOT_STARTED", format!("could not start the media relay {name}: {error}"))
-            })?;
-            self.running.insert(name, process);
+            self.running.insert(name, start_relay(self.fleet, name, *port)?);
         }
         Ok(())
     }

@@ -1,0 +1,128 @@
+//! The primary of a database stops, its replica is promoted, and the balancer's write port follows.
+//!
+//! The balancer is the real one. The database nodes are those of [`stand_in`], which speak [`wire`].
+
+mod stand_in;
+mod wire;
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    time::Instant,
+};
+
+use postroad_host::output::{errors::Failure, progress::ProgressOutput};
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use self::stand_in::{PROBE, Role, StandIn};
+use super::{
+    deadline::{Deadline, PATIENCE},
+    fleet::{Fleet, write_private},
+    ports, reload,
+    report::milliseconds,
+    setup::{CONSUMER, FIRST},
+    story,
+};
+
+/// The name of the balancer.
+const BALANCER: &str = "orders";
+/// The database node that is the primary at first.
+const OLD_PRIMARY: &str = "orders-1";
+/// The database node that is promoted.
+const NEW_PRIMARY: &str = "orders-2";
+
+/// The database nodes. They stop when this is dropped.
+pub(super) struct Database {
+    _nodes: [StandIn; 2],
+}
+
+/// Adds the balancer, fails the database over, and writes before and after. Returns the database, which the balancer
+/// goes on probing, and what happened, for scripts.
+///
+/// # Errors
+/// A command that failed, or that no write reached the primary.
+pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result<(Database, Value), Failure> {
+    let [write_address, admin_address, old_address, new_address] = free_addresses(fleet)?;
+    let old = start(OLD_PRIMARY, old_address, Role::Primary { replica: NEW_PRIMARY }, 1)?;
+    let new = start(NEW_PRIMARY, new_address, Role::Replica, 1)?;
+    story::note(
+        progress,
+        &format!("{OLD_PRIMARY} and {NEW_PRIMARY} are small stand-ins for PostgreSQL servers; the balancer is real"),
+    );
+    configure(fleet, write_address, admin_address).await?;
+    let to_old = format!("{OLD_PRIMARY}={old_address}");
+    let to_new = format!("{NEW_PRIMARY}={new_address}");
+    let add = ["balancer", "add", BALANCER, "--to", &to_old, "--to", &to_new, "--on", CONSUMER];
+    fleet.step(FIRST, &add, None)?.run().await?;
+    write_until_it_arrives(fleet, write_address, &old).await?;
+    story::observed(
+        progress,
+        &format!("a write to the balancer on {CONSUMER}, at {write_address}, arrives at the primary {OLD_PRIMARY}"),
+    );
+
+    let began = Instant::now();
+    old.stop().await;
+    new.promote(OLD_PRIMARY);
+    story::accident(
+        progress,
+        &format!("{OLD_PRIMARY} stops, and {NEW_PRIMARY} is promoted, as your database's failover would do"),
+    );
+    let failed_writes = write_until_it_arrives(fleet, write_address, &new).await?;
+    let took = began.elapsed();
+    story::observed(
+        progress,
+        &format!("after {}, a write to the same port arrives at the new primary {NEW_PRIMARY}", story::seconds(took)),
+    );
+
+    // Without it, the console would show a failing database node for as long as the demonstration goes on.
+    let returned = start(OLD_PRIMARY, old_address, Role::Replica, new.epoch())?;
+    let result = json!({
+        "balancer": BALANCER,
+        "from": OLD_PRIMARY,
+        "to": NEW_PRIMARY,
+        "failed_writes": failed_writes,
+        "took_ms": milliseconds(took),
+    });
+    Ok((Database { _nodes: [returned, new] }, result))
+}
+
+fn free_addresses(fleet: &Fleet) -> Result<[SocketAddr; 4], Failure> {
+    let ports = ports::free(4, fleet.link_port.into())
+        .map_err(|error| Failure::failed("DEMO_NO_PORTS", format!("could not find ports for the database: {error}")))?;
+    Ok(std::array::from_fn(|index| SocketAddr::from((Ipv4Addr::LOCALHOST, ports[index]))))
+}
+
+fn start(name: &'static str, address: SocketAddr, role: Role, epoch: u64) -> Result<StandIn, Failure> {
+    StandIn::start(name, address, role, epoch)
+        .map_err(|error| Failure::failed("DEMO_NO_PORTS", format!("could not listen for {name} on {address}: {error}")))
+}
+
+/// Gives the node the balancer's file. The list of database nodes comes from the cluster.
+async fn configure(fleet: &Fleet, write_address: SocketAddr, admin_address: SocketAddr) -> Result<(), Failure> {
+    // The stand-ins have no log, so there is no lag to limit.
+    let text = format!(
+        "[proxy]\nrw = \"{write_address}\"\nadmin = \"{admin_address}\"\nengine = \"custom\"\n\n\
+         [monitor]\nuser = \"monitor\"\ntls = \"disabled\"\n\n\
+         [routing]\nproxy_protocol = false\nmax_lag_bytes = 0\nmax_lag_seconds = 0\n\n\
+         [custom]\nprotocol = \"postgres\"\nquery = \"{PROBE}\"\nreplicas = \"replicas\"\n"
+    );
+    let file = format!("{BALANCER}.toml");
+    write_private(&fleet.directory.join(&file), &text)?;
+    reload::with_section(fleet, CONSUMER, &format!("\n[balancers]\n{BALANCER} = \"{file}\"\n")).await
+}
+
+/// Writes through the balancer as an application would, until a write is confirmed and `primary` has it. Returns how
+/// many writes failed before.
+async fn write_until_it_arrives(fleet: &mut Fleet, balancer: SocketAddr, primary: &StandIn) -> Result<u64, Failure> {
+    let deadline = Deadline::new("a write arrives at the primary", CONSUMER);
+    let mut failed_writes = 0;
+    loop {
+        let writes_before = primary.writes();
+        let written = timeout(PATIENCE, stand_in::write(balancer)).await;
+        if matches!(written, Ok(Ok(()))) && primary.writes() > writes_before {
+            return Ok(failed_writes);
+        }
+        failed_writes += 1;
+        deadline.pause(fleet).await?;
+    }
+}

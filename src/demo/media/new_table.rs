@@ -1,0 +1,152 @@
+//! The media step of `postroad demo`: a new version of the table moves a viewer's picture to another media relay.
+
+use std::{sync::Arc, time::Instant};
+
+use postroad_api::compat::tolerant;
+use postroad_cluster::id::Version;
+use postroad_host::output::{errors::Failure, progress::ProgressOutput};
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
+
+use super::{client::Viewer, cluster, start_clients, track::Track};
+use crate::demo::{
+    child::Child,
+    deadline::Deadline,
+    fleet::{Fleet, write_private},
+    ports, reload,
+    report::milliseconds,
+    setup::{CONSUMER, FIRST},
+    story,
+};
+
+/// The media relay that the first version of the table chooses.
+const OLD_RELAY: &str = "media-1";
+/// The media relay that the second version chooses.
+const NEW_RELAY: &str = "media-2";
+
+/// The processes of the media relays. They are killed when this is dropped.
+pub(in crate::demo) struct MediaRelays {
+    _processes: [Child; 2],
+}
+
+/// Plays the test card by one version of the table, and publishes another. Returns the media relays, which the balancer
+/// goes on using, and what happened, for scripts.
+///
+/// # Errors
+/// A command that failed, that a client has ended, or that the picture did not move.
+pub(in crate::demo) async fn show(
+    fleet: &mut Fleet,
+    progress: &ProgressOutput,
+) -> Result<(MediaRelays, Value), Failure> {
+    let ports = ports::free(3, fleet.link_port.into()).map_err(|error| {
+        Failure::failed("DEMO_NO_PORTS", format!("could not find ports for the media relays: {error}"))
+    })?;
+    let balancer_port = ports[0];
+    let old = (OLD_RELAY, ports[1]);
+    let new = (NEW_RELAY, ports[2]);
+    let (section, fingerprint) = cluster::prepare_balancer(&fleet.directory, balancer_port)?;
+    let processes = [cluster::start_relay(fleet, old.0, old.1)?, cluster::start_relay(fleet, new.0, new.1)?];
+    reload::with_section(fleet, CONSUMER, &section).await?;
+
+    let old_version = publish(fleet, &[old, new], &fingerprint).await?;
+    wait_for_relays(fleet, old_version).await?;
+    let track = Arc::new(Track::default());
+    let viewer = Arc::new(Viewer::default());
+    let clients = start_clients(balancer_port, &fingerprint, &track, &viewer);
+    let mut broadcast = Broadcast { track, viewer, clients };
+    broadcast.wait_for_picture(fleet, old_version, OLD_RELAY).await?;
+    story::observed(
+        progress,
+        &format!(
+            "a viewer gets a live test card (Media over QUIC) through the balancer on {CONSUMER}, from {OLD_RELAY}"
+        ),
+    );
+
+    broadcast.viewer.silence.begin_window();
+    let began = Instant::now();
+    let version = publish(fleet, &[new, old], &fingerprint).await?;
+    story::change(
+        progress,
+        &format!("version {version} of the media table is published: it sends the test card to the relay {NEW_RELAY}"),
+    );
+    broadcast.wait_for_picture(fleet, version, NEW_RELAY).await?;
+    let took = began.elapsed();
+    let gap = milliseconds(broadcast.viewer.silence.window());
+    story::observed(
+        progress,
+        &format!(
+            "{version} is active on {CONSUMER}, and the same subscription goes on from {NEW_RELAY}: \
+             longest gap {gap} ms"
+        ),
+    );
+    let result = json!({
+        "balancer": CONSUMER,
+        "old_version": old_version,
+        "version": version,
+        "from": OLD_RELAY,
+        "to": NEW_RELAY,
+        "longest_gap_ms": gap,
+        "took_ms": milliseconds(took),
+    });
+    Ok((MediaRelays { _processes: processes }, result))
+}
+
+/// Publishes a table that pins the test card to the first of `relays`, and returns its version.
+async fn publish(fleet: &Fleet, relays: &[(&str, u16)], fingerprint: &str) -> Result<Version, Failure> {
+    let file = fleet.directory.join("media.toml");
+    write_private(&file, &format!("balancers = [\"{CONSUMER}\"]\n{}", cluster::table(relays, fingerprint)))?;
+    let file = file.display().to_string();
+    let reason = format!("the test card goes to {}", relays[0].0);
+    let answer = fleet.step(FIRST, &["media", "publish", &file, "--reason", &reason], None)?.run().await?;
+    tolerant::known(&answer["version"]).map_err(|error| {
+        Failure::failed("DEMO_STATUS_UNKNOWN", format!("the table's version has an unknown format: {error}"))
+    })
+}
+
+/// Waits until the balancer has the table and reaches its media relays, since it would refuse a publisher before.
+async fn wait_for_relays(fleet: &mut Fleet, version: Version) -> Result<(), Failure> {
+    let deadline = Deadline::new("the balancer reaches both media relays", CONSUMER);
+    loop {
+        let status = fleet.status(CONSUMER).await?;
+        if status.has_media_table(version) && status.media_relays_up() == 2 {
+            return Ok(());
+        }
+        deadline.pause(fleet).await?;
+    }
+}
+
+/// The publisher and the viewer. They end when this is dropped.
+struct Broadcast {
+    track: Arc<Track>,
+    viewer: Arc<Viewer>,
+    clients: JoinSet<String>,
+}
+
+impl Broadcast {
+    /// Waits until the balancer has `version` and passes media on from `relay`, and the viewer has got a frame that was
+    /// made after that.
+    async fn wait_for_picture(&mut self, fleet: &mut Fleet, version: Version, relay: &str) -> Result<(), Failure> {
+        let what = format!("the viewer gets the picture from {relay}");
+        let deadline = Deadline::new(&what, CONSUMER);
+        loop {
+            let status = fleet.status(CONSUMER).await?;
+            if status.has_media_table(version) && status.passes_media_from(relay) {
+                break;
+            }
+            self.check_clients(fleet)?;
+            deadline.pause(fleet).await?;
+        }
+        let last_frame = self.track.newest();
+        while self.viewer.newest() <= last_frame {
+            self.check_clients(fleet)?;
+            deadline.pause(fleet).await?;
+        }
+        Ok(())
+    }
+
+    fn check_clients(&mut self, fleet: &mut Fleet) -> Result<(), Failure> {
+        let Some(ended) = self.clients.try_join_next() else { return Ok(()) };
+        let why = ended.unwrap_or_else(|error| error.to_string());
+        Err(fleet.with_log(Failure::failed("DEMO_MEDIA_ENDED", why), CONSUMER))
+    }
+}

@@ -1,0 +1,103 @@
+//! The actor that listens for the link fails, and its supervisor restarts it.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    sync::Arc,
+    time::Instant,
+};
+
+use postroad_api::{compat::tolerant, endpoint};
+use postroad_client::Client;
+use postroad_host::{
+    config::{self, Sources},
+    output::{errors::Failure, progress::ProgressOutput},
+};
+use postroad_runtime::inspect::ActorView;
+use serde_json::{Value, json};
+use tokio::{net::TcpListener, task::JoinSet};
+
+use super::{
+    deadline::{Deadline, PATIENCE},
+    fleet::Fleet,
+    report::milliseconds,
+    setup::{CONSUMER, LINK},
+    story, target,
+    traffic::{self, Traffic},
+};
+
+/// Makes the actor fail, and waits until it is restarted and does its work again. `listener` is the link's target.
+/// Returns what happened, for scripts.
+///
+/// # Errors
+/// A request that failed, or that the actor did not return.
+pub(super) async fn show(
+    fleet: &mut Fleet,
+    progress: &ProgressOutput,
+    listener: &Arc<TcpListener>,
+) -> Result<Value, Failure> {
+    let status =
+        fleet.wait_until(CONSUMER, "the link is listed", PATIENCE, |seen| seen.link_id(LINK).is_some()).await?;
+    let path = format!("node/links/link-{}", status.link_id(LINK).unwrap_or_default());
+    let before = look_at(fleet, &path).await?;
+    story::note(progress, "every node is a tree of actors, each with its own mailbox and state, under supervisors");
+
+    let began = Instant::now();
+    make_fail(fleet, &path).await?;
+    story::accident(progress, &format!("the actor {path}, which listens for the link on {CONSUMER}, is made to fail"));
+    let deadline = Deadline::new("the supervisor has restarted the actor", CONSUMER);
+    let after = loop {
+        let actor = look_at(fleet, &path).await?;
+        if actor.restarts > before.restarts && actor.handled > before.handled {
+            break actor;
+        }
+        deadline.pause(fleet).await?;
+    };
+    wait_for_link(fleet, listener).await?;
+    let took = began.elapsed();
+
+    let supervisor = after.supervisor.unwrap_or_default();
+    let restarts = after.restarts;
+    story::observed(
+        progress,
+        &format!("its supervisor {supervisor} has restarted it (restarts: {restarts}), and the link takes connections"),
+    );
+    Ok(json!({
+        "node": CONSUMER,
+        "path": path,
+        "supervisor": supervisor,
+        "restarts": restarts,
+        "took_ms": milliseconds(took),
+    }))
+}
+
+async fn look_at(fleet: &Fleet, path: &str) -> Result<ActorView, Failure> {
+    let page = fleet.step(CONSUMER, &["actor", path], None)?.run().await?;
+    tolerant::known(&page["actor"]).map_err(|error| {
+        Failure::failed("DEMO_STATUS_UNKNOWN", format!("the actor {path} has an unknown format: {error}"))
+    })
+}
+
+/// No command does this, so it sends the node the request that the console sends.
+async fn make_fail(fleet: &mut Fleet, path: &str) -> Result<(), Failure> {
+    let sources = Sources { file: Some(fleet.member(CONSUMER)?.config.clone()), ..Sources::default() };
+    let socket = config::load(&sources)?.config.api.socket;
+    let client = Client::new(socket, String::new());
+    if let Err(failure) = client.fetch(&endpoint::RESTART.request(path)).await {
+        let message = format!("could not make the actor {path} fail: {} ({})", failure.message, failure.code);
+        return Err(fleet.with_log(Failure::failed("DEMO_STEP_FAILED", message), CONSUMER));
+    }
+    Ok(())
+}
+
+/// Waits until a new connection through the link is answered.
+async fn wait_for_link(fleet: &mut Fleet, listener: &Arc<TcpListener>) -> Result<(), Failure> {
+    let mut serving = JoinSet::new();
+    serving.spawn(target::serve(Arc::clone(listener), Traffic::new(0, 0)));
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, fleet.link_port));
+    let deadline = Deadline::new("the link takes connections again", CONSUMER);
+    while traffic::probe(address, PATIENCE).await.is_err() {
+        deadline.pause(fleet).await?;
+    }
+    serving.shutdown().await;
+    Ok(())
+}
