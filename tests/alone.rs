@@ -51,6 +51,27 @@ fn two_relays_die_one_is_drained_and_nothing_is_lost() {
         assert_eq!((&rollback["failed"], &rollback["restored"]), (&2.into(), &1.into()), "{data:#} {story}");
         assert!(rollback["answers"].as_u64() > Some(0), "{rollback}");
     }
+    assert_other_steps(data, &story);
     assert_all_gone(temporary.path());
     assert_eq!(fs::read_dir(temporary.path()).unwrap().count(), 0, "its directory is left");
+}
+
+/// The election, both balancers and the actor, and how the story is told.
+fn assert_other_steps(data: &Value, story: &str) {
+    let election = &data["election"];
+    assert!(election["leader"].is_string() && election["leader"] != election["killed"], "{election}");
+    assert_eq!(data["database"]["to"], "orders-2", "{data:#}");
+    let media = &data["media"];
+    assert_eq!(media["to"], "media-2", "{media}");
+    assert!(media["version"].as_u64() > media["old_version"].as_u64(), "{media}");
+    assert_eq!(data["actor"]["restarts"], 1, "{data:#}");
+    assert_eq!(data["actor"]["supervisor"], "node/links", "{data:#}");
+
+    let headings = ["The cluster", "Links", "Health", "Workloads", "Database balancer", "Media balancer", "Actors"];
+    for heading in headings {
+        assert!(story.contains(&format!("\n{heading}: ")), "no heading {heading}: {story}");
+    }
+    for words in ["stand-ins", "without --once", "cargo run --bin simulations -- replay 17"] {
+        assert!(story.contains(words), "{words}: {story}");
+    }
 }

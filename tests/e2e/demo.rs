@@ -5,6 +5,8 @@ use std::{
     io::{BufRead, BufReader},
     path::Path,
     process::{Child, Stdio},
+    thread,
+    time::Duration,
 };
 
 use postroad_test_support::demo::{assert_all_gone, demo, processes};
@@ -57,5 +59,25 @@ fn even_a_killed_demonstration_leaves_no_process() {
     let mut child = begun(temporary.path());
     child.kill().unwrap();
     child.wait().unwrap();
+    assert_all_gone(temporary.path());
+}
+
+#[test]
+fn after_a_long_stall_it_says_so_goes_on_and_fails_at_the_end() {
+    let temporary = tempfile::tempdir().unwrap();
+    let steps = ["--once", "--deaths", "1", "--drains", "0", "--reloads", "0", "--blocks", "0", "--takeovers", "0"];
+    let mut child = demo(temporary.path(), &steps).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut told = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
+    assert!(told.any(|line| line.contains("is killed")), "it has killed no relay");
+    kill_process(Pid::from_child(&child), Signal::STOP).unwrap();
+    thread::sleep(Duration::from_secs(6));
+    kill_process(Pid::from_child(&child), Signal::CONT).unwrap();
+
+    let rest = told.collect::<Vec<_>>().join("\n");
+    let output = child.wait_with_output().unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(rest.contains("that stall is longer") && rest.contains("All steps took"), "{rest}\n{errors}");
+    assert_eq!(output.status.code(), Some(1));
+    assert!(errors.contains("a flow stalled for"), "{errors}");
     assert_all_gone(temporary.path());
 }
