@@ -12,13 +12,14 @@
 //!
 //! [`fleet`] has the processes ([`child`] one of them, [`ports`] their ports, `delay_proxy` delayed packets), and
 //! [`status`] what they report. [`traffic`] and [`target`] are the applications at both ends of the link ([`test_data`]
-//! their data, [`stall_meter`] their stalls). `story` prints the lines, `deadline` bounds the waits, [`report`] has the
-//! results, and [`interactive`] the time afterwards. [`media`] is also a demonstration of its own; `lifetime` begins
-//! and ends both.
+//! their data, [`stall_meter`] their stalls). `story` prints the lines, `patience` and `deadline` bound the waits,
+//! `configuration` changes a node's file, [`report`] has the results, and [`interactive`] the time afterwards. [`media`] is
+//! also a demonstration of its own; `lifetime` begins and ends both.
 
 mod bad_deploy;
 mod block;
 pub mod child;
+mod configuration;
 mod database;
 mod deadline;
 pub(crate) mod delay_proxy;
@@ -29,6 +30,7 @@ pub mod interactive;
 mod lifetime;
 pub mod media;
 pub mod member;
+mod patience;
 pub mod ports;
 mod reload;
 pub mod report;

@@ -25,12 +25,7 @@ use tokio::{
     time::sleep,
 };
 
-use super::{
-    deadline::{Deadline, PATIENCE},
-    fleet::Fleet,
-    setup::FIRST,
-    story,
-};
+use super::{deadline::Deadline, fleet::Fleet, patience::PATIENCE, setup::FIRST, story};
 
 /// The server, and the route that it serves.
 const SERVER: &str = "shop";

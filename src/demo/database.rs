@@ -16,9 +16,11 @@ use tokio::time::timeout;
 
 use self::stand_in::{PROBE, Role, StandIn};
 use super::{
-    deadline::{Deadline, PATIENCE},
+    configuration,
+    deadline::Deadline,
     fleet::{Fleet, write_private},
-    ports, reload,
+    patience::PATIENCE,
+    ports,
     report::milliseconds,
     setup::{CONSUMER, FIRST},
     story,
@@ -108,7 +110,7 @@ async fn configure(fleet: &Fleet, write_address: SocketAddr, admin_address: Sock
     );
     let file = format!("{BALANCER}.toml");
     write_private(&fleet.directory.join(&file), &text)?;
-    reload::with_section(fleet, CONSUMER, &format!("\n[balancers]\n{BALANCER} = \"{file}\"\n")).await
+    configuration::add_section(fleet, CONSUMER, &format!("\n[balancers]\n{BALANCER} = \"{file}\"\n")).await
 }
 
 /// Writes through the balancer as an application would, until a write is confirmed and `primary` has it. Returns how

@@ -1,15 +1,12 @@
-//! How long the demonstration waits for anything.
+//! Ends a loop of the demonstration that has looked for something for too long.
 
 use std::time::{Duration, Instant};
 
 use postroad_host::output::errors::Failure;
 use tokio::time::sleep;
 
-use super::fleet::Fleet;
+use super::{fleet::Fleet, patience::PATIENCE};
 
-/// The timeout of every command and every wait. It only ends a demonstration that hangs, so it leaves room for a build
-/// without optimization on a busy machine.
-pub(super) const PATIENCE: Duration = Duration::from_mins(2);
 /// The time between two looks. Most looks start a process.
 const LOOK_INTERVAL: Duration = Duration::from_millis(300);
 

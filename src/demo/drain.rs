@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use postroad_host::output::{errors::Failure, progress::ProgressOutput};
 
 use super::{
-    deadline::PATIENCE,
     fleet::Fleet,
+    patience::PATIENCE,
     report::{Drained, milliseconds},
     scenario::{next_relay, watch},
     setup::CONSUMER,

@@ -6,8 +6,8 @@ use postroad_host::output::{errors::Failure, progress::ProgressOutput};
 use serde_json::{Value, json};
 
 use super::{
-    deadline::PATIENCE,
     fleet::{Fleet, Role},
+    patience::PATIENCE,
     report::milliseconds,
     setup::FIRST,
     status::NodeStatus,

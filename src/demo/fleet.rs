@@ -17,9 +17,9 @@ use tokio::time::sleep;
 
 use super::{
     child::{self, Child},
-    deadline::PATIENCE,
     delay_proxy::DelayProxy,
     member::Member,
+    patience::PATIENCE,
     ports,
     status::NodeStatus,
 };

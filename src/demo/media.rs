@@ -34,9 +34,9 @@ use self::{
     track::Track,
 };
 use super::{
-    deadline::PATIENCE,
     fleet::{self, Fleet, Role},
     lifetime,
+    patience::PATIENCE,
     report::milliseconds,
     setup::FIRST,
 };

@@ -1,13 +1,12 @@
-//! The demonstration's reloads: both ends of the link replace their processes at once, under load, and a node takes a
-//! new section of its configuration.
+//! The demonstration's reload: both ends of the link replace their processes at once, under load.
 
 use std::time::{Duration, Instant};
 
 use postroad_host::output::{errors::Failure, progress::ProgressOutput};
 
 use super::{
-    deadline::PATIENCE,
-    fleet::{Fleet, write_private},
+    fleet::Fleet,
+    patience::PATIENCE,
     report::{Reloaded, milliseconds},
     scenario::watch,
     setup::{CONSUMER, TARGET},
@@ -45,15 +44,4 @@ pub(super) async fn reload(
     let gap_ms = milliseconds(gap);
     story::observed(progress, &format!("{kept} sockets were handed over and {reset} reset: longest gap {gap_ms} ms"));
     Ok(Reloaded { kept, reset, gap, took })
-}
-
-/// Adds a section to the configuration of a running node, and reloads the node.
-///
-/// # Errors
-/// If the configuration cannot be written, or the node refuses it.
-pub(super) async fn with_section(fleet: &Fleet, node: &str, section: &str) -> Result<(), Failure> {
-    let member = fleet.member(node)?;
-    write_private(&member.config, &format!("{}{section}", member.configured()?))?;
-    fleet.step(node, &["node", "reload"], None)?.run().await?;
-    Ok(())
 }

@@ -15,10 +15,9 @@ use tokio::{
 };
 
 use super::{
-    Options,
-    deadline::PATIENCE,
-    drain,
+    Options, drain,
     fleet::{Fleet, Role},
+    patience::PATIENCE,
     reload,
     report::{Direction, Event, Report, milliseconds},
     setup::{CONSUMER, TARGET},

@@ -5,8 +5,8 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 
 use super::{
-    deadline::PATIENCE,
     fleet::{Fleet, Role, Step, write_private},
+    patience::PATIENCE,
     story, traffic,
 };
 

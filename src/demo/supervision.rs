@@ -17,8 +17,9 @@ use serde_json::{Value, json};
 use tokio::{net::TcpListener, task::JoinSet};
 
 use super::{
-    deadline::{Deadline, PATIENCE},
+    deadline::Deadline,
     fleet::Fleet,
+    patience::PATIENCE,
     report::milliseconds,
     setup::{CONSUMER, LINK},
     story, target,

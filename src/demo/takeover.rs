@@ -15,8 +15,9 @@ use postroad_api::{
 use postroad_host::output::{errors::Failure, format, progress::ProgressOutput};
 
 use super::{
-    deadline::{Deadline, PATIENCE},
+    deadline::Deadline,
     fleet::Fleet,
+    patience::PATIENCE,
     setup::{CONSUMER, FIRST},
     story,
 };

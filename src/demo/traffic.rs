@@ -21,7 +21,7 @@ use tokio::{
 };
 
 use super::{
-    deadline::PATIENCE,
+    patience::PATIENCE,
     stall_meter::StallMeter,
     test_data::{Content, MESSAGE_BYTES, message},
 };

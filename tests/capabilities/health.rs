@@ -14,8 +14,8 @@ const QUORUM: usize = 2;
 
 /// How many nodes have this opinion of a server, from `health explain`.
 fn votes(explained: &Value, opinion: &str) -> usize {
-    let witnesses = &explained["server"]["witnesses"];
-    NAMES.into_iter().filter(|node| witnesses[node]["opinion"] == opinion).count()
+    let probers = &explained["server"]["witnesses"];
+    NAMES.into_iter().filter(|node| probers[node]["opinion"] == opinion).count()
 }
 
 fn servers_of(route: &Value) -> Vec<&str> {

@@ -11,9 +11,10 @@ use tokio::task::JoinSet;
 use super::{client::Viewer, cluster, start_clients, track::Track};
 use crate::demo::{
     child::Child,
+    configuration,
     deadline::Deadline,
     fleet::{Fleet, write_private},
-    ports, reload,
+    ports,
     report::milliseconds,
     setup::{CONSUMER, FIRST},
     story,
@@ -46,7 +47,7 @@ pub(in crate::demo) async fn show(
     let new = (NEW_RELAY, ports[2]);
     let (section, fingerprint) = cluster::prepare_balancer(&fleet.directory, balancer_port)?;
     let processes = [cluster::start_relay(fleet, old.0, old.1)?, cluster::start_relay(fleet, new.0, new.1)?];
-    reload::with_section(fleet, CONSUMER, &section).await?;
+    configuration::add_section(fleet, CONSUMER, &section).await?;
 
     let old_version = publish(fleet, &[old, new], &fingerprint).await?;
     wait_for_relays(fleet, old_version).await?;
