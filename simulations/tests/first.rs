@@ -38,7 +38,6 @@ async fn read(stream: &mut TcpStream, count: usize) -> Vec<u8> {
 
 #[test]
 fn bytes_go_through_a_relay_and_on_when_it_dies() {
-    let _ = tracing_subscriber::fmt().with_env_filter(tracing_subscriber::EnvFilter::from_default_env()).try_init();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     runtime.block_on(async {
         let mut world = World::new(1, PathCondition::default(), None);
