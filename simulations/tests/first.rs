@@ -77,7 +77,8 @@ fn bytes_go_through_a_relay_and_on_when_it_dies() {
 #[test]
 fn a_calm_world_is_healthy_and_its_trace_repeats() {
     let scenario = Scenario { flows: 5, ..Scenario::without_faults(1, 5) };
-    let (one, other) = (run(&scenario, true), run(&scenario, true));
+    let one = run(&scenario, true);
+    let other = run(&scenario, true);
     assert!(one.is_good(), "{one}");
     assert!(one.bytes > 100_000 && one.flows >= 5, "{one}");
     if let Some((line, here, there)) = difference(&one.event_log.text, &other.event_log.text) {

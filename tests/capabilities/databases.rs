@@ -72,8 +72,10 @@ fn a_node_runs_a_balancer_by_the_clusters_list() {
     let ports = RolePorts::free();
     fs::write(hosts.path("orders.toml"), ports.file("")).unwrap();
     hosts.configure(1, "[balancers]\norders = \"orders.toml\"\n");
-    let (first, second) = (MysqlNode::start("n1", "PRIMARY", "n2"), MysqlNode::start("n2", "SECONDARY", ""));
-    let (one, two) = (first.address, second.address);
+    let first = MysqlNode::start("n1", "PRIMARY", "n2");
+    let second = MysqlNode::start("n2", "SECONDARY", "");
+    let one = first.address;
+    let two = second.address;
     hosts.init_cluster();
     hosts.join_as(1, "web-1", "node");
     let status = format!("balancer status --admin {}", ports.admin);

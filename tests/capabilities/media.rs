@@ -44,7 +44,8 @@ fn publish(hosts: &Hosts, table: &str, flags: &str) -> hosts::CommandOutput {
 
 /// Whether the balancer serves by the newest version, with its relay up.
 fn is_in_force(status: &Value) -> bool {
-    let (report, newest) = (&status["balancers"][0]["report"], &status["versions"][0]);
+    let report = &status["balancers"][0]["report"];
+    let newest = &status["versions"][0];
     let is_serving = report["age_ms"].is_u64() && report["unavailable"].is_null();
     is_serving && newest["used_by"] == json!(["web-1"]) && status["relays"][0]["state"] == "up"
 }
@@ -64,7 +65,8 @@ fn until_it_has(read: impl Fn() -> String, parts: &[&str]) {
 // CA-3, CA-4, CA-5
 #[test]
 fn a_table_is_published_compared_and_restored() {
-    let (mut hosts, console) = (Hosts::new(4), ports::free_address().to_string());
+    let mut hosts = Hosts::new(4);
+    let console = ports::free_address().to_string();
     let taken = UdpSocket::bind(ports::free_address()).unwrap();
     let table = start_cluster(&mut hosts, &taken.local_addr().unwrap().to_string(), &console);
     // A port in use does not stop the node, and is tried again.

@@ -30,7 +30,8 @@ const STEPS: [&str; 7] = ["idle", "http", "https", "h2", "large", "slow", "logge
 
 fn main() -> ExitCode {
     arguments::run(&STEPS, |chosen, is_quick| {
-        let (site, mut report) = (ComparedSite::start()?, Report::default());
+        let site = ComparedSite::start()?;
+        let mut report = Report::default();
         for step in chosen {
             if *step == "idle" {
                 idle::measure(&site, &mut report)?;
