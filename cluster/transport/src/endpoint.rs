@@ -1,13 +1,14 @@
 //! The QUIC endpoint of one UDP socket: connections dialled and accepted, each checked for protocol, certificate and
 //! role before it is handed out.
 //!
-//! - `accept`: the listening half
+//! - `accept`: the listening half; `first_packet`: which packets may begin a handshake there
 //! - `connect`: the dialling half
 //! - [`transport`]: timeouts and windows of each kind of connection
 //! - `reset`: connection ids and stateless resets that outlive a restart
 
 mod accept;
 mod connect;
+mod first_packet;
 mod reset;
 pub mod transport;
 

@@ -167,6 +167,9 @@ mod tests {
 
     use super::*;
 
+    /// Only a failing test waits this long. A busy machine may stop a thread for seconds.
+    const PATIENCE: Duration = Duration::from_mins(1);
+
     /// A driver that counts its turns in `turns`, wakes itself after each and ends after so many.
     fn restless(
         turns: &Arc<AtomicUsize>,
@@ -189,7 +192,7 @@ mod tests {
         for last in 1..=4 * DRIVER_TURNS {
             let (turns, (done, ended)) = (Arc::default(), oneshot::channel());
             DriverRuntime::here().spawn(restless(&turns, last, done));
-            timeout(Duration::from_secs(5), ended).await.expect("no wake is lost").unwrap();
+            timeout(PATIENCE, ended).await.expect("no wake is lost").unwrap();
             assert_eq!(turns.load(Ordering::Relaxed), last);
         }
     }
@@ -243,7 +246,7 @@ mod tests {
             poll_fn(|context| timer.as_mut().poll(context)).await;
             let _ = done.send(Handle::current().id());
         }));
-        let ran = timeout(Duration::from_secs(5), told).await.expect("its timer fires").unwrap();
+        let ran = timeout(PATIENCE, told).await.expect("its timer fires").unwrap();
         assert_eq!(ran, there);
         assert_ne!(ran, Handle::current().id());
         end.send(()).unwrap();
@@ -260,6 +263,6 @@ mod tests {
         }));
         tokio::time::sleep(Duration::from_millis(5)).await;
         tell.send(()).unwrap();
-        timeout(Duration::from_secs(5), ended).await.expect("the wake arrives").unwrap();
+        timeout(PATIENCE, ended).await.expect("the wake arrives").unwrap();
     }
 }

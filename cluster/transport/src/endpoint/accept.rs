@@ -17,7 +17,7 @@ use quinn::{Incoming, ServerConfig, TimeSource, TransportConfig};
 use ring::hkdf;
 use tokio::sync::mpsc;
 
-use super::{Shared, negotiated_protocol, peer_chain, transport};
+use super::{Shared, first_packet::CheckFirstPackets, negotiated_protocol, peer_chain, transport};
 use crate::{
     connection::{
         CloseCode, CloseReason, Connection, ConnectionCore,
@@ -82,7 +82,7 @@ pub(super) fn server_config(
     entropy.fill(&mut secret);
     let token_key = hkdf::Salt::new(hkdf::HKDF_SHA256, &[]).extract(&secret);
     let tls = tls::server_config(identity, trust, clock, protocols, reads);
-    let mut config = ServerConfig::new(tls, Arc::new(token_key));
+    let mut config = ServerConfig::new(Arc::new(CheckFirstPackets(tls)), Arc::new(token_key));
     config
         .transport_config(transport)
         .time_source(Arc::new(ClockSource(Arc::clone(clock))))
@@ -158,7 +158,7 @@ async fn shake(
         None => incoming.accept(),
         Some(of) => {
             let Some(transport) = of(incoming.remote_address()) else {
-                // Not answered: this is a handshake of ours that was given up, and looks like a new one by chance.
+                // Not answered, so that a stranger learns nothing of this socket.
                 incoming.ignore();
                 return Err(("REFUSED".to_owned(), "nothing is served to this address".to_owned()));
             };

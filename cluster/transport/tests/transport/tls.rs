@@ -10,7 +10,7 @@ use postroad_cluster::{
 };
 use postroad_transport::{
     connection::Connection,
-    endpoint::{ConnectError, ExpectedPeer, transport},
+    endpoint::{ConnectError, EndpointCounts, ExpectedPeer, transport},
     tls::{Identity, Protocol, SharedIdentity},
 };
 use postroad_trust::SigningKey;
@@ -202,6 +202,23 @@ fn half_open_handshakes_are_bounded() {
         drop(flood);
         tokio::time::sleep(HANDSHAKE_TIMEOUT).await;
         assert_eq!(relay.endpoint.counts().ignored, 0);
+    });
+}
+
+// Such are the late packets of a handshake that was given up. The header of one in four decrypts to a valid one.
+#[test]
+fn a_first_packet_that_does_not_decrypt_begins_no_handshake() {
+    paused(|| async {
+        let world = World::new(1);
+        let (relay, node) = pair(&world);
+        for number in 0..64 {
+            // An Initial of version 1, with an id of 8 bytes, no source id, no token, and 1,200 bytes in all.
+            let header = [&[0xC0, 0, 0, 0, 1, 8][..], &[number; 8], &[0, 0, 0x44, 0x9E]].concat();
+            world.fabric.deliver(node.address, relay.address, [header, vec![number; 1_182]].concat());
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(relay.endpoint.counts(), EndpointCounts::default());
+        dial(&node, &relay, Protocol::Relay, RELAY).await.unwrap();
     });
 }
 

@@ -141,7 +141,7 @@ impl Fabric {
         self.0.lock().unwrap().packets.clone()
     }
 
-    fn deliver(&self, from: SocketAddr, to: SocketAddr, bytes: Vec<u8>) {
+    pub(crate) fn deliver(&self, from: SocketAddr, to: SocketAddr, bytes: Vec<u8>) {
         let mut state = self.0.lock().unwrap();
         if state.cut.contains(&from) || state.cut.contains(&to) {
             return;
