@@ -113,7 +113,7 @@ struct Mesh {
 
 #[derive(clap::Args, Clone, Copy)]
 struct Options {
-    /// Turns on a defect in the code, which the checks must find (needs a build with the feature `mutations`).
+    /// Turns on a defect in the code, which the checks must find. A release build has none.
     #[arg(long, value_enum)]
     mutation: Option<Mutation>,
     /// Leaves out every fault.

@@ -37,10 +37,11 @@ mod tests {
 
     #[test]
     fn ports_differ_and_are_unused() {
-        let first = free(1, 7).unwrap()[0];
-        let held = UdpSocket::bind((Ipv4Addr::LOCALHOST, first)).unwrap();
+        // Another test may take a port between the probe and the bind.
+        let hold = |port| UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).ok();
+        let held = free(6, 7).unwrap().into_iter().find_map(hold).unwrap();
         let mut ports = free(12, 7).unwrap();
-        assert!(!ports.contains(&first));
+        assert!(!ports.contains(&held.local_addr().unwrap().port()));
         ports.dedup();
         assert_eq!(ports.len(), 12);
         drop(held);

@@ -48,9 +48,9 @@ fn nothing_turns_planted_defects_on_in_a_release_build() {
 #[test]
 fn the_gate_runs_the_tests_that_cargo_leaves_out() {
     let gate = read(".ci/run");
-    let runs: Vec<&str> =
-        gate.lines().filter(|line| line.contains("run_tests") || line.starts_with("gate_tests=")).collect();
-    let words: Vec<&str> = runs.iter().flat_map(|line| line.split([' ', '(', ')'])).collect();
+    // A run with a variable before it repeats only a part of its tests.
+    let runs: Vec<&str> = gate.lines().filter(|line| line.trim_start().starts_with("run_tests ")).collect();
+    let words: Vec<&str> = runs.iter().flat_map(|line| line.split(' ')).collect();
     let mut left_out = Vec::new();
     for path in ["Cargo.toml", "simulations/Cargo.toml"] {
         let manifest: DocumentMut = read(path).parse().unwrap();

@@ -175,6 +175,7 @@ fn a_vote_is_given_once_also_after_a_crash() {
 }
 
 #[test]
+#[cfg_attr(not(any(debug_assertions, feature = "mutations")), ignore = "a release build has no planted defects")]
 fn a_vote_that_is_not_synced_is_given_twice() {
     world(54, |mut world| async move {
         postroad_raft::mutation::skip_vote_sync(true);
