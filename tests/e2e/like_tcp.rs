@@ -23,6 +23,7 @@ use postroad_test_support::{
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use rustix::{
+    event::{PollFd, PollFlags, Timespec, poll},
     net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg},
     process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open},
 };
@@ -51,6 +52,12 @@ const PAUSE_MS: u64 = 6_000;
 const BUFFERED_BYTES: usize = 32 << 10;
 
 const SEEDS: u64 = 20;
+
+/// How long a sender waits for its bytes to leave its socket, while the reader takes none.
+const SEND_PATIENCE: Timespec = Timespec { tv_sec: 3, tv_nsec: 0 };
+
+/// What a sender has seen that has closed a socket with unsent bytes.
+const HAS_UNSENT_BYTES: Seen = (0, Err(ErrorKind::WouldBlock));
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Ending {
@@ -125,6 +132,7 @@ impl Script {
                 tcp.shutdown(Shutdown::Write).unwrap();
                 seen = read(&tcp, usize::MAX, || ());
             }
+            Ending::ClosesAndIsAnswered if !has_sent_everything(&tcp) => seen = HAS_UNSENT_BYTES,
             Ending::Resets => SockRef::from(&tcp).set_linger(Some(Duration::ZERO)).unwrap(),
             _ => {}
         }
@@ -168,12 +176,20 @@ impl Script {
         [(plain_count, plain_end), plain_sender]: [Seen; 2],
     ) -> bool {
         match self.ending {
-            // Over a plain connection the first answer makes the sender's host drop what it has not sent.
+            // The first answer makes the sender's own kernel drop what it has not sent, on every path. How much a node has
+            // taken by then depends on the credit that the flow had earned.
+            Ending::ClosesAndIsAnswered if sender == HAS_UNSENT_BYTES => count >= plain_count.min(BUFFERED_BYTES),
             Ending::ClosesAndIsAnswered => (count, end) == (self.length(), Ok(())),
             Ending::Resets | Ending::Refuses => count >= plain_count.min(BUFFERED_BYTES) && end == plain_end,
             Ending::Closes | Ending::HalfCloses => (count, end, sender) == (plain_count, plain_end, plain_sender),
         }
     }
+}
+
+/// Waits until the socket has no unsent byte, and returns whether that has happened.
+fn has_sent_everything(tcp: &TcpStream) -> bool {
+    SockRef::from(tcp).set_tcp_notsent_lowat(1).unwrap();
+    poll(&mut [PollFd::new(tcp, PollFlags::OUT)], Some(&SEND_PATIENCE)).unwrap() == 1
 }
 
 fn content(length: usize) -> Vec<u8> {
