@@ -96,6 +96,9 @@ fn three_hosts_that_can_lose_any_one_are_ok() {
     hosts.say(0, "workload wait db").done();
     let (_, text) = screen(&hosts, &["status"], |text| is_well(text) && text.contains("any one host, but db may not"));
     assert!(line_of(&text, "db").ends_with("runs only on fra-1"), "{text}");
+    hosts.say(0, "workload set db --env A=1 --prove-after 600 --detach").done();
+    let (_, text) = screen(&hosts, &["status"], |text| line_of(text, "db").contains("rolling out"));
+    assert!(line_of(&text, "db").ends_with("runs only on fra-1; rolling out revision 2"), "{text}");
     for name in ["shop", "db"] {
         hosts.say(0, &format!("workload stop {name}")).done();
     }

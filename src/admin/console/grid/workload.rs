@@ -124,7 +124,7 @@ pub fn summary(workloads: &[&WorkloadStatus]) -> Grid {
     if has_remarks { grid } else { grid.without(&["note"]) }
 }
 
-/// A rollout that is open, or else what the loss of a host would do to it.
+/// What the loss of a host would do to it, and a rollout that is open.
 fn remark(workload: &WorkloadStatus) -> Option<Cell> {
     let rollout = workload.open_rollout().filter(|_| workload.is_wanted()).map(|open| {
         let text = if open.has_failed {
@@ -135,8 +135,15 @@ fn remark(workload: &WorkloadStatus) -> Option<Cell> {
         cell(text).style(rollout::state(open).style())
     });
     let weakness = survival::weakness(workload);
-    let notes = workload.data.as_deref().map(|data| data_notes(data, weakness.as_deref()));
-    rollout.or_else(|| Some(cell(notes.or(weakness)?).dim()))
+    match (weakness, rollout) {
+        // The verdict below the table refers to the weakness, so a rollout must not hide it.
+        (Some(weakness), Some(rollout)) => Some(cell(format!("{weakness}; ")).dim().and(rollout)),
+        (None, Some(rollout)) => Some(rollout),
+        (weakness, None) => {
+            let notes = workload.data.as_deref().map(|data| data_notes(data, weakness.as_deref()));
+            Some(cell(notes.or(weakness)?).dim())
+        }
+    }
 }
 
 /// The state of a workload's copy, with its weakness unless that says the same.
