@@ -182,7 +182,7 @@ async fn show_all(
     let count = fleet.members().len();
     let directory = fleet.directory.display();
     progress.line(format!("{}: {count} nodes on this machine, in {directory}", progress.style().heading("Postroad")));
-    progress.line("Each node is a real process. ✗ is a failure that is caused on purpose, ✓ what was then observed.");
+    progress.line("Each node is a real process. ✗ is a failure on purpose, → a planned change, ✓ what was observed.");
     if IS_DEBUG_BUILD {
         progress.line("This is a debug build, so the load is lighter and the pauses are longer than in a release.");
     }
@@ -215,6 +215,10 @@ async fn show_all(
             observations.rollback = bad_deploy::show(fleet, progress, ingress).await?;
             // A replica outlives its node for some seconds, and nothing is to be left.
             fleet.step(setup::FIRST, &["workload", "stop", takeover::SERVICE], None)?.run().await?;
+            story::note(
+                progress,
+                &format!("{} is stopped now, since the next steps do not need it", takeover::SERVICE),
+            );
         }
     }
 

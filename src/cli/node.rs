@@ -24,10 +24,10 @@ use super::{Context, confirm, describe_domain, segment, workload::drain};
 #[derive(Debug, Args)]
 #[command(after_help = "Example: postroad node\n\n\
                         Without a subcommand, runs this node in the foreground until SIGTERM or Ctrl-C, and then \
-                        stops it cleanly. The process is a supervisor: it starts a worker, which does the work, and \
-                        restarts a worker that crashes or hangs. SIGHUP applies the program and the configuration \
-                        that are on disk, and replaces the worker if that is needed. The node notifies systemd when \
-                        it is ready.")]
+                        stops it cleanly. Its replicas run on for up to ten minutes, so that a restart does not stop \
+                        them. The process is a supervisor: it starts a worker, which does the work, and restarts a \
+                        worker that crashes or hangs. SIGHUP applies the program and the configuration that are on \
+                        disk, and replaces the worker if that is needed. The node notifies systemd when it is ready.")]
 pub struct Command {
     #[command(subcommand)]
     verb: Option<Verb>,

@@ -110,7 +110,8 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result
     let server = wait(fleet, "the server has its verdict", is_hidden).await?;
     let took = blocked.elapsed();
     let evidence = server.evidence.unwrap_or_default();
-    story::observed(progress, &format!("verdict after {}: {evidence}", format::duration(took)));
+    story::observed(progress, &format!("after {}, the vote finds {SERVER} unreachable", format::duration(took)));
+    story::note(progress, &format!("its evidence: {evidence}"));
     // The web server ends here, and the cluster would be failing for as long as the demonstration goes on.
     fleet.step(FIRST, &["health", "server", "remove", SERVER, "--yes"], None)?.run().await?;
     Ok(took)

@@ -55,9 +55,7 @@ pub(super) async fn open_link(fleet: &mut Fleet, progress: &ProgressOutput, targ
     let port = fleet.link_port;
     story::note(
         progress,
-        &format!(
-            "the link {LINK} leads from port {port} on {CONSUMER}, through a relay, to port {target_port} on {TARGET}"
-        ),
+        &format!("a link leads from port {port} on {CONSUMER}, through a relay, to port {target_port} on {TARGET}"),
     );
     Ok(())
 }

@@ -44,7 +44,8 @@ pub(super) async fn show(
 
     let began = Instant::now();
     make_fail(fleet, &path).await?;
-    story::accident(progress, &format!("the actor {path}, which listens for the link on {CONSUMER}, is made to fail"));
+    story::note(progress, &format!("the actor {path} listens for the link on {CONSUMER}"));
+    story::accident(progress, "it is made to fail, by the request that an operator's restart in the console sends");
     let deadline = Deadline::new("the supervisor has restarted the actor", CONSUMER);
     let after = loop {
         let actor = look_at(fleet, &path).await?;

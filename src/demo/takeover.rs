@@ -137,7 +137,10 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result
     let client = client(ingress);
     tokio::time::sleep(QUIET).await;
     let pid = fleet.kill(&node)?;
-    story::accident(progress, &format!("{node} is killed (SIGKILL to process {pid}), and its lease runs out"));
+    story::accident(
+        progress,
+        &format!("{node} is killed (SIGKILL to process {pid}), and its lease on {SERVICE} runs out"),
+    );
     // A blocking join would keep the runtime, and so Ctrl-C, waiting for the client.
     while !client.is_finished() {
         tokio::time::sleep(ASK_EVERY).await;

@@ -68,7 +68,7 @@ pub(in crate::demo) async fn show(
     let version = publish(fleet, &[new, old], &fingerprint).await?;
     story::change(
         progress,
-        &format!("version {version} of the media table is published: it sends the test card to the relay {NEW_RELAY}"),
+        &format!("a new media table, {version}, is published: it sends the test card to the relay {NEW_RELAY}"),
     );
     broadcast.wait_for_picture(fleet, version, NEW_RELAY).await?;
     let took = began.elapsed();
