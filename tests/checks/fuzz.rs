@@ -3,15 +3,19 @@
 
 mod stored;
 
-use std::{any::type_name, env, fs, panic, path::PathBuf};
+use std::{any::type_name, env, fs, panic, path::PathBuf, process::Command};
 
 use postroad_fuzz_targets::{
     authority, certificate, config, dns, http, identity, lane, media, mutation, packet, proxy_header, refusal,
     snapshot, tcp_packets, token, wire,
 };
+use postroad_test_support::again;
 
 /// Memory of this process that no input may exceed: the largest message in memory, twice, and the tests themselves.
 const RESIDENT_MAX: u64 = 400 << 20;
+
+/// Names the one target that a process is for.
+const TARGET_VARIABLE: &str = "POSTROAD_TEST_FUZZ_TARGET";
 
 /// Numbers that look random and repeat.
 struct Numbers(u64);
@@ -46,8 +50,20 @@ fn write_corpus<T>(seeds: &[Vec<u8>]) {
     }
 }
 
-/// Runs a target on so many inputs: the seeds, edits of them, and random bytes.
+/// Runs a target in a process of its own. In this one, the peak of memory depends on which other checks run at the time.
 fn fuzz<T: Fn(&[u8]) + panic::RefUnwindSafe>(target: T, seeds: &[Vec<u8>], count: usize) {
+    let name = type_name::<T>();
+    let Some(wanted) = env::var_os(TARGET_VARIABLE) else {
+        again::run(Command::new(env::current_exe().unwrap()).env(TARGET_VARIABLE, name));
+        return;
+    };
+    if wanted == name {
+        run_inputs(target, seeds, count);
+    }
+}
+
+/// Runs a target on so many inputs: the seeds, edits of them, and random bytes.
+fn run_inputs<T: Fn(&[u8]) + panic::RefUnwindSafe>(target: T, seeds: &[Vec<u8>], count: usize) {
     write_corpus::<T>(seeds);
     let mut numbers = Numbers(0x9e37_79b9_7f4a_7c15);
     for number in 0..count {
