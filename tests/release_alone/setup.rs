@@ -1,4 +1,5 @@
 //! From three empty servers to a site that outlives the loss of one, and how long the commands take.
+//! The goals are a minute for `setup`, and 0.3 s more for a command from another machine than on a server.
 
 use std::{io::Write as _, time::Instant};
 
