@@ -141,7 +141,7 @@ pub(super) fn suggest_after_end(progress: &ProgressOutput) {
 }
 
 fn suggest_replay(progress: &ProgressOutput) {
-    story::note(progress, "The same actors run in simulated worlds full of faults. To list every event of one:");
+    story::note(progress, "The same actors run in simulated worlds full of faults. To replay one, in a checkout:");
     story::to_copy(progress, "cargo run --bin simulations -- replay 17");
 }
 
