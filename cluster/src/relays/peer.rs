@@ -159,7 +159,9 @@ impl Peer {
         let Some(known) = self.circuits.get_mut(&circuit) else {
             return effects.push(Effect::ChannelClose { relay, circuit });
         };
-        if !self.relays.contains(&relay) {
+        // The relay's notice that it has closed the channel may overtake this answer. The timer then asks again.
+        let is_closed = known.channels.get(&relay).is_some_and(|channel| channel.phase == ChannelPhase::Waiting);
+        if is_closed || !self.relays.contains(&relay) {
             return;
         }
         let waited = core::mem::take(&mut known.waits);

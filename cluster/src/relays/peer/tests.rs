@@ -197,6 +197,27 @@ fn a_refused_channel_is_requested_again() {
     assert_eq!(on(&mut peer, Event::Timer(timer)), [], "it is under way");
 }
 
+#[test]
+fn a_channel_is_requested_again_whether_its_answer_or_its_closing_arrives_first() {
+    for closing_is_first in [false, true] {
+        let (mut peer, circuit) = connected();
+        on(&mut peer, Event::RelayUp { relay: OTHER });
+        let closed = Event::ChannelClosed { relay: OTHER, circuit, reason: "the peer has left".into() };
+        let mut events = [opened(OTHER, circuit), closed];
+        if closing_is_first {
+            events.reverse();
+        }
+        for event in events {
+            on(&mut peer, event);
+        }
+        assert_eq!(peer.circuits[&circuit].added().collect::<Vec<_>>(), [RELAY]);
+        let effects = on(&mut peer, Event::Timer(Timer::Channel(OTHER, circuit)));
+        assert_eq!(effects, [Effect::ChannelOpen { relay: OTHER, circuit }]);
+        let effects = on(&mut peer, opened(OTHER, circuit));
+        assert_eq!(effects, [Effect::ChannelAdd { relay: OTHER, circuit, tokens: TOKENS }]);
+    }
+}
+
 // Each relay that takes new connections has a circuit, which begins there.
 #[test]
 fn each_assigned_relay_gets_a_circuit_of_its_own() {
