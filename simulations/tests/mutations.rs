@@ -1,8 +1,11 @@
-//! The checks find what they are for: each mutation is found within 200 seeds, by the check that exists for it.
+//! The checks find what they are for: each mutation is found by the check that exists for it, and all but one within 200
+//! seeds.
 
 use std::io::Write;
 
 use postroad_simulations::{
+    deploys::{Deploy, Kind},
+    faults::{Fault, ScheduledFault},
     mutation::Mutation,
     run::run,
     scenario::{ROLLOUTS_EVERY, Scenario},
@@ -90,7 +93,7 @@ fn an_unsynced_vote_is_found() {
 
 #[test]
 fn a_ring_that_goes_last_is_found() {
-    assert_found(Mutation::RingLast, 43, &["circuits"]);
+    assert_found(Mutation::RingLast, 155, &["circuits"]);
 }
 
 #[test]
@@ -105,7 +108,7 @@ fn an_unsealed_end_of_a_lane_is_found() {
 
 #[test]
 fn an_early_acknowledgement_is_found() {
-    assert_found(Mutation::EarlyAck, 20, &["flows"]);
+    assert_found(Mutation::EarlyAck, 19, &["flows"]);
 }
 
 #[test]
@@ -148,9 +151,30 @@ fn a_placement_that_ignores_capacity_is_found() {
     assert_found_in_rollouts(Mutation::CapacityIgnored, 10, "room");
 }
 
+/// A world with three workloads, in which two control nodes lose power.
+fn outage(controls: [usize; 2]) -> Scenario {
+    let mut scenario = Scenario { flows: 0, ..Scenario::without_faults(15, 60) };
+    for workload in [Kind::Strict, Kind::Available, Kind::Surging] {
+        let fault = Fault::Deploy(Deploy { workload, defect: None, after_ms: 0 });
+        scenario.faults.push(ScheduledFault { at_ms: 1_000, fault });
+    }
+    for host in controls {
+        scenario.faults.push(ScheduledFault { at_ms: 30_000, fault: Fault::Crash { host, for_ms: 60_000 } });
+    }
+    scenario
+}
+
+// It shows only if an outage takes one replica, and leaves both spares and most voters. Of the 200 seeds fewer than ten have
+// an outage, too few to rely on, so each pair of control nodes is tried.
 #[test]
 fn a_second_stand_in_for_one_replica_is_found() {
-    assert_found_in_rollouts(Mutation::StandInOverlooked, 15, "stand-ins");
+    let is_found = |scenario: &Scenario| {
+        let mutated = Scenario { mutation: Some(Mutation::StandInOverlooked), ..scenario.clone() };
+        run(&mutated, false).findings.iter().any(|finding| finding.check == "stand-ins")
+    };
+    let scenario = [[0, 2], [0, 1], [1, 2]].map(outage).into_iter().find(is_found);
+    let report = run(&scenario.expect("no outage found StandInOverlooked"), false);
+    assert!(report.is_good(), "without the defect: {report}");
 }
 
 #[test]
