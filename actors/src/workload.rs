@@ -5,7 +5,7 @@
 //! - `placement`: the actor that runs one of several replicas
 //! - `lifecycle`: what both do with a replica
 //! - `checker`: the actor that checks the health of either kind of replica; `readiness`: how it asks a port;
-//!   `verdict`: how it reads an engine's answer
+//!   `container_health`: how it reads an engine's answer
 //! - `preparer`: the actor that keeps the host ready to start containers
 //! - `data`: the actor that owns a workload's data on this host, or keeps a copy of it
 //! - `voter`: the actor of a relay that votes on one workload; `spares`: the same for the spares of one without a lease
@@ -20,6 +20,7 @@
 mod before_rollout;
 mod checker;
 mod claimant;
+mod container_health;
 pub mod containers;
 mod data;
 mod failures;
@@ -39,7 +40,6 @@ pub mod routing;
 mod secrets;
 mod spares;
 pub mod status;
-mod verdict;
 mod voter;
 
 use std::{

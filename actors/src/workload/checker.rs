@@ -17,9 +17,9 @@ use postroad_runtime::{actor::EffectHandler, handle::Handle};
 
 use super::{
     Workloads,
+    container_health::{self, Miss},
     readiness::{self, Pass},
     replicas::RunningReplica,
-    verdict::{self, Miss},
 };
 use crate::{
     addresses,
@@ -57,7 +57,7 @@ fn ended(replica: &RunningReplica, result: Result<(), Miss>) -> Event {
 
 async fn run(replica: &RunningReplica, command: Vec<String>, timeout: Duration) -> Result<(), Miss> {
     match replica.handle.containers() {
-        Some(containers) => verdict::of_command(&containers.exec(None, command, timeout).await?, timeout),
+        Some(containers) => container_health::of_command(&containers.exec(None, command, timeout).await?, timeout),
         None => replica.handle.check(command, timeout).await.map_err(Miss::Failed),
     }
 }
@@ -67,8 +67,8 @@ async fn ask_engine(node: &NodeContext, replica: &RunningReplica, timeout: Durat
     tokio::select! {
         biased;
         inspected = containers.inspect() => match replica.project() {
-            Some(project) => verdict::of_project(inspected?, project.standing().main.as_deref()),
-            None => verdict::of_containers(&inspected?),
+            Some(project) => container_health::of_project(inspected?, project.standing().main.as_deref()),
+            None => container_health::of_containers(&inspected?),
         },
         () = sleep(&*node.clock, timeout) => {
             Err(Miss::Unanswered(format!("the engine gave no answer within {} s", timeout.as_secs())))
