@@ -6,6 +6,7 @@ use std::{
     io::{ErrorKind, Read, Write},
     net::{IpAddr, Shutdown, SocketAddr, TcpStream},
     process::{Child, Command, Stdio},
+    sync::mpsc,
     thread,
     time::{Duration, Instant},
 };
@@ -17,6 +18,7 @@ use postroad_test_support::{
     ports, programs,
     servers::{PATIENCE, until},
 };
+use postroad_transport::splice::SpliceTimeouts;
 use ring::{
     digest::{Context, SHA256},
     rand::{SecureRandom, SystemRandom},
@@ -373,7 +375,61 @@ fn a_reload_applies_the_list_and_the_other_keys() {
     assert_eq!(quiet.kind(), ErrorKind::WouldBlock, "no connection is dropped");
 }
 
-// D10
+/// Whether the socket at the other end of this connection has a keepalive timer, which the kernel lists as timer 2.
+fn peer_sends_keepalives(stream: &TcpStream) -> bool {
+    let peer_port = format!(":{:04X}", stream.peer_addr().unwrap().port());
+    let own_port = format!(":{:04X}", stream.local_addr().unwrap().port());
+    let sockets = fs::read_to_string("/proc/net/tcp").unwrap();
+    sockets.lines().any(|line| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        fields[1].ends_with(&peer_port) && fields[2].ends_with(&own_port) && fields[5].starts_with("02:")
+    })
+}
+
+/// Closes the sending half of one socket, and expects that the other one learns of it and can still answer.
+fn assert_half_close_passes(mut closing: &TcpStream, mut answering: &TcpStream) {
+    closing.shutdown(Shutdown::Write).unwrap();
+    assert_eq!(answering.read(&mut [0]).unwrap(), 0);
+    answering.write_all(b"answer").unwrap();
+    answering.shutdown(Shutdown::Write).unwrap();
+    let mut answer = String::new();
+    closing.read_to_string(&mut answer).unwrap();
+    assert_eq!(answer, "answer");
+}
+
+// DB-33, with `a_half_closed_path_is_reaped_after_a_silence_that_any_byte_ends`,
+// `a_client_that_stays_silent_after_the_nodes_end_is_reaped_too`, `a_host_that_no_longer_answers_is_given_up` and
+// `without_descriptors_accepting_pauses_and_probes_continue`.
+#[test]
+fn both_legs_have_keepalives_and_a_half_close_passes_either_way() {
+    // The tests of these two limits run with shorter ones.
+    let limits = SpliceTimeouts { silent: Duration::from_mins(30), unanswered: Duration::from_secs(30) };
+    assert_eq!(SpliceTimeouts::default(), limits);
+
+    let node = MysqlNode::start("n1", "NONE", "");
+    let (taker, taken) = mpsc::channel();
+    node.says.lock().unwrap().taker = Some(taker);
+    // A probe that a busy machine delays would close the write connections.
+    let patient = MONITOR.replace("timeout_ms = 2000", "timeout_ms = 30000");
+    let balancer = balance_by(&patient, "", &node.line());
+    leads(&balancer, "n1");
+    let open = || {
+        let client = connect_from("127.0.0.5", balancer.rw);
+        let server: TcpStream = taken.recv_timeout(PATIENCE).unwrap();
+        server.set_read_timeout(Some(PATIENCE)).unwrap();
+        (client, server)
+    };
+
+    let (client, server) = open();
+    until("keepalives to the client", || peer_sends_keepalives(&client).then_some(()));
+    until("keepalives to the node", || peer_sends_keepalives(&server).then_some(()));
+    assert_half_close_passes(&client, &server);
+
+    let (client, server) = open();
+    assert_half_close_passes(&server, &client);
+}
+
+// 300 clients meet a limit of 128 file descriptors.
 #[test]
 fn without_descriptors_accepting_pauses_and_probes_continue() {
     let Some(_) = programs::find(&["prlimit"]) else { return };

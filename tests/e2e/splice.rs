@@ -2,7 +2,7 @@
 
 use std::{
     io::{self, ErrorKind, Read, Write},
-    net::{Shutdown, TcpListener, TcpStream},
+    net::{Shutdown, SocketAddr, TcpListener, TcpStream},
     sync::Arc,
     thread,
     time::{Duration, Instant},
@@ -14,11 +14,14 @@ use postroad_transport::{
     network::Network,
     splice::{Side, Splice, SpliceEnd, SpliceResult, SpliceTimeouts, Splicer},
 };
-use socket2::SockRef;
+use socket2::{Domain, SockRef, Socket, Type};
 use tokio::task::JoinHandle;
 
 /// Not measured: only ends the wait if the test fails.
 const PATIENCE: Duration = Duration::from_mins(1);
+
+/// The address of a socket for which any port will do.
+const LOOPBACK: &str = "127.0.0.1:0";
 
 /// A path between two sockets of the test.
 struct Path {
@@ -30,22 +33,31 @@ struct Path {
 impl Path {
     /// A path whose first bytes to the node are `first`.
     async fn open(waits: SpliceTimeouts, first: &[u8]) -> Self {
-        Self::between(waits, first, "127.0.0.1:0").await
+        Self::between(waits, first, LOOPBACK, LOOPBACK).await
     }
 
-    /// The same to a node that listens there.
-    async fn between(waits: SpliceTimeouts, first: &[u8], node: &str) -> Self {
-        let (_, splice, client, node) = Self::parts(waits, first, node).await;
+    /// The same between a client and a node with these addresses.
+    async fn between(waits: SpliceTimeouts, first: &[u8], client: &str, node: &str) -> Self {
+        let (_, splice, client, node) = Self::parts(waits, first, client, node).await;
         Self { client, node, spliced: tokio::spawn(splice) }
     }
 
     /// A path that does not run yet, and the test's sockets of the client and the node.
-    async fn parts(waits: SpliceTimeouts, first: &[u8], node: &str) -> (Splicer, Splice, TcpStream, TcpStream) {
+    async fn parts(
+        waits: SpliceTimeouts,
+        first: &[u8],
+        client: &str,
+        node: &str,
+    ) -> (Splicer, Splice, TcpStream, TcpStream) {
         let network: Arc<dyn Network> = Arc::new(SystemNetwork::default());
         let splicer = Splicer::new(Arc::clone(&network), Arc::new(BootClock::start().unwrap()), waits);
         let door = network.tcp_listen("127.0.0.1:0".parse().unwrap()).unwrap();
         let server = TcpListener::bind(node).unwrap();
-        let client = TcpStream::connect(door.local_address().unwrap()).unwrap();
+        let source: SocketAddr = client.parse().unwrap();
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        socket.bind(&source.into()).unwrap();
+        socket.connect(&door.local_address().unwrap().into()).unwrap();
+        let client = TcpStream::from(socket);
         let accepted = door.accept().await.unwrap();
         let connected = network.tcp_connect(server.local_addr().unwrap()).await.unwrap();
         let node = server.accept().unwrap().0;
@@ -116,7 +128,8 @@ fn reset(socket: TcpStream) {
 // The reader is slow, so that the path is suspended with bytes in a pipe or a buffer, and half closed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_path_that_is_suspended_again_and_again_loses_no_byte_and_no_end() {
-    let (splicer, mut splice, client, node) = Path::parts(SpliceTimeouts::default(), b"header", "127.0.0.1:0").await;
+    let (splicer, mut splice, client, node) =
+        Path::parts(SpliceTimeouts::default(), b"header", LOOPBACK, LOOPBACK).await;
     let sent: Vec<u8> = (0..4_u32 << 20).flat_map(u32::to_be_bytes).collect();
     let expected = sent.clone();
     let answering = thread::spawn(move || {
@@ -289,6 +302,17 @@ async fn a_half_closed_path_is_reaped_after_a_silence_that_any_byte_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_stays_silent_after_the_nodes_end_is_reaped_too() {
+    let waits = SpliceTimeouts { silent: Duration::from_millis(200), ..SpliceTimeouts::default() };
+    let path = Path::open(waits, b"").await;
+    path.node.shutdown(Shutdown::Write).unwrap();
+    let spliced = soon(path.spliced).await.unwrap();
+    assert!(matches!(spliced.end, SpliceEnd::Silent(Side::Client, span) if span >= waits.silent), "{spliced:?}");
+    assert_reset(&path.node);
+    assert_broken(&path.client);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_open_path_may_be_silent_for_as_long_as_it_likes() {
     let short = Duration::from_millis(100);
     let mut path = Path::open(SpliceTimeouts { silent: short, unanswered: short }, b"").await;
@@ -376,19 +400,21 @@ async fn random_chunks_arrive_unchanged_wherever_they_end() {
     }
 }
 
-// User timeouts on both legs.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_host_that_no_longer_answers_is_given_up() {
     if !namespace::enter() {
         return;
     }
     let waits = SpliceTimeouts { unanswered: Duration::from_secs(2), ..SpliceTimeouts::default() };
-    let mut path = Path::between(waits, b"", "127.0.0.77:0").await;
-    path.client.write_all(b"before").unwrap();
-    assert_eq!(read_exact(&path.node, 6), b"before");
-    namespace::run("ip route add blackhole 127.0.0.77/32 table local");
-    path.client.write_all(b"after").unwrap();
-    let spliced = soon(path.spliced).await.unwrap();
-    assert!(matches!(spliced.end, SpliceEnd::Unanswered(Side::Node, span) if span >= waits.unanswered), "{spliced:?}");
-    assert_reset(&path.client);
+    for (side, client, node) in [(Side::Node, LOOPBACK, "127.0.0.77:0"), (Side::Client, "127.0.0.78:0", LOOPBACK)] {
+        let Path { client, node, spliced } = Path::between(waits, b"", client, node).await;
+        let (lost, mut other) = if side == Side::Node { (node, client) } else { (client, node) };
+        other.write_all(b"before").unwrap();
+        assert_eq!(read_exact(&lost, 6), b"before");
+        namespace::run(&format!("ip route add blackhole {}/32 table local", lost.local_addr().unwrap().ip()));
+        other.write_all(b"after").unwrap();
+        let end = soon(spliced).await.unwrap().end;
+        assert!(matches!(end, SpliceEnd::Unanswered(by, span) if by == side && span >= waits.unanswered), "{end:?}");
+        assert_reset(&other);
+    }
 }

@@ -2,6 +2,7 @@
 //! does not. A test that needs the machine alone belongs in `tests/release_alone/`.
 
 mod adoption;
+mod balancer_crowd;
 mod balancer_galera;
 mod balancer_mysql;
 mod balancer_patroni;

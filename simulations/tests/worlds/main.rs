@@ -33,6 +33,7 @@ mod large_pool;
 mod lease;
 mod level;
 mod links;
+mod lost_requests;
 mod many_workloads;
 mod media;
 mod mesh;
