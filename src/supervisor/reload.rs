@@ -1,8 +1,13 @@
-//! The steps from one worker to the next, one reload at a time.
+//! The supervisor's steps in a reload, from one worker to the next. Reloads wait in a queue, and run one at a time.
 //!
-//! The new worker is a *candidate* until the old one has ended. Up to then a failure changes nothing.
+//! The new worker is a *candidate* until the old one has ended. A failure up to then changes nothing, and a later one
+//! brings the previous program back. [`Phase`] lists the steps in their order.
 
-use std::{mem, time::Duration};
+use std::{
+    io, mem,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use postroad_host::{
     config::pinned::Texts,
@@ -21,7 +26,7 @@ use rustix::process::{Pid, WaitStatus};
 use super::{
     life::Supervisor,
     program::Program,
-    state::Setup,
+    state::{Service, Setup},
     worker::{Stage, Worker, because, ending},
 };
 
@@ -31,13 +36,14 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the old worker may take to read its files or to leave. Its own waits add up to less than one minute.
 const LEAVE_TIMEOUT: Duration = Duration::from_mins(2);
 
-/// The previous program returns if so many workers of a new one end in a row without lasting. One may be an accident.
+/// The previous program returns after this many workers of a new program have failed in a row, each soon after its
+/// start. A single failure may be an accident.
 const FAILURES_MAX: u32 = 3;
 
-/// Each waiting reload would find the same files, so more are refused.
+/// How many reloads may wait. Further ones are deferred, since they would all read the same files.
 const QUEUE_MAX: usize = 4;
 
-/// How many reloads the report has.
+/// How many reloads the report lists.
 const REPORTED_MAX: usize = 8;
 const _: () = assert!(QUEUE_MAX + 2 <= REPORTED_MAX, "the report has every reload that has not ended");
 
@@ -45,33 +51,36 @@ const _: () = assert!(QUEUE_MAX + 2 <= REPORTED_MAX, "the report has every reloa
 #[derive(Debug)]
 pub(super) struct Queued {
     force: bool,
-    /// The worker stays if it can apply every change itself.
+    /// Whether the worker stays if it can apply every change itself, as after SIGHUP.
     is_lazy: bool,
 }
 
-/// The reload under way. It is the oldest in the report that has not ended.
+/// The reload that is under way. Its entry in the report is the oldest one that has not ended.
 #[derive(Debug)]
 pub(super) struct Step {
     phase: Phase,
     force: bool,
+    /// Which program the reload starts. A balancer without a cluster has no choice, and runs the host's program.
     choice: Option<Choice>,
+    /// When the current phase times out.
     deadline: Option<Duration>,
-    /// Until the trial. The worker is missing if it has died after its check.
+    /// The candidate's program and configuration. They move to the supervisor's state when the trial begins.
     setup: Option<Setup>,
+    /// The candidate's process, until the trial begins. It is missing if it has died during the handover.
     candidate: Option<Worker>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// The worker reads its files again.
+    /// The old worker reads its files again, and tries to apply them itself. Only a lazy reload waits for this.
     Refreshing,
     /// The candidate checks the configuration and the data.
     Checking,
-    /// The candidate has passed, and the worker is not ready for an order.
+    /// The candidate has passed its check. The old worker gets the order to hand over as soon as it is ready.
     Checked,
-    /// The worker hands over.
+    /// The old worker hands over.
     Leaving,
-    /// The candidate is the worker now, and not ready yet.
+    /// The candidate has become the worker, and is not ready yet.
     Trial,
 }
 
@@ -91,11 +100,35 @@ impl Step {
     pub(super) fn is_trial(&self) -> bool {
         self.phase == Phase::Trial
     }
+
+    /// Starts the program at `path` as the candidate.
+    fn spawn_candidate(&mut self, service: &Service, path: &Path) -> io::Result<()> {
+        let program = Program::open(path)?;
+        let setup = self.setup.insert(Setup::new(program, self.choice.clone(), Texts::default()));
+        self.candidate = Some(service.spawn(setup, true)?);
+        Ok(())
+    }
+}
+
+/// The path of the program that a reload starts.
+fn program_path(choice: Option<&Choice>, service: &Service) -> PathBuf {
+    match choice {
+        Some(choice) => choice.program.clone(),
+        None => service.host_program.clone(),
+    }
+}
+
+/// The cause for a candidate that has ended in its check without reporting an error.
+fn unexplained_exit(program: &Path, status: WaitStatus) -> Cause {
+    let guess =
+        if status.exit_status().is_some() { ", as a release does that cannot take over from another" } else { "" };
+    because(format!("the program {} {} in its check{guess}", program.display(), ending(status)))
 }
 
 impl Supervisor {
+    /// Adds a reload to the queue and to the report. If the queue is full, the reload is reported as deferred.
     pub(super) fn enqueue(&mut self, Request { force, tag }: Request, is_lazy: bool) {
-        // The one that waits will read the same files.
+        // One lazy reload in the queue is enough, because a second one would read the same files.
         if is_lazy && self.queue.iter().any(|queued| queued.is_lazy) {
             return;
         }
@@ -103,121 +136,133 @@ impl Supervisor {
         if self.queue.len() < QUEUE_MAX {
             self.queue.push_back(Queued { force, is_lazy });
         } else {
-            (reload.outcome, reload.reason) =
-                (Outcome::Deferred, Some(format!("{QUEUE_MAX} other reloads are waiting")));
+            reload.outcome = Outcome::Deferred;
+            reload.reason = Some(format!("{QUEUE_MAX} other reloads are waiting"));
         }
         let reloads = &mut self.state.report.reloads;
-        let oldest = reloads.iter().position(|reload| reload.outcome != Outcome::UnderWay);
-        if let Some(oldest) = oldest.filter(|_| reloads.len() >= REPORTED_MAX) {
-            reloads.remove(oldest);
+        if reloads.len() >= REPORTED_MAX
+            && let Some(oldest_ended) = reloads.iter().position(|reload| reload.outcome != Outcome::UnderWay)
+        {
+            reloads.remove(oldest_ended);
         }
         reloads.push(reload);
         self.publish();
     }
 
-    fn under_way(&mut self) -> Option<&mut Reload> {
+    /// The report's entry for the reload that is under way.
+    fn reported_reload(&mut self) -> Option<&mut Reload> {
         self.state.report.reloads.iter_mut().find(|reload| reload.outcome == Outcome::UnderWay)
     }
 
-    fn enter(&mut self, phase: Phase, timeout: Option<Duration>) {
+    fn enter_phase(&mut self, phase: Phase, timeout: Duration) {
         if let Some(step) = &mut self.reload {
-            (step.phase, step.deadline) = (phase, timeout.map(|timeout| self.now + timeout));
+            step.phase = phase;
+            step.deadline = Some(self.now + timeout);
         }
     }
 
-    /// Does what is due.
+    /// Does what is due in the reload that is under way. If none is, it begins the next one in the queue.
     pub(super) fn advance_reload(&mut self) {
-        let stage = self.state.worker.as_ref().map(|worker| worker.stage);
-        let now = self.now;
-        if let Some(step) = &mut self.reload {
-            let (phase, force) = (step.phase, step.force);
-            if step.deadline.take_if(|deadline| *deadline <= now).is_some() {
-                self.on_timeout(phase, stage);
-            } else if phase == Phase::Checked && stage == Some(Stage::Ready) {
-                self.enter(Phase::Leaving, Some(LEAVE_TIMEOUT));
-                self.tell(&Order::HandOver { force });
-            } else if phase == Phase::Checked && stage.is_none() {
-                self.on_vacancy();
-            }
+        let worker_stage = self.state.worker.as_ref().map(|worker| worker.stage);
+        self.advance_phase(worker_stage);
+        // The queue waits for a worker that starts, stops or leaves.
+        if !matches!(worker_stage, None | Some(Stage::Ready)) {
+            return;
         }
         while self.reload.is_none()
-            && matches!(stage, None | Some(Stage::Ready))
             && let Some(queued) = self.queue.pop_front()
         {
-            self.begin(&queued);
+            self.begin_reload(&queued);
         }
     }
 
-    fn on_timeout(&mut self, phase: Phase, stage: Option<Stage>) {
-        let limit = format::duration(if matches!(phase, Phase::Checking | Phase::Trial) {
-            START_TIMEOUT
-        } else {
-            LEAVE_TIMEOUT
-        });
-        match (phase, &mut self.state.worker) {
-            (Phase::Checking, _) => {
-                let program = self.under_way().and_then(|reload| reload.program.clone()).unwrap_or_default();
-                let reason = format!("the program {} did not finish its check in {limit}", program.display());
-                self.finish(Outcome::Refused, Some(because(reason)));
-            }
-            (Phase::Trial, Some(worker)) => worker.kill(format!("the worker was not ready after {limit}")),
-            (_, Some(worker)) if stage != Some(Stage::Stopping) => {
-                worker.kill(format!("the worker did not finish its part of a reload in {limit}"));
-            }
-            _ => {}
+    /// Ends a phase that has timed out, or goes on with a candidate that has passed its check.
+    fn advance_phase(&mut self, worker_stage: Option<Stage>) {
+        let now = self.now;
+        let Some(step) = &mut self.reload else { return };
+        let phase = step.phase;
+        let force = step.force;
+        if step.deadline.is_some_and(|deadline| deadline <= now) {
+            step.deadline = None;
+            self.on_timeout(phase);
+        } else if phase == Phase::Checked && worker_stage == Some(Stage::Ready) {
+            self.enter_phase(Phase::Leaving, LEAVE_TIMEOUT);
+            self.tell(&Order::HandOver { force });
+        } else if phase == Phase::Checked && worker_stage.is_none() {
+            self.on_vacancy();
         }
     }
 
-    fn begin(&mut self, Queued { force, is_lazy }: &Queued) {
+    /// Kills the process that has taken too long for `phase`. A worker that stops in order may take any time.
+    fn on_timeout(&mut self, phase: Phase) {
+        if phase == Phase::Checking {
+            let program = self.reported_reload().and_then(|reload| reload.program.clone()).unwrap_or_default();
+            let limit = format::duration(START_TIMEOUT);
+            let reason = format!("the program {} did not finish its check in {limit}", program.display());
+            self.finish_reload(Outcome::Refused, Some(because(reason)));
+            return;
+        }
+        let Some(worker) = &mut self.state.worker else { return };
+        if phase == Phase::Trial {
+            let limit = format::duration(START_TIMEOUT);
+            worker.kill(format!("the worker was not ready after {limit}"));
+        } else if worker.stage != Stage::Stopping {
+            let limit = format::duration(LEAVE_TIMEOUT);
+            worker.kill(format!("the worker did not finish its part of a reload in {limit}"));
+        }
+    }
+
+    /// Chooses the program and starts a candidate. A lazy reload of the same program first asks the worker to refresh.
+    fn begin_reload(&mut self, queued: &Queued) {
         systemd::reloading();
         let service = &self.state.service;
         let choice = service.launch.data.as_ref().map(|data| choice::for_reload(data, &service.host_program));
-        let path = choice.as_ref().map_or(&service.host_program, |choice| &choice.program).clone();
+        let path = program_path(choice.as_ref(), service);
+        // A path without a file counts as the same program, so that the worker can still refresh.
         let is_same_program = self.state.current.program.is_at(&path) != Some(false);
         self.reload = Some(Step {
             phase: Phase::Refreshing,
-            force: *force,
+            force: queued.force,
             choice,
             deadline: None,
             setup: None,
             candidate: None,
         });
-        if let Some(reload) = self.under_way() {
+        if let Some(reload) = self.reported_reload() {
             reload.program = Some(path);
         }
-        if *is_lazy && is_same_program && self.state.worker.is_some() {
-            self.enter(Phase::Refreshing, Some(LEAVE_TIMEOUT));
+        if queued.is_lazy && is_same_program && self.state.worker.is_some() {
+            self.enter_phase(Phase::Refreshing, LEAVE_TIMEOUT);
             self.tell(&Order::Refresh);
         } else {
             self.start_candidate();
         }
     }
 
-    /// `Ok` says whether the worker has applied every change.
+    /// Takes the worker's answer to [`Order::Refresh`]. `Ok` says whether the worker has applied every change.
     pub(super) fn on_refreshed(&mut self, answer: Result<bool, Cause>) {
         if self.reload.as_ref().is_some_and(Step::is_refreshing) {
             match answer {
-                Ok(true) => self.finish(Outcome::Refreshed, None),
+                Ok(true) => self.finish_reload(Outcome::Refreshed, None),
                 Ok(false) => self.start_candidate(),
-                Err(cause) => self.finish(Outcome::Refused, Some(cause)),
+                Err(cause) => self.finish_reload(Outcome::Refused, Some(cause)),
             }
         }
     }
 
+    /// Begins the check. The reload is refused if its program cannot be started.
     fn start_candidate(&mut self) {
-        self.enter(Phase::Checking, Some(START_TIMEOUT));
-        let (Some(step), service) = (&mut self.reload, &self.state.service) else { return };
-        let path = step.choice.as_ref().map_or(&service.host_program, |choice| &choice.program).clone();
-        let started = Program::open(&path).and_then(|program| {
-            let setup = step.setup.insert(Setup::new(program, step.choice.clone(), Texts::default()));
-            step.candidate = Some(service.spawn(setup, true)?);
-            Ok(())
-        });
-        if let Err(error) = started {
-            self.finish(Outcome::Refused, Some(because(format!("could not run {}: {error}", path.display()))));
+        self.enter_phase(Phase::Checking, START_TIMEOUT);
+        let Some(step) = &mut self.reload else { return };
+        let service = &self.state.service;
+        let path = program_path(step.choice.as_ref(), service);
+        if let Err(error) = step.spawn_candidate(service, &path) {
+            let reason = format!("could not run {}: {error}", path.display());
+            self.finish_reload(Outcome::Refused, Some(because(reason)));
         }
     }
 
+    /// Reads the notes that the candidate has sent, without waiting for more.
     pub(super) fn read_candidate(&mut self) {
         let Some(Step { phase, deadline, setup: Some(setup), candidate: Some(candidate), .. }) = &mut self.reload
         else {
@@ -227,7 +272,9 @@ impl Supervisor {
             match candidate.channel.try_receive() {
                 Received::Message(Note::Log(settings), _) => setup.log = Some(settings),
                 Received::Message(Note::Checked { release }, _) => {
-                    (setup.release, *phase, *deadline) = (release, Phase::Checked, None);
+                    setup.release = release;
+                    *phase = Phase::Checked;
+                    *deadline = None;
                 }
                 Received::Message(Note::Failed(cause), _) => candidate.failure = Some(cause),
                 Received::Message(..) | Received::Unreadable(_) => {}
@@ -240,116 +287,145 @@ impl Supervisor {
         }
     }
 
-    /// A child has ended that is not the worker.
+    /// Handles the end of a child other than the worker. If that child is the candidate, the reload is refused.
     pub(super) fn on_candidate_exit(&mut self, pid: Pid, status: WaitStatus) {
         self.read_candidate();
         let Some(step) = &mut self.reload else { return };
         let Some(mut candidate) = step.candidate.take_if(|candidate| candidate.pid == pid) else { return };
-        // An order to hand over cannot be taken back, so another worker of the same program will be tried.
-        if step.phase != Phase::Leaving {
-            let program = step.setup.as_ref().map(|setup| setup.program.path.clone()).unwrap_or_default();
-            let cause = candidate.failure.take().unwrap_or_else(|| {
-                let older =
-                    status.exit_status().map_or("", |_| ", as a release does that cannot take over from another");
-                because(format!("the program {} {} in its check{older}", program.display(), ending(status)))
-            });
-            self.finish(Outcome::Refused, Some(cause));
+        // An order to hand over cannot be taken back. So the reload goes on, and `begin_trial` starts another process.
+        if step.phase == Phase::Leaving {
+            return;
         }
+        let program = step.setup.as_ref().map(|setup| setup.program.path.clone()).unwrap_or_default();
+        let cause = candidate.failure.take().unwrap_or_else(|| unexplained_exit(&program, status));
+        self.finish_reload(Outcome::Refused, Some(cause));
     }
 
+    /// Ends the reload, because the old worker could not hand over and goes on serving.
     pub(super) fn on_deferred(&mut self, reason: String) {
         if self.reload.as_ref().is_some_and(|step| step.phase == Phase::Leaving) {
-            self.finish(Outcome::Deferred, Some(because(reason)));
+            self.finish_reload(Outcome::Deferred, Some(because(reason)));
         }
     }
 
+    /// Records how many connections the old worker has handed over, and how many it has reset.
     pub(super) fn on_leaving(&mut self, kept: u64, reset: u64) {
-        if let Some(reload) = self.under_way() {
-            (reload.kept, reload.reset) = (kept, reset);
+        if let Some(reload) = self.reported_reload() {
+            reload.kept = kept;
+            reload.reset = reset;
         }
     }
 
-    /// There is no worker, for whatever reason. A candidate that has passed its check takes the place at once.
+    /// Goes on with the reload when there is no worker, whether the last one has handed over or failed.
     pub(super) fn on_vacancy(&mut self) {
-        let Some(step) = &mut self.reload else { return };
+        let Some(step) = &self.reload else { return };
         match step.phase {
             Phase::Refreshing => self.start_candidate(),
-            Phase::Checked | Phase::Leaving => {
-                let Some(setup) = step.setup.take() else { return };
-                self.state.worker = step.candidate.take();
-                self.state.previous = Some(mem::replace(&mut self.state.current, setup));
-                (self.state.failures, self.start_at, self.is_outdated) = (0, None, true);
-                self.enter(Phase::Trial, Some(START_TIMEOUT));
-                if self.state.worker.is_some() { self.release_worker() } else { self.start_worker(true) }
-            }
+            Phase::Checked | Phase::Leaving => self.begin_trial(),
             Phase::Checking | Phase::Trial => {}
         }
     }
 
-    pub(super) fn on_ready(&mut self) {
-        if self.reload.as_ref().is_some_and(Step::is_trial) {
-            self.finish(Outcome::Done, None);
+    /// Makes the candidate the worker, and keeps the old program and configuration for a rollback.
+    fn begin_trial(&mut self) {
+        let Some(step) = &mut self.reload else { return };
+        let Some(setup) = step.setup.take() else { return };
+        self.state.worker = step.candidate.take();
+        self.state.previous = Some(mem::replace(&mut self.state.current, setup));
+        self.state.failures = 0;
+        self.start_at = None;
+        self.is_outdated = true;
+        self.enter_phase(Phase::Trial, START_TIMEOUT);
+        if self.state.worker.is_some() {
+            self.release_worker();
+        } else {
+            // The candidate has died during the handover, so another process of its program takes its place.
+            self.start_worker(true);
         }
     }
 
-    /// After a worker's failure: goes back to the previous program and configuration, if the new ones are to blame.
+    /// Ends the reload with success, if the worker that has become ready is the one on trial.
+    pub(super) fn on_ready(&mut self) {
+        if self.reload.as_ref().is_some_and(Step::is_trial) {
+            self.finish_reload(Outcome::Done, None);
+        }
+    }
+
+    /// Goes back to the previous program and configuration after a worker has failed, if the new ones are to blame.
+    /// They are to blame for a failure in the trial, or for [`FAILURES_MAX`] in a row. Returns whether it went back.
     pub(super) fn roll_back(&mut self, cause: &Cause) -> bool {
         let is_trial = self.reload.as_ref().is_some_and(Step::is_trial);
-        let is_due = is_trial || (self.state.failures >= FAILURES_MAX && self.reload.is_none());
-        let Some(previous) = self.state.previous.take_if(|_| is_due) else { return false };
-        let failed = mem::replace(&mut self.state.current, previous);
-        (self.state.failures, self.is_outdated) = (0, true);
-        if is_trial {
-            self.finish(Outcome::RolledBack, Some(cause.clone()));
-            return true;
+        let keeps_failing = self.state.failures >= FAILURES_MAX && self.reload.is_none();
+        if !is_trial && !keeps_failing {
+            return false;
         }
-        let reason =
-            format!("{FAILURES_MAX} workers in a row have ended soon after their start; last, {}", cause.reason);
-        let cause = Cause { reason, ..cause.clone() };
-        self.conclude(failed.choice.as_ref(), Outcome::RolledBack, Some(&cause));
-        if let Some(reload) = self.state.report.reloads.iter_mut().rfind(|reload| reload.outcome == Outcome::Done) {
-            (reload.outcome, reload.reason, reload.code) = (Outcome::RolledBack, Some(cause.reason), cause.code);
+        let Some(previous) = self.state.previous.take() else { return false };
+        let failed = mem::replace(&mut self.state.current, previous);
+        self.state.failures = 0;
+        self.is_outdated = true;
+        if is_trial {
+            self.finish_reload(Outcome::RolledBack, Some(cause.clone()));
+        } else {
+            self.report_late_rollback(failed.choice.as_ref(), cause);
         }
         true
     }
 
-    /// The supervisor ends.
-    pub(super) fn cancel_reloads(&mut self) {
-        self.queue.clear();
-        if let Some(step) = self.reload.take() {
-            self.dismiss(step, Outcome::Deferred, Some(because("the service was stopped meanwhile".to_owned())));
+    /// Changes the outcome of the last reload that was done: its workers have kept failing since.
+    fn report_late_rollback(&mut self, choice: Option<&Choice>, last_failure: &Cause) {
+        let reason =
+            format!("{FAILURES_MAX} workers in a row have ended soon after their start; last, {}", last_failure.reason);
+        let cause = Cause { code: last_failure.code.clone(), reason };
+        self.log_and_store_outcome(choice, Outcome::RolledBack, Some(&cause));
+        if let Some(reload) = self.state.report.reloads.iter_mut().rfind(|reload| reload.outcome == Outcome::Done) {
+            reload.outcome = Outcome::RolledBack;
+            reload.reason = Some(cause.reason);
+            reload.code = cause.code;
         }
     }
 
-    fn finish(&mut self, outcome: Outcome, cause: Option<Cause>) {
+    /// Drops the queue and defers the reload that is under way, because the supervisor is about to end.
+    pub(super) fn cancel_reloads(&mut self) {
+        self.queue.clear();
         if let Some(step) = self.reload.take() {
-            self.dismiss(step, outcome, cause);
+            self.end_step(step, Outcome::Deferred, Some(because("the service was stopped meanwhile".to_owned())));
+        }
+    }
+
+    /// Ends the reload that is under way, and tells systemd that the service is ready again.
+    fn finish_reload(&mut self, outcome: Outcome, cause: Option<Cause>) {
+        if let Some(step) = self.reload.take() {
+            self.end_step(step, outcome, cause);
             systemd::ready();
         }
     }
 
-    fn dismiss(&mut self, step: Step, outcome: Outcome, cause: Option<Cause>) {
+    /// Kills a candidate that has not become the worker, and records and publishes the outcome of its reload.
+    fn end_step(&mut self, step: Step, outcome: Outcome, cause: Option<Cause>) {
         if let Some(mut candidate) = step.candidate {
             candidate.kill(String::new());
         }
-        self.conclude(step.choice.as_ref(), outcome, cause.as_ref());
+        self.log_and_store_outcome(step.choice.as_ref(), outcome, cause.as_ref());
+        // A refresh keeps the program, but the reason why that one was chosen may have changed.
         let current = &mut self.state.current;
-        if let Some(choice) =
-            step.choice.filter(|it| outcome == Outcome::Refreshed && it.program == current.program.path)
+        if outcome == Outcome::Refreshed
+            && let Some(choice) = step.choice
+            && choice.program == current.program.path
         {
             current.why = choice.reason;
         }
-        if let Some(reload) = self.under_way() {
+        if let Some(reload) = self.reported_reload() {
             reload.outcome = outcome;
-            (reload.code, reload.reason) = cause.map_or((None, None), |cause| (cause.code, Some(cause.reason)));
+            reload.code = cause.as_ref().and_then(|cause| cause.code.clone());
+            reload.reason = cause.map(|cause| cause.reason);
         }
         self.publish();
     }
 
-    /// Logs how a reload has ended, and records which program a node is to start from now on.
-    fn conclude(&self, choice: Option<&Choice>, outcome: Outcome, cause: Option<&Cause>) {
-        let (reason, release) =
-            (cause.map(|cause| cause.reason.clone()).unwrap_or_default(), &self.state.current.release);
+    /// Logs how a reload has ended, and records on disk which program a node is to start from here on.
+    fn log_and_store_outcome(&self, choice: Option<&Choice>, outcome: Outcome, cause: Option<&Cause>) {
+        let reason = cause.map(|cause| cause.reason.clone()).unwrap_or_default();
+        let release = &self.state.current.release;
         let settled = match outcome {
             Outcome::Refreshed => Ending::Healthy,
             Outcome::Done => {
@@ -369,7 +445,8 @@ impl Supervisor {
                 Ending::Failed(reason)
             }
         };
-        if let (Some(data), Some(choice)) = (&self.state.service.launch.data, choice)
+        if let Some(data) = &self.state.service.launch.data
+            && let Some(choice) = choice
             && let Err(error) = choice::settle(data, choice, settled)
         {
             tracing::error!(%error, "cannot record which program runs, so the next start may choose the one before");

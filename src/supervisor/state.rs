@@ -1,7 +1,7 @@
-//! What a supervisor knows, and how it passes that to the program that it executes in its own place.
+//! The supervisor's state, and how it survives when the supervisor executes another program in its own place.
 //!
-//! The state waits in a channel, with all its descriptors, while the process is replaced. The program that reads it may
-//! be of another release, so the rules for a worker's messages apply here too.
+//! [`State::execute`] writes the state and all its descriptors into a channel, and [`State::inherit`] reads them in the
+//! new program. That program may be of another release, so a new field needs a default and nothing is renamed.
 
 use std::{
     convert::Infallible,
@@ -9,7 +9,7 @@ use std::{
     ffi::OsString,
     io,
     os::{
-        fd::{AsFd as _, AsRawFd as _, OwnedFd},
+        fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd},
         unix::process::CommandExt as _,
     },
     path::PathBuf,
@@ -34,23 +34,27 @@ use super::{
     worker::{Stage, Worker},
 };
 
-/// `PID:DESCRIPTOR`. With the process id, a variable that was inherited by accident has no effect.
+/// The environment variable that names the channel with the state, as `PID:DESCRIPTOR`. A process with another id has
+/// inherited the variable by accident, and ignores it.
 const VARIABLE: &str = "POSTROAD_SUPERVISOR";
 
 /// A program with the configuration that it runs with.
 #[derive(Debug)]
 pub(super) struct Setup {
     pub(super) program: Program,
+    /// Why this program was chosen, as a clause for `status`.
     pub(super) why: String,
     /// How a node's program was chosen.
     pub(super) choice: Option<Choice>,
+    /// The contents of the configuration files.
     pub(super) texts: Texts,
-    /// What its worker has reported.
+    /// The release that a worker of this program has reported.
     pub(super) release: String,
+    /// The log settings that such a worker has reported.
     pub(super) log: Option<LogSettings>,
 }
 
-/// What stays the same from the first worker to the last.
+/// How workers are started, whichever program they run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Service {
     /// The path by which the supervisor was started.
@@ -60,26 +64,28 @@ pub(super) struct Service {
     pub(super) launch: Launch,
 }
 
+/// Everything that the supervisor keeps when it executes another program.
 #[derive(Debug)]
 pub(super) struct State {
     pub(super) service: Service,
     pub(super) current: Setup,
-    /// What ran before the last reload, until the new worker has lasted.
+    /// What ran before the last reload. It is kept for a rollback until the new worker has served for a while.
     pub(super) previous: Option<Setup>,
     pub(super) worker: Option<Worker>,
+    /// The listeners, locks and connections that the supervisor holds for its workers.
     pub(super) store: Store,
     pub(super) report: Report,
-    /// How many workers in a row have failed without lasting.
+    /// How many workers in a row have failed soon after their start.
     pub(super) failures: u32,
 }
 
-/// A state without its descriptors. They follow in the order of these fields.
+/// A [`State`] without its descriptors, which are sent beside it in the order of these fields.
 #[derive(Serialize, Deserialize)]
 struct Saved {
     service: Service,
     current: SavedSetup,
     previous: Option<SavedSetup>,
-    /// It is ready.
+    /// The worker's process id. A state is saved only while its worker is ready, or while it has none.
     worker: Option<i32>,
     store: Index,
     report: Report,
@@ -90,7 +96,7 @@ struct Saved {
 struct SavedSetup {
     path: PathBuf,
     why: String,
-    /// A choice of another release may be unreadable, and the node must not end for that.
+    /// Plain JSON, so that a choice which another release cannot read does not make the whole state unreadable.
     choice: serde_json::Value,
     texts: Texts,
     release: String,
@@ -99,7 +105,10 @@ struct SavedSetup {
 
 impl Setup {
     pub(super) fn new(program: Program, choice: Option<Choice>, texts: Texts) -> Self {
-        let why = choice.as_ref().map_or("it is the host's own program", |choice| &choice.reason).to_owned();
+        let why = match &choice {
+            Some(choice) => choice.reason.clone(),
+            None => "it is the host's own program".to_owned(),
+        };
         Self { program, why, choice, texts, release: String::new(), log: None }
     }
 
@@ -114,10 +123,23 @@ impl Setup {
         }
     }
 
-    fn restore(SavedSetup { path, why, choice, texts, release, log }: SavedSetup, file: OwnedFd) -> Self {
+    /// Takes the next descriptor as the program's file. Returns `None` if there is none.
+    fn restore(saved: SavedSetup, descriptors: &mut impl Iterator<Item = OwnedFd>) -> Option<Self> {
+        let SavedSetup { path, why, choice, texts, release, log } = saved;
+        let program = Program::new(path, descriptors.next()?);
         let choice = serde_json::from_value(choice).unwrap_or_default();
-        Self { program: Program::new(path, file), why, choice, texts, release, log }
+        Some(Self { program, why, choice, texts, release, log })
     }
+}
+
+/// The ready worker with this process id. Takes the next descriptor as its channel, and returns `None` without one.
+fn restore_worker(pid: i32, descriptors: &mut impl Iterator<Item = OwnedFd>) -> Option<Worker> {
+    let pid = Pid::from_raw(pid)?;
+    let channel = Channel::new(descriptors.next()?);
+    // The supervisor's time begins at zero again in the new program.
+    let mut worker = Worker::new(pid, channel, Stage::Ready, Duration::ZERO);
+    worker.ready_at = Some(Duration::ZERO);
+    Some(worker)
 }
 
 impl Service {
@@ -144,10 +166,26 @@ impl State {
         Self { service, current, previous: None, worker: None, store: Store::default(), report, failures: 0 }
     }
 
-    /// Replaces this process by `program`, which keeps its id, its children and its command line. After an error
-    /// nothing has changed.
+    /// Executes `program` in place of this one. The process keeps its id, its children and its command line.
+    /// This returns only with an error, and nothing has changed then.
     pub(super) fn execute(&self, program: &Program) -> io::Result<Infallible> {
-        let (store, stored) = self.store.lend();
+        let (saved, descriptors) = self.save();
+        let (sender, receiver) = Channel::pair()?;
+        // Nobody reads before the new program runs, so a send into a full channel must fail instead of blocking.
+        rustix::io::ioctl_fionbio(&sender, true)?;
+        sender.send(&saved, &descriptors)?;
+        inherit::pass_on(&receiver)?;
+        let mut command = program.command();
+        let mut command_line = env::args_os();
+        command.arg0(command_line.next().unwrap_or_default());
+        command.args(command_line);
+        command.env(VARIABLE, format!("{}:{}", std::process::id(), receiver.as_raw_fd()));
+        Err(command.exec())
+    }
+
+    /// Splits the state into plain data and descriptors. [`State::restore`] takes the descriptors in the same order.
+    fn save(&self) -> (Saved, Vec<BorrowedFd<'_>>) {
+        let (store, stored_descriptors) = self.store.lend();
         let saved = Saved {
             service: self.service.clone(),
             current: self.current.save(),
@@ -157,43 +195,48 @@ impl State {
             report: self.report.clone(),
             failures: self.failures,
         };
-        let programs = [Some(&self.current), self.previous.as_ref()].into_iter().flatten().map(|it| it.program.as_fd());
-        let descriptors: Vec<_> =
-            programs.chain(self.worker.iter().map(|it| it.channel.as_fd())).chain(stored).collect();
-        let (channel, next) = Channel::pair()?;
-        // Nobody reads yet, so a full channel is an error.
-        rustix::io::ioctl_fionbio(&channel, true)?;
-        channel.send(&saved, &descriptors)?;
-        inherit::pass_on(&next)?;
-        let (mut command, mut line) = (program.command(), env::args_os());
-        command.arg0(line.next().unwrap_or_default()).args(line);
-        Err(command.env(VARIABLE, format!("{}:{}", std::process::id(), next.as_raw_fd())).exec())
+        let mut descriptors = vec![self.current.program.as_fd()];
+        if let Some(previous) = &self.previous {
+            descriptors.push(previous.program.as_fd());
+        }
+        if let Some(worker) = &self.worker {
+            descriptors.push(worker.channel.as_fd());
+        }
+        descriptors.extend(stored_descriptors);
+        (saved, descriptors)
     }
 
-    /// The state that this process had before it executed this program; nothing if it was no supervisor.
+    /// The state that this process had before it executed this program, or `None` if it was not a supervisor.
     pub(super) fn inherit() -> Option<io::Result<Self>> {
         let variable = env::var(VARIABLE).ok()?;
-        let (_, descriptor) = variable.split_once(':').filter(|(pid, _)| *pid == std::process::id().to_string())?;
-        Some(inherit::channel(descriptor).and_then(|channel| match channel.try_receive() {
+        let (pid, descriptor) = variable.split_once(':')?;
+        let own_pid = std::process::id().to_string();
+        if pid != own_pid {
+            return None;
+        }
+        Some(Self::receive(descriptor))
+    }
+
+    /// Reads the state from the channel whose descriptor has this number.
+    fn receive(descriptor: &str) -> io::Result<Self> {
+        let channel = inherit::channel(descriptor)?;
+        match channel.try_receive() {
             Received::Message(saved, descriptors) => {
                 Self::restore(saved, descriptors).ok_or_else(|| io::Error::other("a part of its state is missing"))
             }
             Received::Unreadable(reason) => Err(io::Error::other(format!("its state is unreadable: {reason}"))),
             Received::Nothing | Received::Closed => Err(io::Error::other("its state is missing")),
-        }))
+        }
     }
 
+    /// Undoes [`State::save`]. Returns `None` if the descriptor of the current program is missing.
     fn restore(saved: Saved, descriptors: Vec<OwnedFd>) -> Option<Self> {
+        let Saved { service, current, previous, worker, store, report, failures } = saved;
         let mut descriptors = descriptors.into_iter();
-        let current = Setup::restore(saved.current, descriptors.next()?);
-        let previous = saved.previous.and_then(|setup| Some(Setup::restore(setup, descriptors.next()?)));
-        let worker = saved.worker.and_then(|pid| {
-            let worker =
-                Worker::new(Pid::from_raw(pid)?, Channel::new(descriptors.next()?), Stage::Ready, Duration::ZERO);
-            Some(Worker { ready_at: Some(Duration::ZERO), ..worker })
-        });
-        let store = Store::assemble(saved.store, &mut descriptors);
-        let Saved { service, report, failures, .. } = saved;
+        let current = Setup::restore(current, &mut descriptors)?;
+        let previous = previous.and_then(|setup| Setup::restore(setup, &mut descriptors));
+        let worker = worker.and_then(|pid| restore_worker(pid, &mut descriptors));
+        let store = Store::assemble(store, &mut descriptors);
         Some(Self { service, current, previous, worker, store, report, failures })
     }
 }
