@@ -11,7 +11,7 @@ use postroad_host::system::{
 };
 use postroad_services::{ingress::HttpServer, media::port::MediaPort};
 
-/// What has connections to finish or to pass on.
+/// The parts of a worker that have connections to finish or to pass on.
 pub(super) struct Handover<'a> {
     pub(super) node: &'a NodeHandle,
     pub(super) requests: &'a HttpServer,
@@ -21,7 +21,8 @@ pub(super) struct Handover<'a> {
 }
 
 impl Handover<'_> {
-    /// Ends the process, unless the handover is deferred or a stop comes first. It returns the cause of such a stop.
+    /// Hands the connections over and exits the process. It returns in two cases: with the cause of a stop that has
+    /// interrupted the preparation, or with `None` if the handover is deferred and this worker goes on serving.
     pub(super) async fn run(mut self, orders: &mut Orders, force: bool) -> Option<&'static str> {
         tracing::info!(force, "handing over to a new worker");
         let stop = tokio::select! {
@@ -35,8 +36,9 @@ impl Handover<'_> {
             self.media.resume();
             return stop;
         }
-        // Applications wait from here on.
-        match self.node.detach(if force { Stragglers::Reset } else { Stragglers::Defer }).await {
+        let stragglers = if force { Stragglers::Reset } else { Stragglers::Defer };
+        // Applications wait from here until the next worker has taken their connections.
+        match self.node.detach(stragglers).await {
             Ok(detached) => {
                 let Detached { kept, reset } = deposit(self.node, detached).await;
                 logging::flush();
@@ -46,31 +48,34 @@ impl Handover<'_> {
                 self.requests.resume();
                 self.media.resume();
                 self.api.resume();
-                self.console.into_iter().for_each(ConsoleServer::resume);
+                if let Some(console) = self.console {
+                    console.resume();
+                }
                 worker::defer(reason);
                 None
             }
         }
     }
 
-    /// First what takes long while new clients are still served, then what makes them wait.
+    /// Does the slow work first, while new clients are still served. Then it pauses the servers, and new clients wait.
     async fn prepare(&mut self, force: bool) {
-        let long_requests = async {
+        let finish_requests = async {
             if !force {
                 self.requests.prepare_handover().await;
             }
         };
-        tokio::join!(self.node.prepare_handover(), long_requests);
+        tokio::join!(self.node.prepare_handover(), finish_requests);
         let console = self.console;
-        let pages = async {
+        let pause_console = async {
             if let Some(console) = console {
                 console.pause().await;
             }
         };
-        tokio::join!(self.requests.pause(), self.media.pause(), self.api.pause(), pages);
+        tokio::join!(self.requests.pause(), self.media.pause(), self.api.pause(), pause_console);
     }
 }
 
+/// Leaves the detached connections with the supervisor. Returns their counts, with all of them as reset if that fails.
 async fn deposit(node: &NodeHandle, Detached { kept, reset }: Detached) -> Detached {
     if let Err(error) = node.hand_over().await {
         tracing::error!(%error, "cannot leave the connections with the supervisor, so they are reset");
@@ -80,7 +85,8 @@ async fn deposit(node: &NodeHandle, Detached { kept, reset }: Detached) -> Detac
     Detached { kept, reset }
 }
 
-/// Ends a node whose start has failed late. What it has taken over by then goes to the worker that follows.
+/// Ends a node whose start has failed after its actors began to run. The connections that it has taken over from the
+/// last worker go back to the supervisor, for the next one.
 pub(super) async fn give_back(node: &NodeHandle) {
     if worker::is_replacement()
         && let Ok(detached) = node.detach(Stragglers::Reset).await

@@ -1,4 +1,5 @@
-//! `postroad node` without a verb. The command runs twice: once to become the supervisor, and once in each worker.
+//! `postroad node` without a verb, which runs the node. The process that the user starts becomes the supervisor, and
+//! the supervisor runs the same command again in each worker.
 
 use postroad_host::{
     config::Loaded,
@@ -19,18 +20,28 @@ use crate::{
 };
 
 pub(super) fn run(context: &Context) -> Result<(), Failure> {
-    let Some(launch) = worker::launch() else {
-        let plan = Plan::new()?;
-        let config = context.locate_node()?;
-        logging::start(&config.log)?;
-        owner::run_as(&config.node.data)?;
-        return plan.supervise(Some(config.node.data)).map(drop);
-    };
+    match worker::launch() {
+        None => become_supervisor(context),
+        Some(launch) => run_worker(context, launch),
+    }
+}
+
+/// Turns this process into the supervisor. It returns only with an error.
+fn become_supervisor(context: &Context) -> Result<(), Failure> {
+    let plan = Plan::new()?;
+    let config = context.locate_node()?;
+    logging::start(&config.log)?;
+    owner::run_as(&config.node.data)?;
+    plan.supervise(Some(config.node.data)).map(drop)
+}
+
+/// Reads the configuration, waits until the last worker has ended, and runs the node.
+fn run_worker(context: &Context, launch: &Launch) -> Result<(), Failure> {
     supervisor::enter_worker(launch)?;
     let loaded = context.load_config()?;
     logging::start(&loaded.config.log)?;
     if launch.is_candidate {
-        check(&loaded, launch)?;
+        check_candidate(&loaded, launch)?;
     }
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
@@ -39,14 +50,18 @@ pub(super) fn run(context: &Context) -> Result<(), Failure> {
     boot::run(&loaded)
 }
 
-/// Finds what would keep this worker from starting, while the old one still runs.
-fn check(loaded: &Loaded, launch: &Launch) -> Result<(), Failure> {
+/// Looks for errors that would keep this worker from starting. The old worker still runs, so an error costs nothing.
+fn check_candidate(loaded: &Loaded, launch: &Launch) -> Result<(), Failure> {
     let data = &loaded.config.node.data;
-    if let Some(running) = launch.data.as_ref().filter(|running| *running != data) {
+    if let Some(running) = &launch.data
+        && running != data
+    {
         let message =
             format!("node.data has changed from {} to {}, which takes a restart", running.display(), data.display());
         return Err(Failure::failed("CONFIG_INVALID", message));
     }
     config::start::check(loaded)?;
-    Databases::check_headers(&DataDirectory::open_unlocked(data)?).map_err(boot::stored)
+    // The old worker has the directory's lock, so only the headers of the files are read.
+    let directory = DataDirectory::open_unlocked(data)?;
+    Databases::check_headers(&directory).map_err(boot::stored)
 }

@@ -1,6 +1,9 @@
 //! Listeners and locks that outlast a worker, because the supervisor holds a copy of each.
 //!
-//! Copies share their options, among them `O_NONBLOCK`. The supervisor never changes any.
+//! Each has a key. A worker first tries to claim the descriptor that an earlier worker has left under that key. If
+//! there is none, it makes a new one and has the supervisor keep a copy.
+//!
+//! All copies of a descriptor share their options, such as `O_NONBLOCK`, so the supervisor never changes any.
 
 use std::{
     io,
@@ -12,7 +15,10 @@ use postroad_runtime::locks::lock;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::TcpListener;
 
-use super::{link::link, message::Note};
+use super::{
+    link::{Link, link},
+    message::Note,
+};
 
 /// How many connections may wait to be accepted, also while there is no worker. The system limits it by
 /// `net.core.somaxconn`.
@@ -21,25 +27,38 @@ pub(crate) const BACKLOG: i32 = 4_096;
 /// Stands for the network namespace of this process.
 pub(crate) const OWN_NAMESPACE: u64 = 0;
 
-/// The supervisor holds a descriptor as long as this lives. If this is dropped while the worker starts or leaves, the
-/// descriptor stays there for whoever asks for it next.
+/// A guard: the supervisor holds its copy of a descriptor for as long as this lives. If the guard is dropped while the
+/// worker starts or leaves, the supervisor goes on holding the copy for whoever claims it next.
 #[derive(Debug)]
 #[must_use = "the supervisor closes its copy when this is dropped"]
-pub struct Keeping(Option<(u64, String, OwnedFd)>);
+pub struct Keeping(Option<KeptDescriptor>);
+
+#[derive(Debug)]
+struct KeptDescriptor {
+    /// The number under which the supervisor holds its copy.
+    id: u64,
+    key: String,
+    /// The guard's own copy, which returns to the worker's unused descriptors when the guard is dropped.
+    descriptor: OwnedFd,
+}
 
 impl Keeping {
-    /// Keeps nothing.
+    /// A guard that keeps nothing.
     pub(crate) const NOTHING: Self = Self(None);
 
-    /// Leaves the descriptor open in both processes, in this one until it ends. Returns whether there is a supervisor.
+    /// Leaves the descriptor open in the supervisor, and in this process until it ends. Returns whether a supervisor
+    /// holds it.
     pub(crate) fn for_good(mut self) -> bool {
-        self.0.take().map(std::mem::forget).is_some()
+        let Some(kept) = self.0.take() else { return false };
+        std::mem::forget(kept);
+        true
     }
 }
 
 impl Drop for Keeping {
     fn drop(&mut self) {
-        let (Some((id, key, descriptor)), Some(link)) = (self.0.take(), link()) else { return };
+        let Some(KeptDescriptor { id, key, descriptor }) = self.0.take() else { return };
+        let Some(link) = link() else { return };
         let mut stock = lock(&link.stock);
         stock.unused.kept.insert(id, (key, descriptor));
         if stock.is_settled {
@@ -48,30 +67,37 @@ impl Drop for Keeping {
     }
 }
 
-/// Whether a descriptor that is dropped now stays open for the next worker.
+/// Whether a descriptor that is dropped at this moment stays open for the next worker.
 pub fn outlasts_this_worker() -> bool {
     link().is_some_and(|link| !lock(&link.stock).is_settled)
 }
 
-/// The descriptor of that key, if the supervisor has one that nothing uses.
+/// Takes the descriptor with this key, if the supervisor holds one that nothing in this worker uses.
 pub(crate) fn claim(key: &str) -> io::Result<Option<(OwnedFd, Keeping)>> {
     let Some(link) = link() else { return Ok(None) };
-    let kept = &mut lock(&link.stock).unused.kept;
-    let Some((&id, (_, descriptor))) = kept.iter().find(|(_, (known, _))| known == key) else { return Ok(None) };
+    let mut stock = lock(&link.stock);
+    let unused = &mut stock.unused.kept;
+    let found = unused.iter().find(|(_, (known, _))| known == key);
+    let Some((&id, (_, descriptor))) = found else { return Ok(None) };
+    // The copy is made first, so that the descriptor can still be claimed after an error.
     let copy = descriptor.try_clone()?;
-    Ok(kept.remove(&id).map(|(key, descriptor)| (copy, Keeping(Some((id, key, descriptor))))))
+    let Some((key, descriptor)) = unused.remove(&id) else { return Ok(None) };
+    let keeping = Keeping(Some(KeptDescriptor { id, key, descriptor }));
+    Ok(Some((copy, keeping)))
 }
 
-/// Has the supervisor hold a copy of a new descriptor.
+/// Sends the supervisor a copy of a new descriptor, to hold under this key.
 pub(crate) fn keep(key: &str, descriptor: BorrowedFd<'_>) -> io::Result<Keeping> {
     let Some(link) = link() else { return Ok(Keeping::NOTHING) };
-    let (copy, mut stock) = (descriptor.try_clone_to_owned()?, lock(&link.stock));
+    let copy = descriptor.try_clone_to_owned()?;
+    let mut stock = lock(&link.stock);
     stock.last_id += 1;
-    link.send(&Note::Keep { id: stock.last_id, key: key.to_owned() }, &[descriptor])?;
-    Ok(Keeping(Some((stock.last_id, key.to_owned(), copy))))
+    let id = stock.last_id;
+    link.send(&Note::Keep { id, key: key.to_owned() }, &[descriptor])?;
+    Ok(Keeping(Some(KeptDescriptor { id, key: key.to_owned(), descriptor: copy })))
 }
 
-/// The descriptor that an earlier worker had under this key, or else a new one.
+/// The descriptor that an earlier worker had under this key, or else a new one from `make`.
 pub fn descriptor(key: &str, make: impl Fn() -> io::Result<OwnedFd>) -> io::Result<(OwnedFd, Keeping)> {
     if let Some(found) = claim(key)? {
         return Ok(found);
@@ -81,30 +107,47 @@ pub fn descriptor(key: &str, make: impl Fn() -> io::Result<OwnedFd>) -> io::Resu
     Ok((made, keeping))
 }
 
-/// The same for a socket that is bound to an address in a network namespace.
+/// The socket that an earlier worker had on this address in this network namespace, or else a new one from `bind`.
 pub(crate) fn socket(
     protocol: &str,
     namespace: u64,
     address: SocketAddr,
     bind: impl Fn() -> io::Result<Socket>,
 ) -> io::Result<(Socket, Keeping)> {
-    let port = format!("{protocol} {namespace} {} ", address.port());
-    let (socket, keeping) = descriptor(&format!("{port}{address}"), || match (bind(), link()) {
-        // The port may be held by a socket that the supervisor has yet to close, or by one for an address that the
-        // configuration had before.
-        (Err(error), Some(link)) if error.kind() == io::ErrorKind::AddrInUse => {
-            let mut stock = lock(&link.stock);
-            let rivals = stock.unused.kept.iter().filter(|(_, (key, _))| key.starts_with(&port));
-            for id in rivals.map(|(id, _)| *id).collect::<Vec<_>>() {
-                link.close(&mut stock, id);
-            }
-            drop(stock);
-            link.sync();
-            bind().map(OwnedFd::from)
-        }
-        (bound, _) => bound.map(OwnedFd::from),
-    })?;
+    // The keys of all sockets on one port begin with this prefix, whatever their IP address.
+    let port_prefix = format!("{protocol} {namespace} {} ", address.port());
+    let key = format!("{port_prefix}{address}");
+    let (socket, keeping) = descriptor(&key, || bind_with_retry(&port_prefix, &bind).map(OwnedFd::from))?;
     Ok((socket.into(), keeping))
+}
+
+/// Binds a socket. If its port is in use, this closes the unused sockets on that port and tries once more.
+///
+/// The port may be held by a socket that the supervisor has yet to close, or by one for an address that the
+/// configuration had before.
+fn bind_with_retry(port_prefix: &str, bind: impl Fn() -> io::Result<Socket>) -> io::Result<Socket> {
+    let bound = bind();
+    let is_in_use = bound.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse);
+    if is_in_use && let Some(link) = link() {
+        close_unused_on_port(link, port_prefix);
+        link.sync();
+        return bind();
+    }
+    bound
+}
+
+/// Closes the unused sockets whose keys begin with `port_prefix`, here and in the supervisor.
+fn close_unused_on_port(link: &Link, port_prefix: &str) {
+    let mut stock = lock(&link.stock);
+    let mut on_port = Vec::new();
+    for (id, (key, _)) in &stock.unused.kept {
+        if key.starts_with(port_prefix) {
+            on_port.push(*id);
+        }
+    }
+    for id in on_port {
+        link.close(&mut stock, id);
+    }
 }
 
 /// Listens on a TCP address. It must be called within a tokio runtime.
@@ -117,12 +160,13 @@ pub fn tcp(address: SocketAddr) -> io::Result<(TcpListener, Keeping)> {
         socket.listen(BACKLOG)?;
         Ok(socket)
     })?;
-    // The last worker may have had a link on this address, whose connections are reset when they are closed.
+    // The last worker may have used this socket for a link, which sets `SO_LINGER` to zero. Accepted connections would
+    // inherit that, and be reset when they are closed.
     socket.set_linger(None)?;
     Ok((TcpListener::from_std(socket.into())?, keeping))
 }
 
-/// The UDP socket on an address; `bind` makes a new one.
+/// The UDP socket that an earlier worker had on this address, or else a new one from `bind`.
 pub fn udp(
     address: SocketAddr,
     bind: impl Fn(SocketAddr) -> io::Result<UdpSocket>,
