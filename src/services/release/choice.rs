@@ -1,5 +1,7 @@
-//! Which program the supervisor starts: the installed release, unless the host's own program has been replaced since
-//! by one that is no older.
+//! Chooses the program that the supervisor starts.
+//!
+//! The rule: a release that an update has installed comes before the host's own program. The host's own program wins if
+//! it has been replaced since that update, and is not older than the installed release.
 //!
 //! A release counts as installed only once it has been healthy. So a host that loses power in the middle of an update
 //! starts the program that it ran before.
@@ -28,12 +30,13 @@ pub struct Choice {
     pub program: PathBuf,
     /// Why it is this one, as a clause for `status`.
     pub reason: String,
-    /// Whether it is the change that is pending in `before`.
+    /// Whether this choice carries out the update that is pending in `before`.
     is_update: bool,
+    /// The stamp of the host's own program when the choice was made.
     host: Option<Stamp>,
-    /// Whether an installed release is passed over.
+    /// Whether the host's own program was chosen although a release is installed.
     overrides: bool,
-    /// What a rollback restores.
+    /// The record when the choice was made, which a rollback restores.
     before: Record,
 }
 
@@ -47,12 +50,29 @@ pub enum Ending {
     Failed(String),
 }
 
+impl Ending {
+    /// What the update that has asked for the reload is told.
+    fn into_outcome(self) -> Outcome {
+        match self {
+            Self::Healthy => Outcome::Done,
+            Self::Deferred(why) => Outcome::Failed(record::deferred(&why)),
+            Self::Failed(why) => {
+                let message = format!("the release did not start, so the node has kept its program: {why}");
+                let hint = "The node's log has the details. Remove the cause, and then: postroad update retry";
+                Outcome::Failed(Refusal::new(code::RELEASE_NOT_STARTING, message, hint))
+            }
+        }
+    }
+}
+
 const HOST_PROGRAM: &str = "it is the host's own program";
 
-/// The choice of a supervisor that starts. `host_program` is the file that it was started by.
+/// Chooses the program for a supervisor that starts. `host_program` is the path by which that was started.
+///
+/// An update that is still pending was interrupted, so it is recorded as deferred.
 pub fn for_start(data: &Path, host_program: &Path) -> Choice {
     let directory = Directory::within(data);
-    let choice = usual(&directory, host_program);
+    let choice = choose_without_update(&directory, host_program);
     if choice.before.pending.is_some() || choice.before.is_overridden != choice.overrides {
         let noted = Record::change(&directory, |record| {
             record.fail(record::deferred("it was stopped during the handover"));
@@ -65,12 +85,16 @@ pub fn for_start(data: &Path, host_program: &Path) -> Choice {
     choice
 }
 
-/// The choice for a reload, which [`settle`] must follow.
+/// Chooses the program for a reload: that of a pending update, if there is one. Call [`settle`] when the reload ends.
 pub fn for_reload(data: &Path, host_program: &Path) -> Choice {
     let directory = Directory::within(data);
-    let usual = usual(&directory, host_program);
+    let usual = choose_without_update(&directory, host_program);
     let Some(pending) = usual.before.pending.clone() else { return usual };
-    let begun = Record::change(&directory, |record| record.pending.iter_mut().for_each(|it| it.is_begun = true));
+    let begun = Record::change(&directory, |record| {
+        if let Some(pending) = &mut record.pending {
+            pending.is_begun = true;
+        }
+    });
     if let Err(error) = begun {
         tracing::error!(%error, directory = %directory.0.display(), "cannot record that an update has begun");
         return usual;
@@ -82,45 +106,50 @@ pub fn for_reload(data: &Path, host_program: &Path) -> Choice {
     Choice { program, reason, is_update: true, overrides: false, ..usual }
 }
 
-/// Records how the reload to `choice` has ended. A program that was healthy at first may still be reported as failed.
+/// Records how the reload to `choice` has ended. A program that was healthy at first may later be recorded as failed.
 ///
 /// # Errors
-/// Those of the disk. After a reboot the node then starts the program that it ran before.
+/// When the record cannot be read or written. After a reboot the node then starts the program that it ran before.
 pub fn settle(data: &Path, choice: &Choice, ending: Ending) -> io::Result<()> {
-    let (directory, before) = (Directory::within(data), &choice.before);
+    let directory = Directory::within(data);
     if !directory.0.exists() {
         return Ok(());
     }
-    Record::change(&directory, |record| {
-        let change = before.pending.clone().filter(|_| choice.is_update);
-        let outcome = match ending {
-            Ending::Healthy => Outcome::Done,
-            Ending::Deferred(why) => Outcome::Failed(record::deferred(&why)),
-            Ending::Failed(why) => {
-                let message = format!("the release did not start, so the node has kept its program: {why}");
-                let hint = "The node's log has the details. Remove the cause, and then: postroad update retry";
-                Outcome::Failed(Refusal::new(code::RELEASE_NOT_STARTING, message, hint))
-            }
-        };
-        let is_done = outcome == Outcome::Done;
-        record.is_overridden = if is_done { choice.overrides } else { before.is_overridden };
-        let Some(change) = change else { return };
-        (record.current, record.previous, record.host) = if is_done {
-            (Some(change.to), change.previous, choice.host)
-        } else {
-            (before.current.clone(), before.previous.clone(), before.host)
-        };
-        record.pending.take_if(|pending| pending.number == change.number);
-        record.last = Some((change.number, outcome));
-    })
+    Record::change(&directory, |record| record_outcome(record, choice, ending.into_outcome()))
+}
+
+/// Writes the outcome of a reload into the record. An update that is done becomes the installed release, and any other
+/// outcome restores what the record had before the choice.
+fn record_outcome(record: &mut Record, choice: &Choice, outcome: Outcome) {
+    let before = &choice.before;
+    let is_done = outcome == Outcome::Done;
+    record.is_overridden = if is_done { choice.overrides } else { before.is_overridden };
+    if !choice.is_update {
+        return;
+    }
+    let Some(update) = &before.pending else { return };
+    if is_done {
+        record.current = Some(update.to.clone());
+        record.previous.clone_from(&update.previous);
+        record.host = choice.host;
+    } else {
+        record.current.clone_from(&before.current);
+        record.previous.clone_from(&before.previous);
+        record.host = before.host;
+    }
+    // The worker may have asked for another update meanwhile, and that one stays pending.
+    if record.pending.as_ref().is_some_and(|pending| pending.number == update.number) {
+        record.pending = None;
+    }
+    record.last = Some((update.number, outcome));
 }
 
 fn installed_by_update(program: &Program) -> String {
     format!("an update has installed release {}", program.version)
 }
 
-/// The choice apart from an update that is under way.
-fn usual(directory: &Directory, host_program: &Path) -> Choice {
+/// Chooses between the installed release and the host's own program, and ignores a pending update.
+fn choose_without_update(directory: &Directory, host_program: &Path) -> Choice {
     let mut choice = Choice {
         program: host_program.to_owned(),
         reason: HOST_PROGRAM.to_owned(),
@@ -133,28 +162,35 @@ fn usual(directory: &Directory, host_program: &Path) -> Choice {
         Ok(record) => choice.before = record,
         Err(error) => choice.reason = format!("the record in {} is unreadable: {error}", directory.0.display()),
     }
-    let Some(current @ Program { archive: Some(id), version }) = &choice.before.current else { return choice };
-    let mut reason = installed_by_update(current);
-    if choice.host.is_some() && choice.host != choice.before.host {
-        // A host that has returned to its own program follows that, to whichever release.
-        let Some(objection) = (!choice.before.is_overridden).then(|| objection(host_program, version)).flatten() else {
+    let Some(installed) = &choice.before.current else { return choice };
+    let Some(id) = installed.archive else { return choice };
+    let version = &installed.version;
+    let mut reason = installed_by_update(installed);
+    let is_host_program_replaced = choice.host.is_some() && choice.host != choice.before.host;
+    if is_host_program_replaced {
+        // A host that has already returned to its own program stays with it, whichever release that is.
+        let objection =
+            if choice.before.is_overridden { None } else { objection_to_host_program(host_program, version) };
+        let Some(objection) = objection else {
             let reason = format!("the host's own program has changed since an update installed release {version}");
             return Choice { reason, overrides: true, ..choice };
         };
         reason = format!("{reason}, and {} {objection}", host_program.display());
     }
-    if program::prepared(directory, *id).is_none() {
+    if program::prepared(directory, id).is_none() {
         let reason = format!(
             "the program of release {version}, which an update installed, is missing, damaged or not executable"
         );
         return Choice { reason, overrides: true, ..choice };
     }
-    Choice { program: directory.program(*id), reason, ..choice }
+    Choice { program: directory.program(id), reason, ..choice }
 }
 
-/// Why a host's new program must not take the place of the installed release, as a predicate. A routine upgrade of the
-/// host's packages would otherwise undo an update, perhaps to a release that can no longer read the data.
-fn objection(host_program: &Path, installed: &str) -> Option<String> {
+/// Why the host's new program must not replace the installed release, in words that follow its path in a sentence.
+///
+/// An older program is refused, because a routine upgrade of the host's packages would otherwise undo an update. The
+/// older release might not even read the data.
+fn objection_to_host_program(host_program: &Path, installed: &str) -> Option<String> {
     match program::version_of(host_program) {
         Some(own) if ReleaseVersion::parse(&own) >= ReleaseVersion::parse(installed) => None,
         Some(own) => Some(format!("is the older release {own}")),
@@ -162,10 +198,15 @@ fn objection(host_program: &Path, installed: &str) -> Option<String> {
     }
 }
 
-/// The release that an update has installed below `data`, if it may know more than a program of version `own` does.
+/// The version of the release that an update has installed below `data`, if that differs from `own` and is not older.
+/// Such a release may know keys of the configuration that a program of version `own` does not.
 pub fn later_release(data: &Path, own: &str) -> Option<String> {
     let record = Record::read(&Directory::within(data)).ok()?;
-    let version = record.installed().and(record.current)?.version;
-    let is_later = version != own && ReleaseVersion::parse(&version)? >= ReleaseVersion::parse(own)?;
+    let is_in_use = record.installed().is_some();
+    let version = record.current?.version;
+    if !is_in_use || version == own {
+        return None;
+    }
+    let is_later = ReleaseVersion::parse(&version)? >= ReleaseVersion::parse(own)?;
     is_later.then_some(version)
 }
