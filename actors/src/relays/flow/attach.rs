@@ -1,11 +1,12 @@
 //! How a detached flow gets a new stream: the consumer opens one, and the target compares their positions.
 //!
-//! That the target keeps the flow for this very peer is its permission. It needs no grant and no relay's admission, which
-//! an open flow does not need either.
+//! An attach needs no grant and no admission by a relay, just as an open flow needs neither. It is permitted because
+//! the target keeps a detached flow for this very peer.
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use postroad_cluster::{
+    id::{LinkId, NodeId},
     limits::ATTACH_INQUIRY_INTERVAL,
     relays::{
         handover::{FlowIdentity, retry_pause},
@@ -30,13 +31,18 @@ use crate::{
 
 const GONE: &str = "the other end has lost the connection in a reload";
 
-/// A detached flow, which the other end can find from the moment at which this is made.
+/// A detached flow. The other end can find it from the moment at which this value is made.
+///
+/// It holds `None` if the flow has no tunnel of its own, and such a flow is reset at once.
 pub(super) struct Detached(Option<(Keeping, oneshot::Receiver<Attachment>)>);
 
 /// What the other end says of a flow.
 enum Answer {
+    /// The flow goes on, on this stream.
     Attached(Attachment),
+    /// The other end is not ready or was not reached, so it is worth asking again.
     NotYet,
+    /// The other end has no such flow, or disagrees on its position.
     Gone,
 }
 
@@ -45,7 +51,8 @@ impl Detached {
         Self(context.flows.kept.keep_detached(place, end))
     }
 
-    /// Waits for a new stream, as long as any flow waits for a path. The error says why the connection was reset.
+    /// Waits for a new stream, for at most the time that any flow may wait for a path. The error says why the
+    /// connection was reset.
     pub(super) async fn attached(
         self,
         context: &RelaysContext,
@@ -53,64 +60,83 @@ impl Detached {
     ) -> Result<(LocalEnd, Attachment), &'static str> {
         let (keeping, claimed) = self.0.ok_or("the other end has used one tunnel for two connections")?;
         let attaching = async {
-            if place.identity.consumer { request(context, place).await } else { accept(context, place, claimed).await }
+            if place.identity.consumer {
+                attach_as_consumer(context, place).await
+            } else {
+                attach_as_target(context, place, claimed).await
+            }
         };
         let attachment = tokio::select! {
             biased;
             attachment = attaching => attachment?,
             () = sleep(&*context.node.clock, context.flow_wait()) => return Err("the other end has not come back from a reload"),
         };
-        Ok((keeping.take().ok_or("this worker has left")?, attachment))
+        // If this worker has deposited the connection meanwhile, it belongs to the next one.
+        let end = keeping.take().ok_or("this worker has left")?;
+        Ok((end, attachment))
     }
 }
 
-/// The consumer's end: asks until the target is ready.
-async fn request(context: &RelaysContext, place: &FlowPlace) -> Result<Attachment, &'static str> {
+/// Asks the target to attach the flow, again and again until the target is ready.
+async fn attach_as_consumer(context: &RelaysContext, place: &FlowPlace) -> Result<Attachment, &'static str> {
     let began = context.node.now();
     loop {
-        match ask(context, place).await {
+        match ask_other_end(context, place).await {
             Answer::Attached(attachment) => return Ok(attachment),
             Answer::Gone => return Err(GONE),
-            Answer::NotYet => sleep(&*context.node.clock, retry_pause(context.node.now().duration_since(began))).await,
+            Answer::NotYet => {
+                let waited = context.node.now().duration_since(began);
+                sleep(&*context.node.clock, retry_pause(waited)).await;
+            }
         }
     }
 }
 
-/// The target's end: waits for the consumer, unless that has no such flow any more.
-async fn accept(
+/// Waits for the consumer's new stream, which [`answer`] sends through `claimed`, and confirms the attach on it.
+/// It gives up if the consumer has lost the flow.
+async fn attach_as_target(
     context: &RelaysContext,
     place: &FlowPlace,
     claimed: oneshot::Receiver<Attachment>,
 ) -> Result<Attachment, &'static str> {
-    let inquiring = async {
-        loop {
-            sleep(&*context.node.clock, ATTACH_INQUIRY_INTERVAL).await;
-            if !matches!(Box::pin(ask(context, place)).await, Answer::NotYet) {
-                return;
-            }
-        }
-    };
     let (mut stream, guard) = tokio::select! {
         biased;
         claimed = claimed => claimed.map_err(|_| "its two ends disagree after a reload on how much was sent")?,
-        () = inquiring => return Err(GONE),
+        () = wait_until_consumer_is_gone(context, place) => return Err(GONE),
     };
     let (send, _) = stream.halves().ok_or(GONE)?;
     send.write_all(&[ATTACHED]).await.map_err(|_| GONE)?;
     Ok((stream, guard))
 }
 
-/// Asks the other end once, as soon as a circuit to it serves.
-async fn ask(context: &RelaysContext, place: &FlowPlace) -> Answer {
-    let FlowIdentity { link, peer, consumer, tunnel: Some(tunnel), .. } = place.identity else { return Answer::Gone };
-    let mut guard = loop {
+/// Asks the consumer from time to time whether it still has the flow, and returns once it does not.
+async fn wait_until_consumer_is_gone(context: &RelaysContext, place: &FlowPlace) {
+    loop {
+        sleep(&*context.node.clock, ATTACH_INQUIRY_INTERVAL).await;
+        if !matches!(Box::pin(ask_other_end(context, place)).await, Answer::NotYet) {
+            return;
+        }
+    }
+}
+
+/// Waits until a circuit to `peer` can take a flow of `link`, and returns the guard for a stream on it.
+async fn wait_for_circuit(context: &RelaysContext, peer: NodeId, link: LinkId) -> StreamGuard {
+    loop {
         let changed = context.circuits.changed();
         if let Some((_, guard)) = context.choose_for_flow(peer, link, &BTreeSet::new()) {
-            break guard;
+            return guard;
         }
         changed.await;
-    };
-    let frame = codec::encode(&AttachFrame { tunnel, position: consumer.then(|| place.counters.position()) });
+    }
+}
+
+/// Asks the other end once, on a new stream. A consumer sends its position, and so asks for an attach. A target sends
+/// none, and so only asks whether the consumer still has the flow.
+async fn ask_other_end(context: &RelaysContext, place: &FlowPlace) -> Answer {
+    let FlowIdentity { link, peer, consumer, tunnel: Some(tunnel), .. } = place.identity else { return Answer::Gone };
+    let mut guard = wait_for_circuit(context, peer, link).await;
+    let position = if consumer { Some(place.counters.position()) } else { None };
+    let frame = codec::encode(&AttachFrame { tunnel, position });
     let circuit = Arc::clone(guard.circuit());
     let tie = |stream| context.circuits.tie(&mut guard, stream);
     let opened = Stream::open_if(&circuit.connection, &frame, std::future::pending(), tie).await;
@@ -122,31 +148,41 @@ async fn ask(context: &RelaysContext, place: &FlowPlace) -> Answer {
     }
     match receive.received_reset().await {
         Ok(Some(code)) if ResetCode::from_number(code.into_inner()).allows_retry() => Answer::NotYet,
-        // The circuit has ended. A target that had attached the flow has reset it, and says so at the next attempt.
+        // The circuit has ended. If the target had already attached the flow, it has reset the flow by this time, and
+        // the next attempt finds that out.
         Err(_) => Answer::NotYet,
         Ok(_) => Answer::Gone,
     }
 }
 
-/// Answers the other end of a detached flow.
+/// Answers the stream that the other end of a detached flow has opened in [`ask_other_end`].
+///
+/// Any answer but an attach is a reset: `NotConnected` means "not yet", and `PeerReset` means that the flow is gone.
 pub(super) fn answer(context: &RelaysContext, mut guard: StreamGuard, frame: AttachFrame, mut stream: Stream) {
-    let (peer, kept) = (guard.circuit().key.peer, &context.flows.kept);
+    let peer = guard.circuit().key.peer;
+    let kept = &context.flows.kept;
     if context.circuits.is_leaving() {
         return stream.end(ResetCode::NotConnected);
     }
-    // Before the look-up, since a flow is kept before it leaves its marked stream.
-    let may_come = context.circuits.of_peer(peer).iter().any(|circuit| circuit.is_detaching());
-    let absent = if may_come { ResetCode::NotConnected } else { ResetCode::PeerReset };
-    let Some(position) = frame.position else {
-        return stream.end(if kept.awaits((peer, true, frame.tunnel)) { ResetCode::NotConnected } else { absent });
+    // This check must come before the look-up in `kept`. A flow is entered there before its circuit stops counting it
+    // as detaching, so in this order one of the two finds it.
+    let is_detaching = context.circuits.of_peer(peer).iter().any(|circuit| circuit.is_detaching());
+    let code_if_missing = if is_detaching { ResetCode::NotConnected } else { ResetCode::PeerReset };
+    let Some(peer_position) = frame.position else {
+        // The peer is the target, and only asks whether this node still has the consumer's end.
+        let consumer_key = (peer, true, frame.tunnel);
+        let code = if kept.awaits(consumer_key) { ResetCode::NotConnected } else { code_if_missing };
+        return stream.end(code);
     };
-    match kept.claim((peer, false, frame.tunnel)) {
-        Some((own, attach)) if own.meets(position) => {
+    let target_key = (peer, false, frame.tunnel);
+    match kept.claim(target_key) {
+        Some((own_position, waiting_flow)) if own_position.meets(peer_position) => {
             guard.admit();
             // If the flow has just ended, the stream is dropped, which resets it.
-            let _ = attach.send((stream, guard));
+            let _ = waiting_flow.send((stream, guard));
         }
+        // The two ends disagree on how much was sent. Dropping the claim ends the flow at this end too.
         Some(_) => stream.end(ResetCode::PeerReset),
-        None => stream.end(absent),
+        None => stream.end(code_if_missing),
     }
 }

@@ -1,4 +1,8 @@
-//! How a worker detaches all its flows and passes them on.
+//! How a worker that leaves detaches all its flows and passes them on.
+//!
+//! On each circuit, a task runs an *exchange* with the other end ([`detaching`]). This file tells all exchanges how far
+//! to go, and waits for them: first until the peers agree, and then until the flows have left their streams. After that
+//! the worker either deposits the flows and exits, or stays and resumes them.
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
@@ -23,52 +27,86 @@ use crate::{
     relays::{RelaysContext, circuits::Circuit},
 };
 
-/// The kind of the parcels of flows.
+/// The kind under which the handover port keeps the parcels of flows.
 pub(super) const KIND: &str = "flow";
 
-/// Whether the other end reads the level that has brought handovers.
+/// Whether the other end of a circuit can detach flows. Releases that read only the first format level cannot.
 fn can_detach(circuit: &Circuit) -> bool {
     circuit.connection.level() > Level::FIRST
+}
+
+/// Whether a circuit's flows will not detach: its exchange has failed, and the circuit is still open. The flows of a
+/// closed circuit are worth waiting for, because they either end too or become ready by themselves.
+fn keeps_its_flows(departure: &Departure) -> bool {
+    departure.exchange.progress() == Progress::Unable && departure.circuit.connection.close_reason().is_none()
 }
 
 impl RelaysContext {
     /// How many flows a handover of this node would reset, because the release at their other end cannot detach them.
     pub fn flows_without_handover(&self) -> u64 {
-        let is_tied = |key: &CircuitKey| self.circuits.get(*key).is_some_and(|circuit| !can_detach(&circuit));
-        self.flows.by_circuit().into_iter().filter(|(key, _)| is_tied(key)).map(|(_, flows)| flows).sum()
+        let mut count = 0;
+        for (key, flows) in self.flows.by_circuit() {
+            if self.circuits.get(key).is_some_and(|circuit| !can_detach(&circuit)) {
+                count += flows;
+            }
+        }
+        count
     }
 
-    /// Brings every flow to a point from which another worker can go on. All peers agree before any flow stops, so one
-    /// that is unreachable defers the handover without a pause.
+    /// Brings every flow to a point from which another worker can go on. All peers must agree before any flow stops, so
+    /// an unreachable peer defers the handover without pausing the open flows.
     pub(in crate::relays) async fn detach_flows(&self, stragglers: Stragglers) -> Result<Detached, Deferred> {
         self.circuits.set_leaving(true);
-        let agreeing = || self.late_circuits(Wish::Hold, Progress::Holding);
-        if !self.within(DETACH_AGREE_TIMEOUT, || agreeing().is_empty()).await {
-            let late = agreeing();
-            if let (Some((peer, _)), Stragglers::Defer) = (late.first(), stragglers) {
-                let (peer, seconds) = (self.peer_name(*peer), DETACH_AGREE_TIMEOUT.as_secs());
-                return Err(Deferred(format!(
-                    "{peer} has connections with this node, and did not answer within {seconds} s"
-                )));
-            }
-            for (_, exchange) in late {
-                exchange.reach(Progress::Unable);
-            }
-        }
-        if !self.within(DETACH_TIMEOUT, || self.straggler().is_none()).await
-            && let (Some(peer), Stragglers::Defer) = (self.straggler(), stragglers)
-        {
-            let (peer, seconds) = (self.peer_name(peer), DETACH_TIMEOUT.as_secs());
-            return Err(Deferred(format!(
-                "a connection with {peer} was still opening, or still had bytes in flight, after {seconds} s"
-            )));
-        }
+        self.wait_for_peers_to_agree(stragglers).await?;
+        self.wait_for_flows_to_detach(stragglers).await?;
         let kept = self.flows.kept.sockets();
+        // Flows with both ends on this host are counted separately, and are all kept.
         let listed = lock(&self.flows.open).values().filter(|flow| flow.ending != Ending::Local).count() as u64;
         Ok(Detached { kept: kept + self.flows.local.count(), reset: listed.saturating_sub(kept) })
     }
 
-    /// This worker stays: flows open and attach again.
+    /// Asks every peer to open no more flows, and waits for the answers. A peer that is late defers the handover. With
+    /// [`Stragglers::Reset`], the handover goes on without that peer.
+    async fn wait_for_peers_to_agree(&self, stragglers: Stragglers) -> Result<(), Deferred> {
+        let have_all_agreed = || self.advance_exchanges(Wish::Hold, Progress::Holding).is_empty();
+        if self.poll_until(DETACH_AGREE_TIMEOUT, have_all_agreed).await {
+            return Ok(());
+        }
+        let late = self.advance_exchanges(Wish::Hold, Progress::Holding);
+        if stragglers == Stragglers::Defer
+            && let Some((peer, _)) = late.first()
+        {
+            let peer = self.peer_name(*peer);
+            let seconds = DETACH_AGREE_TIMEOUT.as_secs();
+            return Err(Deferred(format!(
+                "{peer} has connections with this node, and did not answer within {seconds} s"
+            )));
+        }
+        for (_, exchange) in late {
+            exchange.reach(Progress::Unable);
+        }
+        Ok(())
+    }
+
+    /// Has the flows leave their streams, and waits for that. A flow that is late defers the handover. With
+    /// [`Stragglers::Reset`], the handover goes on without that flow.
+    async fn wait_for_flows_to_detach(&self, stragglers: Stragglers) -> Result<(), Deferred> {
+        if self.poll_until(DETACH_TIMEOUT, || self.detach_and_find_straggler().is_none()).await {
+            return Ok(());
+        }
+        if let Some(peer) = self.detach_and_find_straggler()
+            && stragglers == Stragglers::Defer
+        {
+            let peer = self.peer_name(peer);
+            let seconds = DETACH_TIMEOUT.as_secs();
+            return Err(Deferred(format!(
+                "a connection with {peer} was still opening, or still had bytes in flight, after {seconds} s"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Ends all exchanges, because this worker stays. New flows may open again, and detached ones get new streams.
     pub(in crate::relays) fn resume_flows(&self) {
         for departure in std::mem::take(&mut *lock(&self.flows.departures)).into_values() {
             departure.exchange.wish(Wish::Stay);
@@ -76,22 +114,25 @@ impl RelaysContext {
         self.circuits.set_leaving(false);
     }
 
-    /// Deposits the flows that are ready, resets the others, and has peers close their circuits. A close from this end
-    /// would not be repeated if it were lost.
+    /// Deposits the flows that are ready, resets the others, and asks the peers to close their circuits. The peers
+    /// close them because this worker is about to exit, and could not repeat a close that was lost.
     pub(in crate::relays) async fn deposit_flows(&self) -> io::Result<()> {
         let parcels = self.flows.kept.pack(self.node.now());
-        let mut told = Vec::new();
+        let mut closing = Vec::new();
         for departure in lock(&self.flows.departures).values() {
             departure.exchange.wish(Wish::Leave);
-            told.extend((departure.exchange.progress() == Progress::Complete).then(|| Arc::clone(&departure.circuit)));
+            if departure.exchange.progress() == Progress::Complete {
+                closing.push(Arc::clone(&departure.circuit));
+            }
         }
         let deposited = if parcels.is_empty() { Ok(()) } else { self.node.handover.port.deposit(KIND, parcels) };
-        self.within(LEAVE_TIMEOUT, || told.iter().all(|circuit| circuit.connection.close_reason().is_some())).await;
+        let are_all_closed = || closing.iter().all(|circuit| circuit.connection.close_reason().is_some());
+        self.poll_until(LEAVE_TIMEOUT, are_all_closed).await;
         deposited
     }
 
-    /// Whether a condition holds within so long.
-    async fn within(&self, limit: Duration, is_met: impl Fn() -> bool) -> bool {
+    /// Checks a condition again and again, for at most `limit`. Returns whether it was met in time.
+    async fn poll_until(&self, limit: Duration, is_met: impl Fn() -> bool) -> bool {
         let until = self.node.now().saturating_add(limit);
         while !is_met() {
             if self.node.now() >= until {
@@ -102,23 +143,29 @@ impl RelaysContext {
         true
     }
 
-    /// Has every circuit's exchange go as far as `wish`, and returns those that are awaited and have not reached `wanted`.
-    fn late_circuits(&self, wish: Wish, wanted: Progress) -> Vec<(NodeId, Arc<Exchange>)> {
-        let (mut departures, now) = (lock(&self.flows.departures), self.node.now());
+    /// Tells the exchange of every circuit to go as far as `wish`, and begins one where there is none. Returns the
+    /// exchanges that have not reached `wanted` and are worth waiting for, each with its peer.
+    fn advance_exchanges(&self, wish: Wish, wanted: Progress) -> Vec<(NodeId, Arc<Exchange>)> {
+        let mut departures = lock(&self.flows.departures);
+        let now = self.node.now();
         for circuit in self.circuits.all() {
             self.begin_exchange(&mut departures, circuit);
         }
-        let is_late = |Departure { circuit, exchange, since }: &&Departure| {
+        let mut late = Vec::new();
+        for Departure { circuit, exchange, since } in departures.values() {
             exchange.wish(wish);
             let progress = exchange.progress();
+            // A silent peer without flows gets only a short time, since it may be down and has nothing to lose.
             let is_awaited =
                 progress > Progress::Asked || circuit.has_flows() || now.duration_since(*since) < DETACH_IDLE_TIMEOUT;
-            progress < wanted && is_awaited
-        };
-        departures.values().filter(is_late).map(|late| (late.circuit.key.peer, Arc::clone(&late.exchange))).collect()
+            if progress < wanted && is_awaited {
+                late.push((circuit.key.peer, Arc::clone(exchange)));
+            }
+        }
+        late
     }
 
-    /// Begins a circuit's exchange, unless it has one.
+    /// Begins a circuit's exchange, unless it has one. The exchange of an earlier circuit with the same key is ended.
     fn begin_exchange(&self, departures: &mut BTreeMap<CircuitKey, Departure>, circuit: Arc<Circuit>) {
         if departures.get(&circuit.key).is_some_and(|known| Arc::ptr_eq(&known.circuit, &circuit)) {
             return;
@@ -136,27 +183,34 @@ impl RelaysContext {
         }
     }
 
-    /// A peer with which a flow is not ready yet, although it could be.
-    fn straggler(&self) -> Option<NodeId> {
-        if let Some((peer, _)) = self.late_circuits(Wish::Detach, Progress::Complete).first() {
+    /// Tells every exchange to detach its flows. Returns the peer of an exchange or a flow that is not ready yet, but
+    /// may still become so.
+    fn detach_and_find_straggler(&self) -> Option<NodeId> {
+        if let Some((peer, _)) = self.advance_exchanges(Wish::Detach, Progress::Complete).first() {
             return Some(*peer);
         }
         let departures = lock(&self.flows.departures);
-        // The flows of a circuit that has ended either end too, or become ready by themselves.
-        let is_lost = |key: CircuitKey| {
-            departures.get(&key).is_some_and(|Departure { circuit, exchange, .. }| {
-                exchange.progress() == Progress::Unable && circuit.connection.close_reason().is_none()
-            })
-        };
         let open = lock(&self.flows.open);
-        let mut waited_for = open.iter().filter(|(number, flow)| {
-            flow.ending == Ending::Socket && !self.flows.kept.has(**number) && !flow.view.circuit.is_some_and(is_lost)
-        });
-        waited_for.next().map(|(_, flow)| flow.view.peer)
+        for (number, flow) in open.iter() {
+            // Only a flow with an application's socket is handed over here, and it is ready once it is kept.
+            if flow.ending != Ending::Socket || self.flows.kept.has(*number) {
+                continue;
+            }
+            let departure = flow.view.circuit.and_then(|key| departures.get(&key));
+            if !departure.is_some_and(keeps_its_flows) {
+                return Some(flow.view.peer);
+            }
+        }
+        None
     }
 
+    /// The name of a peer for messages, or its id if the snapshot does not have it.
     fn peer_name(&self, peer: NodeId) -> String {
-        let known = self.node.snapshot().and_then(|accepted| Some(accepted.content.peers.get(&peer)?.name.to_string()));
-        known.unwrap_or_else(|| if peer == self.node.me { self.node.name.to_string() } else { peer.to_string() })
+        if let Some(accepted) = self.node.snapshot()
+            && let Some(known) = accepted.content.peers.get(&peer)
+        {
+            return known.name.to_string();
+        }
+        if peer == self.node.me { self.node.name.to_string() } else { peer.to_string() }
     }
 }
