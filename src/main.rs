@@ -1,12 +1,15 @@
-//! The `postroad` program: parse the command line, run the command, print its result.
+//! The entry point of the `postroad` program. It prepares the process and calls [`postroad::cli::main`], which parses
+//! the command line, runs the command and prints its result. `src/lib.rs` has a map of the program.
 
-/// Every read needs a large buffer: the system's allocator returns its pages each time and requests them again, which
-/// was more than a tenth of what a transfer costs.
+/// The program uses mimalloc because every read needs a large buffer. The system's allocator returns the pages of each
+/// buffer to the kernel and requests them again, which makes up more than a tenth of the cost of a transfer.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// A static glibc would load the modules that `/etc/nsswitch.conf` names. They are built for the host's glibc, and may
-/// crash in ours. So every lookup that the program makes uses only `files` and `dns`, which are built in since 2.34.
+/// Restricts the program's lookups of names to `files` and `dns`, which glibc has built in since 2.34.
+///
+/// A static glibc would otherwise load the modules that `/etc/nsswitch.conf` names. Those are built for the host's
+/// glibc, and may crash in ours.
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
 #[allow(unsafe_code, reason = "no crate has this function of <nss.h>")]
 fn use_built_in_name_services() {
@@ -36,9 +39,13 @@ fn use_built_in_name_services() {
 fn main() -> std::process::ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     use_built_in_name_services();
-    // The first touch of a huge page clears 2 MiB, after the kernel has perhaps made room: packets waited for 150 ms
-    // and more where several came in a row. A kernel without huge pages refuses this, and then there is nothing to turn
-    // off.
+    // Huge pages are turned off because they delay packets. The first touch of one clears 2 MiB, and the kernel may
+    // have to make room first; several in a row can take 150 ms and more. The call fails only on a kernel without huge
+    // pages, where there is nothing to turn off.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
-    postroad_services::workload::run_beside_replica(std::env::args_os()).unwrap_or_else(postroad::cli::main)
+    // This program also runs as a replica's keeper and as its first process. Those bypass the command line.
+    if let Some(exit) = postroad_services::workload::run_beside_replica(std::env::args_os()) {
+        return exit;
+    }
+    postroad::cli::main()
 }

@@ -1,18 +1,21 @@
-//! HTTP requests that this node passes on to the replicas of workloads and the targets of links (AV-40 to AV-45).
+//! The HTTP ingress: it accepts requests, and passes them on to the replicas of workloads and the targets of links
+//! (AV-40 to AV-45).
+//!
+//! Start with `proxy`, which answers one request. [`HttpServer`] starts and stops the whole ingress.
 //!
 //! - `downstream` serves clients, `upstream` sends their requests to replicas, and `tls` has the certificates
-//! - `proxy` joins the two sides for one request, and `tunnel` does so after an upgrade
-//! - `gate` decides whether a workload gets a request, by its `host` and its `path`
-//! - `headers` tells the program about the client, and `access` writes the request's line in the log
-//! - `pages` has what visitors see while nothing serves
-//! - `read_ahead` bounds what waits for slow clients
+//! - `proxy` joins the two sides for one request, and `tunnel` joins them after an upgrade such as a WebSocket
+//! - `gate` decides whether a workload gets a request; `host` and `path` bring it into the form in which it is routed
+//! - `headers` tells the replica about the client, and `access` writes the request's line in the log
+//! - `pages` has the pages that visitors see while no replica serves
+//! - `read_ahead` limits how much of an answer is buffered for a slow client
 //! - `interim`, `spelling`, `http2_body`, `http2_frames` and `grpc` are the parts of HTTP that both sides use
 //!
-//! The actor `node/ingress` opens the ports and owns the tasks that accept. It and the tries of a request are in
-//! `postroad_actors::workload::routing`, where the simulation runs them too.
+//! The actor `node/ingress` opens the ports and owns the tasks that accept. That actor and the loop that tries replicas
+//! for a request are in `postroad_actors::workload::routing`, so that the simulation runs them too.
 //!
-//! The cluster has the addresses of requests, by the workload that gets them. Ports and files are this host's.
-//! An error in them does not stop the node, because its links and replicas matter more.
+//! The cluster's state says which workload gets which host names and paths. The ports and the files come from this
+//! host's configuration. An error in them does not stop the node, because its links and replicas matter more.
 
 mod access;
 mod downstream;
@@ -51,17 +54,18 @@ use self::{
     tls::certificates::{self, Follower},
 };
 
-/// For what is under way when a reload begins. New clients are served meanwhile, so only the reload waits.
+/// How long the connections that are open when a reload begins may go on. New clients are served meanwhile, so only the
+/// reload waits.
 const RELOAD_GRACE: Grace = Grace { streams: Duration::from_secs(5), requests: Duration::from_secs(30) };
 
-/// For what has begun since. New clients wait meanwhile.
+/// How long the connections that were accepted during [`RELOAD_GRACE`] may go on. It is short because new clients wait.
 const PAUSE_GRACE: Grace = Grace { streams: Duration::ZERO, requests: Duration::from_secs(5) };
 
-/// For what is under way when the node stops. New clients are refused meanwhile, and a restart keeps them out for
-/// longer.
+/// How long connections may go on when the node stops. New clients are refused meanwhile, so this time adds to the
+/// outage of a restart.
 const STOP_GRACE: Grace = Grace { streams: Duration::ZERO, requests: Duration::from_secs(10) };
 
-/// Checks what a start would find out.
+/// Checks the configuration of the ingress and the files that it names, without opening a port.
 ///
 /// # Errors
 /// When a certificate or a page is unusable, or both ports are the same.
@@ -74,7 +78,27 @@ pub fn check(config: &Http) -> Result<(), Failure> {
     certificates::check(config)
 }
 
-/// Accepts requests until it is stopped.
+/// The ports that the configuration asks for: first the one without TLS, then the one with it.
+fn configured_ports(config: &Http) -> Vec<Port> {
+    let mut ports = Vec::new();
+    if let Some(address) = config.listen {
+        ports.push(Port { address, has_tls: false });
+    }
+    if let Some(address) = config.listen_tls {
+        ports.push(Port { address, has_tls: true });
+    }
+    ports
+}
+
+/// The port to which clients are redirected for HTTPS.
+fn redirect_port(config: &Http) -> u16 {
+    if let Some(port) = config.redirect_port {
+        return port;
+    }
+    config.listen_tls.map_or(443, |address| address.port())
+}
+
+/// The ingress of a node. It accepts requests until it is stopped.
 pub struct HttpServer {
     node: Arc<NodeHandle>,
     ports: Arc<HttpPorts>,
@@ -83,36 +107,38 @@ pub struct HttpServer {
 }
 
 impl HttpServer {
-    /// Opens the ports that are configured, as soon as each can be.
+    /// Starts the ingress. Each configured port is opened in the background, as soon as it can be.
     pub fn start(config: &Http, node: &Arc<NodeHandle>) -> Self {
-        let plain = config.listen.map(|address| Port { address, has_tls: false });
-        let secure = config.listen_tls.map(|address| Port { address, has_tls: true });
-        let wanted: Vec<Port> = plain.into_iter().chain(secure).collect();
-        let needs_acme = secure.is_some() && config.certificates.is_none() && config.certificate.is_none();
-        let setup = || IngressSetup { listeners: wanted.iter().map(|port| port.address).collect(), needs_acme };
-        node.components().workload.routing.ingress_setup.get_or_init(setup);
+        let routing = &node.components().workload.routing;
+        let wanted = configured_ports(config);
+        let has_tls = config.listen_tls.is_some();
+        let needs_acme = has_tls && config.certificates.is_none() && config.certificate.is_none();
+        let addresses = wanted.iter().map(|port| port.address).collect();
+        routing.ingress_setup.get_or_init(|| IngressSetup { listeners: addresses, needs_acme });
         let certificates = Follower::new(config, node);
-        // A TLS port reports what is wrong with its certificates. Without one, they are a mistake in themselves.
-        let mistake = if secure.is_some() { None } else { certificates::check(config).err() };
+        // A TLS port reports problems with its certificates itself. Without such a port, they are checked here.
+        let mistake = if has_tls { None } else { certificates::check(config).err() };
         if let Some(failure) = &mistake {
             tracing::warn!(code = %failure.code, "{failure}");
         }
         let proxy = Arc::new(Proxy::new(config, node));
-        let tls_port = config.redirect_port.unwrap_or_else(|| config.listen_tls.map_or(443, |listen| listen.port()));
+        let tls_port = redirect_port(config);
         let policy = Arc::new(ClientPolicy::new(config.limits, config.trusted_proxies.clone(), tls_port, config.logs));
         let open = Arc::new(OpenConnections::new());
-        let listener = |port: &Port| {
-            HttpListener::new(*port, &config.proxy_protocol_from, &certificates.served, &proxy, &policy, &open)
-        };
-        let ports = Arc::new(HttpPorts { listeners: wanted.iter().map(listener).collect(), certificates });
-        let listeners = Listeners::new(&wanted, mistake.map(|failure| failure.message));
-        if let Err(reason) = node.components().workload.routing.start_ingress(listeners, ports.clone()) {
+        let balancers = &config.proxy_protocol_from;
+        let mut listeners = Vec::new();
+        for port in &wanted {
+            listeners.push(HttpListener::new(*port, balancers, &certificates.served, &proxy, &policy, &open));
+        }
+        let ports = Arc::new(HttpPorts { listeners, certificates });
+        let behavior = Listeners::new(&wanted, mistake.map(|failure| failure.message));
+        if let Err(reason) = routing.start_ingress(behavior, ports.clone()) {
             tracing::error!(reason, "the ingress did not start");
         }
         Self { node: Arc::clone(node), ports, open, proxy }
     }
 
-    /// Accepts nothing more, and lets requests end that are under way.
+    /// Closes the ports, and lets the requests that are under way end.
     pub async fn stop(&self) {
         self.node.components().workload.routing.stop_ingress();
         for listener in &self.ports.listeners {
@@ -122,7 +148,7 @@ impl HttpServer {
         self.proxy.close_idle();
     }
 
-    /// Lets the connections end that are open now, while new clients are still served.
+    /// Lets the connections that are open at this moment end, while new clients are still served.
     pub async fn prepare_handover(&self) {
         self.open.renew(RELOAD_GRACE).await;
     }

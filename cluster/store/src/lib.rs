@@ -1,18 +1,19 @@
-//! What a node stores: the disk port, and three redb databases on it that lose nothing that was acknowledged.
+//! What a node stores: three redb databases on the disk port. A crash loses no write that was acknowledged.
 //!
-//! | file            | holds                                                                             |
-//! |-----------------|-----------------------------------------------------------------------------------|
-//! | `disk.rs`       | the disk port                                                                     |
-//! | `error.rs`      | [`StoreError`]: what was tried, what was found, what to do                        |
-//! | `backend.rs`    | redb's storage on a file of the port, and the latch that closes a failed database |
-//! | `database.rs`   | creating, recognizing and opening a database file; transactions that cannot panic |
-//! | `queue.rs`      | the ordered queue of a database, committed in groups                              |
-//! | `log.rs`        | the Raft log and vote: `log.redb`                                                 |
-//! | `state.rs`      | the state machine's snapshot: `state.redb`                                        |
-//! | `node.rs`       | keys, certificates, accepted snapshots, promises, settings: `node.redb`           |
-//! | `time_floor.rs` | the time below which a node's clock never goes                                    |
+//! Start with [`Databases`], which opens all three. Every method is synchronous, and none holds a transaction when it
+//! returns.
 //!
-//! Every method is synchronous, and none holds a transaction when it returns.
+//! | file            | job                                                                              |
+//! |-----------------|----------------------------------------------------------------------------------|
+//! | `log.rs`        | `log.redb`: the Raft log and vote                                                |
+//! | `state.rs`      | `state.redb`: the snapshot of Raft's state machine                               |
+//! | `node.rs`       | `node.redb`: keys, certificates, accepted snapshots, promises and settings       |
+//! | `time_floor.rs` | the time below which a node's clock never goes                                   |
+//! | `queue.rs`      | queues the writes of a database, and commits them in groups                      |
+//! | `database.rs`   | creates, recognizes and opens a database file, and runs its transactions         |
+//! | `backend.rs`    | puts redb on a file of the port, and closes a database after its first failure   |
+//! | `disk.rs`       | the disk port                                                                    |
+//! | `error.rs`      | [`StoreError`], which says what was tried, what was found and what to do         |
 
 mod backend;
 mod database;
@@ -52,37 +53,42 @@ impl Databases {
     /// that, the next call starts over.
     ///
     /// # Errors
-    /// [`StoreError::Missing`] if `node.redb` is there and another file is not: a node that starts with an empty log
-    /// beside its old identity has forgotten its vote, and could give a second one. [`StoreError::Foreign`],
-    /// [`StoreError::Corrupt`] and [`StoreError::Disk`] name the file. No file is changed then, except that one of them
-    /// may have been repaired after a crash.
+    /// [`StoreError::Missing`] if `node.redb` is there and another file is not. A node that started with its old
+    /// identity and an empty log would have forgotten its vote, and could vote twice.
+    ///
+    /// [`StoreError::Foreign`], [`StoreError::Corrupt`] and [`StoreError::Disk`] name the file. No file is changed
+    /// then, except that one of them may have been repaired after a crash.
     pub fn open(disk: &dyn Disk, writing: WriteMode) -> Result<Self, StoreError> {
         Self::open_reading(disk, writing, Level::NEWEST)
     }
 
-    /// The same for a program that reads the format levels up to `reads`.
+    /// Like [`Databases::open`], for a program that reads the format levels up to `reads`.
     ///
     /// # Errors
     /// Also [`StoreError::Newer`], before any file is opened as a database.
     pub fn open_reading(disk: &dyn Disk, writing: WriteMode, reads: Level) -> Result<Self, StoreError> {
         // `node.redb` is created last, so that its presence means that all three are complete.
-        let new = !database::is_made(disk, database::Kind::Node, reads)?;
-        if !new {
+        let is_new = !database::is_made(disk, database::Kind::Node, reads)?;
+        if !is_new {
+            // Only the error matters: it refuses the state of a later release before the log is opened.
             database::is_made(disk, database::Kind::State, reads)?;
         }
         Ok(Self {
-            log: LogStore::open(disk, writing, new)?,
-            state: StateStore::open(disk, writing, new)?,
-            node: NodeStore::open(disk, writing, new)?,
+            log: LogStore::open(disk, writing, is_new)?,
+            state: StateStore::open(disk, writing, is_new)?,
+            node: NodeStore::open(disk, writing, is_new)?,
         })
     }
 
-    /// Whether this program reads the files of `disk`, by their headers alone. Another process may have them open.
+    /// Checks that this program can read the files of `disk`. It reads only their headers, so another process may have
+    /// them open.
     ///
     /// # Errors
     /// [`StoreError::Newer`], [`StoreError::Foreign`] and the failures of the disk.
     pub fn check_headers(disk: &dyn Disk) -> Result<(), StoreError> {
-        let kinds = [database::Kind::Node, database::Kind::State, database::Kind::Log];
-        kinds.into_iter().try_for_each(|kind| database::is_made(disk, kind, Level::NEWEST).map(drop))
+        for kind in [database::Kind::Node, database::Kind::State, database::Kind::Log] {
+            database::is_made(disk, kind, Level::NEWEST)?;
+        }
+        Ok(())
     }
 }
