@@ -1,8 +1,9 @@
-//! The actors of a node, in one tree of supervisors.
+//! The actors of a node. Each runs a behavior of `postroad-cluster`, and performs its effects through [`ports`].
+//! [`postroad_runtime`] says how an actor works.
 //!
-//! [`postroad_runtime`] says how an actor works. Actors start from top to bottom, and stop in the opposite order. One
-//! that fails is restarted alone. An entry that ends with `/` is a supervisor, and the path of an actor names its
-//! supervisors, as in `node/links/link-1`. Every control node is also a relay.
+//! Start with [`start`], which makes the tree below. Its actors start from top to bottom, and stop in the opposite
+//! order. An actor that fails is restarted alone. An entry that ends with `/` is a supervisor, and the path of an actor
+//! names its supervisors, as in `node/links/link-1`. Every control node is also a relay.
 //!
 //! ```text
 //! actor               runs on         job
@@ -49,13 +50,14 @@
 //! ```
 //!
 //! The actors that run only on control nodes do their job on the leader, and are idle on the others. A node is
-//! protected by the key `relay.protected`, and has an engine by `workload.engine`.
+//! "protected" if its configuration sets `relay.protected`, and has a container engine if it sets `workload.engine`.
 //!
 //! [`start`] makes the tree down to `self`, in the order of the capabilities in [`components`]. The program then adds
 //! `dns` and `ingress`. The children of the inner supervisors come and go with the node's snapshot.
 //!
-//! Each capability has a context of its own around the node's ([`context`]). [`setup`] creates a node, and
-//! [`recovery`] helps where it cannot go on.
+//! Each capability has a module of its name, such as [`relays`] or [`workload`]. What all actors of a node share is in
+//! [`context`]. [`setup`] creates a cluster or joins one, and [`recovery`] brings one back after it has lost control
+//! nodes.
 
 mod addresses;
 mod agreement;

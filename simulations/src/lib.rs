@@ -1,9 +1,11 @@
-//! Whole clusters in one deterministic world: simulated clocks, networks and disks under the real actors, transport,
-//! Raft and store.
+//! Runs whole clusters in one deterministic *world*. The actors, transport, Raft and store are the real ones, and the
+//! clocks, networks and disks below them are simulated. A seed decides every fault, so each run can be repeated.
+//!
+//! Start with `run.rs`: it builds a world from a scenario, and judges it by the properties in `checks.rs`.
 //!
 //! | file              | what                                                                      |
 //! |-------------------|---------------------------------------------------------------------------|
-//! | `world.rs`        | hosts and the nodes on them: started, crashed, started again              |
+//! | `world.rs`        | starts, crashes and restarts hosts and the nodes on them                  |
 //! | `network.rs`      | conditions between hosts, UDP and TCP over them, and limited processors   |
 //! | `probe.rs`        | probes of servers                                                         |
 //! | `alert.rs`        | notices of problems                                                       |
@@ -17,16 +19,17 @@
 //! | `deploys.rs`      | the workloads of a random world, and their updates                        |
 //! | `owners.rs`       | the workload with data, its moves and its promotions                      |
 //! | `orders.rs`       | certificates by ACME, from an authority that fails                        |
+//! | `lanes.rs`        | an observer at a relay that reads its lanes, and tampers with them        |
 //! | `traffic.rs`      | flows with verified content                                               |
 //! | `visitors.rs`     | HTTP requests through the ingress                                         |
-//! | `checks.rs`       | the properties of every world, one in each file                           |
-//! | `run.rs`          | one world from its scenario to its report, in a thread of its own         |
+//! | `checks.rs`       | the properties that must hold in every world, one in each file below it   |
+//! | `run.rs`          | runs one world from its scenario to its report, in a thread of its own    |
 //! | `balancer.rs`     | a world of its own: database balancers over nodes that fail over          |
 //! | `growth.rs`       | a world of its own: a fleet that grows, and loses its control nodes       |
-//! | `mesh.rs`         | a mesh of many servers that probe each other, without the rest of a node    |
+//! | `mesh.rs`         | a mesh of many servers that probe each other, without the rest of a node  |
 //! | `lease.rs`        | the lease of one workload among voters, nodes and keepers                 |
 //! | `scale.rs`        | a fleet of any size, and what its traffic, changes and failures cost      |
-//! | `sweep.rs`        | many seeds, one world on each processor                                   |
+//! | `sweep.rs`        | runs many seeds, one world on each processor                              |
 //! | `shrink.rs`       | shrinks a failing scenario                                                |
 //! | `event_log.rs`    | what happened, line by line                                               |
 //! | `report.rs`       | the outcome of a run, for people                                          |

@@ -1,5 +1,5 @@
-//! The deterministic simulation on the command line: one seed, many seeds, a seed replayed, a seed compared with
-//! itself.
+//! The command line of the simulation. It runs one seed or many, replays a seed line by line, and checks that a seed
+//! repeats. `simulations/src/lib.rs` has a map of the code.
 
 use std::{
     fmt, fs,

@@ -1,15 +1,19 @@
-//! The JSON types and the endpoints that a node and its clients share. Nothing here touches a socket, a file or a clock.
+//! The JSON types and the endpoints that a node and its clients share. Nothing here touches a socket, a file or a
+//! clock.
+//!
+//! Start with [`endpoint`]. The node's handlers and the commands both name its constants, so the compiler checks that
+//! the two sides agree.
 //!
 //! | what | where |
 //! |---|---|
 //! | every route, with the types of its request and its answer | [`endpoint`] |
-//! | a request for one of them | [`request`], [`query`] |
-//! | the result of a request, and how an answer holds it | [`Output`], [`Failure`], [`envelope`] |
-//! | requests, lists and single items | [`types`] |
+//! | how a request for a route is built | [`request`], [`query`] |
+//! | the result of a request, and how the body of an answer holds it | [`Output`], [`Failure`], [`envelope`] |
+//! | the JSON of requests, lists and single items | [`types`] |
 //! | what a node reports of each capability | [`status`] |
-//! | the pages of the console that commands read | [`page`] |
-//! | the names of earlier releases, and the answers of later ones | [`compat`] |
-//! | times and numbers in sentences | [`mod@format`] |
+//! | the pages of the console that commands also read | [`page`] |
+//! | how clients of earlier releases are served, and nodes of other releases are read | [`compat`] |
+//! | how times and numbers are written for people | [`mod@format`] |
 
 pub use self::{
     failure::Failure,

@@ -1,17 +1,19 @@
-//! The parts of the program that carry bytes, probe servers or run programs. No module imports another,
-//! except that all may use the handover port.
+//! The parts of the program that carry bytes, probe servers or run programs on the real host. Many of them implement a
+//! port of `postroad-actors`, which the simulation implements a second time.
+//!
+//! Start with any module. None imports another, except that all may use [`handover`].
 //!
 //! | what | where |
 //! |---|---|
-//! | the connections that one worker leaves to the next | [`handover`] |
+//! | the handover port, which passes connections from one worker to the next | [`handover`] |
 //! | the database balancer | [`balancer`] |
 //! | the media balancer | [`media`] |
-//! | probes of servers, and their routes over DNS | [`health`] |
-//! | replicas of workloads, and the keeper beside each | [`workload`] |
+//! | probes of servers, and DNS answers that name the reachable ones | [`health`] |
+//! | replicas of workloads, and the keeper that stops each by its deadline | [`workload`] |
 //! | HTTP requests that go to replicas of workloads | [`ingress`] |
-//! | what a relay has left of CPU, memory and file descriptors | [`resources`] |
+//! | how much CPU, memory and file descriptors a node has left | [`resources`] |
 //! | the delivery of alerts | [`alert`] |
-//! | signed releases, and which program a node runs | [`release`] |
+//! | signed releases, and the choice of the program that a node runs | [`release`] |
 
 pub mod alert;
 pub mod balancer;
@@ -23,5 +25,5 @@ pub mod release;
 pub mod resources;
 pub mod workload;
 
-// It is a crate of its own, so that it alone is fully optimized.
+// The ingress is a crate of its own, so that a release build can optimize it for speed and this crate for size.
 pub use postroad_ingress as ingress;

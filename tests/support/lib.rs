@@ -1,14 +1,16 @@
-//! What the tests and benches of the program share: test beds, other programs to test against, and waiting.
+//! What the tests and benches of the program share: test beds, other programs to test against, and helpers that wait.
+//!
+//! A *bed* sets up what a test runs against. Start with [`hosts::Hosts`], which runs the real program as a cluster.
 //!
 //! | bed | what it has |
 //! |---|---|
 //! | [`hosts::Hosts`] | real nodes, on loopback or each in a network of its own |
-//! | [`site::IngressSite`] | such a node, whose HTTP ingress leads to its own replicas |
-//! | [`acme::AcmeSite`] | such nodes, which order certificates from an ACME authority |
-//! | [`narrow::NarrowFleet`] | such nodes behind a router with a small MTU |
-//! | [`tour::Tour`] | such nodes with a little of everything, for the contract |
-//! | [`engines::EngineBed`] | such nodes, each on a host with a container engine and a power switch |
-//! | [`data_hosts::DataHosts`] | that bed without engines, where each host has its own `/srv` |
+//! | [`site::IngressSite`] | one real node, whose HTTP ingress leads to its own replicas |
+//! | [`acme::AcmeSite`] | real nodes that order certificates from an ACME authority |
+//! | [`narrow::NarrowFleet`] | real nodes behind a router with a small MTU |
+//! | [`tour::Tour`] | real nodes with a little of every capability, for the tests of the contract |
+//! | [`engines::EngineBed`] | real nodes, each on a host with a container engine and a power switch |
+//! | [`data_hosts::DataHosts`] | the same hosts without engines, where each host has its own `/srv` |
 //! | [`demo::DemoFleet`] | the cluster that `postroad demo` runs |
 //! | [`systemd::Systemd`] | one host with a real systemd |
 //! | [`datacenter::Datacenter`] | empty servers with sshd, systemd and Docker, and a laptop |

@@ -1,4 +1,5 @@
-//! Actors around the behaviors of `postroad-core`: bounded mailboxes, supervisors, journals, and inspection.
+//! Runs the behaviors of `postroad-core` as actors, with bounded mailboxes, supervisors and journals. This crate knows
+//! nothing of Postroad.
 //!
 //! ```text
 //! event ─▶ mailbox ─▶ behavior ─▶ effects ─▶ handler ─▶ the world
@@ -7,21 +8,22 @@
 //!                                 state      as events
 //! ```
 //!
-//! You write a behavior and its [`EffectHandler`](actor::EffectHandler). A supervisor recreates both for each
-//! incarnation of the actor; its path, mailbox, journal and handles outlive that.
+//! You write a behavior and its [`EffectHandler`](actor::EffectHandler). A supervisor makes both anew each time it
+//! restarts the actor. The actor's path, mailbox, journal and handles stay the same.
 //!
-//! - [`supervisor`]: [`ActorTree`](supervisor::ActorTree) starts a tree of actors, [`ChildSpec`](supervisor::ChildSpec)
-//!   says how a child is made, and when it is started again
-//! - [`actor`]: the loop around a behavior
-//! - [`handle`]: what others hold of an actor, to send events, ask, set timers and run tasks
-//! - [`registry`]: the actors of a tree by path
-//! - `erased`: events, states and journals of any behavior, so that the loop is compiled once
-//! - [`mailbox`], [`journal`]: what waits for an actor, and what it went through
-//! - [`inspect`], [`clock_offset`]: the same for people to look at, with wall times
+//! Start with [`actor`], or run `cargo run -p postroad-runtime --example counter`. It shows an actor that fails, is
+//! restarted, and is replayed.
+//!
+//! - [`actor`]: the loop that takes an event, runs the behavior and passes its effects to the handler
+//! - [`supervisor`]: [`ActorTree`](supervisor::ActorTree) starts a tree of actors, and
+//!   [`ChildSpec`](supervisor::ChildSpec) says how a child is made and when it is restarted
+//! - [`handle`]: how other code sends an actor events, awaits its replies, and sets timers and runs tasks for it
+//! - [`registry`]: finds the actors of a tree by their paths
+//! - [`mailbox`], [`journal`]: the events that wait for an actor, and the last ones that it has handled
+//! - [`inspect`], [`clock_offset`]: views of an actor's state and journal for people, with times of the wall clock
+//! - `erased`: events, states and journals without their behavior's type, so that the loop is compiled only once
 //! - [`testing`]: a clock and random bits for tests and examples
-//! - [`locks`]: locks of plain data
-//!
-//! `cargo run -p postroad-runtime --example counter` shows an actor that fails, is restarted, and is replayed.
+//! - [`locks`]: locks around plain data, which ignore poisoning
 
 pub mod actor;
 pub mod clock_offset;

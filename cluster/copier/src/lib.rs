@@ -1,7 +1,16 @@
 //! Copies the files of a running program to another host, as they were at one moment.
 //!
-//! Each host keeps an *index* of what its files hold. The owner walks its files, reads those whose stamp it cannot
-//! trust, and sends *operations* that bring the standby's index and files to its own. [`Site`] has every call.
+//! The *owner* is the host whose program writes the files, and a *standby* is a host that keeps a copy of them. Each
+//! keeps an *index* of what its files hold. The owner walks its files, and reads those whose metadata does not prove
+//! them unchanged. It then sends *operations* that make the standby's index and files equal to its own.
+//!
+//! Start with [`Site`], which is one workload's data on one host. Its methods send and receive copies.
+//!
+//! - `send`, `passes`, `scan`: the owner's side, which reads the files until they are those of one moment
+//! - `receive`, `journal`, `writer`: the standby's side, where a power cut leaves either the old copy or the new one
+//! - `operation`, `wire`: what travels between the two
+//! - `record`, `index`: what a host stores beside the data
+//! - [`files`], [`ports`]: the ports for files and threads
 #![doc(hidden)]
 
 mod changes;

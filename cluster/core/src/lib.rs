@@ -1,5 +1,5 @@
-//! Decisions as plain data: behaviors that take events and return effects, and all that it takes to run, record and
-//! replay them. No async, no clock, no socket.
+//! Defines what a *behavior* is: a plain struct that takes an event and returns effects. This crate also has what is
+//! needed to record and replay behaviors. It knows nothing of Postroad, and uses no clock, socket or async runtime.
 //!
 //! ```text
 //!          time, random bits
@@ -11,16 +11,18 @@
 //!             new state
 //! ```
 //!
-//! - [`behavior`]: the trait, and what the world gives each turn
-//! - [`time`]: times, and the ports for clocks and randomness
-//! - [`recording`]: a state and the turns after it, to be played again
-//! - [`codec`], [`level`]: messages and recordings as bytes, and the format level of those
-//! - [`supervision`]: a behavior that decides who is started again after a failure, and when
-//! - [`retry`]: how long to wait before the next attempt
-//! - [`trace`], [`context`]: the number that a request carries, and the one that this thread works for
-//! - [`limits`]: every bound, with its reason
+//! Start with [`behavior`], or run `cargo run -p postroad-core --example lamp`. The crate `postroad-runtime` runs
+//! behaviors as actors.
 //!
-//! `postroad-runtime` runs behaviors as actors. `cargo run -p postroad-core --example lamp` shows one without it.
+//! - [`behavior`]: the trait, and the *turn*, which is the time and the random number that come with an event
+//! - [`time`]: types for times, and the ports for clocks and randomness
+//! - [`recording`]: a state and the events after it, which can be replayed
+//! - [`codec`], [`level`]: how messages and recordings become bytes, and the format level of those bytes
+//! - [`supervision`]: a behavior that decides which actors are restarted after a failure, and when
+//! - [`retry`]: how long to wait before the next attempt
+//! - [`trace`]: the number that identifies a request across actors and machines
+//! - [`context`]: the trace and the actor that the current thread works for
+//! - [`limits`]: the bounds of mailboxes, journals, messages and restarts, each with its reason
 
 pub mod behavior;
 pub mod codec;

@@ -1,23 +1,27 @@
-//! The control nodes' Raft group over the state machine and the store. Only this crate uses openraft, and its interface
-//! does not show it.
+//! The Raft group of the control nodes. It replicates commands, applies them to the state of `postroad-cluster`, and
+//! keeps its log in `postroad-store`. Only this crate uses openraft, and no other crate has to name that library's
+//! types.
 //!
-//! | file               | what lives there                                                                      |
-//! |--------------------|---------------------------------------------------------------------------------------|
-//! | `consensus.rs`     | [`Consensus`], one member of the group: propose, read, transfer, shut down            |
-//! | `consensus/`       | `incoming.rs` other members' requests, `change.rs` membership, `status.rs` the status |
-//! | `options.rs`       | what a member needs, with the ports [`RaftTransport`] and [`Observer`]                |
-//! | `cause.rs`         | why a term began                                                                      |
-//! | `quorum.rs`        | which change of the members is refused, and why: pure                                 |
-//! | `error.rs`         | every error, with its code                                                            |
-//! | `log.rs`           | the log and the vote on the store                                                     |
-//! | `state_machine.rs` | the agreed state in memory, its snapshots on the store                                |
-//! | `network.rs`       | requests to other members, over the transport                                         |
-//! | `reassembly.rs`    | a snapshot that arrives in chunks                                                     |
-//! | `recovery.rs`      | one member goes on alone, when the others are lost for good                           |
-//! | `types.rs`         | the library's types and their conversion to and from ours                             |
-//! | `runtime.rs`       | tasks, timers and random numbers, the same in production and simulation               |
-//! | `watch.rs`         | a value that others wait on, waking in order                                          |
-//! | `mutation.rs`      | deliberate faults for tests                                                           |
+//! Start with [`Consensus`], which is one member of the group.
+//!
+//! | file               | job                                                                                     |
+//! |--------------------|-----------------------------------------------------------------------------------------|
+//! | `consensus.rs`     | proposes commands, reads the state, transfers leadership and shuts the member down      |
+//! | `consensus/`       | answers other members, changes the membership, catches up, and reports the status       |
+//! | `options.rs`       | what a member needs to start, with the ports [`RaftTransport`] and [`Observer`]         |
+//! | `cause.rs`         | why a term began                                                                        |
+//! | `quorum.rs`        | decides which changes of the membership are refused                                     |
+//! | `error.rs`         | every error, with its code                                                              |
+//! | `level.rs`         | checks that this release reads the format level of what is stored                       |
+//! | `log.rs`           | keeps the log and the vote in the store                                                 |
+//! | `state_machine.rs` | keeps the agreed state in memory, and its snapshots in the store                        |
+//! | `network.rs`       | sends requests to other members                                                         |
+//! | `reassembly.rs`    | puts together a snapshot that arrives in chunks                                         |
+//! | `recovery.rs`      | lets one member go on alone when the others are lost for good                           |
+//! | `types.rs`         | converts between openraft's types and ours                                              |
+//! | `runtime.rs`       | gives openraft tasks, timers and random numbers, the same in production and simulation  |
+//! | `watch.rs`         | a value that tasks wait on, and that wakes them in a repeatable order                   |
+//! | `mutation.rs`      | deliberate faults, which tests must find                                                |
 
 mod cause;
 mod consensus;

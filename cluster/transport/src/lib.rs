@@ -1,4 +1,23 @@
-//! The connections between nodes: the network port, quinn and rustls.
+//! The connections between nodes: QUIC by quinn and TLS by rustls, on top of the network port. This crate moves packets
+//! and bytes. Which relay or circuit takes them is decided in `postroad_cluster::relays`.
+//!
+//! Start with [`endpoint`], which dials and accepts connections, and with [`flow`], which carries an application's
+//! connection. `ARCHITECTURE.md` explains sessions, circuits, flows and lanes.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`network`] | the network port: UDP and TCP sockets |
+//! | [`endpoint`], [`connection`], [`tls`] | QUIC connections to peers whose certificates are verified |
+//! | [`join`] | gets a new host its first certificate |
+//! | [`node_socket`] | a node's outbound socket, which sends the packets of each circuit through its current relay |
+//! | [`switch`] | a relay's socket, which forwards those packets by their token |
+//! | [`packet`] | the header in front of each such packet |
+//! | [`congestion`], [`resend_buffer`] | a circuit's rate, and the packets that it sends again after a silence |
+//! | [`tcp_fallback`] | carries the same packets over TCP where UDP is blocked |
+//! | [`flow`] | copies between an application's TCP connection and a stream of a circuit |
+//! | [`lane`] | carries a flow's bulk data over TCP |
+//! | [`splice`] | copies between two TCP connections |
+//! | [`proxy_header`], [`refusal`] | read a client's PROXY header, and send a client an error in its own protocol |
 
 mod address;
 pub mod congestion;

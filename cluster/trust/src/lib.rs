@@ -1,16 +1,19 @@
-//! Keys, certificates, signatures and tokens. This is the only crate that creates a `Verified<T>`.
+//! Keys, certificates, signatures and tokens: how a node proves who it is, and checks what others send.
+//!
+//! Only this crate may create a `Verified<T>`, so a behavior that gets one knows that the value was checked. Start with
+//! [`authority`], [`issuer`] and [`anchors`], which follow a certificate from the cluster's root to its check.
 //!
 //! - [`key`]: Ed25519 keys and fingerprints
-//! - [`authority`]: the offline root of a cluster, and its sealed file
+//! - [`authority`]: the offline root key of a cluster, and its encrypted file
 //! - [`issuer`]: a control node's own issuing key, which certifies nodes
-//! - [`identity`]: a node's identity by its certificate
-//! - [`anchors`]: the authorities that a node trusts, and the check of a chain
-//! - [`token`]: the one-time secret of a joiner
+//! - [`identity`]: what a certificate says of its node
+//! - [`anchors`]: the authorities that a node trusts, and the check of a chain of certificates against them
+//! - [`token`]: the one-time secret with which a new host joins
 //! - [`renewal`]: how a node proves its key once its certificate has expired
 //! - [`signed`]: signed content of any kind
-//! - [`grant`], [`revocation`], [`snapshot`]: what control nodes sign for others
+//! - [`grant`], [`revocation`], [`snapshot`]: what control nodes sign for other nodes
 //! - [`secret`]: the encryption of the secrets of workloads
-//! - [`error`]: every refusal, its code and its message
+//! - [`error`]: every error of this crate, with its code and its message
 
 pub mod anchors;
 pub mod authority;

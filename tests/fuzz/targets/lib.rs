@@ -1,5 +1,8 @@
-//! The fuzz targets: each is the function `run` of a module. `tests/checks/fuzz.rs` runs them on edits of good input,
-//! and the programs in `tests/fuzz/bins/` run them under libFuzzer.
+//! The fuzz targets, which feed arbitrary bytes to the product's parsers. Each target is the function `run` of the
+//! module that is named after its input, such as [`wire`].
+//!
+//! `tests/checks/fuzz.rs` runs the targets on edits of valid input, which [`mutation`] makes. The programs in
+//! `tests/fuzz/bins/` run them under libFuzzer.
 
 // The product's files below would bring their unit tests, which run in their own crates.
 #![cfg(not(test))]
