@@ -5,6 +5,7 @@
 
 pub mod v0;
 mod v1;
+mod v3;
 
 use postroad_core::{codec::level_in_scope, level::Level};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -13,6 +14,7 @@ use crate::{
     snapshot::NodeSnapshot,
     workload::{
         WorkloadAction,
+        data::custodian,
         lease::{Ask, Reply, VoterView, Wanted, claimant, promises, voter},
         record::{WorkloadRecord, WorkloadRecords},
         view::{WorkloadReport, WorkloadView},
@@ -62,4 +64,5 @@ shapes! {
     claimant::Effect { 1: v1::lease::ClaimantEffect }
     promises::Round { 1: v1::lease::Round }
     promises::KnownVoter { 1: v1::lease::KnownVoter }
+    custodian::State { 3: v3::custodian::State }
 }

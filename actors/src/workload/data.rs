@@ -1,4 +1,4 @@
-//! The actor that looks after the data of one workload on this host.
+//! The actor that looks after the data of one workload on this host. It carries out the effects of a [`Custodian`].
 //!
 //! - `jobs`: its calls of the copier
 //! - `writers`: how the processes that write the data are frozen for a copy, and awaited for a move
@@ -15,76 +15,105 @@ use postroad_cluster::{
     id::Name,
     workload::{
         data::{
-            ChangeStep, DataReport, DataTrouble, TroubleKind,
-            custodian::{Custodian, Effect, Event, Standing},
+            ChangeStep, DataReport, DataTrouble, DataView, TroubleKind,
+            custodian::{Custodian, Effect, Event, Job, Standing},
         },
         view::WorkloadView,
     },
 };
 use postroad_copier::Error;
-use postroad_core::collect::Collect;
 use postroad_runtime::{actor::EffectHandler, handle::Handle};
 use tokio::sync::oneshot;
 
-use self::jobs::Worker;
+use self::jobs::{JobRunner, Signals};
 use super::{
     Workloads,
     replicas::{Arrival, Custody, added},
 };
 use crate::ports::data::DataHost;
 
-type Me = Handle<Custodian>;
+/// The key of the actor's only timer.
+const TIMER: u64 = 0;
 
 /// Carries out the effects of a custodian.
 pub(super) struct CustodianHandler {
-    worker: Worker,
-    /// The present job is broken off when this is dropped.
-    wanted: Option<oneshot::Sender<()>>,
-    finish: Option<oneshot::Sender<()>>,
+    runner: JobRunner,
+    /// The running job is cancelled when this is dropped.
+    keep_running: Option<oneshot::Sender<()>>,
+    /// Lets the copy of a move send its rest.
+    allow_rest: Option<oneshot::Sender<()>>,
 }
 
 impl CustodianHandler {
+    /// Makes a custodian and its handler, at each start of the actor.
     pub(super) fn begin(
         workloads: &Arc<Workloads>,
         workload: &Name,
         host: &Arc<dyn DataHost>,
         custody: &Arc<Custody>,
     ) -> (Custodian, Self) {
+        // The gate stays shut until the new custodian has read the record.
         custody.state().standing = Standing::default();
-        let worker = Worker {
+        let runner = JobRunner {
             workloads: Arc::clone(workloads),
             workload: workload.clone(),
             host: Arc::clone(host),
             custody: Arc::clone(custody),
         };
-        (Custodian::new(workloads.node.me), Self { worker, wanted: None, finish: None })
+        let handler = Self { runner, keep_running: None, allow_rest: None };
+        (Custodian::new(workloads.node.me), handler)
     }
 
-    /// Tells the actor of each view once that is on the node's disk.
-    fn follow_views(&self, me: &Me) {
-        let (node, workload, back) =
-            (Arc::clone(&self.worker.workloads.node), self.worker.workload.clone(), me.clone());
+    /// Starts the task that tells the custodian of each view, once that view is on the node's disk.
+    fn watch_views(&self, me: &Handle<Custodian>) {
+        let node = Arc::clone(&self.runner.workloads.node);
+        let workload = self.runner.workload.clone();
+        let custodian = me.clone();
         me.spawn(async move {
-            let mut told = None;
+            let mut last_told = None;
             loop {
-                let (accepted, stored) = (node.next_snapshot(), node.next_stored_snapshot());
-                let view = node.snapshot().and_then(|it| it.content.workloads.data.get(&workload).cloned());
+                // The waits begin before the snapshot is read, so that no change is missed.
+                let next_accepted = node.next_snapshot();
+                let next_stored = node.next_stored_snapshot();
+                let view = node.snapshot().and_then(|snapshot| snapshot.content.workloads.data.get(&workload).cloned());
                 let is_stored = view.as_ref().is_none_or(|view| view.revision <= node.stored_version().0);
-                if is_stored && told.as_ref() != Some(&view) {
-                    let _ = back.send(Event::Changed { view: view.clone().map(Box::new) });
-                    told = Some(view);
+                if is_stored && last_told.as_ref() != Some(&view) {
+                    let _ = custodian.send(Event::ViewChanged { view: view.clone().map(Box::new) });
+                    last_told = Some(view);
                 }
                 tokio::select! {
                     biased;
-                    () = accepted => {}
-                    () = stored, if !is_stored => {}
+                    () = next_accepted => {}
+                    () = next_stored, if !is_stored => {}
                 }
             }
         });
     }
 
+    fn start_job(&mut self, job: Job, view: Option<Box<DataView>>, me: &Handle<Custodian>) {
+        let (keep_running, cancelled) = oneshot::channel();
+        let (allow_rest, rest_allowed) = oneshot::channel();
+        self.keep_running = Some(keep_running);
+        self.allow_rest = Some(allow_rest);
+        self.runner.custody.state().progress = Arc::default();
+
+        let signals = Signals { cancelled, rest_allowed };
+        let runner = self.runner.clone();
+        let custodian = me.clone();
+        me.spawn_on(&self.runner.workloads.node.io_runtime, async move {
+            let outcome = runner.run(job, view.as_deref(), signals, &custodian).await;
+            let _ = custodian.send(Event::JobEnded { outcome });
+        });
+    }
+
+    fn send_rest(&mut self) {
+        if let Some(allow_rest) = self.allow_rest.take() {
+            let _ = allow_rest.send(());
+        }
+    }
+
     fn publish(&self, standing: Standing, is_news: bool) {
-        let Worker { workloads, workload, custody, .. } = &self.worker;
+        let JobRunner { workloads, workload, custody, .. } = &self.runner;
         custody.state().standing = standing;
         if is_news {
             workloads.replicas.inform_starter(workload);
@@ -93,52 +122,43 @@ impl CustodianHandler {
         }
     }
 
-    fn refuse(&self, DataTrouble { kind, reason, .. }: DataTrouble) {
-        let (arrival, record) = {
-            let mut state = self.worker.custody.state();
-            (state.arrival.take(), state.standing.record)
-        };
-        let why = match kind {
-            TroubleKind::Superseded => Error::Superseded(record.map_or(0, |record| record.term)),
-            // To the owner, `Lost` would mean its own data.
+    /// Hands the waiting stream back, with the error that the owner is to get.
+    fn refuse_offer(&self, DataTrouble { kind, reason, .. }: DataTrouble) {
+        let mut state = self.runner.custody.state();
+        let Some(Arrival { stream, back }) = state.arrival.take() else { return };
+        let recorded_term = state.standing.record.map_or(0, |record| record.term);
+        drop(state);
+
+        let error = match kind {
+            TroubleKind::Superseded => Error::Superseded(recorded_term),
+            // The owner would read `Lost` as the loss of its own data.
             TroubleKind::Lost | TroubleKind::Occupied => Error::Occupied(reason),
             TroubleKind::Unsound => Error::Unsound(reason),
             TroubleKind::NoRoom => Error::NoRoom(reason),
             TroubleKind::PauseTooShort | TroubleKind::Failed => Error::Failed(reason),
         };
-        if let Some(Arrival { stream, back }) = arrival {
-            let _ = back.send((stream, Some(why)));
-        }
+        let _ = back.send((stream, Some(error)));
     }
 }
 
 impl EffectHandler<Custodian> for CustodianHandler {
     type Reply = ();
 
-    fn handle_effect(&mut self, effect: Effect, me: &Me) {
+    fn handle_effect(&mut self, effect: Effect, me: &Handle<Custodian>) {
         match effect {
-            Effect::Begin { job, view } => {
-                let ((wanted, unwanted), (finish, may_finish)) = (oneshot::channel(), oneshot::channel());
-                (self.wanted, self.finish) = (Some(wanted), Some(finish));
-                self.worker.custody.state().progress = Arc::default();
-                let (worker, back) = (self.worker.clone(), me.clone());
-                me.spawn_on(&self.worker.workloads.node.io_runtime, async move {
-                    let outcome = worker.run(job, view, (unwanted, may_finish), &back).await;
-                    let _ = back.send(Event::Ended { outcome });
-                });
-            }
-            Effect::Cancel => self.wanted = None,
-            Effect::Finish => _ = self.finish.take().map(|finish| finish.send(())),
-            Effect::Refuse { trouble } => self.refuse(trouble),
+            Effect::StartJob { job, view } => self.start_job(job, view, me),
+            Effect::CancelJob => self.keep_running = None,
+            Effect::SendRest => self.send_rest(),
+            Effect::RefuseOffer { trouble } => self.refuse_offer(trouble),
             Effect::Publish { standing, is_news } => self.publish(*standing, is_news),
-            Effect::WakeAt { at: Some(at) } => me.set_timer(at, 0, Event::Timer),
-            Effect::WakeAt { at: None } => me.cancel_timer(0),
+            Effect::WakeAt { at: Some(at) } => me.set_timer(at, TIMER, Event::Timer),
+            Effect::WakeAt { at: None } => me.cancel_timer(TIMER),
         }
     }
 
-    fn on_start(&mut self, me: &Me) -> Option<Event> {
-        self.follow_views(me);
-        // The record is read also while no view can be stored.
+    fn on_start(&mut self, me: &Handle<Custodian>) -> Option<Event> {
+        self.watch_views(me);
+        // This event has the record read, even if no view comes because the node cannot store its snapshot.
         Some(Event::Timer)
     }
 }
@@ -146,42 +166,69 @@ impl EffectHandler<Custodian> for CustodianHandler {
 impl Workloads {
     /// The data that needs a custodian: the node has a view of it, or a record that may forbid a start.
     pub(super) fn kept_data(&self, view: &WorkloadView) -> BTreeMap<Name, Arc<Custody>> {
-        let seen = view.data.keys().filter_map(|workload| Some((workload.clone(), self.replicas.custody(workload)?)));
-        let recorded = self.replicas.custodies().into_iter().filter(|(workload, _)| added(view, workload).is_some());
-        seen.chain(recorded).collect_map()
-    }
-
-    pub(super) fn data_reports(&self) -> BTreeMap<Name, DataReport> {
-        let Some(accepted) = self.node.snapshot() else { return BTreeMap::new() };
-        let view = &accepted.content.workloads;
-        let reports = self.replicas.custodies().into_iter().filter_map(|(workload, custody)| {
-            let of = (self.node.me, added(view, &workload)?, view.data.get(&workload));
-            let state = custody.state();
-            let mut report = state.standing.report(of, self.node.now(), self.node.wall())?;
-            if let Some(sending) = &mut report.sending {
-                sending.total_bytes = state.progress.total.load(Ordering::Relaxed);
-                sending.read_bytes = state.progress.read.load(Ordering::Relaxed);
-                sending.sent_bytes = state.progress.sent.load(Ordering::Relaxed);
+        let mut kept = BTreeMap::new();
+        for workload in view.data.keys() {
+            if let Some(custody) = self.replicas.custody(workload) {
+                kept.insert(workload.clone(), custody);
             }
-            Some((workload, report))
-        });
-        reports.collect_map()
+        }
+        for (workload, custody) in self.replicas.custodies() {
+            if added(view, &workload).is_some() {
+                kept.insert(workload, custody);
+            }
+        }
+        kept
     }
 
-    /// A workload that is stopped for a move, and whose rest this host is sending or taking.
+    /// What this host reports of the data of each workload.
+    pub(super) fn data_reports(&self) -> BTreeMap<Name, DataReport> {
+        let mut reports = BTreeMap::new();
+        let Some(snapshot) = self.node.snapshot() else { return reports };
+        for (workload, custody) in self.replicas.custodies() {
+            if let Some(report) = self.data_report(&snapshot.content.workloads, &workload, &custody) {
+                reports.insert(workload, report);
+            }
+        }
+        reports
+    }
+
+    fn data_report(&self, view: &WorkloadView, workload: &Name, custody: &Custody) -> Option<DataReport> {
+        let node = &self.node;
+        let added = added(view, workload)?;
+        let state = custody.state();
+        let mut report = state.standing.report(node.me, added, view.data.get(workload), node.now(), node.wall())?;
+        if let Some(sending) = &mut report.sending {
+            sending.total_bytes = state.progress.total.load(Ordering::Relaxed);
+            sending.read_bytes = state.progress.read.load(Ordering::Relaxed);
+            sending.sent_bytes = state.progress.sent.load(Ordering::Relaxed);
+        }
+        Some(report)
+    }
+
+    /// A workload that is stopped for a move, and whose rest this host is sending or receiving.
     pub(super) fn stopped_for_move(&self) -> Option<Name> {
-        let accepted = self.node.snapshot()?;
-        let is_busy = |workload: &Name| self.replicas.custody(workload).is_some_and(|it| it.site.try_lock().is_err());
-        let mut all = accepted.content.workloads.data.iter();
-        let stopped = all.find(|(workload, view)| {
-            view.ownership.change.is_some_and(|change| change.step == ChangeStep::Stopping) && is_busy(workload)
-        });
-        stopped.map(|(workload, _)| workload.clone())
+        let snapshot = self.node.snapshot()?;
+        for (workload, view) in &snapshot.content.workloads.data {
+            let is_stopping = view.ownership.change.is_some_and(|change| change.step == ChangeStep::Stopping);
+            if is_stopping && self.has_running_data_job(workload) {
+                return Some(workload.clone());
+            }
+        }
+        None
+    }
+
+    /// A job holds the lock of the site for as long as it runs.
+    fn has_running_data_job(&self, workload: &Name) -> bool {
+        self.replicas.custody(workload).is_some_and(|custody| custody.site.try_lock().is_err())
     }
 
     /// A workload that a copy keeps frozen.
     pub(super) fn paused(&self) -> Option<Name> {
-        let mut all = self.replicas.custodies().into_iter();
-        all.find(|(_, custody)| custody.state().paused_until > self.node.now()).map(|(workload, _)| workload)
+        for (workload, custody) in self.replicas.custodies() {
+            if custody.state().paused_until > self.node.now() {
+                return Some(workload);
+            }
+        }
+        None
     }
 }

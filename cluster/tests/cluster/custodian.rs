@@ -94,8 +94,8 @@ impl Host {
     fn new(me: NodeId, view: Option<DataView>, record: Option<Recorded>) -> Self {
         let turn = Turn { wall: START, ..Turn::default() };
         let mut host = Self { custodian: Custodian::new(me), turn, record, job: None, timer: None };
-        host.on(Event::Changed { view: view.map(Box::new) });
-        assert!(host.job == Some(Job::Read) && !host.may_start() && host.report().is_none());
+        host.on(Event::ViewChanged { view: view.map(Box::new) });
+        assert!(host.job == Some(Job::ReadRecord) && !host.may_start() && host.report().is_none());
         host.done(record);
         host
     }
@@ -112,7 +112,7 @@ impl Host {
         self.custodian.on(self.turn, event, &mut effects);
         for effect in &effects {
             match effect {
-                Effect::Begin { job, .. } => assert_eq!(self.job.replace(*job), None, "jobs overlap"),
+                Effect::StartJob { job, .. } => assert_eq!(self.job.replace(*job), None, "jobs overlap"),
                 Effect::WakeAt { at } => self.timer = *at,
                 _ => {}
             }
@@ -121,15 +121,15 @@ impl Host {
     }
 
     fn see(&mut self, view: DataView) -> Vec<Effect> {
-        self.on(Event::Changed { view: Some(Box::new(view)) })
+        self.on(Event::ViewChanged { view: Some(Box::new(view)) })
     }
 
     fn end(&mut self, outcome: Outcome) -> Vec<Effect> {
         self.job.take().expect("a job runs");
         let is_done = matches!(outcome, Outcome::Done { .. });
-        let mut effects = self.on(Event::Ended { outcome });
+        let mut effects = self.on(Event::JobEnded { outcome });
         if !is_done {
-            assert_eq!(self.job, Some(Job::Read));
+            assert_eq!(self.job, Some(Job::ReadRecord));
             effects.extend(self.done(self.record));
         }
         effects
@@ -160,7 +160,7 @@ impl Host {
 
     fn report(&self) -> Option<DataReport> {
         let Custodian { me, view, standing, .. } = &self.custodian;
-        standing.report((*me, ADDED, view.as_deref()), self.turn.now, self.turn.wall)
+        standing.report(*me, ADDED, view.as_deref(), self.turn.now, self.turn.wall)
     }
 
     fn trouble(&self) -> Option<(TroubleKind, Option<Version>)> {
@@ -177,13 +177,19 @@ fn a_host_makes_its_record_fit_the_view_or_says_why_it_cannot() {
     let discarding = passed(promoted, |it| it.discarding = [A].into());
     let (former, later) = (record(10, DataRole::Replaced), record(20, DataRole::Owner { since: 20 }));
     let earlier = Recorded { added: Version(1), ..OWNER };
-    let stand_by = |term, moved| Ok(Some(Job::StandBy { term, moved }));
-    let take_over = Ok(Some(Job::TakeOver { of: LAST, since: 20 }));
+    let stand_by = |term, sent_for_move| Ok(Some(Job::StandBy { term, sent_for_move }));
+    let take_over = Ok(Some(Job::TakeOver { copy: LAST, since: 20 }));
     let cases = vec![
-        ("a first owner", A, first.clone(), None, Ok(Some(Job::Found { since: 10 }))),
-        ("an owner after a restart", A, plain.clone(), Some(OWNER), Ok(Some(Job::Confirm { term: 10 }))),
-        ("a promotion was given up", A, view(|it| it.term = 20), Some(OWNER), Ok(Some(Job::Confirm { term: 20 }))),
-        ("an owner that is fenced", A, at_step(ChangeStep::Fencing), Some(OWNER), Ok(Some(Job::Confirm { term: 10 }))),
+        ("a first owner", A, first.clone(), None, Ok(Some(Job::CreateOwnerRecord { since: 10 }))),
+        ("an owner after a restart", A, plain.clone(), Some(OWNER), Ok(Some(Job::ConfirmOwner { term: 10 }))),
+        ("a promotion was given up", A, view(|it| it.term = 20), Some(OWNER), Ok(Some(Job::ConfirmOwner { term: 20 }))),
+        (
+            "an owner that is fenced",
+            A,
+            at_step(ChangeStep::Fencing),
+            Some(OWNER),
+            Ok(Some(Job::ConfirmOwner { term: 10 })),
+        ),
         ("an empty disk", A, plain.clone(), None, Err(Lost)),
         ("an earlier workload's record", A, plain.clone(), Some(earlier), Err(Lost)),
         ("a disk from before the move", B, passed(moved, |it| it.is_recorded = true), Some(STANDBY), Err(Lost)),
@@ -192,7 +198,13 @@ fn a_host_makes_its_record_fit_the_view_or_says_why_it_cannot() {
         ("a doubt", A, passed(moved, |it| it.is_doubted = true), Some(OWNER), Ok(None)),
         ("a move's target", B, passed(moved, |_| {}), Some(STANDBY), take_over),
         ("a promoted standby", B, passed(promoted, |_| {}), Some(STANDBY), take_over),
-        ("accepted files", B, passed(Origin::Own, |_| {}), Some(former), Ok(Some(Job::Found { since: 20 }))),
+        (
+            "accepted files",
+            B,
+            passed(Origin::Own, |_| {}),
+            Some(former),
+            Ok(Some(Job::CreateOwnerRecord { since: 20 })),
+        ),
         ("a new standby", B, plain.clone(), None, stand_by(10, None)),
         ("a standby that fences", B, at_step(ChangeStep::Fencing), Some(STANDBY), stand_by(20, None)),
         ("a move's source", A, passed(moved, |_| {}), Some(OWNER), stand_by(20, Some(LAST))),
@@ -215,11 +227,11 @@ fn a_new_root_is_copied_at_once_and_ends_a_copy_that_lacks_it() {
     let (mut host, mut more) = (Host::owner(), view(|_| {}));
     more.roots.push(DataRoot::Volume("uploads".to_owned()));
     host.see(more.clone());
-    assert_eq!(host.job, Some(Job::Confirm { term: 10 }));
+    assert_eq!(host.job, Some(Job::ConfirmOwner { term: 10 }));
     host.done(host.record);
     assert_eq!(host.job, Some(send(B, None)));
     more.roots.push(DataRoot::Volume("videos".to_owned()));
-    assert!(host.see(more).contains(&Effect::Cancel));
+    assert!(host.see(more).contains(&Effect::CancelJob));
 }
 
 #[test]
@@ -262,10 +274,10 @@ fn a_record_that_cannot_be_read_is_reported_except_to_a_leader_that_would_take_i
     for is_doubted in [false, true] {
         let (mut custodian, view) = (Custodian::new(A), view(|it| it.is_doubted = is_doubted));
         let outcome = Outcome::Failed { kind: TroubleKind::Lost, reason: "why".to_owned() };
-        for event in [Event::Changed { view: Some(Box::new(view.clone())) }, Event::Ended { outcome }] {
+        for event in [Event::ViewChanged { view: Some(Box::new(view.clone())) }, Event::JobEnded { outcome }] {
             custodian.on(Turn::default(), event, &mut Vec::new());
         }
-        let report = custodian.standing.report((A, ADDED, Some(&view)), MonotonicTime::ZERO, START);
+        let report = custodian.standing.report(A, ADDED, Some(&view), MonotonicTime::ZERO, START);
         assert_eq!(report.is_some_and(|report| report.trouble.is_some()), !is_doubted);
         assert!(custodian.standing.obstacle(A, ADDED, Some(&view), true).is_some());
     }
@@ -278,7 +290,7 @@ fn roots_that_were_replaced_bar_starts_and_copies_until_they_are_back() {
     for _ in 0..12 {
         assert_eq!((host.may_start(), host.trouble(), host.job), (false, Some((TroubleKind::Lost, None)), None));
         assert!(host.wait() <= Duration::from_secs(15));
-        assert_eq!(host.job, Some(Job::Confirm { term: 10 }));
+        assert_eq!(host.job, Some(Job::ConfirmOwner { term: 10 }));
         host.fail(TroubleKind::Lost);
     }
     host.wait();
@@ -336,12 +348,12 @@ fn failed_copies_wait_longer_each_time_and_never_stop_the_owner() {
 fn a_move_replaces_a_copy_and_sends_its_rest_only_during_the_stop() {
     let mut host = Host::owner();
     host.wait();
-    assert!(host.see(at_step(ChangeStep::Copying)).contains(&Effect::Cancel));
+    assert!(host.see(at_step(ChangeStep::Copying)).contains(&Effect::CancelJob));
     host.end(Outcome::Cancelled);
     assert_eq!(host.job, Some(send(B, Some(MOVE))));
     assert!(matches!(host.on(Event::AwaitsStop)[..], [Effect::Publish { is_news: true, .. }]));
     assert!(host.report().unwrap().sending.unwrap().awaits_stop);
-    assert_eq!(host.see(at_step(ChangeStep::Stopping)), [Effect::Finish]);
+    assert_eq!(host.see(at_step(ChangeStep::Stopping)), [Effect::SendRest]);
     host.done(Some(with_copy(OWNER, host.turn.wall, Some(MOVE))));
     assert_eq!((host.job, host.trouble(), host.may_start()), (None, None, false));
 
@@ -360,7 +372,7 @@ fn a_move_that_has_lost_its_session_fails_and_one_that_is_cancelled_drops_it() {
 
     let mut begun_anew = Host::owner();
     begun_anew.see(at_step(ChangeStep::Copying));
-    assert!(begun_anew.see(at_step(ChangeStep::Stopping)).contains(&Effect::Cancel));
+    assert!(begun_anew.see(at_step(ChangeStep::Stopping)).contains(&Effect::CancelJob));
     begun_anew.end(Outcome::Cancelled);
     assert_eq!((begun_anew.job, begun_anew.trouble()), (None, failed));
 
@@ -377,7 +389,7 @@ fn a_move_that_has_lost_its_session_fails_and_one_that_is_cancelled_drops_it() {
     let mut cancelled = Host::owner();
     cancelled.see(at_step(ChangeStep::Copying));
     cancelled.on(Event::AwaitsStop);
-    assert!(cancelled.see(view(|_| {})).contains(&Effect::Cancel));
+    assert!(cancelled.see(view(|_| {})).contains(&Effect::CancelJob));
     cancelled.end(Outcome::Cancelled);
     assert_eq!((cancelled.job, cancelled.trouble(), cancelled.may_start()), (None, None, true));
 }
@@ -386,18 +398,18 @@ fn a_move_that_has_lost_its_session_fails_and_one_that_is_cancelled_drops_it() {
 fn a_standby_takes_copies_only_from_the_owner_and_fencing_cuts_one() {
     let mut host = Host::new(B, Some(view(|_| {})), Some(STANDBY));
     host.on(Event::Offered { from: A });
-    assert!(host.fail(TroubleKind::Occupied).iter().any(|effect| matches!(effect, Effect::Refuse { .. })));
+    assert!(host.fail(TroubleKind::Occupied).iter().any(|effect| matches!(effect, Effect::RefuseOffer { .. })));
     host.on(Event::Offered { from: C });
     host.done(Some(STANDBY));
     assert_eq!((host.job, host.timer), (None, None));
     host.on(Event::Offered { from: A });
     assert_eq!(host.job, Some(Job::Receive { from: A }));
 
-    assert!(host.see(at_step(ChangeStep::Fencing)).contains(&Effect::Cancel));
+    assert!(host.see(at_step(ChangeStep::Fencing)).contains(&Effect::CancelJob));
     // The term is on the disk, as after a restart, but the copy has not been checked.
     host.record = Some(with_copy(record(20, DataRole::Standby), START, None));
     host.end(Outcome::Cancelled);
-    assert_eq!(host.job, Some(Job::StandBy { term: 20, moved: None }));
+    assert_eq!(host.job, Some(Job::StandBy { term: 20, sent_for_move: None }));
     assert!(host.report().unwrap().term < 20);
     host.done(host.record);
     assert_eq!(host.report().unwrap().term, 20);

@@ -1,4 +1,4 @@
-//! The custodian's calls of the copier.
+//! Carries out the jobs of a custodian, as calls of the copier.
 
 use std::{sync::Arc, time::Duration};
 
@@ -28,26 +28,253 @@ use crate::{
     },
 };
 
-/// How long each try of a move waits for one-offs before it has the replica stopped, which would break them off.
+/// How long each try of a move waits for one-off commands to end. The replica's stop would break them off.
 const ONE_OFFS_WAIT: Duration = Duration::from_mins(1);
 
-/// A standby applies all changes since its last copy while the replica of a move is stopped. So with more data than it
-/// writes in a second, the move begins with an ordinary copy.
+/// A move of more data than this begins with an ordinary copy. The standby applies all changes since its last copy while
+/// the replica is stopped, and it writes about this much in a second.
 const COPIED_BEFORE_MOVE_BYTES: u64 = 256 << 20;
 
+/// What every job on the data of one workload needs.
 #[derive(Clone)]
-pub(super) struct Worker {
+pub(super) struct JobRunner {
     pub(super) workloads: Arc<Workloads>,
     pub(super) workload: Name,
     pub(super) host: Arc<dyn DataHost>,
     pub(super) custody: Arc<Custody>,
 }
 
-const fn of_copier(Generation { term, counter }: Generation) -> postroad_copier::Generation {
+/// What the custodian can tell a job that runs.
+pub(super) struct Signals {
+    /// Completes when the job is to break off.
+    pub(super) cancelled: oneshot::Receiver<()>,
+    /// Completes when the copy of a move may send its rest.
+    pub(super) rest_allowed: oneshot::Receiver<()>,
+}
+
+impl JobRunner {
+    /// Carries out a job, until it ends or is cancelled.
+    pub(super) async fn run(
+        &self,
+        job: Job,
+        view: Option<&DataView>,
+        signals: Signals,
+        custodian: &Handle<Custodian>,
+    ) -> Outcome {
+        let Signals { cancelled, rest_allowed } = signals;
+        let writers = Writers::new(&self.workloads, &self.workload, &self.custody);
+        let work = Box::pin(async {
+            let mut site = self.custody.site.lock().await;
+            let site = site.get_or_insert_with(|| Site::new(self.host.threads(), self.workloads.node.clock.clone()));
+            let (Job::Send(transfer), Some(view)) = (job, view) else {
+                return self.call_copier(site, job, view).await;
+            };
+            let ending = match transfer.for_move {
+                Some(id) => {
+                    self.send_copy_before_move(site, view, transfer, &writers).await;
+                    let stopped = stop_for_move(writers.clone(), rest_allowed, custodian.clone());
+                    Ending::Move { id: id.0, stopped: Box::pin(stopped) }
+                }
+                None => Ending::Freeze,
+            };
+            self.send_copy(site, view, transfer, &writers, ending).await.map(Some)
+        });
+        let result = tokio::select! {
+            biased;
+            _ = cancelled => None,
+            result = work => Some(result),
+        };
+        writers.release().await;
+        match result {
+            None => Outcome::Cancelled,
+            Some(Ok(record)) => {
+                self.log_success(job);
+                Outcome::Done { record: record.as_ref().map(to_recorded) }
+            }
+            Some(Err(error)) => {
+                let (kind, reason) = trouble(&error);
+                self.log_failure(job, &reason);
+                Outcome::Failed { kind, reason }
+            }
+        }
+    }
+
+    /// Carries out any job but the sending of a copy, and returns the record afterwards. A job that needs a view and has
+    /// none only reads the record.
+    async fn call_copier(&self, site: &mut Site, job: Job, view: Option<&DataView>) -> Result<Option<Record>, Error> {
+        match (job, view) {
+            (Job::CreateOwnerRecord { since }, Some(view)) => {
+                let data = self.open_data(view, DataPurpose::Look).await?;
+                site.found(&data.files, view.added.0, since).await.map(Some)
+            }
+            (Job::TakeOver { copy, since }, Some(view)) => {
+                let data = self.open_data(view, DataPurpose::Look).await?;
+                site.take_over(&data.files, to_copier_generation(copy), since).await.map(Some)
+            }
+            (Job::ConfirmOwner { term }, Some(view)) => {
+                let data = self.open_data(view, DataPurpose::Look).await?;
+                site.confirm(&data.files, term).await.map(Some)
+            }
+            (Job::StandBy { term, sent_for_move }, Some(view)) => {
+                let data = self.open_data(view, DataPurpose::Receive).await?;
+                let sent_for_move = sent_for_move.map(to_copier_generation);
+                site.stand_by(&data.files, view.added.0, term, sent_for_move).await.map(Some)
+            }
+            (Job::StepDown { term }, _) => {
+                let data = self.open_record().await?;
+                site.step_down(&data.files, term).await.map(Some)
+            }
+            (Job::Discard, Some(view)) => {
+                let data = self.open_data(view, DataPurpose::Discard).await?;
+                site.discard(&data.files).await
+            }
+            (Job::Receive { .. }, Some(view)) => self.receive_copy(site, view).await.map(Some),
+            (Job::ReadRecord | Job::Send(_), _) | (_, None) => {
+                let data = self.open_record().await?;
+                site.record(&data.files).await
+            }
+        }
+    }
+
+    /// Receives a copy on the stream that waits, and hands the stream back to be closed.
+    async fn receive_copy(&self, site: &mut Site, view: &DataView) -> Result<Record, Error> {
+        let arrival = self.custody.state().arrival.take();
+        let Some(Arrival { mut stream, back }) = arrival else {
+            return Err(Error::Failed("the owner has hung up".to_owned()));
+        };
+        let data = match self.open_data(view, DataPurpose::Receive).await {
+            Ok(data) => data,
+            Err(error) => {
+                let _ = back.send((stream, Some(error.clone())));
+                return Err(error);
+            }
+        };
+        let received = site.receive(&data.files, &mut stream, &data.platform).await;
+        drop(data);
+        // The copier itself has told the owner of any failure.
+        let _ = back.send((stream, None));
+        received
+    }
+
+    /// Sends an ordinary copy if the data is large, so that the replica's stop for the move is shorter.
+    async fn send_copy_before_move(&self, site: &mut Site, view: &DataView, transfer: Transfer, writers: &Writers) {
+        let last_copy = self.custody.state().standing.record.and_then(|record| record.copy);
+        let is_large = last_copy.is_some_and(|copy| copy.report.bytes > COPIED_BEFORE_MOVE_BYTES);
+        if !is_large {
+            return;
+        }
+        if let Err(error) = self.send_copy(site, view, transfer, writers, Ending::Freeze).await {
+            let workload = &self.workload;
+            let (_, reason) = trouble(&error);
+            tracing::info!(%workload, reason, "the move goes on without a copy before it");
+        }
+    }
+
+    async fn send_copy(
+        &self,
+        site: &mut Site,
+        view: &DataView,
+        transfer: Transfer,
+        writers: &Writers,
+        ending: Ending,
+    ) -> Result<Record, Error> {
+        writers.wait_for_keepers().await.map_err(Error::Failed)?;
+
+        // Moves have permits of their own, so that they never wait behind ordinary copies.
+        let [ordinary_turns, move_turns] = &self.workloads.copy_turns;
+        let turns = if transfer.for_move.is_some() { move_turns } else { ordinary_turns };
+        let _turn = turns.acquire().await;
+
+        let OpenData { files, platform } = self.open_data(view, DataPurpose::Send).await?;
+        let peers = &self.workloads.replicas.peers;
+        let mut stream = peers.open_copy(view.added, transfer.to).await.map_err(Error::Failed)?;
+        let freezer = Arc::new(writers.clone());
+        let progress = Arc::clone(&self.custody.state().progress);
+        let sending = Sending {
+            term: transfer.term,
+            platform,
+            freezer,
+            max_pause: view.max_pause,
+            is_thorough: transfer.is_thorough,
+            ending,
+            progress,
+        };
+        site.send(&files, &mut stream, sending).await
+    }
+
+    async fn open_data(&self, view: &DataView, purpose: DataPurpose) -> Result<OpenData, Error> {
+        self.host.open(wanted_data(&self.workload, view, purpose)).await
+    }
+
+    /// Opens the host's record without the roots. That works even while the container engine is down.
+    async fn open_record(&self) -> Result<OpenData, Error> {
+        let wanted = WantedData {
+            workload: self.workload.clone(),
+            roots: Vec::new(),
+            program: ProgramSpec::default(),
+            purpose: DataPurpose::Look,
+        };
+        self.host.open(wanted).await
+    }
+
+    fn log_success(&self, job: Job) {
+        let workload = &self.workload;
+        match job {
+            Job::ReadRecord | Job::ConfirmOwner { .. } | Job::StandBy { sent_for_move: None, .. } => {}
+            Job::Send(Transfer { for_move: None, .. }) | Job::Receive { .. } => {
+                tracing::debug!(%workload, ?job, "a copy of the workload's data is complete");
+            }
+            _ => tracing::info!(%workload, ?job, "this host's part in the workload's data has changed"),
+        }
+    }
+
+    /// Logs a failure, unless the host already reports the same reason.
+    fn log_failure(&self, job: Job, reason: &str) {
+        let workload = &self.workload;
+        let is_known = self.custody.state().standing.trouble.as_ref().is_some_and(|known| known.reason == reason);
+        if !is_known {
+            tracing::warn!(%workload, ?job, reason, "a job on the workload's data has failed");
+        }
+    }
+}
+
+/// Asks for the replica's stop, and completes when nothing runs on the data. The copier awaits this when it has sent
+/// what it can while the replica runs.
+async fn stop_for_move(
+    writers: Writers,
+    rest_allowed: oneshot::Receiver<()>,
+    custodian: Handle<Custodian>,
+) -> Result<(), String> {
+    tokio::select! {
+        biased;
+        () = writers.wait_for_one_offs() => {}
+        () = sleep(&**custodian.clock(), ONE_OFFS_WAIT) => {
+            return Err("a one-off command of the workload still runs. Move it when that has ended".to_owned());
+        }
+    }
+    let _ = custodian.send(Event::AwaitsStop);
+    if rest_allowed.await.is_err() {
+        return Err("the move was given up".to_owned());
+    }
+    writers.shut_gate_and_wait().await
+}
+
+const fn to_copier_generation(Generation { term, counter }: Generation) -> postroad_copier::Generation {
     postroad_copier::Generation { term, counter }
 }
 
-fn known_copy(copy: &Finished) -> KnownCopy {
+fn to_recorded(record: &Record) -> Recorded {
+    let role = match record.role {
+        Role::Owner { since } => DataRole::Owner { since },
+        Role::Standby => DataRole::Standby,
+        Role::Replaced => DataRole::Replaced,
+    };
+    let copy = record.copy.as_ref().map(to_known_copy);
+    Recorded { added: Version(record.workload), term: record.term, role, copy }
+}
+
+/// The custodian adds when it first saw the copy.
+fn to_known_copy(copy: &Finished) -> KnownCopy {
     let report = CopyReport {
         generation: Generation { term: copy.generation.term, counter: copy.generation.counter },
         age_seconds: 0,
@@ -59,152 +286,4 @@ fn known_copy(copy: &Finished) -> KnownCopy {
         differences: copy.differences,
     };
     KnownCopy { report, taken: copy.taken, ..KnownCopy::default() }
-}
-
-fn recorded(record: &Record) -> Recorded {
-    let role = match record.role {
-        Role::Owner { since } => DataRole::Owner { since },
-        Role::Standby => DataRole::Standby,
-        Role::Replaced => DataRole::Replaced,
-    };
-    Recorded { added: Version(record.workload), term: record.term, role, copy: record.copy.as_ref().map(known_copy) }
-}
-
-impl Worker {
-    /// Carries out a job until it is `unwanted`. A move sends its rest only once it `may_finish`.
-    pub(super) async fn run(
-        &self,
-        job: Job,
-        view: Option<Box<DataView>>,
-        (unwanted, may_finish): (oneshot::Receiver<()>, oneshot::Receiver<()>),
-        back: &Handle<Custodian>,
-    ) -> Outcome {
-        let (Self { workloads, workload, custody, .. }, view) = (self, view.as_deref());
-        let writers = Writers::new(workloads, workload, custody);
-        let work = Box::pin(async {
-            let mut site = custody.site.lock().await;
-            let site = site.get_or_insert_with(|| Site::new(self.host.threads(), workloads.node.clock.clone()));
-            match (job, view) {
-                (Job::Send(transfer), Some(view)) => {
-                    let last = custody.state().standing.record.and_then(|record| record.copy);
-                    if transfer.for_move.is_some()
-                        && last.is_some_and(|last| last.report.bytes > COPIED_BEFORE_MOVE_BYTES)
-                        && let Err(error) = self.send(site, view, transfer, &writers, Ending::Freeze).await
-                    {
-                        tracing::info!(%workload, reason = trouble(&error).1, "the move goes on without a copy before it");
-                    }
-                    let ending = Self::ending(transfer, &writers, may_finish, back.clone());
-                    self.send(site, view, transfer, &writers, ending).await.map(Some)
-                }
-                _ => self.call(site, job, view).await,
-            }
-        });
-        let ended = tokio::select! {
-            biased;
-            _ = unwanted => None,
-            ended = work => Some(ended),
-        };
-        writers.release().await;
-        match ended {
-            None => Outcome::Cancelled,
-            Some(Ok(record)) => {
-                match job {
-                    Job::Read | Job::Confirm { .. } | Job::StandBy { moved: None, .. } => {}
-                    Job::Send(Transfer { for_move: None, .. }) | Job::Receive { .. } => {
-                        tracing::debug!(%workload, ?job, "a copy of the workload's data is complete");
-                    }
-                    _ => tracing::info!(%workload, ?job, "this host's part in the workload's data has changed"),
-                }
-                Outcome::Done { record: record.as_ref().map(recorded) }
-            }
-            Some(Err(error)) => {
-                let (kind, reason) = trouble(&error);
-                if custody.state().standing.trouble.as_ref().is_none_or(|known| known.reason != reason) {
-                    tracing::warn!(%workload, ?job, reason, "a job on the workload's data has failed");
-                }
-                Outcome::Failed { kind, reason }
-            }
-        }
-    }
-
-    async fn open(&self, view: &DataView, purpose: DataPurpose) -> Result<OpenData, Error> {
-        self.host.open(wanted_data(&self.workload, view, purpose)).await
-    }
-
-    /// The host's record alone, which needs no engine.
-    async fn open_record(&self) -> Result<OpenData, Error> {
-        let (workload, program) = (self.workload.clone(), ProgramSpec::default());
-        self.host.open(WantedData { workload, roots: Vec::new(), program, purpose: DataPurpose::Look }).await
-    }
-
-    async fn call(&self, site: &mut Site, job: Job, view: Option<&DataView>) -> Result<Option<Record>, Error> {
-        use DataPurpose::{Discard, Look, Receive};
-        let record = match (job, view) {
-            (Job::Found { since }, Some(view)) => {
-                site.found(&self.open(view, Look).await?.files, view.added.0, since).await
-            }
-            (Job::TakeOver { of, since }, Some(view)) => {
-                site.take_over(&self.open(view, Look).await?.files, of_copier(of), since).await
-            }
-            (Job::Confirm { term }, Some(view)) => site.confirm(&self.open(view, Look).await?.files, term).await,
-            (Job::StandBy { term, moved }, Some(view)) => {
-                site.stand_by(&self.open(view, Receive).await?.files, view.added.0, term, moved.map(of_copier)).await
-            }
-            (Job::StepDown { term }, _) => site.step_down(&self.open_record().await?.files, term).await,
-            (Job::Discard, Some(view)) => return site.discard(&self.open(view, Discard).await?.files).await,
-            (Job::Receive { .. }, Some(view)) => self.receive(site, view).await,
-            (Job::Read | Job::Send(_), _) | (_, None) => return site.record(&self.open_record().await?.files).await,
-        };
-        record.map(Some)
-    }
-
-    async fn receive(&self, site: &mut Site, view: &DataView) -> Result<Record, Error> {
-        let arrival = self.custody.state().arrival.take();
-        let Arrival { mut stream, back } = arrival.ok_or_else(|| Error::Failed("the owner has hung up".to_owned()))?;
-        let (received, refusal) = match self.open(view, DataPurpose::Receive).await {
-            Ok(open) => (site.receive(&open.files, &mut stream, &open.platform).await, None),
-            Err(error) => (Err(error.clone()), Some(error)),
-        };
-        let _ = back.send((stream, refusal));
-        received
-    }
-
-    fn ending(
-        transfer: Transfer,
-        writers: &Writers,
-        may_finish: oneshot::Receiver<()>,
-        back: Handle<Custodian>,
-    ) -> Ending {
-        let (Some(id), writers) = (transfer.for_move, writers.clone()) else { return Ending::Freeze };
-        let stopped = async move {
-            tokio::select! {
-                biased;
-                () = writers.one_offs_ended() => {}
-                () = sleep(&**back.clock(), ONE_OFFS_WAIT) => {
-                    return Err("a one-off command of the workload still runs. Move it when that has ended".to_owned());
-                }
-            }
-            let _ = back.send(Event::AwaitsStop);
-            may_finish.await.map_err(|_| "the move was given up".to_owned())?;
-            writers.stopped().await
-        };
-        Ending::Move { id: id.0, stopped: Box::pin(stopped) }
-    }
-
-    async fn send(
-        &self,
-        site: &mut Site,
-        view: &DataView,
-        Transfer { to, term, for_move, is_thorough }: Transfer,
-        writers: &Writers,
-        ending: Ending,
-    ) -> Result<Record, Error> {
-        writers.kept().await.map_err(Error::Failed)?;
-        let _turn = self.workloads.copy_turns[usize::from(for_move.is_some())].acquire().await;
-        let OpenData { files, platform } = self.open(view, DataPurpose::Send).await?;
-        let mut stream = self.workloads.replicas.peers.open_copy(view.added, to).await.map_err(Error::Failed)?;
-        let (freezer, progress) = (Arc::new(writers.clone()), Arc::clone(&self.custody.state().progress));
-        let sending = Sending { term, platform, freezer, max_pause: view.max_pause, is_thorough, ending, progress };
-        site.send(&files, &mut stream, sending).await
-    }
 }

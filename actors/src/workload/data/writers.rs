@@ -1,4 +1,5 @@
-//! The processes that write a workload's data on this host: those of its replica and of its one-offs.
+//! The processes that write a workload's data on this host: those of its replica and of its one-off commands. A copy
+//! freezes them through their keepers, and a move waits for their end.
 
 use std::{
     future::poll_fn,
@@ -25,9 +26,10 @@ use crate::{
     },
 };
 
-type Keepers = Vec<Arc<dyn ReplicaHandle>>;
+type Keeper = Arc<dyn ReplicaHandle>;
 
-const ALL: [Purpose; 3] = [Purpose::Run, Purpose::BeforeRollout, Purpose::Found];
+/// A one-off command may write the data, whatever it was started for.
+const ALL_PURPOSES: [Purpose; 3] = [Purpose::Run, Purpose::BeforeRollout, Purpose::Found];
 
 /// How long a copy waits for the takeover of an original, and how often it looks.
 const TAKEOVER_WAIT: Duration = Duration::from_secs(30);
@@ -41,96 +43,17 @@ struct Shared {
     workloads: Arc<Workloads>,
     workload: Name,
     custody: Arc<Custody>,
-    /// Those that were told to freeze, and how many had passed the gate by then.
-    frozen: Mutex<Option<(Keepers, u64)>>,
+    freeze: Mutex<Option<Freeze>>,
     /// Whether the job keeps the gate shut.
-    is_holding: AtomicBool,
+    is_holding_gate: AtomicBool,
 }
 
-/// Waits for all at once, so that no process is frozen for longer than the slowest keeper takes.
-async fn together<T>(mut waiting: Vec<Pending<Result<T, String>>>) -> Result<Vec<T>, String> {
-    let mut results = Vec::new();
-    poll_fn(|context| {
-        waiting.retain_mut(|it| it.as_mut().poll(context).map(|result| results.push(result)).is_pending());
-        if waiting.is_empty() { Poll::Ready(()) } else { Poll::Pending }
-    })
-    .await;
-    results.into_iter().collect()
-}
-
-impl Shared {
-    /// The keepers that are not proved gone. It fails if something may run without one.
-    fn keepers(&self) -> Result<Keepers, String> {
-        let Self { workloads, workload, .. } = self;
-        let mut keepers: Keepers = workloads.replicas.both(workload).into_iter().map(|it| it.handle).collect();
-        keepers.retain(|it| it.ended().as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
-        let order = workloads.node.snapshot().and_then(|it| Some(it.content.workloads.originals.get(workload)?.order));
-        let is_held = || {
-            workloads.replicas.findings().originals.get(workload).is_some_and(|it| it.state == OriginalState::Running)
-        };
-        if !order.is_none_or(|order| order == OriginalOrder::Keep || order == OriginalOrder::TakeOver && is_held()) {
-            return Err("the workload's original is not in Postroad's hands, and may be writing".to_owned());
-        }
-        keepers.extend(workloads.replicas.one_offs(workload, &ALL));
-        Ok(keepers)
-    }
-
-    async fn freeze(&self, at_most: Duration) -> Result<(), String> {
-        let until = self.workloads.node.now().saturating_add(at_most);
-        let passed = {
-            let mut state = self.custody.state();
-            // Under the lock, a reload either waits for this freeze or prevents it.
-            if self.workloads.is_reloading.load(Ordering::SeqCst) {
-                return Err("the node is reloading".to_owned());
-            }
-            if state.passing > 0 {
-                return Err("a process of the workload is starting".to_owned());
-            }
-            state.paused_until = until;
-            state.passed
-        };
-        let frozen = async {
-            let keepers = self.keepers()?;
-            let freezing = keepers.iter().map(|keeper| keeper.freeze(at_most)).collect();
-            *lock(&self.frozen) = Some((keepers, passed));
-            together(freezing).await
-        };
-        let frozen = frozen.await.map(drop);
-        if frozen.is_err() {
-            let _ = self.thaw().await;
-        }
-        frozen
-    }
-
-    async fn thaw(&self) -> Result<Duration, String> {
-        // They stay listed meanwhile, for a job that is broken off.
-        let frozen = lock(&self.frozen).clone();
-        let thawing = frozen.iter().flat_map(|(keepers, _)| keepers).map(|keeper| keeper.thaw()).collect();
-        let pauses = together(thawing).await;
-        *lock(&self.frozen) = None;
-        self.custody.change(|state| state.paused_until = self.workloads.node.now());
-        let ((before, passed), pauses) = (frozen.ok_or("nothing was frozen")?, pauses?);
-        // One that has ended has failed its thaw.
-        let are_known = self.keepers()?.iter().all(|keeper| before.iter().any(|known| Arc::ptr_eq(known, keeper)));
-        if !are_known || self.custody.state().passed != passed {
-            return Err("a process of the workload has started during the pause".to_owned());
-        }
-        Ok(pauses.into_iter().max().unwrap_or_default())
-    }
-
-    fn open_gate(&self) {
-        if self.is_holding.swap(false, Ordering::SeqCst) {
-            self.custody.state().holds -= 1;
-            self.workloads.replicas.inform_starter(&self.workload);
-        }
-    }
-}
-
-/// The actor may end in the middle of a job. The keepers then thaw by themselves.
-impl Drop for Shared {
-    fn drop(&mut self) {
-        self.open_gate();
-    }
+/// A freeze that was ordered and is not thawed yet.
+#[derive(Clone)]
+struct Freeze {
+    keepers: Vec<Keeper>,
+    /// How many starts had passed the gate when the freeze began.
+    starts_before: u64,
 }
 
 impl Writers {
@@ -139,49 +62,47 @@ impl Writers {
             workloads: Arc::clone(workloads),
             workload: workload.clone(),
             custody: Arc::clone(custody),
-            frozen: Mutex::default(),
-            is_holding: AtomicBool::default(),
+            freeze: Mutex::default(),
+            is_holding_gate: AtomicBool::default(),
         }))
     }
 
-    /// Completes when each has a keeper. Until then the host takes an original for somebody else's container.
-    pub(super) async fn kept(&self) -> Result<(), String> {
+    /// Waits until every writer has a keeper. An adopted original has none until the node has taken it over.
+    pub(super) async fn wait_for_keepers(&self) -> Result<(), String> {
         let node = &self.0.workloads.node;
-        let until = node.now().saturating_add(TAKEOVER_WAIT);
-        while self.0.keepers().is_err() && node.now() < until {
+        let deadline = node.now().saturating_add(TAKEOVER_WAIT);
+        while self.0.keepers().is_err() && node.now() < deadline {
             sleep(&*node.clock, LOOK_INTERVAL).await;
         }
-        self.0.keepers().map(drop)
+        self.0.keepers()?;
+        Ok(())
     }
 
-    pub(super) async fn one_offs_ended(&self) {
-        while let Some(keeper) = self.0.workloads.replicas.one_offs(&self.0.workload, &ALL).pop() {
+    pub(super) async fn wait_for_one_offs(&self) {
+        while let Some(keeper) = self.0.one_off_keepers().pop() {
             keeper.ended().await;
         }
     }
 
-    /// Completes when none is left. None starts until the job has ended, even if the move is given up before: the
-    /// standby could otherwise get a copy that was read under writes.
-    pub(super) async fn stopped(&self) -> Result<(), String> {
-        let Shared { custody, is_holding, .. } = &*self.0;
-        custody.state().holds += usize::from(!is_holding.swap(true, Ordering::SeqCst));
-        loop {
-            let changed = custody.changed.notified();
-            if custody.state().passing == 0 {
-                break;
-            }
-            changed.await;
-        }
+    /// Shuts the gate, and waits until no writer is left.
+    ///
+    /// The gate stays shut until the job has ended, even if the move is given up before. The standby could otherwise get
+    /// a copy that was read while a process wrote.
+    pub(super) async fn shut_gate_and_wait(&self) -> Result<(), String> {
+        self.0.shut_gate();
+        self.0.wait_for_starts().await;
         for keeper in self.0.keepers()? {
             keeper.ended().await;
         }
-        self.0.keepers().map(drop)
+        // An original without a keeper may have appeared meanwhile.
+        self.0.keepers()?;
+        Ok(())
     }
 
-    /// Undoes what a job that has ended has left.
+    /// Opens the gate and thaws the writers, if a job that has ended has left them otherwise.
     pub(super) async fn release(&self) {
         self.0.open_gate();
-        let is_frozen = lock(&self.0.frozen).is_some();
+        let is_frozen = lock(&self.0.freeze).is_some();
         if is_frozen {
             let _ = self.0.thaw().await;
         }
@@ -198,4 +119,159 @@ impl Freezer for Writers {
         let shared = Arc::clone(&self.0);
         Box::pin(async move { shared.thaw().await })
     }
+}
+
+impl Shared {
+    /// The keepers whose processes may still run. It fails if something may write without a keeper.
+    fn keepers(&self) -> Result<Vec<Keeper>, String> {
+        let replicas = self.workloads.replicas.both(&self.workload);
+        let mut keepers: Vec<Keeper> = replicas.into_iter().map(|replica| replica.handle).collect();
+        keepers.retain(|keeper| !has_ended(keeper));
+        if self.may_original_write_without_keeper() {
+            return Err("the workload's original is not in Postroad's hands, and may be writing".to_owned());
+        }
+        keepers.extend(self.one_off_keepers());
+        Ok(keepers)
+    }
+
+    fn one_off_keepers(&self) -> Vec<Keeper> {
+        self.workloads.replicas.one_offs(&self.workload, &ALL_PURPOSES)
+    }
+
+    /// The *original* is the container or the project that the workload has adopted on this host.
+    fn may_original_write_without_keeper(&self) -> bool {
+        let Some(snapshot) = self.workloads.node.snapshot() else { return false };
+        let Some(original) = snapshot.content.workloads.originals.get(&self.workload) else { return false };
+        match original.order {
+            OriginalOrder::Keep => false,
+            OriginalOrder::GiveBack { .. } => true,
+            OriginalOrder::TakeOver => {
+                let findings = self.workloads.replicas.findings();
+                let report = findings.originals.get(&self.workload);
+                let is_taken_over = report.is_some_and(|report| report.state == OriginalState::Running);
+                !is_taken_over
+            }
+        }
+    }
+
+    async fn freeze(&self, at_most: Duration) -> Result<(), String> {
+        let starts_before = self.announce_pause(at_most)?;
+        let result = self.freeze_keepers(at_most, starts_before).await;
+        if result.is_err() {
+            let _ = self.thaw().await;
+        }
+        result
+    }
+
+    /// Tells the rest of the node how long the workload may be frozen. Returns how many starts have passed the gate.
+    fn announce_pause(&self, at_most: Duration) -> Result<u64, String> {
+        let paused_until = self.workloads.node.now().saturating_add(at_most);
+        let mut state = self.custody.state();
+        // The flag is read under the lock, so a reload either waits for this freeze or prevents it.
+        if self.workloads.is_reloading.load(Ordering::SeqCst) {
+            return Err("the node is reloading".to_owned());
+        }
+        if state.passing > 0 {
+            return Err("a process of the workload is starting".to_owned());
+        }
+        state.paused_until = paused_until;
+        Ok(state.passed)
+    }
+
+    async fn freeze_keepers(&self, at_most: Duration, starts_before: u64) -> Result<(), String> {
+        let keepers = self.keepers()?;
+        let freezing = keepers.iter().map(|keeper| keeper.freeze(at_most)).collect();
+        *lock(&self.freeze) = Some(Freeze { keepers, starts_before });
+        wait_for_all(freezing).await?;
+        Ok(())
+    }
+
+    /// Thaws the writers, and returns the longest pause. It fails unless all writers were frozen all the time.
+    async fn thaw(&self) -> Result<Duration, String> {
+        // The freeze stays listed during the wait, so that `release` thaws again if the job is cancelled meanwhile.
+        let freeze = lock(&self.freeze).clone();
+        let thawing = match &freeze {
+            Some(freeze) => freeze.keepers.iter().map(|keeper| keeper.thaw()).collect(),
+            None => Vec::new(),
+        };
+        let pauses = wait_for_all(thawing).await;
+        *lock(&self.freeze) = None;
+        self.custody.change(|state| state.paused_until = self.workloads.node.now());
+
+        let Some(freeze) = freeze else { return Err("nothing was frozen".to_owned()) };
+        // The thaw of a writer that has ended during the pause has failed, so only new writers remain to be ruled out.
+        let pauses = pauses?;
+        if self.has_writer_started_since(&freeze)? {
+            return Err("a process of the workload has started during the pause".to_owned());
+        }
+        Ok(pauses.into_iter().max().unwrap_or_default())
+    }
+
+    fn has_writer_started_since(&self, freeze: &Freeze) -> Result<bool, String> {
+        for keeper in self.keepers()? {
+            let was_frozen = freeze.keepers.iter().any(|frozen| Arc::ptr_eq(frozen, &keeper));
+            if !was_frozen {
+                return Ok(true);
+            }
+        }
+        Ok(self.custody.state().passed != freeze.starts_before)
+    }
+
+    /// Waits until each start that has passed the gate has its keeper, or has failed.
+    async fn wait_for_starts(&self) {
+        loop {
+            let changed = self.custody.changed.notified();
+            if self.custody.state().passing == 0 {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    fn shut_gate(&self) {
+        let was_holding = self.is_holding_gate.swap(true, Ordering::SeqCst);
+        if !was_holding {
+            self.custody.state().holds += 1;
+        }
+    }
+
+    fn open_gate(&self) {
+        let was_holding = self.is_holding_gate.swap(false, Ordering::SeqCst);
+        if was_holding {
+            self.custody.state().holds -= 1;
+            self.workloads.replicas.inform_starter(&self.workload);
+        }
+    }
+}
+
+/// Opens the gate if the actor ends in the middle of a job. The keepers thaw by themselves.
+impl Drop for Shared {
+    fn drop(&mut self) {
+        self.open_gate();
+    }
+}
+
+/// Asks without waiting.
+fn has_ended(keeper: &Keeper) -> bool {
+    let mut context = Context::from_waker(Waker::noop());
+    let mut ended = keeper.ended();
+    ended.as_mut().poll(&mut context).is_ready()
+}
+
+/// Waits for all at once, so that no process is frozen for longer than the slowest keeper takes. It waits for the others
+/// after a failure too, and then returns the first one.
+async fn wait_for_all<T>(mut waiting: Vec<Pending<Result<T, String>>>) -> Result<Vec<T>, String> {
+    let mut results = Vec::new();
+    poll_fn(|context| {
+        waiting.retain_mut(|future| match future.as_mut().poll(context) {
+            Poll::Ready(result) => {
+                results.push(result);
+                false
+            }
+            Poll::Pending => true,
+        });
+        if waiting.is_empty() { Poll::Ready(()) } else { Poll::Pending }
+    })
+    .await;
+    results.into_iter().collect()
 }

@@ -1,8 +1,24 @@
-//! What a host does with the data of one workload: it makes its own record fit the cluster's, and then sends or takes
-//! copies. It does one job at a time, and hears only of views that are on the node's disk, so no restart takes it back.
+//! The custodian looks after the data of one workload on one host. It first makes the host's record fit the cluster's
+//! view, and then sends or receives copies. It runs one job at a time.
 //!
+//! It hears only of views that are on the node's disk, so a restart never takes it back to an older one.
+//!
+//! Each transition between its states is a method of [`State`]:
+//!
+//! | from | transition | when | to |
+//! |---|---|---|---|
+//! | `Unread` | `start` | reading the record is due | `Running` |
+//! | `Idle` | `start` | a job on the record is due, or else a copy | `Running` |
+//! | `Running` | `await_stop` | the copy of a move needs the replica to stop | `AwaitingStop` |
+//! | `AwaitingStop` | `send_rest` | the view says that the replica stops | `SendingRest` |
+//! | `Running`, `AwaitingStop`, `SendingRest` | `cancel` | the job is a copy that may not go on | `Cancelling` |
+//! | any state with a job | `complete` | the job has succeeded | `Idle` |
+//! | any state with a job | `abandon` | the job has failed or was cancelled | `Unread` |
+//!
+//! - `duty`: which job makes the record fit the view
+//! - `copies`: which copies the view allows
+//! - `schedule`: which copy an owner sends next, and when
 //! - `standing`: what the host knows of its data, whether anything may start on it, and what it reports
-//! - `schedule`: which copy is due
 
 use core::time::Duration;
 
@@ -13,333 +29,46 @@ use postroad_core::{
 };
 use serde::{Deserialize, Serialize};
 
-use self::schedule::{Schedule, receivers};
+use self::{
+    duty::{Duty, Situation},
+    schedule::Schedule,
+    state::FailedJob,
+};
 pub use self::{
     event::{Effect, Event, Job, Outcome},
-    standing::{KnownCopy, Recorded, Standing, Transfer},
+    standing::{ActiveTransfer, KnownCopy, Recorded, Standing, Transfer},
+    state::{RunningJob, State},
 };
-use super::{ChangeStep, DataRole, DataRoot, DataTrouble, DataView, Origin, Ownership, TroubleKind};
-use crate::id::NodeId;
+use super::{ChangeStep, DataRoot, DataTrouble, DataView, TroubleKind};
+use crate::id::{NodeId, Version};
 
+mod copies;
+mod duty;
 mod event;
 mod schedule;
 mod standing;
+mod state;
 
-/// The waits before a job on the host's own data is tried again. A move's gap may include the first ones, and a disk
-/// that is mounted again should not wait long either.
+/// The waits before a failed job on the record is tried again. Both are short: the replica of a move may be stopped
+/// meanwhile, and a disk that is mounted again should be used soon.
 const RETRY_MIN: Duration = Duration::from_millis(200);
 const RETRY_MAX: Duration = Duration::from_secs(15);
 
-/// The state of a host towards the data of one workload.
+/// What a host knows of the data of one workload, and what it is doing with it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Custodian {
     pub me: NodeId,
     /// Without a view the host only reads its record, which may forbid a start.
     pub view: Option<Box<DataView>>,
     pub standing: Standing,
-    running: Option<Running>,
-    /// Whether the record on disk may differ from the known one.
-    is_stale: bool,
-    failed: Option<Failed>,
-    /// The node whose stream waits to be taken.
+    pub state: State,
+    /// The latest failure of a job on the record. It outlasts the reading of the record that follows each failure.
+    failed: Option<FailedJob>,
+    /// The node that has opened a stream for a copy, which is neither accepted nor refused yet.
     offer: Option<NodeId>,
     schedule: Schedule,
+    /// The time to which the actor's timer is set.
     wakes_at: Option<MonotonicTime>,
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct Running {
-    job: Job,
-    /// The roots that it was given.
-    roots: Vec<DataRoot>,
-    is_cancelled: bool,
-    awaits_stop: bool,
-    may_finish: bool,
-}
-
-/// A job on the host's own data that has failed.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct Failed {
-    job: Job,
-    trouble: DataTrouble,
-    count: u32,
-    retry_at: MonotonicTime,
-}
-
-fn step(ownership: &Ownership) -> Option<ChangeStep> {
-    ownership.change.map(|change| change.step)
-}
-
-/// Whether the data has a root that a copy of these would lack. Such a copy cannot be promoted.
-fn has_more(view: &DataView, roots: &[DataRoot]) -> bool {
-    view.roots.iter().any(|root| !roots.contains(root))
-}
-
-impl Custodian {
-    #[must_use]
-    pub fn new(me: NodeId) -> Self {
-        Self {
-            me,
-            view: None,
-            standing: Standing::default(),
-            running: None,
-            is_stale: true,
-            failed: None,
-            offer: None,
-            schedule: Schedule::default(),
-            wakes_at: None,
-        }
-    }
-
-    /// A trouble with this host's own data. One that will not pass ends a move that needs the host.
-    fn trouble(&self, kind: TroubleKind, reason: String) -> DataTrouble {
-        let ownership = self.view.as_ref().map(|view| &view.ownership);
-        let change = ownership.and_then(|it| it.change.filter(|change| [it.owner, change.to].contains(&self.me)));
-        let moving = change.filter(|change| matches!(change.step, ChangeStep::Copying | ChangeStep::Stopping));
-        DataTrouble { kind, reason, of_move: moving.filter(|_| kind != TroubleKind::Failed).map(|change| change.id) }
-    }
-
-    /// What the host has to do before its record fits the view, or why it never will.
-    fn duty(&self) -> Result<Option<Job>, DataTrouble> {
-        if self.is_stale {
-            return Ok(Some(Job::Read));
-        }
-        let Some(view) = self.view.as_deref().filter(|view| !view.ownership.is_doubted) else { return Ok(None) };
-        let (own, term) = (self.standing.record_of(view.added), view.ownership.term);
-        if let Some(own) = own.filter(|own| own.term > term) {
-            let reason = format!("this host has recorded term {}, and the cluster knows only term {term}", own.term);
-            return Err(self.trouble(TroubleKind::Superseded, reason));
-        }
-        if view.ownership.owner == self.me { self.duty_of_owner(view, own) } else { self.duty_of_other(view, own) }
-    }
-
-    fn duty_of_owner(&self, view: &DataView, own: Option<&Recorded>) -> Result<Option<Job>, DataTrouble> {
-        let Ownership { term, since, origin, is_recorded, .. } = view.ownership;
-        // A cluster that was restored from before the first copy takes this host for the owner, and nobody has chosen it.
-        let is_unchosen = view.ownership.outcome.as_ref().is_none_or(|outcome| outcome.failure.is_some());
-        let is_former = own.is_some_and(|own| !matches!(own.role, DataRole::Owner { .. }));
-        let own = own.filter(|own| own.role == DataRole::Owner { since });
-        if crate::mutation::forgets_lost_data() {
-            let failed = self.failed.as_ref().filter(|it| it.trouble.kind == TroubleKind::Lost);
-            if failed.is_some() || own.is_none() && is_recorded {
-                return Ok(Some(Job::Found { since }));
-            }
-        }
-        let Some(own) = own else {
-            return match origin {
-                _ if is_recorded => {
-                    let reason = "this host has no record that it owns the data, so its disk was lost or replaced";
-                    Err(self.trouble(TroubleKind::Lost, reason.to_owned()))
-                }
-                Origin::Own if is_former && is_unchosen => {
-                    let reason = "this host has recorded that another node owns the data";
-                    Err(self.trouble(TroubleKind::Superseded, reason.to_owned()))
-                }
-                Origin::Own => Ok(Some(Job::Found { since })),
-                Origin::Moved(of) | Origin::Promoted(of) => Ok(Some(Job::TakeOver { of, since })),
-            };
-        };
-        // That term is meant for its successor, unless the promotion is given up.
-        let term = if step(&view.ownership) == Some(ChangeStep::Fencing) { own.term } else { term };
-        Ok((own.term < term || !self.standing.has_checked(view)).then_some(Job::Confirm { term }))
-    }
-
-    fn duty_of_other(&self, view: &DataView, own: Option<&Recorded>) -> Result<Option<Job>, DataTrouble> {
-        let (ownership, term) = (&view.ownership, view.ownership.term);
-        let is_owner = |record: &Recorded| matches!(record.role, DataRole::Owner { .. });
-        if ownership.discarding.contains(&self.me) {
-            // The order is also for what an earlier workload of this name has left.
-            return Ok(match &self.standing.record {
-                Some(record) if is_owner(record) => Some(Job::StepDown { term: term.max(record.term) }),
-                _ => (!self.standing.is_discarded).then_some(Job::Discard),
-            });
-        }
-        if own.is_some_and(is_owner) {
-            // After a move that was not its own, or with files that have changed since, it may have the only writes.
-            let is_refused = self.failed.as_ref().is_some_and(|failed| match failed.job {
-                Job::StandBy { .. } => matches!(failed.trouble.kind, TroubleKind::Occupied | TroubleKind::Lost),
-                Job::StepDown { .. } => true,
-                _ => false,
-            });
-            return Ok(Some(match ownership.origin {
-                Origin::Moved(last) if !is_refused && !ownership.replaced.contains_key(&self.me) => {
-                    Job::StandBy { term, moved: Some(last) }
-                }
-                _ => Job::StepDown { term },
-            }));
-        }
-        if !receivers(ownership).any(|node| node == self.me) {
-            return Ok(None);
-        }
-        if own.is_some_and(|own| own.role == DataRole::Replaced) {
-            let reason = "this host has the files of a former owner, which stay until they are discarded";
-            return Err(self.trouble(TroubleKind::Occupied, reason.to_owned()));
-        }
-        let is_ready = own.is_some_and(|own| own.term == term) && self.standing.has_checked(view);
-        Ok((!is_ready).then_some(Job::StandBy { term, moved: None }))
-    }
-
-    /// Whether the view lets this host take a copy from that node.
-    fn takes_from(&self, from: NodeId) -> bool {
-        self.view.as_ref().map(|view| &view.ownership).is_some_and(|it| {
-            it.owner == from
-                && !it.is_doubted
-                && step(it) != Some(ChangeStep::Fencing)
-                && receivers(it).any(|node| node == self.me)
-        })
-    }
-
-    /// Whether a job is still wanted. Only copies are broken off.
-    fn may_go_on(&self, running: &Running) -> bool {
-        let is_settled = || self.duty() == Ok(None);
-        match running.job {
-            // An owner that opens another stream has given this one up.
-            Job::Receive { from } => is_settled() && self.takes_from(from) && self.offer != Some(from),
-            Job::Send(transfer) => {
-                let Some(ownership) = self.view.as_ref().map(|view| &view.ownership) else { return false };
-                let fits = match ownership.change {
-                    None => {
-                        transfer.for_move.is_none()
-                            && receivers(ownership).any(|node| node == transfer.to)
-                            && self.view.as_ref().is_some_and(|view| !has_more(view, &running.roots))
-                    }
-                    Some(change) if transfer.for_move != Some(change.id) => false,
-                    // A session that has begun anew would copy everything while the replica is stopped.
-                    Some(change) => change.step == ChangeStep::Copying || running.awaits_stop,
-                };
-                fits && is_settled()
-                    && (ownership.owner, ownership.term, ownership.is_doubted) == (self.me, transfer.term, false)
-            }
-            _ => true,
-        }
-    }
-
-    fn begin(&mut self, job: Job, effects: &mut Vec<Effect>) {
-        let roots = self.view.as_ref().map(|view| view.roots.clone()).unwrap_or_default();
-        self.running = Some(Running { job, roots, is_cancelled: false, awaits_stop: false, may_finish: false });
-        effects.push(Effect::Begin { job, view: self.view.clone() });
-    }
-
-    /// Begins or ends what the state asks for. Returns when it has to look again.
-    fn follow(&mut self, turn: Turn, effects: &mut Vec<Effect>) -> Option<MonotonicTime> {
-        if let Some(mut running) = self.running.take() {
-            let is_stopping = self.view.as_ref().is_some_and(|it| step(&it.ownership) == Some(ChangeStep::Stopping));
-            if !running.is_cancelled && !self.may_go_on(&running) {
-                running.is_cancelled = true;
-                effects.push(Effect::Cancel);
-            } else if !running.is_cancelled && running.awaits_stop && is_stopping && !running.may_finish {
-                running.may_finish = true;
-                effects.push(Effect::Finish);
-            }
-            self.running = Some(running);
-            return None;
-        }
-        let (at, job) = match self.duty() {
-            Ok(Some(job)) => (self.failed.as_ref().filter(|it| it.job == job).map_or(turn.now, |it| it.retry_at), job),
-            Ok(None) => {
-                self.failed = None;
-                self.next_copy(turn)?
-            }
-            Err(trouble) => {
-                effects.extend(self.offer.take().map(|_| Effect::Refuse { trouble }));
-                return None;
-            }
-        };
-        if at > turn.now {
-            return Some(at);
-        }
-        self.begin(job, effects);
-        None
-    }
-
-    fn next_copy(&mut self, turn: Turn) -> Option<(MonotonicTime, Job)> {
-        if let Some(from) = self.offer.filter(|from| self.takes_from(*from)) {
-            self.offer = None;
-            return Some((turn.now, Job::Receive { from }));
-        }
-        let view = self.view.as_deref().filter(|it| it.ownership.owner == self.me && !it.ownership.is_doubted)?;
-        let last = self.standing.record_of(view.added)?.copy.as_ref();
-        self.schedule.next(turn, view, last).map(|(at, transfer)| (at, Job::Send(transfer)))
-    }
-
-    fn changed(&mut self, now: MonotonicTime, view: Option<Box<DataView>>) {
-        let tenure = |view: &Option<Box<DataView>>| view.as_ref().map(|it| (it.added, it.ownership.since));
-        if tenure(&self.view) != tenure(&view) {
-            self.schedule = Schedule::default();
-        }
-        if let Some(view) = view.as_deref().filter(|view| self.view.as_deref() != Some(*view)) {
-            // An operator may have mended what has failed.
-            self.failed.iter_mut().for_each(|failed| failed.retry_at = now);
-            self.schedule.changed(view, self.view.as_ref().is_some_and(|known| has_more(view, &known.roots)));
-        }
-        self.standing.is_discarded &= view.as_ref().is_some_and(|view| view.ownership.discarding.contains(&self.me));
-        self.view = view;
-    }
-
-    fn fail(&mut self, turn: Turn, job: Job, kind: TroubleKind, reason: String) {
-        let count = self.failed.as_ref().filter(|it| it.job == job).map_or(0, |it| it.count).saturating_add(1);
-        let retry_at = turn.now.saturating_add(backoff(&turn, count, RETRY_MIN, RETRY_MAX));
-        self.failed = Some(Failed { job, trouble: self.trouble(kind, reason), count, retry_at });
-    }
-
-    fn ended(&mut self, turn: Turn, outcome: Outcome, effects: &mut Vec<Effect>) {
-        let Some(Running { job, roots, .. }) = self.running.take() else { return };
-        let is_done = matches!(outcome, Outcome::Done { .. });
-        // A job that did not finish may have changed the record all the same.
-        self.is_stale = !is_done;
-        match job {
-            Job::Found { .. } | Job::TakeOver { .. } | Job::Confirm { .. } | Job::StandBy { .. } => {
-                self.standing.checked = is_done.then_some(roots);
-            }
-            Job::StepDown { .. } | Job::Discard => self.standing.checked = None,
-            Job::Receive { .. } if !is_done => self.standing.checked = None,
-            Job::Read | Job::Send(_) | Job::Receive { .. } => {}
-        }
-        match (job, outcome) {
-            (_, Outcome::Done { record }) => {
-                self.standing.take(turn, record);
-                self.standing.is_discarded |= job == Job::Discard;
-                self.failed.take_if(|failed| job != Job::Read || failed.job == Job::Read);
-                if let Job::Send(transfer) = job {
-                    self.schedule.sent(transfer, self.standing.record.and_then(|record| record.copy));
-                }
-            }
-            (Job::Send(transfer), Outcome::Failed { kind, reason }) => {
-                // If a recorded root is meant, and not one that the next start will make, the check says so.
-                self.standing.checked.take_if(|_| kind == TroubleKind::Lost);
-                // The leader takes these two for the loss of the owner, which no standby may bring about.
-                let kind = match kind {
-                    TroubleKind::Lost => TroubleKind::Failed,
-                    TroubleKind::Superseded => TroubleKind::Unsound,
-                    other => other,
-                };
-                if let Some(view) = &self.view {
-                    self.schedule.failed(turn, view, transfer, DataTrouble { kind, reason, of_move: None });
-                }
-            }
-            // The owner reports why a copy has failed.
-            (Job::Receive { .. }, _) | (_, Outcome::Cancelled) => {}
-            (_, Outcome::Failed { kind, reason }) => {
-                if self.offer.take_if(|_| kind != TroubleKind::Failed).is_some() {
-                    effects.push(Effect::Refuse { trouble: self.trouble(kind, reason.clone()) });
-                }
-                self.fail(turn, job, kind, reason);
-            }
-        }
-    }
-
-    /// Brings up to date what the rest of the node is told.
-    fn describe(&mut self) {
-        let trouble = match self.duty() {
-            Err(trouble) => Some(trouble),
-            Ok(_) => self.failed.as_ref().map(|failed| failed.trouble.clone()),
-        };
-        self.standing.trouble = self.schedule.trouble_of_move().or(trouble).or_else(|| self.schedule.trouble());
-        self.standing.sending = self.running.as_ref().filter(|it| !it.is_cancelled).and_then(|it| match it.job {
-            Job::Send(transfer) => Some((transfer, it.awaits_stop)),
-            _ => None,
-        });
-    }
 }
 
 impl Behavior for Custodian {
@@ -348,31 +77,322 @@ impl Behavior for Custodian {
     type Effect = Effect;
 
     fn on(&mut self, turn: Turn, event: Event, effects: &mut Vec<Effect>) {
-        let (before, first) = (self.standing.clone(), effects.len());
+        let standing_before = self.standing.clone();
+        let first_effect = effects.len();
+
         match event {
-            Event::Changed { view } => self.changed(turn.now, view),
-            Event::Ended { outcome } => self.ended(turn, outcome, effects),
-            Event::AwaitsStop => self.running.iter_mut().for_each(|running| running.awaits_stop = true),
-            Event::Offered { from } => {
-                self.offer = Some(from);
-                self.failed.iter_mut().for_each(|failed| failed.retry_at = turn.now);
-            }
-            Event::CheckFailed { kind, reason } => {
-                self.standing.checked = None;
-                if let Ok(Some(job)) = self.duty() {
-                    self.fail(turn, job, kind, reason);
-                }
-            }
+            Event::ViewChanged { view } => self.replace_view(turn.now, view),
+            Event::JobEnded { outcome } => self.end_job(turn, outcome, effects),
+            Event::AwaitsStop => self.state.await_stop(),
+            Event::Offered { from } => self.note_offer(turn.now, from),
+            Event::CheckFailed { kind, reason } => self.note_failed_check(turn, kind, reason),
             Event::Timer => self.wakes_at = None,
         }
-        let at = self.follow(turn, effects);
-        if core::mem::replace(&mut self.wakes_at, at) != at {
-            effects.push(Effect::WakeAt { at });
+
+        let wakes_at = self.advance(turn, effects);
+        if wakes_at != self.wakes_at {
+            self.wakes_at = wakes_at;
+            effects.push(Effect::WakeAt { at: wakes_at });
         }
-        self.describe();
-        if self.standing != before {
-            let (standing, is_news) = (Box::new(self.standing.clone()), self.standing.is_news_after(&before));
-            effects.insert(first, Effect::Publish { standing, is_news });
+
+        self.standing.trouble = self.trouble_to_report();
+        self.standing.sending = self.state.active_transfer();
+        if self.standing != standing_before {
+            let standing = Box::new(self.standing.clone());
+            let is_news = self.standing.is_news_after(&standing_before);
+            // It goes first, because the actor reads the published standing when it starts a job or refuses an offer.
+            effects.insert(first_effect, Effect::Publish { standing, is_news });
         }
     }
+}
+
+// What the custodian learns from each event.
+impl Custodian {
+    #[must_use]
+    pub fn new(me: NodeId) -> Self {
+        Self {
+            me,
+            view: None,
+            standing: Standing::default(),
+            state: State::Unread,
+            failed: None,
+            offer: None,
+            schedule: Schedule::default(),
+            wakes_at: None,
+        }
+    }
+
+    fn replace_view(&mut self, now: MonotonicTime, view: Option<Box<DataView>>) {
+        let former_view = core::mem::replace(&mut self.view, view);
+        let former_view = former_view.as_deref();
+        let view = self.view.as_deref();
+
+        if former_view.map(tenure) != view.map(tenure) {
+            self.schedule = Schedule::default();
+        }
+        let is_to_discard = view.is_some_and(|view| view.ownership.discarding.contains(&self.me));
+        if !is_to_discard {
+            self.standing.is_discarded = false;
+        }
+        if let Some(view) = view
+            && former_view != Some(view)
+        {
+            let has_new_root = former_view.is_some_and(|former| copies::lacks_a_root(&former.roots, view));
+            self.schedule.adapt_to_view(view, has_new_root);
+            // An operator may have mended what has failed.
+            self.end_wait_for_retry(now);
+        }
+    }
+
+    fn note_offer(&mut self, now: MonotonicTime, from: NodeId) {
+        self.offer = Some(from);
+        // The owner waits for an answer, which depends on the job that has failed.
+        self.end_wait_for_retry(now);
+    }
+
+    fn end_wait_for_retry(&mut self, now: MonotonicTime) {
+        if let Some(failed) = &mut self.failed {
+            failed.retry_at = now;
+        }
+    }
+
+    /// Counts a failed check before a start as a failure of the job that will check the roots again.
+    fn note_failed_check(&mut self, turn: Turn, kind: TroubleKind, reason: String) {
+        self.standing.checked_roots = None;
+        if let Duty::Run(job) = self.duty() {
+            let trouble = self.own_trouble(kind, reason);
+            self.plan_retry(turn, job, trouble);
+        }
+    }
+
+    fn end_job(&mut self, turn: Turn, outcome: Outcome, effects: &mut Vec<Effect>) {
+        let Some(RunningJob { job, roots }) = self.state.running_job().cloned() else { return };
+        match outcome {
+            Outcome::Done { record } => {
+                self.state.complete();
+                self.standing.replace_record(turn, record);
+                self.note_success(job, roots);
+            }
+            Outcome::Failed { kind, reason } => {
+                self.abandon_job(job);
+                self.note_failure(turn, job, kind, reason, effects);
+            }
+            Outcome::Cancelled => self.abandon_job(job),
+        }
+    }
+
+    fn note_success(&mut self, job: Job, roots: Vec<DataRoot>) {
+        match job {
+            Job::CreateOwnerRecord { .. } | Job::TakeOver { .. } | Job::ConfirmOwner { .. } | Job::StandBy { .. } => {
+                self.standing.checked_roots = Some(roots);
+            }
+            Job::StepDown { .. } => self.standing.checked_roots = None,
+            Job::Discard => {
+                self.standing.checked_roots = None;
+                self.standing.is_discarded = true;
+            }
+            Job::Send(transfer) => {
+                let copy = self.standing.record.and_then(|record| record.copy);
+                self.schedule.note_sent(transfer, copy);
+            }
+            Job::ReadRecord | Job::Receive { .. } => {}
+        }
+
+        // The record is read after each failure, and that does not mend the job that has failed.
+        let has_read_failed = self.failed.as_ref().is_some_and(|failed| failed.job == Job::ReadRecord);
+        if job != Job::ReadRecord || has_read_failed {
+            self.failed = None;
+        }
+    }
+
+    /// Forgets what an unfinished job may have changed, so that it is read and checked again.
+    fn abandon_job(&mut self, job: Job) {
+        self.state.abandon();
+        let leaves_roots_alone = matches!(job, Job::ReadRecord | Job::Send(_));
+        if !leaves_roots_alone {
+            self.standing.checked_roots = None;
+        }
+    }
+
+    fn note_failure(&mut self, turn: Turn, job: Job, kind: TroubleKind, reason: String, effects: &mut Vec<Effect>) {
+        match job {
+            Job::Send(transfer) => self.note_failed_send(turn, transfer, kind, reason),
+            // The owner reports why a copy has failed.
+            Job::Receive { .. } => {}
+            _ => {
+                let trouble = self.own_trouble(kind, reason);
+                // An offer goes on waiting only if another try may succeed.
+                if kind != TroubleKind::Failed {
+                    self.refuse_offer(trouble.clone(), effects);
+                }
+                self.plan_retry(turn, job, trouble);
+            }
+        }
+    }
+
+    fn note_failed_send(&mut self, turn: Turn, transfer: Transfer, kind: TroubleKind, reason: String) {
+        // A missing root may be lost, or may be one that the next start will create. A new check tells which.
+        if kind == TroubleKind::Lost {
+            self.standing.checked_roots = None;
+        }
+        // The leader reads `Lost` and `Superseded` as "the owner has lost its data". A standby must not be able to
+        // cause that, so they are downgraded.
+        let kind = match kind {
+            TroubleKind::Lost => TroubleKind::Failed,
+            TroubleKind::Superseded => TroubleKind::Unsound,
+            other => other,
+        };
+        if let Some(view) = &self.view {
+            self.schedule.note_failure(turn, view, transfer, DataTrouble { kind, reason, of_move: None });
+        }
+    }
+
+    fn plan_retry(&mut self, turn: Turn, job: Job, trouble: DataTrouble) {
+        let count = match &self.failed {
+            Some(failed) if failed.job == job => failed.count.saturating_add(1),
+            _ => 1,
+        };
+        let wait = backoff(&turn, count, RETRY_MIN, RETRY_MAX);
+        let retry_at = turn.now.saturating_add(wait);
+        self.failed = Some(FailedJob { job, trouble, count, retry_at });
+    }
+}
+
+// What the custodian does after every event.
+impl Custodian {
+    /// Starts, cancels or continues a job. Returns the time at which the next job is due, if it has to wait for one.
+    fn advance(&mut self, turn: Turn, effects: &mut Vec<Effect>) -> Option<MonotonicTime> {
+        match &self.state {
+            State::Unread | State::Idle => return self.start_next_job(turn, effects),
+            State::Running(running) | State::AwaitingStop(running) | State::SendingRest(running)
+                if !self.is_still_wanted(running) =>
+            {
+                self.state.cancel();
+                effects.push(Effect::CancelJob);
+            }
+            State::AwaitingStop(_) if self.is_replica_stopping() => {
+                self.state.send_rest();
+                effects.push(Effect::SendRest);
+            }
+            State::Running(_) | State::AwaitingStop(_) | State::SendingRest(_) | State::Cancelling(_) => {}
+        }
+        None
+    }
+
+    /// Starts the next job if it is due. Otherwise it returns when that job will be due, if there is one.
+    fn start_next_job(&mut self, turn: Turn, effects: &mut Vec<Effect>) -> Option<MonotonicTime> {
+        let (due_at, job) = match self.duty() {
+            Duty::Run(job) => match &self.failed {
+                Some(failed) if failed.job == job => (failed.retry_at, job),
+                _ => (turn.now, job),
+            },
+            Duty::Nothing => {
+                self.failed = None;
+                self.choose_next_copy(turn)?
+            }
+            Duty::Blocked { kind, reason } => {
+                let trouble = self.own_trouble(kind, reason);
+                self.refuse_offer(trouble, effects);
+                return None;
+            }
+        };
+        if due_at > turn.now {
+            return Some(due_at);
+        }
+        let roots = self.view.as_ref().map(|view| view.roots.clone()).unwrap_or_default();
+        self.state.start(RunningJob { job, roots });
+        effects.push(Effect::StartJob { job, view: self.view.clone() });
+        None
+    }
+
+    /// Accepts the offer of a copy, or else asks the schedule of an owner. Returns when the job is due, and the job.
+    fn choose_next_copy(&mut self, turn: Turn) -> Option<(MonotonicTime, Job)> {
+        let view = self.view.as_deref()?;
+        if let Some(from) = self.offer
+            && copies::may_receive(self.me, view, from)
+        {
+            self.offer = None;
+            return Some((turn.now, Job::Receive { from }));
+        }
+        if !copies::may_send(self.me, view) {
+            return None;
+        }
+        let record = self.standing.record_for(view.added)?;
+        let (due_at, transfer) = self.schedule.choose_next(turn, view, record.copy.as_ref())?;
+        Some((due_at, Job::Send(transfer)))
+    }
+
+    fn refuse_offer(&mut self, trouble: DataTrouble, effects: &mut Vec<Effect>) {
+        if self.offer.is_some() {
+            self.offer = None;
+            effects.push(Effect::RefuseOffer { trouble });
+        }
+    }
+
+    /// Only copies are ever cancelled: when the view forbids them, or when the record needs a job first.
+    fn is_still_wanted(&self, running: &RunningJob) -> bool {
+        let view = self.view.as_deref();
+        let is_allowed = match running.job {
+            Job::Receive { from } => {
+                // An owner that opens another stream has given this one up.
+                let is_given_up = self.offer == Some(from);
+                !is_given_up && view.is_some_and(|view| copies::may_receive(self.me, view, from))
+            }
+            Job::Send(transfer) => {
+                let awaits_stop = self.state.has_asked_for_stop();
+                let active = ActiveTransfer { transfer, awaits_stop };
+                view.is_some_and(|view| copies::may_go_on_sending(self.me, view, active, &running.roots))
+            }
+            _ => return true,
+        };
+        is_allowed && self.duty() == Duty::Nothing
+    }
+
+    fn is_replica_stopping(&self) -> bool {
+        self.view.as_deref().is_some_and(|view| copies::is_at_step(view, ChangeStep::Stopping))
+    }
+
+    /// What the host has to do before it may send or receive copies.
+    fn duty(&self) -> Duty {
+        if !self.state.knows_record() {
+            return Duty::Run(Job::ReadRecord);
+        }
+        let Some(view) = self.view.as_deref() else { return Duty::Nothing };
+        let situation = Situation { me: self.me, view, standing: &self.standing, failed: self.failed.as_ref() };
+        situation.duty()
+    }
+
+    /// A report has room for one trouble. That of a move goes first, then that of the record, then that of a copy.
+    fn trouble_to_report(&self) -> Option<DataTrouble> {
+        if let Some(trouble) = self.schedule.trouble_of_move() {
+            return Some(trouble);
+        }
+        if let Duty::Blocked { kind, reason } = self.duty() {
+            return Some(self.own_trouble(kind, reason));
+        }
+        if let Some(failed) = &self.failed {
+            return Some(failed.trouble.clone());
+        }
+        self.schedule.trouble_of_copies()
+    }
+
+    /// A trouble with this host's own data. Unless another try may succeed, it ends the move that needs this host.
+    fn own_trouble(&self, kind: TroubleKind, reason: String) -> DataTrouble {
+        let of_move = if kind == TroubleKind::Failed { None } else { self.own_move() };
+        DataTrouble { kind, reason, of_move }
+    }
+
+    /// The move that is under way, if this host is its source or its target.
+    fn own_move(&self) -> Option<Version> {
+        let ownership = &self.view.as_ref()?.ownership;
+        let change = ownership.change?;
+        let is_move = matches!(change.step, ChangeStep::Copying | ChangeStep::Stopping);
+        let takes_part = self.me == ownership.owner || self.me == change.to;
+        if is_move && takes_part { Some(change.id) } else { None }
+    }
+}
+
+/// Identifies one owner's time with one workload. A schedule holds only for that long.
+const fn tenure(view: &DataView) -> (Version, u64) {
+    (view.added, view.ownership.since)
 }

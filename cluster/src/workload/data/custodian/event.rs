@@ -9,40 +9,31 @@ use crate::{
     workload::data::{DataTrouble, DataView, Generation, TroubleKind},
 };
 
-/// A call of the copier.
+/// A call of the copier. `Send` and `Receive` are *copies*, and the others are *jobs on the record*.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Job {
-    /// Read the host's record.
-    Read,
-    /// Own whatever the roots hold.
-    Found {
-        since: u64,
-    },
-    /// Own this copy.
-    TakeOver {
-        of: Generation,
-        since: u64,
-    },
-    /// Check an owner's roots, and record the term.
-    Confirm {
-        term: u64,
-    },
-    /// Check a standby's copy, and refuse lower terms. An owner has sent `moved` as its last copy.
-    StandBy {
-        term: u64,
-        moved: Option<Generation>,
-    },
-    StepDown {
-        term: u64,
-    },
+    /// Read what the host has recorded beside the data.
+    ReadRecord,
+    /// Record that the host owns whatever its roots hold, since this term.
+    CreateOwnerRecord { since: u64 },
+    /// Check that a standby has this copy, and record that it owns the data since this term.
+    TakeOver { copy: Generation, since: u64 },
+    /// Check that an owner's roots are the recorded ones, and record the term.
+    ConfirmOwner { term: u64 },
+    /// Record that the host is a standby that refuses lower terms, and check its copy. A former owner becomes a standby
+    /// only if `sent_for_move` is the last copy that it has sent.
+    StandBy { term: u64, sent_for_move: Option<Generation> },
+    /// Record that an owner was replaced. Its files stay.
+    StepDown { term: u64 },
+    /// Delete the files of a standby or of a replaced owner.
     Discard,
+    /// Send a copy to another node.
     Send(Transfer),
-    /// Take the stream that waits.
-    Receive {
-        from: NodeId,
-    },
+    /// Receive a copy on the stream that this node has offered.
+    Receive { from: NodeId },
 }
 
+/// How a job has ended. One that is done returns what the host has recorded afterwards.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     Done { record: Option<Recorded> },
@@ -53,38 +44,30 @@ pub enum Outcome {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Event {
     /// The node has this view on its disk, or has none.
-    Changed {
-        view: Option<Box<DataView>>,
-    },
-    /// The job has ended.
-    Ended {
-        outcome: Outcome,
-    },
-    /// The rest of a move no longer shrinks.
+    ViewChanged { view: Option<Box<DataView>> },
+    /// The running job has ended.
+    JobEnded { outcome: Outcome },
+    /// The copy of a move needs the replica to stop, because what is left to send no longer shrinks.
     AwaitsStop,
-    /// A stream of this node waits.
-    Offered {
-        from: NodeId,
-    },
-    /// The roots have failed the check before a start.
-    CheckFailed {
-        kind: TroubleKind,
-        reason: String,
-    },
+    /// This node has opened a stream to send a copy, and waits for an answer.
+    Offered { from: NodeId },
+    /// The gate has checked the roots before a start, and that has failed.
+    CheckFailed { kind: TroubleKind, reason: String },
+    /// The time of [`Effect::WakeAt`] has come, or the actor has started.
     Timer,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Effect {
-    /// Carry out a job on the roots of this view, and send [`Event::Ended`].
-    Begin { job: Job, view: Option<Box<DataView>> },
-    /// Break the job off. It still sends [`Event::Ended`].
-    Cancel,
-    /// Let a move send the rest, once nothing runs on the data.
-    Finish,
-    /// Tell the node whose stream waits why no copy is taken.
-    Refuse { trouble: DataTrouble },
-    /// Start replicas and report by this from now on. News is reported at once.
+    /// Carry out a job on the roots of this view, and send [`Event::JobEnded`].
+    StartJob { job: Job, view: Option<Box<DataView>> },
+    /// Break the job off. It still sends [`Event::JobEnded`].
+    CancelJob,
+    /// Let the copy of a move send the rest, once nothing runs on the data.
+    SendRest,
+    /// Tell the node that has offered a copy why this host does not accept it.
+    RefuseOffer { trouble: DataTrouble },
+    /// Hand this standing to the gate and to the node's reports. If it is news, the leader gets a report at once.
     Publish { standing: Box<Standing>, is_news: bool },
     /// Send [`Event::Timer`] at this time or never, in place of any earlier request.
     WakeAt { at: Option<MonotonicTime> },
@@ -93,8 +76,8 @@ pub enum Effect {
 impl postroad_core::behavior::Event for Event {
     fn kind(&self) -> &'static str {
         match self {
-            Self::Changed { .. } => "changed",
-            Self::Ended { .. } => "ended",
+            Self::ViewChanged { .. } => "changed",
+            Self::JobEnded { .. } => "ended",
             Self::AwaitsStop => "awaits-stop",
             Self::Offered { .. } => "offered",
             Self::CheckFailed { .. } => "check-failed",
@@ -104,10 +87,10 @@ impl postroad_core::behavior::Event for Event {
 
     fn class(&self) -> DeliveryClass {
         match self {
-            Self::Changed { .. } => DeliveryClass::Latest { key: 0 },
+            Self::ViewChanged { .. } => DeliveryClass::Latest { key: 0 },
             Self::Offered { .. } => DeliveryClass::Latest { key: 1 },
             Self::CheckFailed { .. } => DeliveryClass::Latest { key: 2 },
-            Self::Ended { .. } | Self::AwaitsStop | Self::Timer => DeliveryClass::Internal,
+            Self::JobEnded { .. } | Self::AwaitsStop | Self::Timer => DeliveryClass::Internal,
         }
     }
 }

@@ -10,134 +10,197 @@ use postroad_core::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::standing::{KnownCopy, Transfer};
+use super::{
+    copies,
+    standing::{KnownCopy, Transfer},
+};
 use crate::{
     id::{NodeId, Version},
-    workload::data::{ChangeStep, DataTrouble, DataView, Ownership, TroubleKind},
+    workload::data::{ChangeStep, DataTrouble, DataView, OwnerChange, TroubleKind},
 };
 
-/// The first wait after a failure that may pass, and after any other. A try may read everything and pause the replica.
+/// The first wait after a failure that may pass by itself.
 const RETRY_SOON: Duration = Duration::from_secs(2);
+
+/// The first wait after any other failure. It is long, because a try may read everything and pause the replica.
 const RETRY_LATER: Duration = Duration::from_secs(30);
 
 /// The longest wait after failures, unless copies are due more often.
 const RETRY_MAX: Duration = Duration::from_mins(5);
 
-/// How often a move begins its session while the replica runs. A reload of the other node costs one.
+/// How often the copy of a move is tried while the replica runs. A reload of the other node costs one try.
 const MOVE_TRIES: u32 = 3;
 
 const DAY_MS: u64 = 24 * 3_600_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Schedule {
-    /// Whether the record's last copy was taken into account.
-    has_begun: bool,
+    /// Whether the last copy in the host's record was taken into account. That keeps the interval across a restart.
+    has_used_record: bool,
     receivers: BTreeMap<NodeId, Receiver>,
-    moving: Option<Moving>,
+    move_tries: Option<MoveTries>,
 }
 
+/// How the ordinary copies to one node have gone.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Receiver {
-    last: Option<KnownCopy>,
+    last_copy: Option<KnownCopy>,
+    /// How many copies have failed in a row.
     failures: u32,
     retry_at: MonotonicTime,
     trouble: Option<DataTrouble>,
 }
 
+/// How the tries of one move have gone.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-struct Moving {
+struct MoveTries {
     id: Version,
     failures: u32,
     retry_at: MonotonicTime,
-    /// Why it is given up.
+    /// Why this host has given the move up.
     trouble: Option<DataTrouble>,
 }
 
-/// The nodes that get copies.
-pub(super) fn receivers(ownership: &Ownership) -> impl Iterator<Item = NodeId> + '_ {
-    let takes = |node: &NodeId| !ownership.replaced.contains_key(node) && !ownership.discarding.contains(node);
-    ownership.standby.into_iter().chain(ownership.next_standby).filter(takes)
-}
-
-/// The number of the day, which begins at another time for each workload. The first copy of a day is thorough, and so
-/// nothing has to be stored for that.
-const fn day(added: Version, time: WallTime) -> u64 {
-    time.0.saturating_add(added.0.wrapping_mul(0x9E37_79B9) % DAY_MS) / DAY_MS
-}
-
 impl Schedule {
-    pub(super) fn changed(&mut self, view: &DataView, has_new_root: bool) {
-        self.receivers.retain(|node, _| receivers(&view.ownership).any(|receiver| receiver == *node));
+    /// Forgets the nodes and the move that a changed view no longer has, and ends the waits after failed copies.
+    pub(super) fn adapt_to_view(&mut self, view: &DataView, has_new_root: bool) {
+        self.receivers.retain(|node, _| copies::is_receiver(*node, view));
         for receiver in self.receivers.values_mut() {
-            (receiver.last, receiver.retry_at) = (receiver.last.filter(|_| !has_new_root), MonotonicTime::ZERO);
+            receiver.retry_at = MonotonicTime::ZERO;
+            // The last copy lacks the new root, so the next one is due at once.
+            if has_new_root {
+                receiver.last_copy = None;
+            }
         }
-        self.moving.take_if(|moving| view.ownership.change.is_none_or(|change| change.id != moving.id));
+        let change_id = view.ownership.change.map(|change| change.id);
+        if self.move_tries.as_ref().is_some_and(|tries| Some(tries.id) != change_id) {
+            self.move_tries = None;
+        }
     }
 
-    /// The copy that is due first. `last` is the one that the host has recorded.
-    pub(super) fn next(
+    /// Returns when the next copy is due, and that copy. `recorded` is the last copy in the host's record.
+    pub(super) fn choose_next(
         &mut self,
         turn: Turn,
         view: &DataView,
-        last: Option<&KnownCopy>,
+        recorded: Option<&KnownCopy>,
     ) -> Option<(MonotonicTime, Transfer)> {
-        let Ownership { term, since, standby, change, .. } = view.ownership;
-        if !core::mem::replace(&mut self.has_begun, true)
-            && let Some(standby) = standby
+        if !self.has_used_record {
+            self.use_record(view, recorded);
+        }
+        if let Some(change) = view.ownership.change {
+            return self.choose_during_change(view, change, recorded);
+        }
+        let candidates = copies::receivers(view).map(|to| self.next_ordinary_copy(turn, view, to));
+        candidates.min_by_key(|(due_at, _)| *due_at)
+    }
+
+    /// Takes the last copy in the host's record for the standby's last one.
+    fn use_record(&mut self, view: &DataView, recorded: Option<&KnownCopy>) {
+        self.has_used_record = true;
+        let Some(standby) = view.ownership.standby else { return };
+        // A copy from before this owner's first term is one that this host has taken over, and not one that it has sent.
+        let sent = recorded.filter(|copy| copy.report.generation.term >= view.ownership.since);
+        self.receivers.entry(standby).or_default().last_copy = sent.copied();
+    }
+
+    /// While the owner changes, the only copy is that of a move, and it starts only while the replica runs.
+    fn choose_during_change(
+        &mut self,
+        view: &DataView,
+        change: OwnerChange,
+        recorded: Option<&KnownCopy>,
+    ) -> Option<(MonotonicTime, Transfer)> {
+        let tries = self.move_tries.get_or_insert_with(|| MoveTries { id: change.id, ..MoveTries::default() });
+        if tries.trouble.is_some() {
+            return None;
+        }
+        let for_move = Some(change.id);
+        match change.step {
+            ChangeStep::Copying => {
+                let transfer = Transfer { to: change.to, term: view.ownership.term, for_move, is_thorough: false };
+                Some((tries.retry_at, transfer))
+            }
+            ChangeStep::Stopping => {
+                let has_sent_rest = recorded.is_some_and(|copy| copy.report.ends_move == for_move);
+                if !has_sent_rest {
+                    let reason = "the copy was broken off before the replica had stopped".to_owned();
+                    tries.trouble = Some(DataTrouble { kind: TroubleKind::Failed, reason, of_move: for_move });
+                }
+                None
+            }
+            ChangeStep::Closing | ChangeStep::Fencing => None,
+        }
+    }
+
+    /// Returns when the next copy to this node is due, and that copy.
+    fn next_ordinary_copy(&self, turn: Turn, view: &DataView, to: NodeId) -> (MonotonicTime, Transfer) {
+        let mut due_at = MonotonicTime::ZERO;
+        let mut is_thorough = false;
+        if let Some(receiver) = self.receivers.get(&to) {
+            due_at = receiver.retry_at;
+            if let Some(last_copy) = &receiver.last_copy {
+                due_at = due_at.max(last_copy.reaches_age(view.copy_every));
+                // The first copy of each day is thorough. That needs no stored time of the last thorough one.
+                is_thorough = day_number(view.added, last_copy.taken) != day_number(view.added, turn.wall);
+            }
+        }
+        (due_at, Transfer { to, term: view.ownership.term, for_move: None, is_thorough })
+    }
+
+    pub(super) fn note_sent(&mut self, transfer: Transfer, copy: Option<KnownCopy>) {
+        self.receivers.insert(transfer.to, Receiver { last_copy: copy, ..Receiver::default() });
+    }
+
+    pub(super) fn note_failure(&mut self, turn: Turn, view: &DataView, transfer: Transfer, trouble: DataTrouble) {
+        if let Some(tries) = &mut self.move_tries
+            && transfer.for_move == Some(tries.id)
         {
-            // A copy of an earlier owner is the one that this host has taken over.
-            let last = last.copied().filter(|last| last.report.generation.term >= since);
-            self.receivers.entry(standby).or_default().last = last;
-        }
-        if let Some(change) = change {
-            let moving = self.moving.get_or_insert_with(|| Moving { id: change.id, ..Moving::default() });
-            let has_sent = last.is_some_and(|last| last.report.ends_move == Some(change.id));
-            if change.step == ChangeStep::Stopping && !has_sent && moving.trouble.is_none() {
-                let reason = "the copy was broken off before the replica had stopped".to_owned();
-                moving.trouble = Some(DataTrouble { kind: TroubleKind::Failed, reason, of_move: Some(change.id) });
-            }
-            let transfer = Transfer { to: change.to, term, for_move: Some(change.id), is_thorough: false };
-            return (change.step == ChangeStep::Copying && moving.trouble.is_none())
-                .then_some((moving.retry_at, transfer));
-        }
-        let due = receivers(&view.ownership).map(|to| {
-            let known = self.receivers.get(&to);
-            let (last, retry_at) = known.map_or((None, MonotonicTime::ZERO), |it| (it.last, it.retry_at));
-            let at = last.map_or(retry_at, |last| last.reaches(view.copy_every).max(retry_at));
-            let is_thorough = last.is_some_and(|last| day(view.added, last.taken) != day(view.added, turn.wall));
-            (at, Transfer { to, term, for_move: None, is_thorough })
-        });
-        due.min_by_key(|(at, _)| *at)
-    }
-
-    pub(super) fn sent(&mut self, transfer: Transfer, last: Option<KnownCopy>) {
-        self.receivers.insert(transfer.to, Receiver { last, ..Receiver::default() });
-    }
-
-    pub(super) fn failed(&mut self, turn: Turn, view: &DataView, transfer: Transfer, trouble: DataTrouble) {
-        let may_pass = trouble.kind == TroubleKind::Failed;
-        if let Some(moving) = self.moving.as_mut().filter(|moving| transfer.for_move == Some(moving.id)) {
-            (moving.failures, moving.retry_at) = (moving.failures + 1, turn.now.saturating_add(RETRY_SOON));
-            let is_copying = view.ownership.change.is_some_and(|change| change.step == ChangeStep::Copying);
-            if !may_pass || !is_copying || moving.failures >= MOVE_TRIES {
-                moving.trouble = Some(DataTrouble { of_move: transfer.for_move, ..trouble });
-            }
-        } else if receivers(&view.ownership).any(|node| node == transfer.to) {
-            let receiver = self.receivers.entry(transfer.to).or_default();
-            receiver.failures = receiver.failures.saturating_add(1);
-            let first = if may_pass { RETRY_SOON } else { RETRY_LATER };
-            let wait = backoff(&turn, receiver.failures, first, view.copy_every.min(RETRY_MAX));
-            receiver.retry_at = turn.now.saturating_add(wait);
-            // One failure is normal while a replica starts, or the other node reloads.
-            receiver.trouble = (!may_pass || receiver.failures > 1).then_some(trouble);
+            tries.note_failure(turn, view, trouble);
+        } else if copies::is_receiver(transfer.to, view) {
+            self.receivers.entry(transfer.to).or_default().note_failure(turn, view, trouble);
         }
     }
 
     pub(super) fn trouble_of_move(&self) -> Option<DataTrouble> {
-        self.moving.as_ref()?.trouble.clone()
+        self.move_tries.as_ref()?.trouble.clone()
     }
 
-    pub(super) fn trouble(&self) -> Option<DataTrouble> {
+    pub(super) fn trouble_of_copies(&self) -> Option<DataTrouble> {
         self.receivers.values().find_map(|receiver| receiver.trouble.clone())
     }
+}
+
+impl Receiver {
+    fn note_failure(&mut self, turn: Turn, view: &DataView, trouble: DataTrouble) {
+        self.failures = self.failures.saturating_add(1);
+        let may_pass = trouble.kind == TroubleKind::Failed;
+        let first_wait = if may_pass { RETRY_SOON } else { RETRY_LATER };
+        let longest_wait = view.copy_every.min(RETRY_MAX);
+        let wait = backoff(&turn, self.failures, first_wait, longest_wait);
+        self.retry_at = turn.now.saturating_add(wait);
+
+        // One such failure is normal while a replica starts or the other node reloads, so it is not reported.
+        let is_normal = may_pass && self.failures == 1;
+        self.trouble = if is_normal { None } else { Some(trouble) };
+    }
+}
+
+impl MoveTries {
+    fn note_failure(&mut self, turn: Turn, view: &DataView, trouble: DataTrouble) {
+        self.failures = self.failures.saturating_add(1);
+        self.retry_at = turn.now.saturating_add(RETRY_SOON);
+
+        let may_pass = trouble.kind == TroubleKind::Failed;
+        let may_try_again = may_pass && copies::is_at_step(view, ChangeStep::Copying) && self.failures < MOVE_TRIES;
+        if !may_try_again {
+            self.trouble = Some(DataTrouble { of_move: Some(self.id), ..trouble });
+        }
+    }
+}
+
+/// The number of the day at `time`. Each workload's days begin at another hour, which spreads the thorough copies.
+const fn day_number(added: Version, time: WallTime) -> u64 {
+    let offset_ms = added.0.wrapping_mul(0x9E37_79B9) % DAY_MS;
+    time.0.saturating_add(offset_ms) / DAY_MS
 }

@@ -15,6 +15,24 @@ use crate::{
     },
 };
 
+/// Why nothing starts on a host that has no view of the data, and whose record says that it is not the owner.
+const NOT_THE_OWNER: &str =
+    "this host has a standby's copy or a former owner's data, and the cluster knows of no other owner";
+
+/// What the custodian tells the rest of its node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Standing {
+    /// Whether the custodian has read the record at least once. Until then, `record` says nothing.
+    pub has_read_record: bool,
+    pub record: Option<Recorded>,
+    /// The roots that a job has found to fit the record, unless they have to be checked again.
+    pub checked_roots: Option<Vec<DataRoot>>,
+    pub sending: Option<ActiveTransfer>,
+    pub trouble: Option<DataTrouble>,
+    /// Whether the host is to discard its data, and has done so.
+    pub is_discarded: bool,
+}
+
 /// What a host has stored beside the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recorded {
@@ -22,17 +40,21 @@ pub struct Recorded {
     pub added: Version,
     pub term: u64,
     pub role: DataRole,
+    /// The copy that a standby has, or the last one that an owner has sent or taken over.
     pub copy: Option<KnownCopy>,
 }
 
+/// A finished copy, with what is needed to tell its age.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownCopy {
-    /// Without its age.
+    /// Its `age_seconds` is not filled in.
     pub report: CopyReport,
-    /// The moment that it shows.
+    /// The moment at which the owner's files were as the copy has them.
     pub taken: WallTime,
-    /// When the custodian has first seen it, and how old it was then. A clock that is set back must not renew it.
-    pub seen: (MonotonicTime, Duration),
+    /// When the custodian first saw the copy. The age counts from here, so a wall clock that is set back cannot make
+    /// the copy look newer.
+    pub first_seen: MonotonicTime,
+    pub age_when_first_seen: Duration,
 }
 
 /// A copy that an owner sends.
@@ -40,127 +62,188 @@ pub struct KnownCopy {
 pub struct Transfer {
     pub to: NodeId,
     pub term: u64,
+    /// The move that this copy belongs to. An ordinary copy has none.
     pub for_move: Option<Version>,
     /// Whether both hosts hash everything.
     pub is_thorough: bool,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Standing {
-    /// Whether the host knows what it has recorded.
-    pub is_read: bool,
-    pub record: Option<Recorded>,
-    /// The roots that were found to fit the record.
-    pub checked: Option<Vec<DataRoot>>,
-    /// The copy that is being sent, and whether it waits for the replica's stop.
-    pub sending: Option<(Transfer, bool)>,
-    pub trouble: Option<DataTrouble>,
-    /// Whether the host is to discard its data, and has done so.
-    pub is_discarded: bool,
-}
-
-const FORMER: &str = "this host has a standby's copy or a former owner's data, and the cluster knows of no other owner";
-
-impl KnownCopy {
-    /// When it is so old.
-    pub(super) const fn reaches(&self, age: Duration) -> MonotonicTime {
-        self.seen.0.saturating_add(age.saturating_sub(self.seen.1))
-    }
-
-    fn report(&self, now: MonotonicTime, wall: WallTime) -> CopyReport {
-        // The monotonic clock may stand still while a host sleeps.
-        let age = (self.seen.1 + now.duration_since(self.seen.0)).max(wall.since(self.taken));
-        CopyReport { age_seconds: age.as_millis().div_ceil(1_000) as u64, ..self.report }
-    }
+/// A copy that an owner is sending at present.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ActiveTransfer {
+    pub transfer: Transfer,
+    /// Whether it is the copy of a move, and has asked for the replica's stop.
+    pub awaits_stop: bool,
 }
 
 impl Standing {
-    pub(super) fn record_of(&self, added: Version) -> Option<&Recorded> {
-        self.record.as_ref().filter(|record| record.added == added)
-    }
-
-    pub(super) fn has_checked(&self, view: &DataView) -> bool {
-        self.checked.as_ref() == Some(&view.roots)
-    }
-
-    /// Takes over the record that a job has ended with.
-    pub(super) fn take(&mut self, turn: Turn, mut record: Option<Recorded>) {
-        if let Some(copy) = record.as_mut().and_then(|record| record.copy.as_mut()) {
-            let known = self.record.and_then(|record| record.copy).filter(|known| known.taken == copy.taken);
-            copy.seen = known.map_or((turn.now, turn.wall.since(copy.taken)), |known| known.seen);
-        }
-        (self.is_read, self.record) = (true, record);
-    }
-
-    /// Whether the leader may be waiting for what has changed. The beginning of an ordinary copy can wait.
-    pub(super) fn is_news_after(&self, before: &Self) -> bool {
-        let news = |it: &Self| Self { sending: it.sending.filter(|(it, _)| it.for_move.is_some()), ..it.clone() };
-        news(self) != news(before)
-    }
-
-    /// Why nothing may start on this host's data now. `view` is the newest, which need not be on disk. The roots may
-    /// have passed or failed a check since the custodian has looked at them.
+    /// Why nothing may start on this host's data at present.
+    ///
+    /// `view` is the newest one, which need not be on the disk. `passes_check` says whether the roots have passed the
+    /// gate's own check, which may be later than the custodian's.
     #[must_use]
-    pub fn obstacle(&self, me: NodeId, added: Version, view: Option<&DataView>, passes: bool) -> Option<&'static str> {
-        let own = self.record_of(added);
-        if !self.is_read {
+    pub fn obstacle(
+        &self,
+        me: NodeId,
+        added: Version,
+        view: Option<&DataView>,
+        passes_check: bool,
+    ) -> Option<&'static str> {
+        if !self.has_read_record {
             return Some("this host has not read its record of the workload's data yet");
         }
         let Some(view) = view else {
-            return own.filter(|own| !matches!(own.role, DataRole::Owner { .. })).map(|_| FORMER);
+            return if self.knows_another_owner(added) { Some(NOT_THE_OWNER) } else { None };
         };
         let ownership = &view.ownership;
-        let is_intact = own.is_some_and(|own| own.role == DataRole::Owner { since: ownership.since })
-            && self.has_checked(view)
-            && passes;
-        let is_intact = is_intact || crate::mutation::forgets_lost_data() && ownership.is_recorded;
-        if ownership.owner != me || own.is_some_and(|own| own.term > ownership.term) {
-            Some("another node owns the workload's data")
-        } else if ownership.is_doubted {
-            Some("the cluster was restored, and does not know yet which node owns the workload's data")
-        } else if ownership.change.is_some_and(|change| change.step != ChangeStep::Copying) {
-            Some("the workload's data is passing to another node")
-        } else {
-            (!is_intact).then_some("the workload's data on this host is missing, was replaced, or is being checked")
+        let record = self.record_for(added);
+        let knows_later_term = record.is_some_and(|record| record.term > ownership.term);
+        if ownership.owner != me || knows_later_term {
+            return Some("another node owns the workload's data");
         }
+        if ownership.is_doubted {
+            return Some("the cluster was restored, and does not know yet which node owns the workload's data");
+        }
+        if ownership.change.is_some_and(|change| change.step != ChangeStep::Copying) {
+            return Some("the workload's data is passing to another node");
+        }
+        if crate::mutation::forgets_lost_data() && ownership.is_recorded {
+            return None;
+        }
+        let has_recorded_ownership = record.is_some_and(|record| record.is_owner_since(ownership.since));
+        let is_intact = has_recorded_ownership && self.has_checked_roots(view) && passes_check;
+        if !is_intact {
+            return Some("the workload's data on this host is missing, was replaced, or is being checked");
+        }
+        None
     }
 
-    /// What the host reports, without the progress of a copy; nothing while it could mislead the leader.
+    /// What the host reports, without the progress of a copy. It reports nothing where that could mislead the leader.
     #[must_use]
     pub fn report(
         &self,
-        (me, added, view): (NodeId, Version, Option<&DataView>),
+        me: NodeId,
+        added: Version,
+        view: Option<&DataView>,
         now: MonotonicTime,
         wall: WallTime,
     ) -> Option<DataReport> {
-        let own = self.record_of(added);
+        let record = self.record_for(added);
+        let is_to_discard = view.is_some_and(|view| view.ownership.discarding.contains(&me));
         let mut report = DataReport {
             added,
-            term: own.map_or(0, |own| own.term),
-            role: own.map(|own| own.role),
-            copy: own.and_then(|own| own.copy).map(|copy| copy.report(now, wall)),
-            sending: self.sending.map(|(Transfer { to, for_move, .. }, awaits_stop)| SendingReport {
-                to,
-                for_move,
-                awaits_stop,
-                total_bytes: 0,
-                read_bytes: 0,
-                sent_bytes: 0,
-            }),
+            term: record.map_or(0, |record| record.term),
+            role: record.map(|record| record.role),
+            copy: record.and_then(|record| record.copy).map(|copy| copy.report_at(now, wall)),
+            sending: self.sending.map(ActiveTransfer::report),
             trouble: self.trouble.clone(),
-            is_discarded: self.is_discarded && view.is_some_and(|view| view.ownership.discarding.contains(&me)),
+            is_discarded: self.is_discarded && is_to_discard,
         };
+
+        // Without a view, the host reports only a record that forbids a start.
         let Some(view) = view else {
-            let reason = self.obstacle(me, added, None, true).filter(|_| self.is_read)?.to_owned();
+            if !self.has_read_record || !self.knows_another_owner(added) {
+                return None;
+            }
+            let reason = NOT_THE_OWNER.to_owned();
             report.trouble = Some(DataTrouble { kind: TroubleKind::Superseded, reason, of_move: None });
             return Some(report);
         };
-        // A promotion takes the copy that is named in the new term, so that must have been checked.
-        let is_fenced = view.ownership.change.is_some_and(|it| (it.to, it.step) == (me, ChangeStep::Fencing));
-        if is_fenced && report.role == Some(DataRole::Standby) && !self.has_checked(view) {
-            report.term = report.term.min(view.ownership.term.saturating_sub(1));
+        let ownership = &view.ownership;
+
+        // People must hear of a record that cannot be read. But a leader that doubts the owner after a restore would
+        // conclude from such a report that the host has no record.
+        let tells_why_unread = self.trouble.is_some() && !ownership.is_doubted;
+        if !self.has_read_record && !tells_why_unread {
+            return None;
         }
-        // A restored leader would take a record that cannot be read for none. Otherwise people must hear of it.
-        (self.is_read || self.trouble.is_some() && !view.ownership.is_doubted).then_some(report)
+
+        // A promotion uses the copy that the standby reports with the new term. So the standby holds that term back
+        // until it has checked the copy.
+        let is_fenced = ownership.change.is_some_and(|change| change.to == me && change.step == ChangeStep::Fencing);
+        if is_fenced && report.role == Some(DataRole::Standby) && !self.has_checked_roots(view) {
+            report.term = report.term.min(ownership.term.saturating_sub(1));
+        }
+        Some(report)
+    }
+
+    /// The record, unless an earlier workload of the same name has left it.
+    pub(super) fn record_for(&self, added: Version) -> Option<&Recorded> {
+        self.record.as_ref().filter(|record| record.added == added)
+    }
+
+    fn knows_another_owner(&self, added: Version) -> bool {
+        self.record_for(added).is_some_and(|record| !record.is_owner())
+    }
+
+    pub(super) fn has_checked_roots(&self, view: &DataView) -> bool {
+        self.checked_roots.as_ref() == Some(&view.roots)
+    }
+
+    /// Keeps the record that a job has returned, and notes when its copy was first seen.
+    pub(super) fn replace_record(&mut self, turn: Turn, mut record: Option<Recorded>) {
+        let known_copy = self.record.and_then(|known| known.copy);
+        if let Some(Recorded { copy: Some(copy), .. }) = &mut record {
+            if let Some(known) = known_copy
+                && known.taken == copy.taken
+            {
+                copy.first_seen = known.first_seen;
+                copy.age_when_first_seen = known.age_when_first_seen;
+            } else {
+                copy.first_seen = turn.now;
+                copy.age_when_first_seen = turn.wall.since(copy.taken);
+            }
+        }
+        self.has_read_record = true;
+        self.record = record;
+    }
+
+    /// Whether the leader may be waiting for what has changed. It never waits for the start of an ordinary copy.
+    pub(super) fn is_news_after(&self, before: &Self) -> bool {
+        self.without_ordinary_copy() != before.without_ordinary_copy()
+    }
+
+    fn without_ordinary_copy(&self) -> Self {
+        let sending = self.sending.filter(|active| active.transfer.for_move.is_some());
+        Self { sending, ..self.clone() }
+    }
+}
+
+impl Recorded {
+    pub(super) const fn is_owner(&self) -> bool {
+        matches!(self.role, DataRole::Owner { .. })
+    }
+
+    pub(super) fn is_owner_since(&self, since: u64) -> bool {
+        self.role == DataRole::Owner { since }
+    }
+}
+
+impl KnownCopy {
+    /// The time at which the copy has this age.
+    pub(super) const fn reaches_age(&self, age: Duration) -> MonotonicTime {
+        self.first_seen.saturating_add(age.saturating_sub(self.age_when_first_seen))
+    }
+
+    fn report_at(&self, now: MonotonicTime, wall: WallTime) -> CopyReport {
+        // The greater age counts, because the monotonic clock may stand still while a host sleeps.
+        let monotonic_age = self.age_when_first_seen + now.duration_since(self.first_seen);
+        let wall_age = wall.since(self.taken);
+        let age_seconds = monotonic_age.max(wall_age).as_millis().div_ceil(1_000) as u64;
+        CopyReport { age_seconds, ..self.report }
+    }
+}
+
+impl ActiveTransfer {
+    /// The actor fills in the progress.
+    const fn report(self) -> SendingReport {
+        SendingReport {
+            to: self.transfer.to,
+            for_move: self.transfer.for_move,
+            awaits_stop: self.awaits_stop,
+            total_bytes: 0,
+            read_bytes: 0,
+            sent_bytes: 0,
+        }
     }
 }

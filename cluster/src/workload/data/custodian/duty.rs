@@ -1,0 +1,181 @@
+//! Which job makes a host's record fit the cluster's view. The first row that applies decides:
+//!
+//! | the view says | the host has recorded | duty |
+//! |---|---|---|
+//! | the owner is in doubt | anything | nothing |
+//! | anything | a later term | blocked: `Superseded` |
+//! | it is the owner | the same | `ConfirmOwner`, if the term has grown or the roots are unchecked |
+//! | it is the owner, and has reported its record | something else | blocked: `Lost` |
+//! | it is the owner by a move or a promotion | something else | `TakeOver` |
+//! | it is the owner, and nobody has chosen it | another owner | blocked: `Superseded` |
+//! | it is the owner | something else | `CreateOwnerRecord` |
+//! | it is to discard its data | anything | `StepDown` if it was the owner, then `Discard` |
+//! | another node is the owner | that it is the owner | `StandBy` after its own move, or else `StepDown` |
+//! | it gets no copies | anything | nothing |
+//! | it gets copies | that it was replaced | blocked: `Occupied` |
+//! | it gets copies | anything | `StandBy`, if the term has grown or the roots are unchecked |
+
+use super::{
+    copies,
+    event::Job,
+    standing::{Recorded, Standing},
+    state::FailedJob,
+};
+use crate::{
+    id::NodeId,
+    workload::data::{ChangeStep, DataRole, DataView, Origin, TroubleKind},
+};
+
+/// What a host has to do before it may send or receive copies.
+#[derive(Debug, PartialEq)]
+pub(super) enum Duty {
+    Nothing,
+    Run(Job),
+    /// No job can make the record fit this view.
+    Blocked {
+        kind: TroubleKind,
+        reason: String,
+    },
+}
+
+impl Duty {
+    fn blocked(kind: TroubleKind, reason: &str) -> Self {
+        Self::Blocked { kind, reason: reason.to_owned() }
+    }
+}
+
+/// The facts on which the duty of a host depends, once it has read its record.
+pub(super) struct Situation<'a> {
+    pub(super) me: NodeId,
+    pub(super) view: &'a DataView,
+    pub(super) standing: &'a Standing,
+    pub(super) failed: Option<&'a FailedJob>,
+}
+
+impl Situation<'_> {
+    pub(super) fn duty(&self) -> Duty {
+        let ownership = &self.view.ownership;
+        if ownership.is_doubted {
+            return Duty::Nothing;
+        }
+        let record = self.standing.record_for(self.view.added);
+        if let Some(record) = record
+            && record.term > ownership.term
+        {
+            let reason = format!(
+                "this host has recorded term {}, and the cluster knows only term {}",
+                record.term, ownership.term
+            );
+            return Duty::Blocked { kind: TroubleKind::Superseded, reason };
+        }
+
+        if ownership.owner == self.me {
+            self.duty_of_owner(record)
+        } else if ownership.discarding.contains(&self.me) {
+            self.duty_to_discard()
+        } else if record.is_some_and(Recorded::is_owner) {
+            self.duty_of_former_owner()
+        } else if copies::is_receiver(self.me, self.view) {
+            self.duty_of_standby(record)
+        } else {
+            Duty::Nothing
+        }
+    }
+
+    fn duty_of_owner(&self, record: Option<&Recorded>) -> Duty {
+        let ownership = &self.view.ownership;
+        let matching_record = record.filter(|record| record.is_owner_since(ownership.since));
+        if crate::mutation::forgets_lost_data() {
+            let has_lost_files = self.failed.is_some_and(|failed| failed.trouble.kind == TroubleKind::Lost);
+            let has_lost_record = matching_record.is_none() && ownership.is_recorded;
+            if has_lost_files || has_lost_record {
+                return Duty::Run(Job::CreateOwnerRecord { since: ownership.since });
+            }
+        }
+        match matching_record {
+            Some(record) => self.duty_of_recorded_owner(record),
+            None => self.duty_of_unrecorded_owner(record),
+        }
+    }
+
+    fn duty_of_recorded_owner(&self, record: &Recorded) -> Duty {
+        // While a promotion fences the standby, the new term is meant for that node. The owner records the term only
+        // if the promotion is given up.
+        let is_fencing = copies::is_at_step(self.view, ChangeStep::Fencing);
+        let term = if is_fencing { record.term } else { self.view.ownership.term };
+        if record.term < term || !self.standing.has_checked_roots(self.view) {
+            return Duty::Run(Job::ConfirmOwner { term });
+        }
+        Duty::Nothing
+    }
+
+    /// The view names this host as the owner, and the host's record does not say the same.
+    fn duty_of_unrecorded_owner(&self, record: Option<&Recorded>) -> Duty {
+        let ownership = &self.view.ownership;
+        let since = ownership.since;
+        if ownership.is_recorded {
+            let reason = "this host has no record that it owns the data, so its disk was lost or replaced";
+            return Duty::blocked(TroubleKind::Lost, reason);
+        }
+        if let Origin::Moved(copy) | Origin::Promoted(copy) = ownership.origin {
+            return Duty::Run(Job::TakeOver { copy, since });
+        }
+        // A cluster that was restored from before the first copy takes this host for the owner, though another node may
+        // have newer data. So such a host owns its files only if a change of owner has chosen it.
+        let knows_another_owner = record.is_some_and(|record| !record.is_owner());
+        let is_chosen = ownership.outcome.as_ref().is_some_and(|outcome| outcome.failure.is_none());
+        if knows_another_owner && !is_chosen {
+            return Duty::blocked(TroubleKind::Superseded, "this host has recorded that another node owns the data");
+        }
+        Duty::Run(Job::CreateOwnerRecord { since })
+    }
+
+    fn duty_to_discard(&self) -> Duty {
+        // The order also covers what an earlier workload of this name has left, so any record counts.
+        if let Some(record) = &self.standing.record
+            && record.is_owner()
+        {
+            let term = self.view.ownership.term.max(record.term);
+            return Duty::Run(Job::StepDown { term });
+        }
+        if self.standing.is_discarded { Duty::Nothing } else { Duty::Run(Job::Discard) }
+    }
+
+    /// A former owner becomes a standby only if its files are the last copy of the move. Otherwise they may hold writes
+    /// that no other host has, so it steps down and keeps them.
+    fn duty_of_former_owner(&self) -> Duty {
+        let ownership = &self.view.ownership;
+        let term = ownership.term;
+        if let Origin::Moved(last_copy) = ownership.origin
+            && !ownership.replaced.contains_key(&self.me)
+            && !self.has_failed_to_stand_by()
+        {
+            return Duty::Run(Job::StandBy { term, sent_for_move: Some(last_copy) });
+        }
+        Duty::Run(Job::StepDown { term })
+    }
+
+    /// Whether the copier has found that this host did not send the move's last copy, or that its files have changed.
+    fn has_failed_to_stand_by(&self) -> bool {
+        let Some(failed) = self.failed else { return false };
+        match failed.job {
+            Job::StandBy { .. } => matches!(failed.trouble.kind, TroubleKind::Occupied | TroubleKind::Lost),
+            // Only the latest failure is kept, and this one may have replaced that of `StandBy`.
+            Job::StepDown { .. } => true,
+            _ => false,
+        }
+    }
+
+    fn duty_of_standby(&self, record: Option<&Recorded>) -> Duty {
+        if record.is_some_and(|record| record.role == DataRole::Replaced) {
+            let reason = "this host has the files of a former owner, which stay until they are discarded";
+            return Duty::blocked(TroubleKind::Occupied, reason);
+        }
+        let term = self.view.ownership.term;
+        let has_recorded_term = record.is_some_and(|record| record.term == term);
+        if has_recorded_term && self.standing.has_checked_roots(self.view) {
+            return Duty::Nothing;
+        }
+        Duty::Run(Job::StandBy { term, sent_for_move: None })
+    }
+}
