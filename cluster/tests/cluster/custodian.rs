@@ -8,13 +8,16 @@ use postroad_cluster::{
         data::{
             ChangeCause, ChangeOutcome, ChangeStep, CopyReport, DataReport, DataRole, DataRoot, DataView, Generation,
             Origin, OwnerChange, Ownership, TroubleKind,
-            custodian::{Custodian, Effect, Event, Job, KnownCopy, Outcome, Recorded, Transfer},
+            custodian::{Custodian, Effect, Event, Job, KnownCopy, Outcome, Recorded, RunningJob, State, Transfer},
         },
         record::ProgramSpec,
     },
 };
 use postroad_core::{
     behavior::{Behavior as _, Turn},
+    codec,
+    level::Level,
+    recording::Recording,
     time::{MonotonicTime, WallTime},
 };
 
@@ -165,6 +168,67 @@ impl Host {
 
     fn trouble(&self) -> Option<(TroubleKind, Option<Version>)> {
         self.report()?.trouble.map(|trouble| (trouble.kind, trouble.of_move))
+    }
+}
+
+/// A custodian after one more event, and the effects of that event.
+fn after(custodian: &Custodian, event: Event) -> (Custodian, Vec<Effect>) {
+    let mut custodian = custodian.clone();
+    let mut effects = Vec::new();
+    custodian.on(Turn { wall: START, ..Turn::default() }, event, &mut effects);
+    (custodian, effects)
+}
+
+#[test]
+fn each_transition_leads_to_its_state_and_level_3_holds_that_state() {
+    let see = |view: DataView| Event::ViewChanged { view: Some(Box::new(view)) };
+    let end = |outcome: Outcome| Event::JobEnded { outcome };
+    let no_move = see(view(|_| {}));
+    let move_begins = see(at_step(ChangeStep::Copying));
+    let replica_stops = see(at_step(ChangeStep::Stopping));
+    let sent = end(Outcome::Done { record: Some(with_copy(OWNER, START, Some(MOVE))) });
+    let failed = end(Outcome::Failed { kind: TroubleKind::Failed, reason: "why".to_owned() });
+
+    let unread = Custodian::new(A);
+    let (reading, _) = after(&unread, Event::Timer);
+    let idle = Host::owner().custodian;
+    let (moving, _) = after(&idle, move_begins.clone());
+    let (awaiting_stop, _) = after(&moving, Event::AwaitsStop);
+    let (sending_rest, _) = after(&awaiting_stop, replica_stops.clone());
+    let (cancelling, _) = after(&moving, no_move.clone());
+
+    let roots = view(|_| {}).roots;
+    let first_read = State::Running(RunningJob { job: Job::ReadRecord, roots: Vec::new() });
+    let read_again = State::Running(RunningJob { job: Job::ReadRecord, roots: roots.clone() });
+    let copy = RunningJob { job: send(B, Some(MOVE)), roots };
+    let cancelled = State::Cancelling(copy.clone());
+    let cancel = Some(Effect::CancelJob);
+
+    let cases = vec![
+        ("start a read", &unread, Event::Timer, first_read.clone(), None),
+        ("start a copy", &idle, move_begins, State::Running(copy.clone()), None),
+        ("await_stop", &moving, Event::AwaitsStop, State::AwaitingStop(copy.clone()), None),
+        ("send_rest", &awaiting_stop, replica_stops.clone(), State::SendingRest(copy.clone()), Some(Effect::SendRest)),
+        ("the rest is ordered once", &sending_rest, replica_stops, State::SendingRest(copy), None),
+        ("cancel a running copy", &moving, no_move.clone(), cancelled.clone(), cancel.clone()),
+        ("cancel before the stop", &awaiting_stop, no_move.clone(), cancelled.clone(), cancel.clone()),
+        ("cancel during the rest", &sending_rest, no_move.clone(), cancelled.clone(), cancel),
+        ("a cancelled copy awaits no stop", &cancelling, Event::AwaitsStop, cancelled, None),
+        ("a job on the record is not cancelled", &reading, no_move, first_read, None),
+        ("complete a read", &reading, end(Outcome::Done { record: None }), State::Idle, None),
+        ("complete a move", &sending_rest, sent.clone(), State::Idle, None),
+        ("complete in spite of a cancel", &cancelling, sent, State::Idle, None),
+        ("abandon a read, and wait", &reading, failed.clone(), State::Unread, None),
+        ("abandon a failed copy, and read", &moving, failed, read_again.clone(), None),
+        ("abandon a cancelled copy, and read", &cancelling, end(Outcome::Cancelled), read_again, None),
+    ];
+    for (case, before, event, expected_state, expected_order) in cases {
+        let (custodian, effects) = after(before, event);
+        assert_eq!(custodian.state, expected_state, "{case}");
+        let order = effects.into_iter().find(|effect| matches!(effect, Effect::CancelJob | Effect::SendRest));
+        assert_eq!(order, expected_order, "{case}");
+        let recording = Recording { base: custodian, turns: Vec::new() };
+        assert!(codec::fits(Level(3), &recording), "{case}");
     }
 }
 
