@@ -96,6 +96,7 @@ enum Verb {
     },
 }
 
+/// The flags of `link add`, which come from the table of options.
 #[derive(Debug)]
 struct Add;
 
@@ -105,6 +106,7 @@ impl arguments::Table for Add {
     }
 }
 
+/// The flags of `link set`, which come from the same table.
 #[derive(Debug)]
 struct Set;
 
@@ -141,12 +143,13 @@ impl Command {
 fn add(context: &Context, name: &Name, given: &Given) -> Result<Output, Failure> {
     let options = LinkOptions::read(given)?;
     let output = context.change(Wanted::NewLink(name, &options))?;
+
     let listeners: Vec<String> = options.from.iter().map(|end| format!("{} on {}", end.address, end.node)).collect();
     let from = options.clone().into_change().from;
     let has_urls = from.values().any(|address| Ingress::is_http(address));
-    let next = if has_urls { "See whether it is online: postroad address list\n" } else { "" };
+    let next_step = if has_urls { "See whether it is online: postroad address list\n" } else { "" };
     let human = format!(
-        "link {name}: connections to {} are forwarded to {} on {}\n{next}To undo: postroad link remove {name}",
+        "link {name}: connections to {} are forwarded to {} on {}\n{next_step}To undo: postroad link remove {name}",
         listeners.join(", "),
         options.rest.address.unwrap_or_default(),
         options.rest.to.unwrap_or_default()
@@ -155,14 +158,18 @@ fn add(context: &Context, name: &Name, given: &Given) -> Result<Output, Failure>
 }
 
 fn set(context: &Context, name: &str, given: &Given) -> Result<Output, Failure> {
-    let output = context.change(Wanted::Link(name, &LinkOptions::read(given)?))?;
-    let LinkSetResult { link, before: spread, previous } = read(&output)?;
-    // Release 0.1.0 changes only the spread, and says only what that was.
-    let before = previous.unwrap_or_else(|| Link { spread, ..link.clone() });
+    let options = LinkOptions::read(given)?;
+    let output = context.change(Wanted::Link(name, &options))?;
+
+    let LinkSetResult { link, before: spread_before, previous } = read(&output)?;
+    // A node of release 0.1.0 can change only the spread, so it answers with the earlier spread and not the earlier
+    // link.
+    let before = previous.unwrap_or_else(|| Link { spread: spread_before, ..link.clone() });
     let mut effects = String::new();
     let mut undo = String::new();
     for change in link::changes(&before, &link) {
-        effects.extend([&change.effect, "\n"]);
+        effects.push_str(&change.effect);
+        effects.push('\n');
         undo.push_str(&change.undo.written(link::quoted));
     }
     let human = if undo.is_empty() {
@@ -170,8 +177,11 @@ fn set(context: &Context, name: &str, given: &Given) -> Result<Output, Failure> 
     } else {
         format!("{effects}To undo: postroad link set {}{undo}", link.name)
     };
-    let [old, new] = [&before, &link].map(|link| LinkOptions::from(link).into_change().from);
-    Ok(Output { human, ..output }.warn(addresses::replaced(&old, &new)).warn(addresses::odd_paths(&new)))
+    let old_from = LinkOptions::from(&before).into_change().from;
+    let new_from = LinkOptions::from(&link).into_change().from;
+    let mut warnings = addresses::replaced(&old_from, &new_from);
+    warnings.extend(addresses::odd_paths(&new_from));
+    Ok(Output { human, ..output }.warn(warnings))
 }
 
 fn list(context: &Context) -> Result<Output, Failure> {
@@ -179,11 +189,14 @@ fn list(context: &Context) -> Result<Output, Failure> {
     let mut table = Table::new(["link", "from", "to", ">spread", "made"]);
     for link in &list.links {
         let options = LinkOptions::from(link);
-        let made = link.made.map_or_else(|| "-".to_owned(), |made| format::relative_time(made, now()));
+        let made = match link.made {
+            Some(made) => format::relative_time(made, now()),
+            None => "-".to_owned(),
+        };
         table.row([link.name.clone(), options.listeners(), options.target(), link.spread.to_string(), made]);
     }
     output.human = if table.is_empty() && !output.warnings.is_empty() {
-        // The warning says why there may be others.
+        // The warning explains why the cluster may have links that this node does not know.
         "this node knows of no link".to_owned()
     } else if table.is_empty() {
         "there is no link yet; add one: postroad link add NAME --from NODE=ADDRESS:PORT --to NODE=HOST:PORT".to_owned()
@@ -195,9 +208,13 @@ fn list(context: &Context) -> Result<Output, Failure> {
 
 fn show(context: &Context, name: &str) -> Result<Output, Failure> {
     let (link, output) = context.call(endpoint::LINK_SHOW.request(segment(name)?))?;
-    let made = link.made.map_or_else(|| "not known on this node".to_owned(), |made| format::relative_time(made, now()));
+    let made = match link.made {
+        Some(made) => format::relative_time(made, now()),
+        None => "not known on this node".to_owned(),
+    };
     let heading = context.style.heading(&link.name);
     let mut lines = vec![format!("{heading} ({}, route generation {})", link.id, link.generation)];
+    // A line without a label is a whole sentence, and is printed below the labelled lines.
     let mut sentences = Vec::new();
     for (label, text) in options::lines(FIELDS, &LinkOptions::from(&link)) {
         if label.is_empty() {

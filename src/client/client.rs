@@ -23,10 +23,10 @@ use crate::{
     ssh::Target,
 };
 
-/// An answer with its tag; nothing if the client knows it already.
+/// An answer with its HTTP entity tag, or `None` if the answer still has the tag that the client sent.
 type Tagged = Option<(Output, String)>;
 
-/// The trace of the last change that some clients have asked for. Its clones share it.
+/// The trace of the last change that was sent through a [noting](Client::noting) client. Clones share one value.
 #[derive(Clone, Debug, Default)]
 pub struct LastChange(Arc<Mutex<Option<TraceId>>>);
 
@@ -52,7 +52,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client of the node behind `socket`, which is started by `start`.
+    /// A client of the node behind `socket`. If no node runs there, the error suggests the command `start`.
     pub const fn new(socket: PathBuf, start: String) -> Self {
         Self { connector: Connector::Socket { path: socket, start, hint: None }, last_change: None }
     }
@@ -60,10 +60,11 @@ impl Client {
     /// A client of the node on the first of these hosts that answers. Its clones share their connections.
     #[doc(hidden)]
     pub fn over_ssh(targets: Vec<Target>) -> Self {
-        Self { connector: Connector::Ssh(Arc::new(Remote::new(targets, &["postroad", "connect"]))), last_change: None }
+        let remote = Remote::new(targets, &["postroad", "connect"]);
+        Self { connector: Connector::Ssh(Arc::new(remote)), last_change: None }
     }
 
-    /// Has a client over ssh remember its host: see [`Remote::remember_in`].
+    /// Makes a client over ssh remember its host in `file`: see [`Remote::remember_in`].
     #[doc(hidden)]
     pub fn remember_in(&self, file: PathBuf) {
         if let Some(remote) = self.connector.remote() {
@@ -84,7 +85,7 @@ impl Client {
         self.connector.remote()?.current()
     }
 
-    /// Why other hosts were passed over.
+    /// The reasons for which other hosts were skipped.
     #[doc(hidden)]
     pub fn skipped(&self) -> Vec<String> {
         self.connector.remote().map(Remote::skipped).unwrap_or_default()
@@ -114,7 +115,7 @@ impl Client {
     /// Sends a request, blocks until it is answered, and reads the answer. Async code uses [`Client::fetch`].
     ///
     /// # Errors
-    /// Those of [`Client::send`], or that the answer has an unknown format.
+    /// Those of [`Client::send`], and when the answer has an unknown format.
     pub fn call<A: DeserializeOwned>(&self, request: Request<A>) -> Result<(A, Output), Failure> {
         let output = self.send(request)?;
         Ok((read(&output)?, output))
@@ -123,7 +124,7 @@ impl Client {
     /// Sends a request and blocks until it is answered. The output has no text for people yet.
     ///
     /// # Errors
-    /// That the node does not run or does not answer, or what it answered.
+    /// When the node does not run, does not answer, or answers with a failure.
     #[allow(clippy::needless_pass_by_value, reason = "a request is made for one call")]
     pub fn send<A>(&self, request: Request<A>) -> Result<Output, Failure> {
         self.block_on(&request.call)
@@ -145,7 +146,7 @@ impl Client {
         self.fetch_call(&request.call)
     }
 
-    /// Reads an answer with its tag, unless it is still the one that `known` is the tag of.
+    /// Reads an answer with its tag. Returns `None` if its tag is still `known`.
     ///
     /// # Errors
     /// Those of [`Client::send`].
@@ -158,7 +159,8 @@ impl Client {
     }
 
     async fn fetch_call(&self, call: &Call) -> Result<Output, Failure> {
-        Ok(self.fetch_tagged(call, "").await?.map(|(output, _)| output).unwrap_or_default())
+        let answer = self.fetch_tagged(call, "").await?;
+        Ok(without_tag(answer))
     }
 
     async fn fetch_tagged(&self, call: &Call, known: &str) -> Result<Tagged, Failure> {
@@ -170,10 +172,11 @@ impl Client {
     /// # Errors
     /// Those of [`Client::send`].
     pub async fn request(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Output, Failure> {
-        Ok(self.ask(method.as_str(), path, body, "").await?.map(|(output, _)| output).unwrap_or_default())
+        let answer = self.ask(method.as_str(), path, body, "").await?;
+        Ok(without_tag(answer))
     }
 
-    /// Reads the page at any path with its tag, unless it is still the one that `known` is the tag of.
+    /// Reads the page at any path with its tag. Returns `None` if its tag is still `known`.
     ///
     /// # Errors
     /// Those of [`Client::send`].
@@ -181,8 +184,9 @@ impl Client {
         self.ask("GET", path, None, known).await
     }
 
-    /// Asks a node of any release, and returns its answer with both the old and the new names.
+    /// Asks a node of any release. A field that was renamed is in the answer under both its old and its new name.
     async fn ask(&self, method: &str, path: &str, body: Option<&Value>, known: &str) -> Result<Tagged, Failure> {
+        // Over ssh, the request goes on to the next host if this one is no control node.
         let mut asked = Vec::new();
         let mut answer = loop {
             match exchange(&self.connector, method, path, body, known).await {
@@ -190,15 +194,19 @@ impl Client {
                 answer => break answer,
             }
         };
-        if let Some(old) = answer.as_ref().err().and_then(|failure| compat::old_address(method, path, failure)) {
-            answer = exchange(&self.connector, method, &old, body.map(compat::old_body).as_ref(), known).await;
+        // An older node may know the route only under its earlier address.
+        if let Err(failure) = &answer
+            && let Some(old_address) = compat::old_address(method, path, failure)
+        {
+            let old_body = body.map(compat::old_body);
+            answer = exchange(&self.connector, method, &old_address, old_body.as_ref(), known).await;
         }
         match &mut answer {
             Ok(Some((output, _))) => {
                 compat::add_new_names(path, &mut output.data);
                 compat::add_old_names(path, &mut output.data, None);
             }
-            // No release drops a route or a field of a request, so a node that lacks one of this release is older.
+            // Releases never drop a route or a field of a request. So a node that does not know ours must be older.
             Err(failure) if compat::is_unknown_request(failure) && endpoint::exists(method, path) => {
                 *failure = too_old(failure);
             }
@@ -214,6 +222,7 @@ impl Client {
         request: &Request<A>,
         protocol: &str,
     ) -> Result<impl AsyncRead + AsyncWrite + Unpin + use<A>, Failure> {
+        // Over ssh, the request goes on to the next host if this one is no control node.
         let mut asked = Vec::new();
         let upgraded = loop {
             match upgrade(&self.connector, &request.call, protocol).await {
@@ -225,6 +234,10 @@ impl Client {
     }
 }
 
+fn without_tag(answer: Tagged) -> Output {
+    answer.map(|(output, _tag)| output).unwrap_or_default()
+}
+
 fn too_old(unknown: &Failure) -> Failure {
     Failure::refused("NODE_TOO_OLD", format!("the node runs an older release than this command: {}", unknown.message))
         .hint("Upgrade the node, or use the same release of postroad as the node")
@@ -233,7 +246,7 @@ fn too_old(unknown: &Failure) -> Failure {
 /// A runtime on this thread, for code that sends requests and ends.
 ///
 /// # Errors
-/// When the system refuses.
+/// When the operating system cannot provide one.
 pub fn runtime() -> Result<Runtime, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|error| Failure::failed("NO_RUNTIME", format!("could not start the command's runtime: {error}")))

@@ -1,4 +1,4 @@
-//! How a client reaches a node. Each way yields a stream of bytes, and the rest of the client knows nothing else of it.
+//! How a client reaches a node. The rest of the client sees only a stream of bytes, whichever way it takes.
 
 use std::{
     io::{self, ErrorKind},
@@ -19,7 +19,7 @@ pub(crate) enum Connector {
         path: PathBuf,
         /// The command that starts the node, for the hint when it does not run.
         start: String,
-        /// The whole hint, where there is no node to start.
+        /// The hint to give instead, if there is no node to start.
         hint: Option<String>,
     },
     /// Other hosts, over ssh.
@@ -27,22 +27,31 @@ pub(crate) enum Connector {
 }
 
 impl Connector {
-    /// A connection for one request, with the process that carries it.
+    /// Opens a connection for one request. Over ssh, it also returns the process that carries the connection.
     pub(crate) async fn connect(&self) -> Result<(UnixStream, Option<Login>), Failure> {
         match self {
             Self::Socket { path, start, hint } => match connect_socket(path).await {
                 Ok(stream) => Ok((stream, None)),
-                Err(error) => Err(absent(path, hint.clone().unwrap_or_else(|| format!("Start it: {start}")), &error)),
+                Err(error) => {
+                    let hint = hint.clone().unwrap_or_else(|| format!("Start it: {start}"));
+                    Err(connect_failure(path, hint, &error))
+                }
             },
-            Self::Ssh(remote) => remote.connect().await.map(|(stream, login)| (stream, Some(login))),
+            Self::Ssh(remote) => {
+                let (stream, login) = remote.connect().await?;
+                Ok((stream, Some(login)))
+            }
         }
     }
 
-    /// Where a connection leads, for an error.
+    /// The socket or the host that a connection leads to, for an error message.
     pub(crate) fn place(&self, login: Option<&Login>) -> String {
         match self {
             Self::Socket { path, .. } => path.display().to_string(),
-            Self::Ssh(remote) => login.map(|login| remote.targets()[login.index].to_string()).unwrap_or_default(),
+            Self::Ssh(remote) => match login {
+                Some(login) => remote.targets()[login.index].to_string(),
+                None => String::new(),
+            },
         }
     }
 
@@ -68,7 +77,8 @@ impl Connector {
 }
 
 async fn connect_socket(path: &Path) -> io::Result<UnixStream> {
-    // A node listens at a path that is too long for a socket's address by naming its open directory, which Linux allows.
+    // The path may be too long for a socket's address. On Linux, the descriptor of its directory gives it a shorter
+    // one.
     #[cfg(target_os = "linux")]
     if let (Some(parent), Some(name)) = (path.parent(), path.file_name())
         && std::os::unix::net::SocketAddr::from_pathname(path).is_err()
@@ -80,7 +90,8 @@ async fn connect_socket(path: &Path) -> io::Result<UnixStream> {
     UnixStream::connect(path).await
 }
 
-fn absent(socket: &Path, hint: String, error: &io::Error) -> Failure {
+/// Explains why the socket took no connection.
+fn connect_failure(socket: &Path, hint: String, error: &io::Error) -> Failure {
     let socket = socket.display();
     let message = match error.kind() {
         ErrorKind::NotFound => format!("no node runs here: {socket} does not exist"),

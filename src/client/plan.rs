@@ -1,7 +1,7 @@
 //! A change is a plan: [`plan`] turns what is wanted and what is present into [`Step`]s, and [`carry_out`] sends them.
 //!
-//! Planning asks no node, so it is tested as a table. Nothing here prints: a function that takes long reports its
-//! progress to a callback.
+//! Planning sends no request, so its tests are tables of inputs and steps. Nothing here prints: a function that takes
+//! long reports its progress to a callback.
 //!
 //! | phase | module |
 //! |---|---|
@@ -52,22 +52,27 @@ use crate::options::{Given, balancer, link::LinkOptions, server};
 pub enum Wanted<'a> {
     /// A workload is to be as its draft says. The draft is sent even if nothing differs, which repeats a deployment.
     Workload(&'a Draft),
-    /// The same for the draft of a file, which needs no step if the workload is so already.
+    /// A workload is to be as a file declares it. No step is needed if the workload matches the draft already.
     DeclaredWorkload(&'a Draft),
     /// A workload is to return to this revision, or else to the last proven one.
     Revision(&'a Name, Option<u32>),
-    /// A server is to have these options. It keeps its others, or is added if it is not present.
+    /// A server is to have these options and keep its others. It is added if it does not exist.
     Server(&'a Name, &'a Given),
+    /// A server is to be removed.
     NoServer(&'a Name),
+    /// A link is to be added with these options.
     NewLink(&'a Name, &'a LinkOptions),
     /// A link, by its name or its number, is to have these options and keep its others.
     Link(&'a str, &'a LinkOptions),
     /// A link is to lead to this address, behind the same node.
     LinkTarget(&'a str, &'a str),
+    /// A link is to be removed.
     NoLink(&'a str),
+    /// A balancer is to be added with these options.
     NewBalancer(&'a Name, &'a Given),
     /// A balancer is to have these options and keep its others.
     Balancer(&'a Name, &'a Given),
+    /// A balancer is to be removed.
     NoBalancer(&'a Name),
 }
 
@@ -114,6 +119,7 @@ pub fn plan(wanted: Wanted<'_>, present: &Present) -> Result<Vec<Step>, Failure>
     Ok(vec![step])
 }
 
+/// Replaces the workload if it exists, and adds it otherwise.
 fn workload_step(draft: Draft, present: Option<&Workload>) -> Step {
     let Draft { name, spec, definition_base64, original, .. } = draft;
     match present {
@@ -124,6 +130,7 @@ fn workload_step(draft: Draft, present: Option<&Workload>) -> Step {
     }
 }
 
+/// Replaces the server if it exists, and adds it otherwise.
 fn server_step(name: &Name, given: &Given, present: &Present) -> Result<Step, Failure> {
     let Some(before) = present.server(name) else {
         let spec = server::change(name, &ServerSpec::default(), given)?;

@@ -1,4 +1,4 @@
-//! The options of a link, and what follows from them: its requests, the account of a change, and the undo.
+//! The table of a link's options, and what is built from it: requests, the description of a change, and its undo.
 
 use std::num::ParseIntError;
 
@@ -18,7 +18,7 @@ use super::{Adding, Argument, Field, Given, Kind, Removal, Show, check_name, set
 
 const _: () = assert!(SPREAD_DEFAULT == 2, "the table below has the default as a text");
 
-/// In the order of the help.
+/// The options of a link, in the order of the help. The last two arguments of [`Field::new`] get and set the value.
 pub const FIELDS: &[Field<LinkOptions>] = &[
     Field::<LinkOptions>::new(
         "from",
@@ -72,9 +72,12 @@ pub const FIELDS: &[Field<LinkOptions>] = &[
         "RELAYS",
         Kind::Text,
         "How many relays new connections are spread over, 1 to 8",
-        |link| Vec::from_iter(link.rest.spread.filter(|spread| *spread != SPREAD_DEFAULT).map(|it| it.to_string())),
+        |link| match link.rest.spread {
+            Some(spread) if spread != SPREAD_DEFAULT => vec![spread.to_string()],
+            _ => Vec::new(),
+        },
         |link, text| {
-            link.rest.spread = Some(spread(text)?);
+            link.rest.spread = Some(parse_spread(text)?);
             Ok(())
         },
     )
@@ -99,7 +102,7 @@ pub const FIELDS: &[Field<LinkOptions>] = &[
         "SWITCH",
         Kind::Choice(&["on", "off"]),
         "Whether an overloaded relay refuses this link's new connections last; for databases and storage",
-        |link| Vec::from_iter(link.is_reserved().then(|| "on".to_owned())),
+        |link| if link.is_reserved() { vec!["on".to_owned()] } else { Vec::new() },
         |link, word| {
             link.rest.reserved = Some(word == "on");
             Ok(())
@@ -109,10 +112,11 @@ pub const FIELDS: &[Field<LinkOptions>] = &[
     .adding(Adding::Never)
     .show(Show::Lines(|link| {
         let sentence = "It is reserved, so an overloaded relay refuses it last.";
-        Vec::from_iter(link.is_reserved().then(|| ("", sentence.to_owned())))
+        if link.is_reserved() { vec![("", sentence.to_owned())] } else { Vec::new() }
     }))
     .effect(|name, _, new| {
-        format!("an overloaded relay refuses link {name} {}", if new == "on" { "last" } else { "like any other" })
+        let when = if new == "on" { "last" } else { "like any other" };
+        format!("an overloaded relay refuses link {name} {when}")
     }),
 ];
 
@@ -127,17 +131,21 @@ pub struct End {
 pub fn end(text: &str) -> Result<End, String> {
     let (node, address) = text.split_once('=').ok_or("write it as NODE=ADDRESS:PORT, such as web-1=127.0.0.1:5432")?;
     check_name(node)?;
-    let port = address.rsplit_once(':').and_then(|(host, port)| (!host.is_empty()).then_some(port));
-    match port.map(str::parse::<u16>) {
-        Some(Ok(1..)) => Ok(End { node: node.to_owned(), address: address.to_owned() }),
-        _ => Err(format!("{address:?} is not an address with a port, such as 127.0.0.1:5432")),
+    if !has_host_and_port(address) {
+        return Err(format!("{address:?} is not an address with a port, such as 127.0.0.1:5432"));
     }
+    Ok(End { node: node.to_owned(), address: address.to_owned() })
+}
+
+fn has_host_and_port(address: &str) -> bool {
+    let Some((host, port)) = address.rsplit_once(':') else { return false };
+    !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0)
 }
 
 /// The options that a link has, or those that a command gives it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LinkOptions {
-    /// The listening nodes. They keep their order for people, which the map of a request would lose.
+    /// The listening nodes. This is a list, unlike the map in a request, so that they are printed in the order given.
     pub from: Vec<End>,
     /// All other options.
     pub rest: LinkSet,
@@ -168,7 +176,8 @@ impl LinkOptions {
 
     /// The request that changes only these options of a link.
     pub fn into_change(self) -> LinkSet {
-        LinkSet { from: self.from.into_iter().map(|end| (end.node, end.address)).collect_map(), ..self.rest }
+        let from = self.from.into_iter().map(|end| (end.node, end.address)).collect_map();
+        LinkSet { from, ..self.rest }
     }
 
     /// The request that adds a link with these options.
@@ -181,13 +190,17 @@ impl LinkOptions {
 
     /// The listening nodes with their addresses, for people.
     pub fn listeners(&self) -> String {
-        self.from.iter().map(|end| format!("{}={}", end.node, end.address)).collect::<Vec<_>>().join(", ")
+        let ends: Vec<String> = self.from.iter().map(|end| format!("{}={}", end.node, end.address)).collect();
+        ends.join(", ")
     }
 
     /// The target node, with the target's address if that is known.
     pub fn target(&self) -> String {
         let node = self.rest.to.as_deref().unwrap_or_default();
-        self.rest.address.as_ref().map_or_else(|| node.to_owned(), |address| format!("{node}={address}"))
+        match &self.rest.address {
+            Some(address) => format!("{node}={address}"),
+            None => node.to_owned(),
+        }
     }
 
     fn is_reserved(&self) -> bool {
@@ -200,19 +213,26 @@ fn node_of(end: &str) -> &str {
     end.split_once('=').map_or(end, |(node, _)| node)
 }
 
+/// Reads the value of `--from`, whose address is either `ADDRESS:PORT` or one or more URLs.
+fn parse_listener(text: &str) -> Result<End, String> {
+    if let Some((node, address)) = text.split_once('=')
+        && let Some(urls) = HttpAddresses::new(address)
+    {
+        check_name(node)?;
+        urls.parse_each().map_err(|refusal| refusal.to_string())?;
+        return Ok(End { node: node.to_owned(), address: urls.to_string() });
+    }
+    end(text)
+}
+
+/// Takes one `--from`. A node may be named again only to give it a further URL.
 fn add_listener(link: &mut LinkOptions, text: &str) -> Result<(), String> {
-    let end = match text.split_once('=').and_then(|(node, address)| Some((node, HttpAddresses::new(address)?))) {
-        Some((node, addresses)) => {
-            check_name(node)?;
-            addresses.parse_each().map_err(|refusal| refusal.to_string())?;
-            End { node: node.to_owned(), address: addresses.to_string() }
-        }
-        None => end(text)?,
-    };
+    let end = parse_listener(text)?;
     match link.from.iter_mut().find(|known| known.node == end.node) {
         None => link.from.push(end),
         Some(known) if Ingress::is_http(&known.address) && Ingress::is_http(&end.address) => {
-            known.address.extend([" ", &end.address]);
+            known.address.push(' ');
+            known.address.push_str(&end.address);
         }
         Some(_) => {
             return Err(format!(
@@ -224,6 +244,7 @@ fn add_listener(link: &mut LinkOptions, text: &str) -> Result<(), String> {
     Ok(())
 }
 
+/// Takes `--to`, which names a node with or without the target's address.
 fn set_target(link: &mut LinkOptions, text: &str) -> Result<(), String> {
     if text.contains(['=', ':']) {
         let End { node, address } = end(text)?;
@@ -236,8 +257,8 @@ fn set_target(link: &mut LinkOptions, text: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Any number that the request can hold. The cluster checks the bounds, and refuses with its own code.
-fn spread(text: &str) -> Result<u8, String> {
+/// Accepts any number that fits the request. The cluster checks the real bounds, and refuses with its own code.
+fn parse_spread(text: &str) -> Result<u8, String> {
     let number: i64 = text.parse().map_err(|error: ParseIntError| error.to_string())?;
     u8::try_from(number).map_err(|_| format!("{number} is not in 0..={}", u8::MAX))
 }
@@ -253,51 +274,71 @@ pub struct Change {
 
 /// What differs between two versions of a link: for each option first the new values, and then those that are gone.
 pub fn changes(before: &Link, after: &Link) -> Vec<Change> {
-    let by_node_name = |link: &Link| {
-        let mut options = LinkOptions::from(link);
-        options.from.stable_sort_by(|one, other| one.node.cmp(&other.node));
-        options
-    };
     let name = &after.name;
-    let before = by_node_name(before);
-    let after = by_node_name(after);
+    let before = options_sorted_by_node(before);
+    let after = options_sorted_by_node(after);
     let mut changes = Vec::new();
     for field in FIELDS {
-        let mut note = |old: &str, new: &str, undo: Argument| {
-            let effect = match field.effect {
-                Some(effect) => effect(name, old, new),
-                None => format!("link {name} now has --{} {new}", field.flag),
-            };
-            changes.push(Change { effect, undo });
-        };
-        // A new value replaces the one with the same key, or else the option's only value.
-        let key: fn(&str) -> &str = field.removal.map_or(|_| "", |removal| removal.key);
         let mut gone = field.only_in(&before, &after);
-        for new in field.only_in(&after, &before) {
-            let new = new.text();
-            if let Some(place) = gone.iter().position(|old| key(old.text()) == key(new)) {
+        for added in field.only_in(&after, &before) {
+            let new = added.text();
+            if let Some(place) = gone.iter().position(|old| is_replaced_by(field, old.text(), new)) {
                 let old = gone.remove(place);
-                note(old.text(), new, old.clone());
-            } else if let Some(removal) = field.removal {
-                note(field.default, new, Argument::new(removal.flag, key(new)));
+                let effect = describe_effect(field, name, old.text(), new);
+                changes.push(Change { effect, undo: old });
             } else {
-                note(field.default, new, Argument::new(field.flag, field.default));
+                let effect = describe_effect(field, name, field.default, new);
+                changes.push(Change { effect, undo: argument_to_remove(field, new) });
             }
         }
-        for old in &gone {
-            note(old.text(), field.default, old.clone());
+        for old in gone {
+            let effect = describe_effect(field, name, old.text(), field.default);
+            changes.push(Change { effect, undo: old });
         }
     }
     changes
 }
 
+fn options_sorted_by_node(link: &Link) -> LinkOptions {
+    let mut options = LinkOptions::from(link);
+    options.from.stable_sort_by(|one, other| one.node.cmp(&other.node));
+    options
+}
+
+/// In an option with several values, a new value replaces the one with the same key. Any other option has one value,
+/// which is always replaced.
+fn is_replaced_by(field: &Field<LinkOptions>, old: &str, new: &str) -> bool {
+    match field.removal {
+        Some(Removal { key, .. }) => key(old) == key(new),
+        None => true,
+    }
+}
+
+/// The argument of `set` that takes a value away, or returns its option to the default.
+fn argument_to_remove(field: &Field<LinkOptions>, value: &str) -> Argument {
+    match field.removal {
+        Some(Removal { flag, key, .. }) => Argument::new(flag, key(value)),
+        None => Argument::new(field.flag, field.default),
+    }
+}
+
+fn describe_effect(field: &Field<LinkOptions>, link_name: &str, old: &str, new: &str) -> String {
+    match field.effect {
+        Some(effect) => effect(link_name, old, new),
+        None => format!("link {link_name} now has --{} {new}", field.flag),
+    }
+}
+
 /// A value as a shell reads it. Only URLs need quotes.
 #[doc(hidden)]
 pub fn quoted(value: &str) -> String {
-    shlex::try_quote(value).ok().filter(|_| Ingress::is_http(value)).map_or_else(|| value.to_owned(), Into::into)
+    match shlex::try_quote(value) {
+        Ok(quoted) if Ingress::is_http(value) => quoted.into(),
+        _ => value.to_owned(),
+    }
 }
 
-/// The commands that add this link.
+/// The commands that add this link: `link add`, and then `link set` for the options that `add` does not take.
 pub fn command_line(link: &Link) -> String {
     let options = LinkOptions::from(link);
     let mut add = format!("postroad link add {}", link.name);

@@ -13,8 +13,8 @@ use crate::Client;
 
 /// One request that changes the cluster. It has no `Debug`, because a definition of containers may hold secrets.
 ///
-/// A step that replaces a whole resource names the `version` that was read, and the cluster refuses it if there is a newer
-/// one. The other steps depend on nothing that was read: they name only what changes, and the node merges that.
+/// A step that replaces a whole resource names the `version` that was read, and the cluster refuses it if there is a
+/// newer one. The other steps depend on nothing that was read: they name only what changes, and the node merges that.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Step {
     AddWorkload(Box<WorkloadAdd>),
@@ -32,10 +32,10 @@ pub enum Step {
     RemoveBalancer(Name),
 }
 
-/// Carries out the steps in their order, and returns the answer to the last. That of an empty plan is empty.
+/// Carries out the steps in their order, and returns the answer to the last. An empty plan has an empty answer.
 ///
 /// # Errors
-/// That of the first step that fails. The later steps are not sent.
+/// The failure of the first step that fails. The later steps are not sent.
 pub fn carry_out(client: &Client, steps: &[Step]) -> Result<Output, Failure> {
     let mut answer = Output::default();
     for step in steps {
@@ -45,7 +45,7 @@ pub fn carry_out(client: &Client, steps: &[Step]) -> Result<Output, Failure> {
 }
 
 impl Step {
-    /// What a workload becomes by this step, and whether its containers get a new definition.
+    /// The specification that this step gives a workload, and whether its containers get a new definition.
     pub fn workload(&self) -> Option<(&WorkloadSpec, bool)> {
         match self {
             Self::AddWorkload(new) => Some((&new.spec, new.definition_base64.is_some())),
@@ -57,7 +57,7 @@ impl Step {
     /// Sends the step, and returns once the cluster has accepted it.
     ///
     /// # Errors
-    /// That the node does not answer, or why the cluster refuses.
+    /// When the node does not answer or the cluster refuses.
     pub fn carry_out(&self, client: &Client) -> Result<Output, Failure> {
         match self.clone() {
             Self::AddWorkload(new) => {
@@ -90,16 +90,23 @@ impl Step {
     }
 }
 
-/// The cluster cannot tell UTF-16 text from a binary value, so the refusal of a binary value also names that cause.
+/// Adds a hint about UTF-16 when the cluster refuses a secret's value as binary, since it cannot tell the two apart.
 ///
-/// A workload is refused with `SECRET_INVALID` for how it asks for its secrets, or for a binary value as a variable. The
-/// first can be checked here, so a refusal of a workload that passes this check is about a value.
+/// `SECRET_INVALID` has two causes: the workload asks for its secrets wrongly, or it uses a binary value as a variable.
+/// The first can be checked here. If that check passes, the refusal must be about a value.
 pub(super) fn with_conversion_hint(failure: Failure, workload: &str, spec: &WorkloadSpec) -> Failure {
-    let has_valid_uses = |name: Name| check_uses(&name, &spec.secrets, &spec.program.environment).is_ok();
-    if failure.code != code::SECRET_INVALID.as_str() || !workload.parse().is_ok_and(has_valid_uses) {
+    if failure.code != code::SECRET_INVALID.as_str() || !has_valid_secret_uses(workload, spec) {
         return failure;
     }
-    let hint = failure.hint.as_ref().map(|hint| format!("{hint}; ")).unwrap_or_default();
-    failure
-        .hint(format!("{hint}if the value is UTF-16 text, convert it with iconv -f UTF-16 -t UTF-8 and set it again"))
+    let advice = "if the value is UTF-16 text, convert it with iconv -f UTF-16 -t UTF-8 and set it again";
+    let hint = match &failure.hint {
+        Some(earlier) => format!("{earlier}; {advice}"),
+        None => advice.to_owned(),
+    };
+    failure.hint(hint)
+}
+
+fn has_valid_secret_uses(workload: &str, spec: &WorkloadSpec) -> bool {
+    let Ok(name) = workload.parse::<Name>() else { return false };
+    check_uses(&name, &spec.secrets, &spec.program.environment).is_ok()
 }
