@@ -27,14 +27,15 @@ pub struct VerifierBytes(pub [u8; 32]);
 
 hidden!(VerifierBytes as [u8; 32]);
 
-/// An entry of the log: time and author enter `apply` only here.
+/// An entry of the log. It carries its time and its author, because `apply` may read nothing else.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
     /// The proposer's wall clock; `apply` never lets the state's time go back.
     pub at: WallTime,
     /// The node that proposed it, for the audit.
     pub proposer: NodeId,
-    /// Applied only if the state is still at this version; the proposer may have been outdated.
+    /// If set, the command applies only while the state is at this version. The proposer may have read an outdated
+    /// state.
     pub expected: Option<Version>,
     /// What is to change.
     pub action: Action,
@@ -48,7 +49,7 @@ impl Message for Command {
     }
 }
 
-/// What a command changes. It only grows: the position of each variant is its number in the log.
+/// What a command changes. New variants go at the end, because the position of a variant is its number in the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Action {
     /// The first entry: the cluster, its authority and its first node, number 1.
@@ -58,9 +59,9 @@ pub enum Action {
         authority: Vec<u8>,
         /// The first node.
         first: Enrolment,
-        /// Its right to issue and sign.
+        /// The first node's right to issue certificates and to sign snapshots.
         issuer: IssuerRecord,
-        /// The format level at which it starts.
+        /// The format level at which the cluster starts.
         #[serde(default, with = "Since::<2>")]
         level: Level,
     },
@@ -68,7 +69,7 @@ pub enum Action {
     TokenCreate {
         /// The token's public number.
         token: TokenId,
-        /// Verifies its proof.
+        /// Verifies the joiner's proof that it has the token.
         verifier: VerifierBytes,
         /// The roles that the joiner gets.
         roles: BTreeSet<Role>,
@@ -97,12 +98,12 @@ pub enum Action {
         /// Its keys, signed by the authority.
         issuer: IssuerRecord,
     },
-    /// Revokes that right.
+    /// Revokes a control node's right to issue certificates and to sign snapshots.
     IssuerRemove { node: NodeId },
-    /// The advertised address of a relay was reached, or was not (RP-7).
+    /// Records whether a relay could be reached at its advertised address (RP-7).
     RelayVerified {
         relay: NodeId,
-        /// Whether it counts as capacity.
+        /// Whether the relay counts as capacity.
         ready: bool,
         /// The reason, for people.
         reason: String,
@@ -134,7 +135,7 @@ pub enum Action {
         /// Whether it is to drain.
         draining: bool,
     },
-    /// Ends the wait of a drain: the relay disconnects what is left.
+    /// Ends a drain early: the relay disconnects whatever it still carries.
     RelayDisconnect { relay: NodeId },
     /// Creates a database balancer.
     BalancerAdd {
@@ -147,7 +148,7 @@ pub enum Action {
         name: Name,
         /// The complete new specification.
         spec: BalancerSpec,
-        /// The version that the proposer edited. If it is outdated the change is refused, so that it undoes no other.
+        /// The version that the proposer edited. If it is outdated, the change is refused, since it could undo another.
         changed: Version,
     },
     /// Removes a database balancer from the cluster; the nodes that run it stop it.
@@ -178,15 +179,15 @@ pub enum Action {
         /// The entry that began the drain.
         began: Version,
     },
-    /// Changes what the cluster agrees on of one capability.
+    /// Changes the part of the state that belongs to one capability.
     Capability(CapabilityAction),
-    /// Sets the cluster's time back to the leader's, after a clock that was ahead was set right.
+    /// Sets the cluster's time back to the leader's, after a clock that ran ahead has been corrected.
     TimeReset,
-    /// Allows one join, to a node of this name alone.
+    /// Allows one join, and only under this name.
     TokenCreateFor {
         /// The token's public number.
         token: TokenId,
-        /// Verifies its proof.
+        /// Verifies the joiner's proof that it has the token.
         verifier: VerifierBytes,
         /// The roles that the joiner gets.
         roles: BTreeSet<Role>,
@@ -202,35 +203,35 @@ pub enum Action {
         /// The proposer knows that every node up to this number reads that level.
         last_node: NodeId,
     },
-    /// Changes a link. Only another target gives its route a new generation.
+    /// Changes a link. Its route gets a new generation only if the target changes.
     LinkSet { link: LinkId, change: LinkChange },
     /// The leader has not heard a remote relay for a while, or hears it again.
     RelayOffline {
         relay: NodeId,
-        /// When its last policy ends; nothing once it is back.
+        /// When the relay's last policy ends, or `None` once the relay is back.
         policy_ends: Option<WallTime>,
     },
     /// An audit line by a relay: it has run on its last policy for this period (RP-29).
     AuditStalePolicy { relay: NodeId, from: WallTime, to: WallTime },
-    /// Removes a node whatever depends on it.
+    /// Removes a node even if something depends on it.
     NodeRemoveForced { node: NodeId },
     /// Allows one host to take the place of a node, with a new key.
     TokenCreateAgain {
         token: TokenId,
-        /// Verifies its proof.
+        /// Verifies the joiner's proof that it has the token.
         verifier: VerifierBytes,
         expires: WallTime,
         node: NodeId,
-        /// The name or address from which it is accepted; from any without one.
+        /// The name or address from which the token is accepted. `None` allows any host.
         host: Option<String>,
     },
-    /// Takes over what a node's snapshot from before a restore proves.
+    /// Adds to a restored state what a node's snapshot from before the restore proves.
     RestoreEvidence(Box<evidence::Evidence>),
-    /// An operator has read the report of a restore, which had so many findings.
+    /// An operator has read the report of a restore, which had this number of findings.
     RestoreAccept { findings: u64 },
     /// An audit line by a control node: it has refused a snapshot that falsely revokes control nodes (RP-51).
     AuditKeysPinned { signer: Option<NodeId> },
-    /// Most nodes miss a relay that some still reach, or they reach it again (RP-18).
+    /// Records that most nodes cannot reach a relay although some can, or that they reach it again (RP-18).
     RelayVerdict { relay: NodeId, is_unreachable: bool },
     /// Gives a node another role, with those that it implies.
     #[doc(hidden)]
@@ -243,7 +244,7 @@ pub enum Action {
     /// An audit line by a control node: what it is about to do for a deploy key.
     #[doc(hidden)]
     AuditKeyUse { key: Name, what: String },
-    /// An audit line by a control node: who has sent it a request over ssh, by their own word.
+    /// An audit line by a control node: who has sent it a request over ssh. The name is the one that the sender gave.
     #[doc(hidden)]
     AuditSshUse { user: String, what: String },
 }
@@ -297,8 +298,8 @@ impl Action {
     }
 }
 
-/// The given roles and those that they imply: every control node runs a local relay (RP-59), and a relay's host is a
-/// node, since it dials the control nodes as one.
+/// The given roles and those that they imply. Every control node is also a relay (RP-59). Every relay is also a node,
+/// because it dials the control nodes as one.
 #[must_use]
 pub fn implied_roles(given: &BTreeSet<Role>) -> BTreeSet<Role> {
     let mut roles = given.clone();
@@ -354,7 +355,7 @@ pub struct LinkSpec {
     pub spread: u8,
 }
 
-/// What is to change in a link. It names only that, so that two operators do not undo each other.
+/// A change of a link. It names only what changes, so that two operators do not undo each other.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkChange {
     /// Nodes that begin to listen, or listen on another address.
@@ -387,7 +388,7 @@ impl LinkChange {
 /// The outcome of an applied command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// Done, nothing to add. The state's version after it.
+    /// The command was applied, and the state is at this version.
     Done { version: Version },
     /// A node has joined.
     Enrolled {
@@ -403,7 +404,7 @@ pub enum Outcome {
         /// The generation of its route.
         generation: Generation,
     },
-    /// The command changed nothing, and why.
+    /// The command was refused, and changed nothing.
     Refused(Refusal),
 }
 
@@ -412,7 +413,7 @@ impl Message for Outcome {
 }
 
 impl Outcome {
-    /// Why nothing was changed, if so.
+    /// The refusal, if the command was refused.
     #[must_use]
     pub const fn refusal(&self) -> Option<&Refusal> {
         match self {

@@ -1,4 +1,4 @@
-//! Links: created, changed and removed.
+//! How the state applies the commands that add, change and remove links, and when it refuses them.
 
 use core::net::SocketAddr;
 
@@ -19,10 +19,11 @@ use crate::{
     },
 };
 
-/// Links that a refusal names, each with a command.
+/// The most links that a refusal names. It gives a command for each.
 const LINKS_SHOWN: usize = 5;
 
-/// So many bytes of HTTP addresses count as a consumer. They take no more of the state than the longest `ip:port`.
+/// Towards the limit of consumers, HTTP addresses count once for every this many bytes. That much text takes no more
+/// room in the state than the longest `ip:port`.
 const CONSUMER_BYTES: usize = 40;
 
 impl LinkSpec {
@@ -31,14 +32,24 @@ impl LinkSpec {
         self.consumers.iter().filter_map(|(node, text)| Some((*node, HttpAddresses::new(text)?)))
     }
 
-    /// Whether the target's own node listens at a port. That would be of no use, unlike an HTTP address there.
+    /// Whether the target's own node is a consumer with a port, which would be useless. It may have HTTP addresses.
     pub(crate) fn is_circular(&self) -> bool {
         self.consumers.get(&self.target).is_some_and(|listen| !Ingress::is_http(listen))
     }
 
+    /// How much this link counts towards [`LINK_CONSUMERS_MAX`].
     fn counted_consumers(&self) -> usize {
-        let is_long = |text: &str| text.len() > CONSUMER_BYTES && Ingress::is_http(text);
-        self.consumers.values().map(|text| if is_long(text) { text.len().div_ceil(CONSUMER_BYTES) } else { 1 }).sum()
+        let mut count = 0;
+        for listen in self.consumers.values() {
+            let is_long = listen.len() > CONSUMER_BYTES && Ingress::is_http(listen);
+            count += if is_long { listen.len().div_ceil(CONSUMER_BYTES) } else { 1 };
+        }
+        count
+    }
+
+    /// Whether both links lead to the same address behind the same node.
+    fn has_same_target(&self, other: &Self) -> bool {
+        self.target == other.target && self.target_address == other.target_address
     }
 }
 
@@ -69,6 +80,7 @@ impl ClusterState {
         for (consumer, listen) in &spec.consumers {
             self.check_consumer(None, *consumer, listen)?;
         }
+
         let link = LinkId(self.last_link.0 + 1);
         let generation = Generation(1);
         let what = format!("link {name} to {} created", spec.target_address);
@@ -78,28 +90,39 @@ impl ClusterState {
         Ok(Change::Made { what: Some(what), outcome: Some(Outcome::LinkAdded { link, generation }) })
     }
 
-    /// Refuses more than the limits allow. `link` is the one that gets `spec`, unless that is of a new one.
+    /// Refuses a `spec` that exceeds a limit. `link` is the link that is to get it, or `None` for a new link.
     fn check_room(&self, link: Option<LinkId>, spec: &LinkSpec) -> Result<(), Refusal> {
-        let too_many = |found: String, hint| Err(Refusal::new(code::TOO_MANY, found, hint));
-        let remove = "Remove what is not needed: postroad link list, postroad link remove";
+        let remove_hint = "Remove what is not needed: postroad link list, postroad link remove";
         if link.is_none() && self.links.len() >= LINKS_MAX {
-            return too_many(format!("a cluster has at most {LINKS_MAX} links"), remove);
+            return Err(Refusal::new(code::TOO_MANY, format!("a cluster has at most {LINKS_MAX} links"), remove_hint));
         }
-        let (before, after) = (link.map_or(0, |link| self.links[&link].spec.consumers.len()), spec.consumers.len());
-        // Releases of level 1 apply the same log without this limit, so a link may be beyond it already.
-        if after > CONSUMERS_PER_LINK_MAX.max(before) && self.level > Level::FIRST {
-            let found =
-                format!("a link has at most {CONSUMERS_PER_LINK_MAX} consumers, and this one would have {after}");
-            return too_many(found, "Give the others a second link, with another target node");
+
+        // A link may be over this limit already, because releases of level 1 apply the same log without it. Such a link
+        // may keep its size, but not grow.
+        let before = link.map_or(0, |link| self.links[&link].spec.consumers.len());
+        let after = spec.consumers.len();
+        if self.level > Level::FIRST && after > CONSUMERS_PER_LINK_MAX && after > before {
+            return Err(Refusal::new(
+                code::TOO_MANY,
+                format!("a link has at most {CONSUMERS_PER_LINK_MAX} consumers, and this one would have {after}"),
+                "Give the others a second link, with another target node",
+            ));
         }
-        let others = self.links.iter().filter(|(other, _)| Some(**other) != link).map(|(_, other)| &other.spec);
-        let all: usize = others.chain([spec]).map(LinkSpec::counted_consumers).sum();
+
+        let of_others: usize = self.links_except(link).map(|other| other.spec.counted_consumers()).sum();
+        let all = of_others + spec.counted_consumers();
         if all > LINK_CONSUMERS_MAX {
-            let found =
-                format!("all links together have at most {LINK_CONSUMERS_MAX} consumers, and these would be {all}");
-            return too_many(found, remove);
+            return Err(Refusal::new(
+                code::TOO_MANY,
+                format!("all links together have at most {LINK_CONSUMERS_MAX} consumers, and these would be {all}"),
+                remove_hint,
+            ));
         }
         Ok(())
+    }
+
+    fn links_except(&self, excluded: Option<LinkId>) -> impl Iterator<Item = &LinkRecord> {
+        self.links.iter().filter(move |(link, _)| Some(**link) != excluded).map(|(_, record)| record)
     }
 
     fn check_target(&self, spec: &LinkSpec) -> Result<(), Refusal> {
@@ -116,37 +139,66 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Refuses a node that cannot listen there for `link`, whose own listener it would give up.
+    /// Refuses a consumer that cannot listen at `listen`. Its present listener for `link` is no conflict, because the
+    /// new one replaces it.
     fn check_consumer(&self, link: Option<LinkId>, consumer: NodeId, listen: &str) -> Result<(), Refusal> {
         self.node_with(consumer, Role::Node)?;
         if let Some(addresses) = HttpAddresses::new(listen) {
-            // A workload may have the same address, which then moves to it.
-            let others = self.links.iter().filter(|(other, _)| Some(**other) != link);
-            let taken = others.filter_map(|(_, it)| Some(("link", &it.name, it.spec.consumers.get(&consumer)?)));
-            return ingress::http_free(&self.shown(consumer), &addresses.parse()?, taken);
+            // Only other links conflict. A workload may have the same HTTP address, and then gets its requests.
+            let taken = self.link_listeners(consumer, link);
+            return ingress::http_free(&self.name_or_number(consumer), &addresses.parse()?, taken.into_iter());
         }
-        listen_addresses(listen)?.try_for_each(|address| self.check_listener_beside(link, consumer, address))
+        for address in listen_addresses(listen)? {
+            self.check_listener_except(link, consumer, address)?;
+        }
+        Ok(())
     }
 
     /// Refuses an address at which a node accepts connections already.
     pub(super) fn check_listener(&self, node: NodeId, address: SocketAddr) -> Result<(), Refusal> {
-        self.check_listener_beside(None, node, address)
+        self.check_listener_except(None, node, address)
     }
 
-    fn check_listener_beside(&self, own: Option<LinkId>, node: NodeId, address: SocketAddr) -> Result<(), Refusal> {
-        let others = self.links.iter().filter(|(link, _)| Some(**link) != own);
-        let links = others.map(|(_, link)| ("link", &link.name, &link.spec.consumers));
-        let workloads = self.workloads.workloads.iter().map(|(name, it)| ("workload", name, &it.spec.consumers));
-        let taken = links.chain(workloads).filter_map(|(kind, name, listens)| Some((kind, name, listens.get(&node)?)));
-        listener_free(&self.shown(node), address, taken)
+    /// Like [`Self::check_listener`], but ignores the node's listener for the link `excluded`.
+    fn check_listener_except(
+        &self,
+        excluded: Option<LinkId>,
+        node: NodeId,
+        address: SocketAddr,
+    ) -> Result<(), Refusal> {
+        let mut taken = self.link_listeners(node, excluded);
+        for (name, workload) in &self.workloads.workloads {
+            if let Some(listen) = workload.spec.consumers.get(&node) {
+                taken.push(("workload", name, listen));
+            }
+        }
+        listener_free(&self.name_or_number(node), address, taken.into_iter())
     }
 
-    fn shown(&self, node: NodeId) -> String {
-        self.nodes.get(&node).map_or_else(|| node.to_string(), |record| record.name.to_string())
+    /// Where a node listens for links other than `excluded`. Each entry has what a refusal prints: the word "link", the
+    /// link's name and the address.
+    fn link_listeners(&self, node: NodeId, excluded: Option<LinkId>) -> Vec<(&'static str, &Name, &String)> {
+        let mut listeners = Vec::new();
+        for record in self.links_except(excluded) {
+            if let Some(listen) = record.spec.consumers.get(&node) {
+                listeners.push(("link", &record.name, listen));
+            }
+        }
+        listeners
     }
 
-    /// The route keeps its generation while its target stays, so the flows of the consumers that stay go on. A removed one is
-    /// no longer in the target's snapshot or in any relay's policy, and each of them refuses it by that.
+    fn name_or_number(&self, node: NodeId) -> String {
+        match self.nodes.get(&node) {
+            Some(record) => record.name.to_string(),
+            None => node.to_string(),
+        }
+    }
+
+    /// Changes a link. It gets a new generation only if its target changes, so the flows of the remaining consumers go
+    /// on.
+    ///
+    /// Removing a consumer needs no revocation. The consumer leaves the target's snapshot and every relay's policy, so
+    /// all of them refuse it.
     pub(super) fn link_set(
         &mut self,
         now: WallTime,
@@ -155,7 +207,9 @@ impl ClusterState {
         change: &LinkChange,
     ) -> Result<Change, Refusal> {
         let record = self.links.get(&link).ok_or_else(|| unknown(link))?;
-        let (name, before, spec) = (&record.name, &record.spec, change.applied_to(&record.spec));
+        let name = &record.name;
+        let before = &record.spec;
+        let spec = change.applied_to(before);
         let is_reserved = change.reserved.unwrap_or(record.is_reserved);
         if spec == *before && is_reserved == record.is_reserved {
             return Ok(Change::None(None));
@@ -173,19 +227,21 @@ impl ClusterState {
         self.check_room(Some(link), &spec)?;
         check_spread(spec.spread)?;
         self.check_target(&spec)?;
-        for (consumer, listen) in spec.consumers.iter().filter(|(node, _)| change.add.contains_key(node)) {
-            self.check_consumer(Some(link), *consumer, listen)?;
+        for (consumer, listen) in &spec.consumers {
+            if change.add.contains_key(consumer) {
+                self.check_consumer(Some(link), *consumer, listen)?;
+            }
         }
-        let mut differences = self.differences(before, &spec);
+
+        let mut differences = self.describe_differences(before, &spec);
         if is_reserved != record.is_reserved {
-            differences.push(if is_reserved { "is reserved" } else { "is no longer reserved" }.to_owned());
+            let difference = if is_reserved { "is reserved" } else { "is no longer reserved" };
+            differences.push(difference.to_owned());
         }
         let what = format!("link {name} {}", differences.join("; "));
-        let mut generation = record.generation;
-        // RP-35
-        if (spec.target, &spec.target_address) != (before.target, &before.target_address) {
-            generation = generation.next();
-        }
+
+        // A new target gets a new generation, and the older ones are revoked (RP-35).
+        let generation = if spec.has_same_target(before) { record.generation } else { record.generation.next() };
         let changed = LinkRecord { name: name.clone(), spec, generation, made: record.made, is_reserved };
         if generation != record.generation {
             self.revocations.revoke(link, Revocation { below_generation: generation, version, at: now });
@@ -195,53 +251,60 @@ impl ClusterState {
         Ok(Change::made(what))
     }
 
-    /// What the audit says of a change.
-    fn differences(&self, before: &LinkSpec, after: &LinkSpec) -> Vec<String> {
-        let added = after.consumers.iter().filter(|(node, listen)| before.consumers.get(node) != Some(listen));
-        let added = some(added.map(|(node, _)| self.shown(*node)));
-        let removed = before.consumers.keys().filter(|node| !after.consumers.contains_key(node));
-        let removed = some(removed.map(|node| self.shown(*node)));
-        let is_moved = (after.target, &after.target_address) != (before.target, &before.target_address);
-        let said = [
-            (!added.is_empty()).then(|| format!("is reached from {added}")),
-            (!removed.is_empty()).then(|| format!("is no longer reached from {removed}")),
-            is_moved.then(|| format!("points to {} beside {}", after.target_address, self.shown(after.target))),
-            (after.spread != before.spread).then(|| format!("is spread over {}", relays(after.spread))),
-        ];
-        said.into_iter().flatten().collect()
+    /// The phrases in which the audit describes a change of a link.
+    fn describe_differences(&self, before: &LinkSpec, after: &LinkSpec) -> Vec<String> {
+        let mut added = Vec::new();
+        for (node, listen) in &after.consumers {
+            if before.consumers.get(node) != Some(listen) {
+                added.push(self.name_or_number(*node));
+            }
+        }
+        let mut removed = Vec::new();
+        for node in before.consumers.keys() {
+            if !after.consumers.contains_key(node) {
+                removed.push(self.name_or_number(*node));
+            }
+        }
+
+        let mut phrases = Vec::new();
+        if !added.is_empty() {
+            phrases.push(format!("is reached from {}", some(added)));
+        }
+        if !removed.is_empty() {
+            phrases.push(format!("is no longer reached from {}", some(removed)));
+        }
+        if !after.has_same_target(before) {
+            phrases.push(format!("points to {} beside {}", after.target_address, self.name_or_number(after.target)));
+        }
+        if after.spread != before.spread {
+            phrases.push(format!("is spread over {}", number_of_relays(after.spread)));
+        }
+        phrases
     }
 
-    /// Refuses to remove a node that links need, with the command that frees it of each.
+    /// Refuses to remove a node that is an end of some links. The hint has the command that takes it out of each.
     pub(super) fn check_links_without(&self, node: NodeId, name: &Name) -> Result<(), Refusal> {
-        let is_end = |link: &&LinkRecord| link.spec.target == node || link.spec.consumers.contains_key(&node);
-        let links: Vec<&LinkRecord> = self.links.values().filter(is_end).collect();
+        let mut links = Vec::new();
+        for record in self.links.values() {
+            if record.spec.target == node || record.spec.consumers.contains_key(&node) {
+                links.push(record);
+            }
+        }
         if links.is_empty() {
             return Ok(());
         }
         let (shown, rest) = links.split_at(links.len().min(LINKS_SHOWN));
         let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
-        let way_out = |record: &&LinkRecord| {
-            let link = &record.name;
-            if record.spec.target == node {
-                format!("postroad link set {link} --to NODE")
-            } else if record.spec.consumers.len() > 1 {
-                format!("postroad link set {link} --no-from {name}")
-            } else {
-                format!("postroad link remove {link}")
-            }
-        };
         let names: Vec<&str> = shown.iter().map(|link| link.name.as_str()).collect();
+        let commands: Vec<String> = shown.iter().map(|link| command_to_leave(link, node, name)).collect();
         Err(Refusal::new(
             code::NODE_HAS_LINKS,
             format!("{name} consumes or serves the links {}{more}", names.join(", ")),
-            format!(
-                "Remove the node from these links first: {}",
-                shown.iter().map(way_out).collect::<Vec<_>>().join("; ")
-            ),
+            format!("Remove the node from these links first: {}", commands.join("; ")),
         ))
     }
 
-    // RP-35: a new generation revokes the old route on every relay.
+    /// Changes the target's address. The link gets a new generation, and every relay revokes the old one (RP-35).
     pub(super) fn link_retarget(
         &mut self,
         now: WallTime,
@@ -262,7 +325,7 @@ impl ClusterState {
         Ok(Change::made(what))
     }
 
-    /// Open flows stay on their circuits: those that are no longer needed close once they are empty.
+    /// Changes the spread. Open flows stay on their circuits, and a surplus circuit closes once it is empty.
     pub(super) fn link_spread(&mut self, link: LinkId, spread: u8) -> Result<Change, Refusal> {
         check_spread(spread)?;
         let record = self.links.get_mut(&link).ok_or_else(|| unknown(link))?;
@@ -270,11 +333,13 @@ impl ClusterState {
             return Ok(Change::None(None));
         }
         record.spec.spread = spread;
-        Ok(Change::made(format!("new connections of link {} are spread over {}", record.name, relays(spread))))
+        let what = format!("new connections of link {} are spread over {}", record.name, number_of_relays(spread));
+        Ok(Change::made(what))
     }
 
     pub(super) fn link_remove(&mut self, now: WallTime, version: Version, link: LinkId) -> Result<Change, Refusal> {
-        let name = self.links.get(&link).ok_or_else(|| unknown(link))?.name.clone();
+        let record = self.links.get(&link).ok_or_else(|| unknown(link))?;
+        let name = record.name.clone();
         links::rules::check_unused(&self.workloads, &name, "cannot be removed")?;
         self.links.remove(&link);
         self.revocations.revoke(link, Revocation { below_generation: Generation(u64::MAX), version, at: now });
@@ -282,8 +347,21 @@ impl ClusterState {
     }
 }
 
-fn relays(spread: u8) -> String {
-    format!("{spread} relay{}", if spread == 1 { "" } else { "s" })
+/// The command that takes a node out of a link.
+fn command_to_leave(record: &LinkRecord, node: NodeId, node_name: &Name) -> String {
+    let link = &record.name;
+    if record.spec.target == node {
+        format!("postroad link set {link} --to NODE")
+    } else if record.spec.consumers.len() > 1 {
+        format!("postroad link set {link} --no-from {node_name}")
+    } else {
+        format!("postroad link remove {link}")
+    }
+}
+
+fn number_of_relays(spread: u8) -> String {
+    let noun = if spread == 1 { "relay" } else { "relays" };
+    format!("{spread} {noun}")
 }
 
 fn check_spread(spread: u8) -> Result<(), Refusal> {

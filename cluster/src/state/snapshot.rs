@@ -1,4 +1,4 @@
-//! What each node may see: its snapshot, built from the state alone, so that equal states give equal snapshots.
+//! Builds a node's snapshot: the part of the state that the node may see. Equal states give equal snapshots.
 
 use std::{
     borrow::Cow,
@@ -14,7 +14,7 @@ use super::{ClusterState, LinkRecord, NodeRecord};
 use crate::{
     capability::Capability as _,
     command::LinkSpec,
-    id::{LinkId, NodeId, Role},
+    id::{LinkId, Name, NodeId, Role},
     limits::SPREAD_DEFAULT,
     relays::{
         grant::{self, Grant, Right, SignedGrant},
@@ -25,7 +25,7 @@ use crate::{
     workload::{self, Workload, ingress::RoutesView, links::ReplicaLink},
 };
 
-/// Signs what a snapshot carries, for its recipient and for those to whom it forwards that.
+/// Signs the parts of a snapshot that its recipient shows to other nodes.
 pub trait SnapshotSigner {
     /// Signs a grant.
     fn grant(&mut self, grant: &Grant) -> SignedGrant;
@@ -33,29 +33,31 @@ pub trait SnapshotSigner {
     fn revocations(&mut self, list: &RevocationList) -> SignedRevocations;
 }
 
-/// The links of each node in one state, so that a snapshot costs no more than the links in it.
+/// The links of each node in one state. With it, building a snapshot visits only that node's links.
 #[derive(Clone, Debug, Default)]
 pub struct LinkIndex {
     of_node: BTreeMap<NodeId, Vec<LinkId>>,
-    /// The state has no records of these, or records without the hosts of containers.
+    /// The records that [`ClusterState::all_links`] has built: the links of workloads, and links whose consumers differ
+    /// from the stored ones.
     derived: BTreeMap<LinkId, LinkRecord>,
 }
 
 impl ClusterState {
-    /// Everything that `recipient` needs, complete; `None` if it is not a node. `sign` signs its grants and the
-    /// revocations.
+    /// The whole snapshot of `recipient`, or `None` if that is not a node. `sign` signs its grants and the revocations.
     ///
-    /// The content depends on the state and the signer alone and not on the version, so that renewing the leases makes
-    /// a new header over the same content, until the grants themselves are renewed.
+    /// The content depends only on the state and the signer, and not on the version. So a renewal of the leases needs
+    /// only a new header over the same content, until the grants themselves are renewed.
     pub fn snapshot_for(&self, recipient: NodeId, sign: &mut dyn SnapshotSigner) -> Option<NodeSnapshot> {
-        let own = self.own_part(&self.link_index(), recipient, &mut |grant| sign.grant(grant))?;
-        Some(NodeSnapshot {
-            policy: own.policy.as_ref().map(|_| self.policy(recipient)),
-            revocations: self.revocations_to_sign().map(|list| sign.revocations(&list)),
-            ..own
-        })
+        let index = self.link_index();
+        let mut snapshot = self.own_part(&index, recipient, &mut |grant| sign.grant(grant))?;
+        if snapshot.policy.is_some() {
+            snapshot.policy = Some(self.policy(recipient));
+        }
+        snapshot.revocations = self.revocations_to_sign().map(|list| sign.revocations(&list));
+        Some(snapshot)
     }
 
+    /// Indexes the links of this state by the nodes at their ends.
     #[must_use]
     pub fn link_index(&self) -> LinkIndex {
         let mut index = LinkIndex::default();
@@ -70,30 +72,38 @@ impl ClusterState {
         index
     }
 
-    /// A node's snapshot without the large parts that many nodes have in common: the revocations, and the nodes and routes
-    /// of a relay's policy. `index` must be that of this state.
+    /// A node's snapshot without the large parts that many nodes have in common: the revocations, and the nodes and
+    /// routes of a relay's policy. `index` must have been built from this state.
     pub fn own_part(
         &self,
         index: &LinkIndex,
         recipient: NodeId,
         sign: &mut dyn FnMut(&Grant) -> SignedGrant,
     ) -> Option<NodeSnapshot> {
+        // There are no snapshots before the cluster is created.
         self.cluster.as_ref()?;
         let me = self.nodes.get(&recipient)?;
         let mut peers = BTreeMap::new();
         let mut links = BTreeMap::new();
         for link in index.of_node.get(&recipient).into_iter().flatten() {
             let record = index.derived.get(link).or_else(|| self.links.get(link))?;
-            for peer in ends_beyond(record, recipient) {
-                if let Some(record) = self.nodes.get(&peer) {
-                    peers.entry(peer).or_insert_with(|| record.view());
+            for peer in circuit_peers(record, recipient) {
+                if let Some(peer_record) = self.nodes.get(&peer) {
+                    peers.entry(peer).or_insert_with(|| peer_record.view());
                 }
             }
             links.insert(*link, self.link_view(recipient, *link, record, sign));
         }
+        // A consumer of a workload accepts its connections on a link with itself.
         for (own, listen) in workload::links::accepting(&self.workloads, recipient) {
-            links.entry(own.link).or_insert_with(|| own_link(&own)).listen = listen.cloned();
+            let view = links.entry(own.link).or_insert_with(|| own_link(&own));
+            view.listen = listen.cloned();
         }
+        let policy = if me.roles.contains(&Role::Relay) {
+            Some(RelayPolicy { drain: me.drain, ..RelayPolicy::default() })
+        } else {
+            None
+        };
         let mut snapshot = NodeSnapshot {
             level: self.level,
             authorities: self.authorities.clone(),
@@ -103,17 +113,14 @@ impl ClusterState {
             relays: self.relays(),
             peers,
             links,
-            policy: me.roles.contains(&Role::Relay).then(|| RelayPolicy { drain: me.drain, ..Default::default() }),
+            policy,
             flow_wait_seconds: self.flow_wait_seconds(),
             ..NodeSnapshot::new(me.view())
         };
         self.show_capabilities(recipient, &mut snapshot);
-        let routes = |(link, view): (&LinkId, &LinkView)| {
-            Some((view.name.clone(), RoutesView::of(*link, view.listen.as_ref()?)?))
-        };
-        snapshot.workloads.link_routes = snapshot.links.iter().filter_map(routes).collect_map();
-        let own = self.database_epochs.iter().filter(|(balancer, _)| snapshot.balancers.contains_key(*balancer));
-        snapshot.database_epochs = own.map(|(balancer, epochs)| (balancer.clone(), epochs.clone())).collect_map();
+        snapshot.workloads.link_routes = http_routes(&snapshot.links);
+        let epochs = self.database_epochs.iter().filter(|(balancer, _)| snapshot.balancers.contains_key(*balancer));
+        snapshot.database_epochs = epochs.map(|(balancer, epochs)| (balancer.clone(), epochs.clone())).collect_map();
         Some(snapshot)
     }
 
@@ -127,8 +134,10 @@ impl ClusterState {
     /// The revocations as they are signed; `None` while there are none.
     #[must_use]
     pub fn revocations_to_sign(&self) -> Option<RevocationList> {
-        let revocations = (!self.revocations.routes.is_empty()).then(|| self.revocations.clone())?;
-        Some(RevocationList { cluster: self.cluster.clone()?, revocations })
+        if self.revocations.routes.is_empty() {
+            return None;
+        }
+        Some(RevocationList { cluster: self.cluster.clone()?, revocations: self.revocations.clone() })
     }
 
     /// The header over a content of this hash, for `recipient`; `None` before the cluster is created.
@@ -147,73 +156,108 @@ impl ClusterState {
     /// A relay's policy: every node that may hold a session, every route, and its own drain.
     #[must_use]
     pub fn policy(&self, relay: NodeId) -> RelayPolicy {
-        let nodes = self.nodes.iter().filter(|(_, record)| record.roles.contains(&Role::Node));
-        let route = |record: &LinkRecord| PolicyRoute {
-            generation: record.generation,
-            consumers: record.spec.consumers.keys().copied().collect_set(),
-            target: record.spec.target,
-            is_reserved: record.is_reserved,
-        };
-        RelayPolicy {
-            nodes: nodes.map(|(node, record)| (*node, record.public)).collect_map(),
-            routes: self.all_links().map(|(link, record)| (link, route(&record))).collect_map(),
-            drain: self.nodes.get(&relay).and_then(|record| record.drain),
+        let mut nodes = BTreeMap::new();
+        for (node, record) in &self.nodes {
+            if record.roles.contains(&Role::Node) {
+                nodes.insert(*node, record.public);
+            }
         }
+        let mut routes = BTreeMap::new();
+        for (link, record) in self.all_links() {
+            let route = PolicyRoute {
+                generation: record.generation,
+                consumers: record.spec.consumers.keys().copied().collect_set(),
+                target: record.spec.target,
+                is_reserved: record.is_reserved,
+            };
+            routes.insert(link, route);
+        }
+        let drain = self.nodes.get(&relay).and_then(|record| record.drain);
+        RelayPolicy { nodes, routes, drain }
     }
 
-    /// The links that people have added, and those of workloads. A consumer with an empty address does not listen.
+    /// The links that people have added, and then those of workloads. A consumer with an empty address does not listen.
     pub(super) fn all_links(&self) -> impl Iterator<Item = (LinkId, Cow<'_, LinkRecord>)> {
-        // What a removed node has left gets no connections, and makes none.
-        let exists = |node: &NodeId| self.nodes.contains_key(node);
-        let linked = workload::links::linked_hosts(&self.workloads);
-        let mut derived = workload::links::to_replicas(&self.workloads, &linked);
-        derived.append(&mut workload::links::to_images(&self.workloads));
-        derived.append(&mut workload::links::to_data(&self.workloads));
-        let derived = derived.into_iter().filter(move |link| exists(&link.target)).map(move |mut link| {
-            link.consumers.retain(exists);
-            (link.link, Cow::Owned(link.into()))
+        let linked_hosts = workload::links::linked_hosts(&self.workloads);
+        let mut of_workloads = workload::links::to_replicas(&self.workloads, &linked_hosts);
+        of_workloads.append(&mut workload::links::to_images(&self.workloads));
+        of_workloads.append(&mut workload::links::to_data(&self.workloads));
+
+        // A workload may still name a node that was removed. Such a node must neither get nor make connections.
+        of_workloads.retain(|link| self.nodes.contains_key(&link.target));
+        for link in &mut of_workloads {
+            link.consumers.retain(|consumer| self.nodes.contains_key(consumer));
+        }
+
+        let added = self.links.iter().map(move |(link, stored)| {
+            let container_hosts = linked_hosts.get(&stored.name);
+            (*link, self.with_actual_consumers(stored, container_hosts))
         });
-        let added = self.links.iter().map(move |(link, known)| {
-            let mut record = Cow::Borrowed(known);
-            // An ingress beside the target needs neither a circuit nor a grant.
-            if known.spec.consumers.contains_key(&known.spec.target) {
-                record.to_mut().spec.consumers.remove(&known.spec.target);
-            }
-            let hosts = linked.get(&known.name).into_iter().flatten();
-            for host in hosts.filter(|host| exists(host) && **host != known.spec.target) {
-                record.to_mut().spec.consumers.entry(*host).or_default();
-            }
-            (*link, record)
-        });
+        let derived = of_workloads.into_iter().map(|link| (link.link, Cow::Owned(LinkRecord::from(link))));
         added.chain(derived)
     }
 
-    /// The advertised address of every control node that the authority has certified; before that it is a relay.
+    /// An added link, whose consumers are the nodes that need a circuit to its target. `container_hosts` are the nodes
+    /// whose containers may use the link.
+    fn with_actual_consumers<'a>(
+        &self,
+        stored: &'a LinkRecord,
+        container_hosts: Option<&BTreeSet<NodeId>>,
+    ) -> Cow<'a, LinkRecord> {
+        let target = stored.spec.target;
+        let mut record = Cow::Borrowed(stored);
+        // An ingress on the target's own node needs neither a circuit nor a grant.
+        if stored.spec.consumers.contains_key(&target) {
+            record.to_mut().spec.consumers.remove(&target);
+        }
+        for host in container_hosts.into_iter().flatten() {
+            if *host != target && self.nodes.contains_key(host) {
+                record.to_mut().spec.consumers.entry(*host).or_default();
+            }
+        }
+        record
+    }
+
+    /// The advertised address of every control node that the authority has certified. Until then, a node that joined as
+    /// a control node is only a relay.
     #[must_use]
     pub fn controls(&self) -> BTreeMap<NodeId, String> {
-        let controls = self.nodes.iter().filter(|(node, _)| self.issuers.contains_key(node));
-        controls.filter_map(|(node, record)| Some((*node, record.advertised.clone()?))).collect_map()
+        let mut controls = BTreeMap::new();
+        for (node, record) in &self.nodes {
+            if self.issuers.contains_key(node)
+                && let Some(address) = &record.advertised
+            {
+                controls.insert(*node, address.clone());
+            }
+        }
+        controls
     }
 
     /// Every relay that may be dialled, pending and draining ones too.
     #[must_use]
     pub fn relays(&self) -> BTreeMap<NodeId, RelayView> {
-        let relays = self.nodes.iter().filter(|(_, record)| record.roles.contains(&Role::Relay));
-        let view = |record: &NodeRecord| {
-            Some(RelayView {
+        let mut relays = BTreeMap::new();
+        for (node, record) in &self.nodes {
+            if !record.roles.contains(&Role::Relay) {
+                continue;
+            }
+            let Some(address) = &record.advertised else { continue };
+            let view = RelayView {
                 name: record.name.clone(),
-                address: record.advertised.clone()?,
+                address: address.clone(),
                 domain: record.domain.clone(),
                 local: record.roles.contains(&Role::Control),
                 ready: record.ready,
                 draining: record.drain.is_some(),
                 is_unreachable: record.is_unreachable,
                 awaits_promotion: record.awaits_promotion,
-            })
-        };
-        relays.filter_map(|(node, record)| Some((*node, view(record)?))).collect_map()
+            };
+            relays.insert(*node, view);
+        }
+        relays
     }
 
+    /// What `recipient` knows of a link, with its signed grants. Only the target's node learns the target's address.
     fn link_view(
         &self,
         recipient: NodeId,
@@ -222,19 +266,27 @@ impl ClusterState {
         sign: &mut dyn FnMut(&Grant) -> SignedGrant,
     ) -> LinkView {
         let spec = &record.spec;
-        let target = spec.target == recipient;
-        let rights = [(target, Right::Register), (spec.consumers.contains_key(&recipient), Right::Open)];
-        let held = rights.into_iter().filter(|(held, _)| *held);
-        let grants = held.filter_map(|(_, right)| self.grant(recipient, link, record, right));
+        let is_target = spec.target == recipient;
+        let is_consumer = spec.consumers.contains_key(&recipient);
+        let mut grants = Vec::new();
+        if is_target && let Some(grant) = self.grant(recipient, link, record, Right::Register) {
+            grants.push(sign(&grant));
+        }
+        if is_consumer && let Some(grant) = self.grant(recipient, link, record, Right::Open) {
+            grants.push(sign(&grant));
+        }
+        // The address comes from the stored link: `record` lacks an ingress on the target's node, and has the hosts of
+        // containers, which do not listen.
+        let listen = self.links.get(&link).and_then(|stored| stored.spec.consumers.get(&recipient));
         LinkView {
             name: record.name.clone(),
             generation: record.generation,
             consumers: spec.consumers.keys().copied().collect_set(),
-            listen: self.links.get(&link).and_then(|added| added.spec.consumers.get(&recipient)).cloned(),
+            listen: listen.cloned(),
             target: spec.target,
-            target_address: target.then(|| spec.target_address.clone()),
+            target_address: if is_target { Some(spec.target_address.clone()) } else { None },
             spread: spec.spread,
-            grants: grants.map(|grant| sign(&grant)).collect(),
+            grants,
         }
     }
 
@@ -256,14 +308,27 @@ impl ClusterState {
 impl From<ReplicaLink<'_>> for LinkRecord {
     fn from(link: ReplicaLink<'_>) -> Self {
         let ReplicaLink { workload, generation, consumers, target, address, made, is_reserved, .. } = link;
-        // Connections to a workload are accepted in one place, whichever link they take.
+        // The consumers get no address here. Each accepts all connections to a workload on its link with itself.
         let consumers = consumers.into_iter().map(|consumer| (consumer, String::new())).collect_map();
         let spec = LinkSpec { consumers, target, target_address: address, spread: SPREAD_DEFAULT };
         Self { name: workload.clone(), spec, generation, made, is_reserved }
     }
 }
 
-/// The link of a consumer with itself, where no other node connects to it.
+/// The HTTP routes of those links for which the node has URLs, by the link's name.
+fn http_routes(links: &BTreeMap<LinkId, LinkView>) -> BTreeMap<Name, RoutesView> {
+    let mut routes = BTreeMap::new();
+    for (link, view) in links {
+        if let Some(listen) = &view.listen
+            && let Some(link_routes) = RoutesView::of(*link, listen)
+        {
+            routes.insert(view.name.clone(), link_routes);
+        }
+    }
+    routes
+}
+
+/// A consumer's link with itself, for the case that no other node uses that link.
 fn own_link(link: &ReplicaLink<'_>) -> LinkView {
     LinkView {
         name: link.workload.clone(),
@@ -290,9 +355,8 @@ impl NodeRecord {
     }
 }
 
-/// The nodes with which this one would have a circuit for the link: consumers connect to the target, not to each
-/// other.
-fn ends_beyond(record: &LinkRecord, node: NodeId) -> BTreeSet<NodeId> {
+/// The nodes with which `node` would have a circuit for the link. Consumers connect to the target, not to each other.
+fn circuit_peers(record: &LinkRecord, node: NodeId) -> BTreeSet<NodeId> {
     if record.spec.target == node {
         record.spec.consumers.keys().copied().collect_set()
     } else {

@@ -32,60 +32,81 @@ pub(super) const ROUTES: &[Route] = &[
     serve(endpoint::LINK_SET.pattern, &ApiState::link_set),
     serve(endpoint::LINK_REMOVE.pattern, &ApiState::link_remove),
     serve(endpoint::LINK_RETARGET.pattern, &ApiState::link_retarget),
-    // It drops packets of this node.
+    // Only this host may ask for a test, because a test can drop packets of this node.
     serve(endpoint::LINK_TEST.pattern, &ApiState::link_test).open_to(OpenTo::ThisHost),
 ];
 
-fn row(state: &ClusterState, id: LinkId, record: &LinkRecord) -> types::Link {
-    let name = |node: NodeId| state.nodes.get(&node).map_or_else(|| node.to_string(), |it| it.name.to_string());
-    let consumers = record.spec.consumers.iter();
+/// A link of the cluster's state, as the API shows it.
+fn to_api_link(state: &ClusterState, id: LinkId, record: &LinkRecord) -> types::Link {
+    let spec = &record.spec;
+    let mut from = Vec::new();
+    for (node, listen) in &spec.consumers {
+        from.push(types::Consumer { node: node_name(state, *node), listen: listen.clone() });
+    }
     types::Link {
         id,
         name: record.name.to_string(),
         generation: record.generation.0,
-        from: consumers.map(|(node, listen)| types::Consumer { node: name(*node), listen: listen.clone() }).collect(),
-        to: types::Target { node: name(record.spec.target), address: Some(record.spec.target_address.clone()) },
-        spread: record.spec.spread,
+        from,
+        to: types::Target { node: node_name(state, spec.target), address: Some(spec.target_address.clone()) },
+        spread: spec.spread,
         made: Some(record.made),
         reserved: Some(record.is_reserved),
     }
 }
 
+/// A node's name, or its number if the state does not have it.
+fn node_name(state: &ClusterState, node: NodeId) -> String {
+    match state.nodes.get(&node) {
+        Some(record) => record.name.to_string(),
+        None => node.to_string(),
+    }
+}
+
 impl ApiState {
-    /// All links on a control node, elsewhere this node's.
+    /// The links that this node knows, and warnings. A control node knows all links, and any other node only its own.
     async fn links(&self) -> Result<(Vec<types::Link>, Vec<String>), Failure> {
         if self.consensus().is_err() {
-            return Ok((
-                self.own_links(),
-                vec!["these are only this node's links; run the command on a control node to see all".to_owned()],
-            ));
+            let warning = "these are only this node's links; run the command on a control node to see all";
+            return Ok((self.own_links(), vec![warning.to_owned()]));
         }
         let (state, warnings) = self.state().await?;
-        Ok((state.links.iter().map(|(id, record)| row(&state, *id, record)).collect(), warnings))
+        let links = state.links.iter().map(|(id, record)| to_api_link(&state, *id, record)).collect();
+        Ok((links, warnings))
     }
 
+    /// The links in this node's snapshot, without those that the cluster makes for workloads.
     fn own_links(&self) -> Vec<types::Link> {
         let context = self.context();
-        let Some(accepted) = context.snapshot() else { return Vec::new() };
-        let own = |node: NodeId| (node == context.me).then(|| context.name.to_string());
-        let peer = |node: NodeId| accepted.content.peers.get(&node).map(|peer| peer.name.to_string());
-        let name = |node: NodeId| own(node).or_else(|| peer(node)).unwrap_or_else(|| node.to_string());
-        let links = accepted.content.links.iter().filter(|(id, _)| !id.leads_to_replica());
-        let links = links.map(|(id, link)| types::Link {
-            id: *id,
-            name: link.name.to_string(),
-            generation: link.generation.0,
-            from: link
-                .listen
-                .iter()
-                .map(|listen| types::Consumer { node: context.name.to_string(), listen: listen.clone() })
-                .collect(),
-            to: types::Target { node: name(link.target), address: link.target_address.clone() },
-            spread: link.spread,
-            made: None,
-            reserved: None,
-        });
-        links.collect()
+        let Some(snapshot) = context.snapshot() else { return Vec::new() };
+        let mut links = Vec::new();
+        for (id, link) in &snapshot.content.links {
+            if id.leads_to_replica() {
+                continue;
+            }
+            let mut from = Vec::new();
+            if let Some(listen) = &link.listen {
+                from.push(types::Consumer { node: context.name.to_string(), listen: listen.clone() });
+            }
+            let target_name = if link.target == context.me {
+                context.name.to_string()
+            } else if let Some(peer) = snapshot.content.peers.get(&link.target) {
+                peer.name.to_string()
+            } else {
+                link.target.to_string()
+            };
+            links.push(types::Link {
+                id: *id,
+                name: link.name.to_string(),
+                generation: link.generation.0,
+                from,
+                to: types::Target { node: target_name, address: link.target_address.clone() },
+                spread: link.spread,
+                made: None,
+                reserved: None,
+            });
+        }
+        links
     }
 
     async fn link_list(&self, _: &ApiRequest) -> ApiResult {
@@ -96,8 +117,10 @@ impl ApiState {
     async fn link_show(&self, call: &ApiRequest) -> ApiResult {
         let name = call.parameter.as_str();
         let (links, warnings) = self.links().await?;
-        let link = pick(name, links.iter().map(|link| (link.id, link.name.as_str(), link)));
-        let link = link.ok_or_else(|| missing(name, links.iter().map(|link| link.name.as_str())))?;
+        let candidates = links.iter().map(|link| (link.id, link.name.as_str(), link));
+        let Some(link) = pick(name, candidates) else {
+            return Err(unknown_link(name, links.iter().map(|link| link.name.as_str())));
+        };
         let problems = self.link_problems(call, &link.name).await;
         Ok(endpoint::LINK_SHOW.answer(link).warn(warnings).warn(problems))
     }
@@ -106,7 +129,7 @@ impl ApiState {
         let wanted = call.read(endpoint::LINK_ADD)?;
         let (state, _) = self.state().await?;
         let name: Name = wanted.name.parse().map_err(|error| Failure::usage(format!("{error}")))?;
-        let (consumers, mut warnings) = consumers(&state, wanted.from)?;
+        let (consumers, mut warnings) = resolve_consumers(&state, wanted.from)?;
         let (target, _) = node_of(&state, &wanted.to)?;
         let link = LinkSpec {
             consumers,
@@ -117,13 +140,15 @@ impl ApiState {
         warnings.extend(self.nodes_behind(&state, &[&link]).await);
         match self.propose(Action::LinkAdd { name: name.clone(), link }).await? {
             Outcome::LinkAdded { link, generation } => {
-                Ok(data(json!({ "id": link, "name": name, "generation": generation })).warn(warnings))
+                let answer = json!({ "id": link, "name": name, "generation": generation });
+                Ok(data(answer).warn(warnings))
             }
             _ => Err(Failure::failed("ANSWER_MALFORMED", "the cluster's answer is not about a link")),
         }
     }
 
-    // RP-10: open flows go on where they are, unless their consumer is removed or their target changes.
+    /// Changes a link. Open flows stay where they are, unless their consumer is removed or their target changes
+    /// (RP-10).
     async fn link_set(&self, call: &ApiRequest) -> ApiResult {
         let wanted = call.read(endpoint::LINK_SET)?;
         if wanted == types::LinkSet::default() {
@@ -133,9 +158,12 @@ impl ApiState {
         }
         let name = call.parameter.as_str();
         let (state, _) = self.state().await?;
-        let (link, record) = link_of(&state, name)?;
-        let (add, mut warnings) = consumers(&state, wanted.from)?;
-        let target = wanted.to.map(|to| node_of(&state, &to).map(|(node, _)| node)).transpose()?;
+        let (link, record) = find_link(&state, name)?;
+        let (add, mut warnings) = resolve_consumers(&state, wanted.from)?;
+        let target = match &wanted.to {
+            Some(to) => Some(node_of(&state, to)?.0),
+            None => None,
+        };
         let types::LinkSet { address: target_address, spread, reserved, .. } = wanted;
         let mut change = LinkChange { add, target, target_address, spread, reserved, ..LinkChange::default() };
         for removed in &wanted.no_from {
@@ -148,64 +176,75 @@ impl ApiState {
             }
             change.remove.insert(node);
         }
-        warnings.extend(self.nodes_behind(&state, &[&record.spec, &change.applied_to(&record.spec)]).await);
-        let (before, previous) = (record.spec.spread, Some(row(&state, link, record)));
+        let changed_spec = change.applied_to(&record.spec);
+        warnings.extend(self.nodes_behind(&state, &[&record.spec, &changed_spec]).await);
+        let spread_before = record.spec.spread;
+        let previous = Some(to_api_link(&state, link, record));
         self.propose(action_for(link, &record.spec, change)).await?;
+
         let (state, outdated) = self.state().await?;
-        let (_, record) = link_of(&state, name)?;
-        let result = types::LinkSetResult { link: row(&state, link, record), before, previous };
+        let (_, record) = find_link(&state, name)?;
+        let result = types::LinkSetResult { link: to_api_link(&state, link, record), before: spread_before, previous };
         Ok(endpoint::LINK_SET.answer(&result).warn(warnings).warn(outdated))
     }
 
-    // RP-31, RP-35: a new generation of the route; flows of the old one end.
+    /// Changes the target's address. The link gets a new generation, and the flows of the old one end (RP-31, RP-35).
     async fn link_retarget(&self, call: &ApiRequest) -> ApiResult {
         let wanted = call.read(endpoint::LINK_RETARGET)?;
         let name = call.parameter.as_str();
         let (state, _) = self.state().await?;
-        let (link, record) = link_of(&state, name)?;
+        let (link, record) = find_link(&state, name)?;
         let before = record.spec.target_address.clone();
         let changed = before != wanted.address;
         let behind = self.nodes_behind(&state, &[&record.spec]).await;
         self.propose(Action::LinkRetarget { link, target_address: wanted.address }).await?;
+
         let (state, warnings) = self.state().await?;
-        let (_, record) = link_of(&state, name)?;
-        let link = row(&state, link, record);
-        Ok(endpoint::LINK_RETARGET
-            .answer(&types::LinkRetargetResult { link, before, changed })
-            .warn(warnings)
-            .warn(behind))
+        let (_, record) = find_link(&state, name)?;
+        let result = types::LinkRetargetResult { link: to_api_link(&state, link, record), before, changed };
+        Ok(endpoint::LINK_RETARGET.answer(&result).warn(warnings).warn(behind))
     }
 
     async fn link_remove(&self, call: &ApiRequest) -> ApiResult {
         let (state, _) = self.state().await?;
-        let (link, record) = link_of(&state, &call.parameter)?;
-        let row = row(&state, link, record);
+        let (link, record) = find_link(&state, &call.parameter)?;
+        let removed = to_api_link(&state, link, record);
         self.propose(Action::LinkRemove { link }).await?;
-        Ok(endpoint::LINK_REMOVE.answer(&row))
+        Ok(endpoint::LINK_REMOVE.answer(&removed))
     }
 }
 
-/// Consumers by number, and a warning if `localhost` cannot be what it should.
-fn consumers(
+/// Turns the consumers' names into node numbers. Also returns a warning if `localhost` has to do without `::1`.
+fn resolve_consumers(
     state: &ClusterState,
     from: BTreeMap<String, String>,
 ) -> Result<(BTreeMap<NodeId, String>, Vec<String>), Failure> {
-    let (mut consumers, mut warning) = (BTreeMap::new(), None);
+    let mut consumers = BTreeMap::new();
+    let mut has_replaced_localhost = false;
     for (name, mut listen) in from {
-        if let Some(port) = localhost_port(&listen).filter(|_| state.level == Level::FIRST) {
+        if state.level == Level::FIRST
+            && let Some(port) = localhost_port(&listen)
+        {
             listen = format!("127.0.0.1:{port}");
-            warning = Some("the cluster is at format level 1, so localhost is taken as 127.0.0.1 alone, without ::1");
+            has_replaced_localhost = true;
         }
-        if consumers.insert(node_of(state, &name)?.0, listen).is_some() {
+        let (node, _) = node_of(state, &name)?;
+        if consumers.insert(node, listen).is_some() {
             return Err(Failure::usage(format!(
                 "{name} is named twice, but a node can have only one address for a link"
             )));
         }
     }
-    Ok((consumers, warning.into_iter().map(str::to_owned).collect()))
+    let mut warnings = Vec::new();
+    if has_replaced_localhost {
+        let warning = "the cluster is at format level 1, so localhost is taken as 127.0.0.1 alone, without ::1";
+        warnings.push(warning.to_owned());
+    }
+    Ok((consumers, warnings))
 }
 
-/// The action of the lowest format level that makes a change.
+/// Chooses the action of the lowest format level that can express the change, so that a cluster at that level accepts
+/// it.
 fn action_for(link: LinkId, before: &LinkSpec, change: LinkChange) -> Action {
     let after = change.applied_to(before);
     let keeps_ends = change.add.is_empty() && change.remove.is_empty() && after.target == before.target;
@@ -220,14 +259,20 @@ fn action_for(link: LinkId, before: &LinkSpec, change: LinkChange) -> Action {
     }
 }
 
-/// The link of a name, or of its number as `link-3`.
-fn link_of<'a>(state: &'a ClusterState, name: &str) -> Result<(LinkId, &'a LinkRecord), Failure> {
-    let named = name.parse::<Name>().ok().and_then(|name| state.link_by_name(&name));
-    let numbered = || {
-        let id = LinkId(name.strip_prefix("link-")?.parse().ok()?);
-        Some((id, state.links.get(&id)?))
-    };
-    named.or_else(numbered).ok_or_else(|| missing(name, state.links.values().map(|record| record.name.as_str())))
+/// Finds a link by its name, or else by its number, written as `link-3`.
+fn find_link<'a>(state: &'a ClusterState, name: &str) -> Result<(LinkId, &'a LinkRecord), Failure> {
+    if let Ok(parsed) = name.parse::<Name>()
+        && let Some(found) = state.link_by_name(&parsed)
+    {
+        return Ok(found);
+    }
+    if let Some(digits) = name.strip_prefix("link-")
+        && let Ok(number) = digits.parse::<u64>()
+        && let Some(record) = state.links.get(&LinkId(number))
+    {
+        return Ok((LinkId(number), record));
+    }
+    Err(unknown_link(name, state.links.values().map(|record| record.name.as_str())))
 }
 
 impl ApiState {
@@ -237,10 +282,10 @@ impl ApiState {
         let name = call.parameter.as_str();
         let context = self.context();
         let links = context.snapshot().map(|accepted| accepted.content.links.clone()).unwrap_or_default();
-        let links = links.iter().filter(|(id, _)| !id.leads_to_replica());
-        let found = pick(name, links.map(|(id, link)| (id, link.name.as_str(), (id, link))));
+        let added_links = links.iter().filter(|(id, _)| !id.leads_to_replica());
+        let found = pick(name, added_links.map(|(id, link)| (id, link.name.as_str(), (id, link))));
         let Some((link, view)) = found.filter(|(_, link)| link.listen.is_some()) else {
-            // It refuses a name that no link has.
+            // If no link has that name at all, `link_show` gives the better error.
             self.link_show(call).await?;
             let message =
                 format!("{} does not listen for {name}, and only a listening node can test the link", context.name);
@@ -257,7 +302,7 @@ impl ApiState {
         if !(1..=30).contains(&wanted.seconds) {
             return Err(Failure::usage(format!("a test takes 1 to 30 s, not {}", wanted.seconds)));
         }
-        let Ok(_alone) = self.link_test.try_lock() else {
+        let Ok(_only_test) = self.link_test.try_lock() else {
             return Err(Failure::refused(
                 "LINK_TEST_RUNNING",
                 "another test is running, and two tests would disturb each other",
@@ -279,6 +324,6 @@ impl ApiState {
     }
 }
 
-fn missing<'a>(name: &str, names: impl IntoIterator<Item = &'a str>) -> Failure {
+fn unknown_link<'a>(name: &str, names: impl IntoIterator<Item = &'a str>) -> Failure {
     unknown("LINK_UNKNOWN", "link", name, names, "See them all: postroad link list")
 }
