@@ -1,4 +1,6 @@
-//! Connections between control nodes: one to each, dialled when needed, for Raft and for requests to the leader.
+//! Sends requests to other control nodes: Raft's messages, and commands for the leader.
+//!
+//! There is one connection to each control node, which is dialled when it is first needed.
 
 use std::{
     borrow::Borrow,
@@ -39,15 +41,15 @@ use crate::{
 pub enum ControlError {
     /// This node is not up yet, or not any more.
     NotUp,
-    /// Nobody knows the control node's address.
+    /// This node does not know the control node's address.
     NoAddress(NodeId),
     /// The connection was not established.
     Dial(DialError),
-    /// Dialling it took too long.
+    /// Dialling the control node took too long.
     Silent(NodeId),
-    /// It was asked and did not answer; it may have acted.
+    /// The request was sent and got no answer. The control node may have acted on it.
     Call(CallError),
-    /// Its release does not know the request.
+    /// The control node's release does not know the request.
     Older(NodeId),
 }
 
@@ -67,8 +69,8 @@ impl fmt::Display for ControlError {
 impl std::error::Error for ControlError {}
 
 impl ControlError {
-    /// The refusal, if the control node has closed the connection because this node was removed. It often does so before
-    /// its response is sent.
+    /// The refusal that this error stands for, if the control node has closed the connection because this node was
+    /// removed. The close often comes before the response that would have said so.
     #[must_use]
     pub fn removal(&self) -> Option<Refusal> {
         let closed = match self {
@@ -76,9 +78,11 @@ impl ControlError {
             Self::Call(CallError { failure: CallFailure::Closed(closed), .. }) => closed,
             _ => return None,
         };
+        if !is_removal(closed) {
+            return None;
+        }
         let hint = "Stop this node, then run: postroad leave --forget";
-        is_removal(closed)
-            .then(|| Refusal::new(code::CERTIFICATE_REVOKED, "this node was removed from the cluster", hint))
+        Some(Refusal::new(code::CERTIFICATE_REVOKED, "this node was removed from the cluster", hint))
     }
 }
 
@@ -95,7 +99,7 @@ pub struct ControlClient {
 }
 
 impl ControlClient {
-    /// The client is made before the context, whose consensus needs it.
+    /// The client gets its context late, because the context holds the consensus, which is built with the client.
     pub(crate) fn set_node(&self, context: &Arc<ControlContext>) {
         let _ = self.context.set(Arc::downgrade(context));
     }
@@ -105,12 +109,19 @@ impl ControlClient {
         lock(&self.open).clear();
     }
 
+    fn live_context(&self) -> Result<Arc<ControlContext>, ControlError> {
+        self.context.get().and_then(Weak::upgrade).ok_or(ControlError::NotUp)
+    }
+
+    /// The open connection to a control node, or else a new one.
     pub(super) async fn connection(&self, to: NodeId) -> Result<Connection, ControlError> {
-        let context = self.context.get().and_then(Weak::upgrade).ok_or(ControlError::NotUp)?;
+        let context = self.live_context()?;
         let slot = Arc::clone(lock(&self.open).entry(to).or_default());
-        // One dial at a time to each node; other callers wait for it and use its connection.
+        // Only one caller dials a node at a time. The others wait here, and then use its connection.
         let mut slot = slot.lock().await;
-        if let Some(connection) = slot.as_ref().filter(|connection| connection.close_reason().is_none()) {
+        if let Some(connection) = slot.as_ref()
+            && connection.close_reason().is_none()
+        {
             return Ok(connection.clone());
         }
         let address = address(&context, to).ok_or(ControlError::NoAddress(to))?;
@@ -138,7 +149,8 @@ impl ControlClient {
         self.ask_with(to, |_| Some(request), within).await
     }
 
-    /// Sends the request that `choose` returns for the highest level which both ends read.
+    /// Like [`Self::ask`], for a request that depends on the format level. `choose` gets the highest level that both
+    /// ends read, and returns `None` if that level has no such request.
     pub(super) async fn ask_with<R: Borrow<ControlRequest>>(
         &self,
         to: NodeId,
@@ -146,18 +158,18 @@ impl ControlClient {
         within: Duration,
     ) -> Result<ControlResponse, ControlError> {
         let connection = self.connection(to).await?;
-        let level = self.context.get().and_then(Weak::upgrade).ok_or(ControlError::NotUp)?.level();
+        let level = self.live_context()?.level();
         let request = choose(connection.level()).ok_or(ControlError::Older(to))?;
         connection.call_at::<ControlRequest, _>(level, request.borrow(), within).await.map_err(ControlError::Call)
     }
 
-    /// The releases that this control node and all others that answer have heard of.
+    /// The release of each node, as this control node and all others that answer in time have heard it.
     pub async fn announcements(self: &Arc<Self>, context: &ControlContext) -> Announcements {
         let controls = context.group().map(|group| group.state().controls()).unwrap_or_default();
         let mut asking = JoinSet::new();
         for other in controls.into_keys().filter(|other| *other != context.node.me) {
             let client = Arc::clone(self);
-            let request = |level| (level > Level::FIRST).then_some(ControlRequest::Releases);
+            let request = |level: Level| if level > Level::FIRST { Some(ControlRequest::Releases) } else { None };
             asking.spawn(async move { client.ask_with(other, request, RELEASES_TIMEOUT).await });
         }
         let mut announced = context.announced();
@@ -174,18 +186,20 @@ impl ControlClient {
                     announced.insert(node, Announced::now(Release::unannounced()));
                 }
                 Some(_) => {}
+                // All have answered, or the time is up.
                 None => return announced,
             }
         }
     }
 }
 
+/// A control node's address: from the cluster's state if that has it, or else from this node's stored identity.
 fn address(context: &ControlContext, to: NodeId) -> Option<String> {
     let agreed = context.consensus.as_ref().and_then(|consensus| consensus.state().controls().remove(&to));
     agreed.or_else(|| context.node.stored_identity().controls.remove(&to))
 }
 
-/// Carries Raft's messages; a handle of its own, since the consensus owns it.
+/// Carries Raft's messages through the client. It is a separate handle because the consensus owns its transport.
 pub(crate) struct ControlTransport(pub(crate) Arc<ControlClient>);
 
 impl RaftTransport for ControlTransport {
@@ -202,22 +216,28 @@ impl RaftTransport for ControlTransport {
     }
 }
 
-/// Sends a command to the leader, wherever it is, and returns the outcome. Waits for an election until the group has
-/// been without a leader for [`AWAIT_LEADER_TIMEOUT`]; from then on it refuses at once. A command that may have taken
-/// effect is not sent again.
+/// Sends a command to the leader, wherever it is, and returns the outcome.
+///
+/// If there is no leader, this waits for an election. Once the group has been without one for [`AWAIT_LEADER_TIMEOUT`],
+/// it refuses at once. A command that may have taken effect is never sent again.
 ///
 /// # Errors
 /// A refusal that says why the leader was not reached, and whether the command may still take effect.
 pub(crate) async fn propose(context: &ControlContext, command: Command) -> Result<Outcome, Refusal> {
-    match (send_to_leader(context, command).await, context.group()) {
-        (Ok(Outcome::Refused(refusal)) | Err(refusal), Some(group)) if refusal.code == code::LEVEL_TOO_LOW => {
-            let announced = context.client.announcements(context).await;
-            Err(releases::name_behind(&group.state(), &announced, &refusal.message))
-        }
-        (result, _) => result,
+    let result = send_to_leader(context, command).await;
+    // If the cluster's format level is too low, the refusal should name the nodes whose releases hold it back.
+    if let Ok(Outcome::Refused(refusal)) | Err(refusal) = &result
+        && refusal.code == code::LEVEL_TOO_LOW
+        && let Some(group) = context.group()
+    {
+        let announced = context.client.announcements(context).await;
+        return Err(releases::name_behind(&group.state(), &announced, &refusal.message));
     }
+    result
 }
 
+/// Proposes the command here, and forwards it if another node leads. Tries again until it reaches a leader or the time
+/// is up.
 async fn send_to_leader(context: &ControlContext, command: Command) -> Result<Outcome, Refusal> {
     let consensus = context.consensus.as_ref().ok_or_else(not_control)?;
     let deadline = context.node.now().saturating_add(AWAIT_LEADER_TIMEOUT);
@@ -229,19 +249,10 @@ async fn send_to_leader(context: &ControlContext, command: Command) -> Result<Ou
         }
         let refusal = match log_trace::propose(context, consensus, command.clone()).await {
             Ok((_, outcome)) => return Ok(outcome),
-            Err(ProposeError::NotLeader { leader: Some(leader) }) => match context.client.connection(leader).await {
-                Ok(connection) => {
-                    let request = ControlRequest::Propose { command: Box::new(command.clone()) };
-                    match connection.call_at(context.level(), &request, JOIN_ANSWER_TIMEOUT).await {
-                        Ok(ControlResponse::Outcome(outcome)) => return Ok(outcome),
-                        Ok(ControlResponse::Refused(refusal)) => return Err(refusal),
-                        Ok(_) => no_leader(&format!("{leader} is no longer the leader"), "Try again in a few seconds"),
-                        // It was not sent, as happens when many hosts join at once.
-                        Err(error) if error.failure == CallFailure::Busy => no_leader(&error.to_string(), "Try again"),
-                        Err(error) => return Err(unknown(leader, &error)),
-                    }
-                }
-                Err(error) => no_leader(&error.to_string(), START_CONTROLS),
+            Err(ProposeError::NotLeader { leader: Some(leader) }) => match forward(context, leader, &command).await {
+                Forwarded::Answered(outcome) => return Ok(outcome),
+                Forwarded::Failed(refusal) => return Err(refusal),
+                Forwarded::NotDelivered(refusal) => refusal,
             },
             Err(error @ ProposeError::NotLeader { leader: None }) => no_leader(&error.to_string(), START_CONTROLS),
             Err(ProposeError::Level(refusal)) => return Err(refusal),
@@ -256,14 +267,47 @@ async fn send_to_leader(context: &ControlContext, command: Command) -> Result<Ou
     }
 }
 
-/// Proposes what concerns this node itself: a member of the Raft group to the leader, any other node to a control node that
-/// it is connected to, which forwards it. Waits for one for [`AWAIT_LEADER_TIMEOUT`].
+/// How an attempt to forward a command to the leader has ended.
+enum Forwarded {
+    Answered(Outcome),
+    /// The command was refused, or may have taken effect. It must not be sent again.
+    Failed(Refusal),
+    /// No leader has received the command, so it may be sent again.
+    NotDelivered(Refusal),
+}
+
+async fn forward(context: &ControlContext, leader: NodeId, command: &Command) -> Forwarded {
+    let connection = match context.client.connection(leader).await {
+        Ok(connection) => connection,
+        Err(error) => return Forwarded::NotDelivered(no_leader(&error.to_string(), START_CONTROLS)),
+    };
+    let request = ControlRequest::Propose { command: Box::new(command.clone()) };
+    match connection.call_at(context.level(), &request, JOIN_ANSWER_TIMEOUT).await {
+        Ok(ControlResponse::Outcome(outcome)) => Forwarded::Answered(outcome),
+        Ok(ControlResponse::Refused(refusal)) => Forwarded::Failed(refusal),
+        Ok(_) => {
+            let found = format!("{leader} is no longer the leader");
+            Forwarded::NotDelivered(no_leader(&found, "Try again in a few seconds"))
+        }
+        // A busy connection has not sent the request. That happens when many hosts join at once.
+        Err(error) if error.failure == CallFailure::Busy => {
+            Forwarded::NotDelivered(no_leader(&error.to_string(), "Try again"))
+        }
+        Err(error) => Forwarded::Failed(outcome_unknown(leader, &error)),
+    }
+}
+
+/// Proposes an action that concerns this node itself.
+///
+/// A member of the Raft group sends it to the leader. Any other node sends it to a control node that it is connected
+/// to, which forwards it. This waits up to [`AWAIT_LEADER_TIMEOUT`] for a control node that accepts it.
 ///
 /// # Errors
 /// The cluster's refusal, `CERTIFICATE_REVOKED` if this node was removed, or that no control node accepted it.
 pub async fn propose_own(context: &ControlContext, action: Action) -> Result<(), Refusal> {
     let command = Command { at: context.node.wall(), proposer: context.node.me, expected: None, action };
-    // A control node that the others cannot reach knows no leader, but may reach them.
+    // A control node that knows no leader goes the way of an ordinary node. It may be able to reach the others although
+    // they cannot reach it.
     if context.group().is_some_and(|group| group.leader().is_some()) {
         return match propose(context, command).await? {
             Outcome::Refused(refusal) => Err(refusal),
@@ -272,39 +316,40 @@ pub async fn propose_own(context: &ControlContext, action: Action) -> Result<(),
     }
     let request = ControlRequest::Propose { command: Box::new(command) };
     let deadline = context.node.now().saturating_add(AWAIT_LEADER_TIMEOUT);
-    let mut last = "this node is connected to no control node".to_owned();
+    let mut last_failure = "this node is connected to no control node".to_owned();
     loop {
         for (control, connection) in context.connections() {
-            match connection.call_at(context.level(), &request, JOIN_ANSWER_TIMEOUT).await.map_err(ControlError::Call) {
+            let answer = connection.call_at(context.level(), &request, JOIN_ANSWER_TIMEOUT).await;
+            match answer.map_err(ControlError::Call) {
                 Ok(ControlResponse::Outcome(Outcome::Refused(refusal))) => return Err(refusal),
                 Ok(ControlResponse::Outcome(_)) => return Ok(()),
-                // A removed node is removed for all control nodes.
+                // Another control node would refuse too. That includes a revoked certificate, which all of them reject.
                 Ok(ControlResponse::Refused(refusal))
                     if !refusal.code.kind().may_help_elsewhere() || refusal.code == code::CERTIFICATE_REVOKED =>
                 {
                     return Err(refusal);
                 }
-                Ok(ControlResponse::Refused(refusal)) => last = refusal.to_string(),
-                Ok(_) => last = format!("{control} did not reach the leader"),
+                Ok(ControlResponse::Refused(refusal)) => last_failure = refusal.to_string(),
+                Ok(_) => last_failure = format!("{control} did not reach the leader"),
                 Err(error) => match error.removal() {
                     Some(refusal) => return Err(refusal),
-                    None => last = format!("{control}: {error}"),
+                    None => last_failure = format!("{control}: {error}"),
                 },
             }
         }
         if context.node.now() >= deadline {
-            let message = format!("no control node accepted it: {last}");
+            let message = format!("no control node accepted it: {last_failure}");
             return Err(Refusal::new(code::CONTROL_UNREACHABLE, message, "Try again when a control node answers"));
         }
         sleep(&*context.node.clock, ADMIT_PAUSE).await;
     }
 }
 
-/// What to do when nobody has led for as long as an election may take.
+/// The hint for when no control node has led for as long as an election may take.
 const START_CONTROLS: &str = "Start the control nodes that are down. See which they are, and how to go on if they are lost \
                               for good: postroad status";
 
-fn unknown(leader: NodeId, found: &CallError) -> Refusal {
+fn outcome_unknown(leader: NodeId, found: &CallError) -> Refusal {
     let message = format!("the leader {leader} did not answer ({found}): the command may still take effect");
     Refusal::new(code::OUTCOME_UNKNOWN, message, "Check whether it did, then try again: postroad status")
 }
@@ -323,7 +368,7 @@ pub fn not_control() -> Refusal {
     )
 }
 
-/// How long the other control nodes may take to name the releases that they know: a command waits for it.
+/// How long the other control nodes may take to name the releases that they know. It is short because a command waits.
 const RELEASES_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a request to the leader may take.

@@ -1,8 +1,10 @@
-//! One member of the group: it proposes, reads, transfers leadership and shuts down.
+//! One member of the Raft group: it proposes commands, reads the state, transfers leadership and shuts down.
+//!
+//! This is a layer over openraft, which the comments call "the library".
 
 use std::{
     collections::BTreeMap,
-    fmt,
+    fmt, io,
     sync::{
         Arc, Mutex, PoisonError, Weak,
         atomic::{AtomicBool, Ordering},
@@ -75,19 +77,23 @@ struct Member {
     terms: Arc<TermHistory>,
     reversions: Arc<network::Reversions>,
     timeouts: Timeouts,
+    /// The highest format level that this member reads.
     reads: Level,
     leadership: Subscription<Leadership>,
-    /// When a leader last sent something; the start, while none has.
-    led_at: Mutex<Instant>,
+    /// When a leader last sent something to this member. Until one has, it is the time of the start.
+    leader_heard_at: Mutex<Instant>,
     /// Whether a leader has sent something since the start.
-    led: AtomicBool,
+    has_heard_leader: AtomicBool,
+    /// The task that runs [`watch_leadership`].
     watcher: AbortHandle,
+    /// Bounds the number of proposals that wait.
     proposals: Semaphore,
-    /// One change of the members at a time.
+    /// Held during a change of the members, so that only one runs at a time.
     changing: tokio::sync::Mutex<()>,
+    /// The chunks of a Raft snapshot that is arriving from the leader.
     arriving: Mutex<Reassembly>,
     clock: Arc<dyn Clock>,
-    /// The member whose clock was too far ahead when it led last, and when that showed.
+    /// The member whose clock was too far ahead when it last led, and when this member noticed that.
     clock_ahead: Mutex<Option<(NodeId, Instant)>>,
 }
 
@@ -103,7 +109,7 @@ impl Drop for Member {
     }
 }
 
-fn why(fatal: &Fatal<Types>) -> String {
+fn stop_reason(fatal: &Fatal<Types>) -> String {
     match fatal {
         Fatal::Stopped => "it was shut down".to_owned(),
         Fatal::Panicked => "it panicked; the node's log shows where".to_owned(),
@@ -119,15 +125,18 @@ impl Consensus {
     pub async fn start(options: Options) -> Result<Self, ConsensusError> {
         let mut config = options.config()?;
         let Options { me, log: store, state, transport, entropy, clock, observer, timeouts, reads, .. } = options;
-        // Their errors have codes that the library would turn into text.
+        // Check the store before the library reads it, because the library would turn the codes of these errors into
+        // text.
         store.vote()?;
         level::check_level(&store, &state, reads)?;
         runtime::prepare(&entropy);
         let terms = Arc::new(TermHistory::new());
         let log =
             RaftLog { me, store, terms: Arc::clone(&terms), observer: observer.clone(), unsynced_vote: Arc::default() };
-        let is_behind = log.begin().and_then(|()| catching_up::begins_behind(&log));
-        config.enable_elect = !is_behind.map_err(|error| ConsensusError::Corrupt { found: error.to_string() })?;
+        let corrupt = |error: io::Error| ConsensusError::Corrupt { found: error.to_string() };
+        log.begin().map_err(corrupt)?;
+        let is_behind = catching_up::begins_behind(&log).map_err(corrupt)?;
+        config.enable_elect = !is_behind;
         let state_machine = StateMachine::new(me, state, observer);
         let reversions = Arc::default();
         let peers = MemberClients {
@@ -137,11 +146,11 @@ impl Consensus {
         };
         let raft = Raft::new(me.0, Arc::new(config), peers, log.clone(), state_machine.clone())
             .await
-            .map_err(|fatal| ConsensusError::Corrupt { found: why(&fatal) })?;
+            .map_err(|fatal| ConsensusError::Corrupt { found: stop_reason(&fatal) })?;
         let (sender, leadership) = watch::channel(Leadership::default());
         let member = Arc::new_cyclic(|member: &Weak<Member>| Member {
             me,
-            watcher: tokio::spawn(follow(member.clone(), raft.server_metrics(), sender, Arc::clone(&terms)))
+            watcher: tokio::spawn(watch_leadership(member.clone(), raft.server_metrics(), sender, Arc::clone(&terms)))
                 .abort_handle(),
             raft,
             state_machine,
@@ -152,8 +161,8 @@ impl Consensus {
             timeouts,
             reads,
             leadership,
-            led_at: Mutex::new(Instant::now()),
-            led: AtomicBool::new(false),
+            leader_heard_at: Mutex::new(Instant::now()),
+            has_heard_leader: AtomicBool::new(false),
             proposals: Semaphore::new(limits::RAFT_PROPOSALS_MAX),
             changing: tokio::sync::Mutex::new(()),
             arriving: Mutex::default(),
@@ -177,19 +186,19 @@ impl Consensus {
             }
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Err(ConsensusError::AlreadyFounded),
             Err(RaftError::APIError(error)) => Err(ConsensusError::Corrupt { found: error.to_string() }),
-            Err(RaftError::Fatal(fatal)) => Err(ConsensusError::Stopped { why: why(&fatal) }),
+            Err(RaftError::Fatal(fatal)) => Err(ConsensusError::Stopped { why: stop_reason(&fatal) }),
         }
     }
 
     /// Proposes a command and waits until it is applied here. Returns the index of its entry and its outcome.
     ///
     /// # Errors
-    /// Each tells whether the command can still take effect.
+    /// Each [`ProposeError`] says whether the command can still take effect.
     pub async fn propose(&self, command: Command) -> Result<(u64, Outcome), ProposeError> {
         self.propose_in_trace(command, None).await
     }
 
-    /// The same for a command that is part of a trace; every member gets the trace with the entry.
+    /// Like [`Consensus::propose`], for a command that is part of a trace. Every member gets the trace with the entry.
     ///
     /// # Errors
     /// Those of [`Consensus::propose`].
@@ -213,10 +222,10 @@ impl Consensus {
                 None => unknown("another entry took its place"),
             },
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))) => {
-                Err(ProposeError::NotLeader { leader: self.other(forward.leader_id) })
+                Err(ProposeError::NotLeader { leader: self.other_leader(forward.leader_id) })
             }
             Ok(Err(RaftError::APIError(error))) => unknown(&error.to_string()),
-            Ok(Err(RaftError::Fatal(fatal))) => Err(ProposeError::Stopped { why: why(&fatal) }),
+            Ok(Err(RaftError::Fatal(fatal))) => Err(ProposeError::Stopped { why: stop_reason(&fatal) }),
         }
     }
 
@@ -225,19 +234,21 @@ impl Consensus {
         Ok(level::stored(&self.0.log.store, self.0.state_machine.store())?.0)
     }
 
-    /// A leader other than this member: the library still returns this one after it has lost its majority.
-    fn other(&self, leader: Option<u64>) -> Option<NodeId> {
+    /// The leader that the library names, unless that is this member. The library goes on naming a leader that has lost
+    /// its majority.
+    fn other_leader(&self, leader: Option<u64>) -> Option<NodeId> {
         leader.map(NodeId).filter(|leader| *leader != self.0.me)
     }
 
-    /// Waits until this member has applied everything that was acknowledged anywhere before the call; then
-    /// [`Consensus::state`] sees it. The leader asks a majority whether it still leads (never its clock), a follower
-    /// asks the leader. Returns the index.
+    /// Waits until this member has applied everything that was acknowledged anywhere before the call, so that
+    /// [`Consensus::state`] shows it. Returns the index that it has waited for.
+    ///
+    /// A follower asks the leader for that index. The leader asks a majority whether it still leads, and never relies
+    /// on its clock.
     ///
     /// # Errors
     /// If no leader with a majority answers, or this member does not catch up, within [`limits::RAFT_READ_TIMEOUT`].
     pub async fn read_index(&self) -> Result<u64, ReadError> {
-        let waited = |waited_for: &str| ReadError::Timeout { waited_for: waited_for.to_owned() };
         let reading = async {
             let index = self.safe_index().await?;
             let mut applied = self.applied();
@@ -248,10 +259,11 @@ impl Consensus {
         };
         match timeout(limits::RAFT_READ_TIMEOUT, reading).await {
             Ok(result) => result,
-            Err(_) => Err(waited("a majority of the control nodes")),
+            Err(_) => Err(ReadError::Timeout { waited_for: "a majority of the control nodes".to_owned() }),
         }
     }
 
+    /// The index that a read has to wait for, from whichever member leads.
     async fn safe_index(&self) -> Result<u64, ReadError> {
         match self.leader() {
             Some(leader) if leader == self.0.me => self.leader_index().await,
@@ -269,16 +281,17 @@ impl Consensus {
         }
     }
 
+    /// The same on the leader, once a majority has confirmed that it still leads.
     async fn leader_index(&self) -> Result<u64, ReadError> {
         match self.0.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
             Ok(linearizer) => Ok(linearizer.read_log_id().index()),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
-                Err(ReadError::NotLeader { leader: self.other(forward.leader_id) })
+                Err(ReadError::NotLeader { leader: self.other_leader(forward.leader_id) })
             }
             Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
                 Err(ReadError::Timeout { waited_for: "a majority of the control nodes".to_owned() })
             }
-            Err(RaftError::Fatal(fatal)) => Err(ReadError::Stopped { why: why(&fatal) }),
+            Err(RaftError::Fatal(fatal)) => Err(ReadError::Stopped { why: stop_reason(&fatal) }),
         }
     }
 
@@ -288,20 +301,20 @@ impl Consensus {
         self.0.me
     }
 
-    /// The state as this member has applied it; cheap, and never changed under its reader.
+    /// The state as this member has applied it. The call is cheap, and later entries do not change the returned state.
     #[must_use]
     pub fn state(&self) -> Arc<ClusterState> {
         self.0.state_machine.state()
     }
 
-    /// The same, with the last entries that matter to a node's snapshot.
+    /// The state, with the last entries that matter to a node's snapshot.
     #[must_use]
     pub fn state_for(&self, node: NodeId) -> (Arc<ClusterState>, LastChanges) {
         self.0.state_machine.state_for(node)
     }
 
-    /// The last entries that this member has applied and that were part of a trace, oldest first, after the one at
-    /// `index`; at most [`limits::TRACED_ENTRIES_MAX`], and none from before its start.
+    /// The applied entries after `index` that were part of a trace, oldest first. A member remembers only the last
+    /// [`limits::TRACED_ENTRIES_MAX`], and none from before its start.
     #[must_use]
     pub fn traced_after(&self, index: u64) -> Vec<TracedEntry> {
         self.0.state_machine.traced_after(index)
@@ -311,7 +324,8 @@ impl Consensus {
     #[must_use]
     pub fn newest_trace(&self, have: u64, version: u64) -> Option<TraceId> {
         let mut entries = self.traced_after(have).into_iter();
-        entries.rfind(|entry| entry.index <= version && !entry.refused).map(|entry| entry.trace)
+        let newest = entries.rfind(|entry| entry.index <= version && !entry.refused)?;
+        Some(newest.trace)
     }
 
     /// Notifies of each applied entry.
@@ -326,13 +340,13 @@ impl Consensus {
         self.0.leadership.clone()
     }
 
-    /// The leader, unless nobody has led with a majority for longer than an election takes. The library goes on naming
-    /// the last one, also one from before this member's start.
+    /// The leader, or `None` if nobody has led with a majority for longer than an election takes. The library itself
+    /// goes on naming the last leader, even one from before this member's start.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
         let leader = self.0.leadership.clone().get().leader?;
-        let heard = leader == self.0.me || self.0.led.load(Ordering::Relaxed);
-        (heard && self.leaderless_for() < self.election_wait()).then_some(leader)
+        let is_heard = leader == self.0.me || self.0.has_heard_leader.load(Ordering::Relaxed);
+        if is_heard && self.leaderless_for() < self.election_wait() { Some(leader) } else { None }
     }
 
     /// Whether this member leads, as far as it knows; only a majority can confirm that it still does.
@@ -345,17 +359,17 @@ impl Consensus {
     /// leader from the last answer of a majority.
     #[must_use]
     pub fn leaderless_for(&self) -> Duration {
-        let led = self.0.led_at.lock().unwrap_or_else(PoisonError::into_inner).elapsed();
+        let since_leader_heard = self.0.leader_heard_at.lock().unwrap_or_else(PoisonError::into_inner).elapsed();
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
         if metrics.current_leader != Some(self.0.me.0) {
-            return led;
+            return since_leader_heard;
         }
-        // The only voter needs no answer.
+        // If this member is the only voter, it is a majority by itself.
         if metrics.membership_config.membership().voter_ids().all(|voter| voter == self.0.me.0) {
             return Duration::ZERO;
         }
-        metrics.last_quorum_acked.map_or(led, |acked| openraft::Instant::elapsed(&*acked))
+        metrics.last_quorum_acked.map_or(since_leader_heard, |acked| openraft::Instant::elapsed(&*acked))
     }
 
     /// Waits until the member has stopped, by [`Consensus::shutdown`] or a failure, and returns the reason.
@@ -363,11 +377,12 @@ impl Consensus {
         let mut metrics = self.0.raft.metrics();
         loop {
             if let Err(fatal) = &metrics.borrow_watched().running_state {
-                return why(fatal);
+                return stop_reason(fatal);
             }
             if WatchReceiver::changed(&mut metrics).await.is_err() {
                 let state = metrics.borrow_watched().running_state.clone();
-                return state.map_or_else(|fatal| why(&fatal), |()| why(&Fatal::Stopped));
+                let fatal = state.err().unwrap_or(Fatal::Stopped);
+                return stop_reason(&fatal);
             }
         }
     }
@@ -379,46 +394,49 @@ impl Consensus {
         }
     }
 
-    /// As long as an election may take, with one failed vote.
+    /// How long an election may take if its first vote fails.
     fn election_wait(&self) -> Duration {
         self.0.timeouts.election_max * 4
     }
 }
 
 /// Notifies of changes of the leader, and completes a change of the members that the last leader left half done.
-async fn follow(
+async fn watch_leadership(
     member: Weak<Member>,
     mut metrics: WatchReceiverOf<Types, RaftServerMetrics<Types>>,
     leadership: watch::Sender<Leadership>,
     terms: Arc<TermHistory>,
 ) {
     loop {
-        let (now, joint) = {
+        // The block ends the borrow of the metrics, which holds a lock. The membership is "joint" during its change.
+        let (current, is_joint) = {
             let metrics = metrics.borrow_and_update();
-            let joint = metrics.membership_config.membership().get_joint_config().len() > 1;
-            (Leadership { leader: metrics.current_leader.map(NodeId), term: metrics.vote.leader_id.term }, joint)
+            let current = Leadership { leader: metrics.current_leader.map(NodeId), term: metrics.vote.leader_id.term };
+            let is_joint = metrics.membership_config.membership().get_joint_config().len() > 1;
+            (current, is_joint)
         };
-        if let Some(leader) = now.leader {
+        if let Some(leader) = current.leader {
             terms.leader(leader);
         }
-        tell(&leadership, now);
-        if joint
+        publish_if_changed(&leadership, current);
+        if is_joint
             && let Some(member) = member.upgrade()
-            && now.leader == Some(member.me)
+            && current.leader == Some(member.me)
         {
             tokio::spawn(async move { Consensus(member).complete_change().await });
         }
         if WatchReceiver::changed(&mut metrics).await.is_err() {
-            tell(&leadership, Leadership { leader: None, ..now });
+            // The library has stopped.
+            publish_if_changed(&leadership, Leadership { leader: None, ..current });
             return;
         }
     }
 }
 
-fn tell(leadership: &watch::Sender<Leadership>, now: Leadership) {
-    leadership.modify(|present| {
-        let changed = *present != now;
-        *present = now;
+fn publish_if_changed(leadership: &watch::Sender<Leadership>, current: Leadership) {
+    leadership.modify(|published| {
+        let changed = *published != current;
+        *published = current;
         changed
     });
 }

@@ -13,7 +13,7 @@ use postroad_cluster::{
 };
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Consensus, why};
+use super::{Consensus, stop_reason};
 use crate::{error::ChangeError, quorum::MembershipView, types::Types};
 
 type Changes = ChangeMembers<u64, BasicNode>;
@@ -101,7 +101,7 @@ impl Consensus {
         let (_, successor) = self.agreeing(MembershipView::transfer_target).await?;
         let mut leadership = self.leadership();
         let asked = self.0.raft.trigger().transfer_leader(successor.0).await;
-        asked.map_err(|fatal| ChangeError::Stopped { why: why(&fatal) })?;
+        asked.map_err(|fatal| ChangeError::Stopped { why: stop_reason(&fatal) })?;
         let other = |leader: Option<NodeId>| leader.filter(|leader| *leader != self.0.me);
         let taken = timeout(self.election_wait(), leadership.until(|now| other(now.leader).is_some())).await;
         match taken {
@@ -162,10 +162,10 @@ impl Consensus {
     async fn commit(&self, changes: Changes, retain: bool) -> Result<(), ChangeError> {
         match timeout(limits::RAFT_CHANGE_TIMEOUT, self.0.raft.change_membership(changes, retain)).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(RaftError::Fatal(fatal))) => Err(ChangeError::Stopped { why: why(&fatal) }),
+            Ok(Err(RaftError::Fatal(fatal))) => Err(ChangeError::Stopped { why: stop_reason(&fatal) }),
             Ok(Err(RaftError::APIError(error))) => Err(match error {
                 ClientWriteError::ForwardToLeader(forward) => {
-                    ChangeError::NotLeader { leader: self.other(forward.leader_id) }
+                    ChangeError::NotLeader { leader: self.other_leader(forward.leader_id) }
                 }
                 ClientWriteError::ChangeMembershipError(error) => refused(error),
                 error => ChangeError::Unknown { found: error.to_string() },

@@ -22,7 +22,7 @@ use postroad_cluster::{
 use postroad_core::codec;
 use tokio::time::Instant;
 
-use super::{Consensus, why};
+use super::{Consensus, stop_reason};
 use crate::{
     reassembly::{Chunk, ChunkResult},
     types::{self, Entry, LogId, RecordError, Types},
@@ -48,7 +48,7 @@ impl From<RecordError> for Failure {
 
 impl From<Fatal<Types>> for Failure {
     fn from(fatal: Fatal<Types>) -> Self {
-        Self { code: code::CONTROL_STOPPED.as_str(), message: why(&fatal) }
+        Self { code: code::CONTROL_STOPPED.as_str(), message: stop_reason(&fatal) }
     }
 }
 
@@ -121,7 +121,7 @@ impl Consensus {
             }
             RaftRequest::Snapshot { vote, meta, offset, total, chunk } => {
                 check_speaker(from, vote, true)?;
-                self.led();
+                self.note_leader_heard();
                 self.snapshot(vote, Chunk { from, term: vote.term, meta, offset, total, bytes: chunk }).await
             }
             RaftRequest::ReadIndex => match self.leader_index().await {
@@ -161,7 +161,7 @@ impl Consensus {
             return Ok(RaftResponse::Newer { vote: newest });
         }
         self.check_times(vote.node, &request)?;
-        self.led();
+        self.note_leader_heard();
         self.check_applied(previous_id, &request.entries)?;
         let last = request.entries.last().map(|entry| entry.log_id).or(previous_id);
         // A new leader names no commit, or an old one, until it has committed an entry of its own term.
@@ -219,9 +219,9 @@ impl Consensus {
         }
     }
 
-    fn led(&self) {
-        self.0.led.store(true, Ordering::Relaxed);
-        *self.0.led_at.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+    fn note_leader_heard(&self) {
+        self.0.has_heard_leader.store(true, Ordering::Relaxed);
+        *self.0.leader_heard_at.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
     }
 
     /// No leader can have another entry where one is applied. A leader that claims so has lost its disk or is faulty,

@@ -9,7 +9,7 @@ use openraft::{Instant, RaftMetrics, ServerState, async_runtime::WatchReceiver};
 use postroad_cluster::id::NodeId;
 use serde::Serialize;
 
-use super::{Consensus, why};
+use super::{Consensus, stop_reason};
 use crate::{cause::TermCause, error::ChangeError, quorum::MembershipView, types::Types};
 
 /// The current role of a member.
@@ -114,7 +114,7 @@ impl Consensus {
             let reverted_ms = self.0.reversions.age(*node).map(|age| age.as_millis() as u64);
             (*node, FollowerStatus { matched, lag_entries: view.lag(*node), silent_ms, reverted_ms })
         });
-        let stopped = metrics.running_state.as_ref().err().map(why);
+        let stopped = metrics.running_state.as_ref().err().map(stop_reason);
         RaftStatus {
             me: self.0.me,
             role: match metrics.state {
@@ -146,10 +146,10 @@ impl Consensus {
     pub(super) fn leader_view(&self) -> Result<MembershipView, ChangeError> {
         let metrics = self.metrics();
         if let Err(fatal) = &metrics.running_state {
-            return Err(ChangeError::Stopped { why: why(fatal) });
+            return Err(ChangeError::Stopped { why: stop_reason(fatal) });
         }
         if metrics.state != ServerState::Leader {
-            return Err(ChangeError::NotLeader { leader: self.other(metrics.current_leader) });
+            return Err(ChangeError::NotLeader { leader: self.other_leader(metrics.current_leader) });
         }
         Ok(self.view(&metrics))
     }
