@@ -26,14 +26,14 @@ use crate::context::NodeContext;
 const SIGNED: &[u8] = b"signed";
 
 /// The key of the decoded snapshot, which is all that release 0.1.0 reads and writes. It is written for as long as the
-/// cluster is at level 1, so that this release can be put back.
+/// cluster is at level 1, so that the node can go back to that release.
 const DECODED: &[u8] = b"accepted";
 
 #[derive(Serialize, Deserialize)]
 struct StoredSnapshot {
     header: SnapshotHeader,
     signer: Option<NodeId>,
-    /// As it was signed.
+    /// The content, in the bytes that were signed.
     content: Vec<u8>,
     #[serde(default, with = "Since::<2>")]
     signature: Option<SignedSnapshot>,
@@ -46,7 +46,11 @@ impl Message for StoredSnapshot {
 /// The highest format level in `store`.
 pub(crate) fn stored_level(store: &NodeStore) -> Result<Level, StoreError> {
     let rows = store.list(Table::Snapshot)?;
-    Ok(rows.iter().map(|(_, bytes)| codec::level_of(bytes)).fold(store.level(), Ord::max))
+    let mut level = store.level();
+    for (_, bytes) in &rows {
+        level = level.max(codec::level_of(bytes));
+    }
+    Ok(level)
 }
 
 /// The snapshot in `store`, if there is a readable one.
@@ -58,11 +62,11 @@ pub(crate) fn load(store: &NodeStore, reads: Level) -> Result<Option<HeldSnapsho
     if level > reads {
         return Err(StoreError::Newer { file: "node.redb", level, release: None });
     }
-    let signed = store.get(Table::Snapshot, SIGNED)?.and_then(|bytes| readable(read_signed(&bytes)));
-    let decoded = store.get(Table::Snapshot, DECODED)?.and_then(|bytes| readable(read_decoded(&bytes)));
+    let signed = store.get(Table::Snapshot, SIGNED)?.and_then(|bytes| ok_or_warn(read_signed(&bytes)));
+    let decoded = store.get(Table::Snapshot, DECODED)?.and_then(|bytes| ok_or_warn(read_decoded(&bytes)));
     Ok(match (signed, decoded) {
         (Some(signed), Some(decoded)) if signed.active.header == decoded.header => Some(signed),
-        // An older release has run here since, or ever.
+        // The signed row is missing or outdated, as it is when release 0.1.0 has run here last.
         (_, Some(decoded)) => {
             Some(HeldSnapshot { active: Arc::new(decoded), signed: None, signature: None, unreadable: Vec::new() })
         }
@@ -72,30 +76,37 @@ pub(crate) fn load(store: &NodeStore, reads: Level) -> Result<Option<HeldSnapsho
 
 fn read_signed(bytes: &[u8]) -> Result<HeldSnapshot, WireError> {
     let StoredSnapshot { header, signer, content, signature } = codec::decode(bytes)?;
-    Ok(HeldSnapshot { signature: signature.map(Arc::new), ..HeldSnapshot::read(header, signer, &content)? })
+    let mut held = HeldSnapshot::read(header, signer, &content)?;
+    held.signature = signature.map(Arc::new);
+    Ok(held)
 }
 
+/// Falls back on the oldest format. If that fails too, the error is the one of the present format.
 fn read_decoded(bytes: &[u8]) -> Result<ActiveSnapshot, WireError> {
     codec::decode(bytes).or_else(|error| v0::snapshot::decode(bytes).map_err(|_| error))
 }
 
-fn readable<T>(read: Result<T, WireError>) -> Option<T> {
-    // A control node sends it again; nothing else is lost.
+/// An unreadable snapshot is only worth a warning, because a control node sends it again.
+fn ok_or_warn<T>(read: Result<T, WireError>) -> Option<T> {
     read.inspect_err(|error| tracing::warn!(%error, "stored snapshot unreadable, waiting for the next")).ok()
 }
 
-/// Stores the current snapshot for the next start, and calls `then` once it is on disk, or cannot be: a full disk must not hold
-/// back what is newer. A crash before that only means that it is fetched again.
+/// Stores the current snapshot for the next start, and calls `then` once it is on disk.
+///
+/// `then` is also called if the write fails, because a full disk must not hold back newer snapshots. After a crash
+/// before the write, the node just fetches the snapshot again.
 pub(crate) fn store_then(node: &NodeContext, then: impl FnOnce() + Send + 'static) {
-    // One without its signed bytes came from the disk.
+    // A snapshot without its signed bytes came from the disk, and need not be stored again.
     let Some(HeldSnapshot { active, signed: Some(signed), signature, .. }) = node.held_snapshot() else {
         return then();
     };
-    let (level, version, on_disk) = (active.content.level, active.header.version, Arc::clone(&node.snapshot.stored));
+    let level = active.content.level;
+    let version = active.header.version;
+    let version_on_disk = Arc::clone(&node.snapshot.stored);
     let was_stored = Arc::clone(&node.snapshot.was_stored);
     let done = move |result: Result<(), StoreError>| {
         match result {
-            Ok(()) => on_disk.store(version.0, Ordering::Relaxed),
+            Ok(()) => version_on_disk.store(version.0, Ordering::Relaxed),
             Err(error) => tracing::error!(%error, "cannot store the snapshot"),
         }
         was_stored.notify_waiters();
@@ -110,19 +121,22 @@ pub(crate) fn store_then(node: &NodeContext, then: impl FnOnce() + Send + 'stati
         content: signed.to_vec(),
         signature: signature.as_deref().cloned(),
     };
-    let write = |key: &[u8], value| KeyWrite { table: Table::Snapshot, key: key.to_vec(), value };
+    let signed_row = Some(codec::encode_at(level, &stored));
+    // Above level 1, `None` deletes the row.
+    let decoded_row = if level == Level::FIRST { Some(codec::encode(&*active)) } else { None };
     let writes = vec![
-        write(SIGNED, Some(codec::encode_at(level, &stored))),
-        write(DECODED, (level == Level::FIRST).then(|| codec::encode(&*active))),
+        KeyWrite { table: Table::Snapshot, key: SIGNED.to_vec(), value: signed_row },
+        KeyWrite { table: Table::Snapshot, key: DECODED.to_vec(), value: decoded_row },
     ];
-    // `done` gets the error too.
+    // The result can be ignored, because `done` gets the error too.
     let _ = node.store.write_then(writes, Box::new(done));
 }
 
 /// Deletes the stored snapshot and revocations, so that the next start trusts the control nodes of the identity.
 pub(crate) fn forget(store: &NodeStore) -> Result<(), StoreError> {
-    let rows = store.list(Table::Snapshot)?.into_iter();
-    store.write(rows.map(|(key, _)| KeyWrite { table: Table::Snapshot, key, value: None }).collect())
+    let rows = store.list(Table::Snapshot)?;
+    let deletions = rows.into_iter().map(|(key, _)| KeyWrite { table: Table::Snapshot, key, value: None });
+    store.write(deletions.collect())
 }
 
 /// Why a snapshot was rejected.
@@ -135,14 +149,14 @@ pub(crate) enum SnapshotError {
         /// What is wrong.
         error: TrustError,
     },
-    /// It is not for this node, or not for now.
+    /// It is signed correctly, but this node cannot use it, or not at this time.
     Refused(SnapshotRefusal),
-    /// It revokes control nodes that the agreed state has.
+    /// It revokes control nodes that are still members, by the cluster's state.
     RevokesControls { signer: NodeId },
 }
 
 impl SnapshotError {
-    /// Whether another control node was merely quicker.
+    /// Whether the error may only mean that another control node has sent its snapshot first.
     pub(crate) const fn is_overtaken(&self) -> bool {
         matches!(
             self,
@@ -151,7 +165,8 @@ impl SnapshotError {
         )
     }
 
-    /// Whether the same snapshot would be refused again; not so once a wrong clock is set.
+    /// Whether the same snapshot would be refused again. A refusal for its times is not final, because this node's
+    /// clock may be wrong and get corrected.
     pub(crate) const fn is_final(&self) -> bool {
         !self.is_overtaken() && !matches!(self, Self::Refused(SnapshotRefusal::Expired | SnapshotRefusal::Early { .. }))
     }
@@ -169,8 +184,10 @@ impl fmt::Display for SnapshotError {
     }
 }
 
-/// Checks a snapshot for this node: the authority's signature for the signer's key, the signature, the content's hash,
-/// then recipient, version, lease and media table. It has just arrived, at most `age_max` after the leader has issued it.
+/// Checks a snapshot that has just arrived, at most `age_max` after the leader has issued it.
+///
+/// The order of the checks is: the authority's signature for the signer's key, the snapshot's signature, the content's
+/// hash, the format level, the recipient, the version, the lease and the media table.
 ///
 /// # Errors
 /// See [`SnapshotError`]; nothing was changed.
@@ -180,27 +197,36 @@ pub(crate) fn verify(
     age_max: Duration,
 ) -> Result<HeldSnapshot, SnapshotError> {
     let present = context.held_snapshot();
-    let content = present.as_ref().and_then(|held| held.signed.as_deref());
-    let level = signed.content.as_deref().map_or(Level::FIRST, codec::level_of);
-    let newer = |level| SnapshotError::Refused(SnapshotRefusal::Newer(level));
-    let held = match verify_snapshot(signed, &context.credentials.trust.current(), content) {
+    // A snapshot without content refers to the content that the node has.
+    let present_content = present.as_ref().and_then(|held| held.signed.as_deref());
+    let encoded_level = signed.content.as_deref().map_or(Level::FIRST, codec::level_of);
+    let held = match verify_snapshot(signed, &context.credentials.trust.current(), present_content) {
         Ok(verified) => verified.into_inner(),
-        Err(TrustError::ContentMalformed { .. }) if level > Level::NEWEST => return Err(newer(level)),
+        Err(TrustError::ContentMalformed { .. }) if encoded_level > Level::NEWEST => {
+            return Err(SnapshotError::Refused(SnapshotRefusal::Newer(encoded_level)));
+        }
         Err(error) => return Err(SnapshotError::Untrusted { signer: signed.signer, error }),
     };
     let accepted = &held.active;
-    // The level goes into the header of this node's database, where a false one would keep the node from starting.
-    let level = level.max(accepted.content.level);
+
+    // Refuse a level that this release does not read. It would go into the header of this node's database, where it
+    // would keep the node from starting.
+    let level = encoded_level.max(accepted.content.level);
     if level > context.settings.release.level {
-        return Err(newer(level));
+        return Err(SnapshotError::Refused(SnapshotRefusal::Newer(level)));
     }
-    // Before the check of its times, which a wrong clock fails.
+
+    // Compare the clocks first, because a wrong clock fails the check of the snapshot's times.
     context.clock.compare(accepted.header.issued, age_max);
-    let stays = present.filter(|present| !present.active.yields_to(accepted));
-    let active = stays.map_or(Version(0), |present| present.active.header.version);
-    check_version(&accepted.header, &context.cluster, context.me, active, context.clock.wall())
-        .and_then(|()| accepted.content.media.check().map_err(SnapshotRefusal::Invalid))
+    let version_to_exceed = match present {
+        Some(present) if !present.active.yields_to(accepted) => present.active.header.version,
+        _ => Version(0),
+    };
+    check_version(&accepted.header, &context.cluster, context.me, version_to_exceed, context.clock.wall())
         .map_err(SnapshotError::Refused)?;
+    if let Err(invalid) = accepted.content.media.check() {
+        return Err(SnapshotError::Refused(SnapshotRefusal::Invalid(invalid)));
+    }
     context.clock.accept_issue_time(accepted.header.issued);
     Ok(held)
 }

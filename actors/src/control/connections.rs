@@ -1,4 +1,6 @@
-//! The actor of this node's connections to control nodes: fetches snapshots over them.
+//! The actor of this node's connections to control nodes.
+//!
+//! Over each connection the node fetches snapshots, sends its reports, and answers the control node's requests.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -44,7 +46,7 @@ use crate::{
     },
     dial,
     ports::{sleep, spawn_patiently},
-    snapshot,
+    snapshot::{self, SnapshotError},
 };
 
 type Me = Handle<ControlConnections>;
@@ -52,9 +54,19 @@ type Me = Handle<ControlConnections>;
 /// Carries out the effects of the connections to control nodes.
 pub(crate) struct ControlHandler {
     context: Arc<ControlContext>,
+    /// The control node at the other end of each connection in use, by the connection's number.
     open: BTreeMap<u64, NodeId>,
-    /// While no control node answers: when a relay is asked for another one next, and how many were asked.
-    search: Option<(MonotonicTime, u64)>,
+    /// Set while no control node answers.
+    search: Option<Search>,
+}
+
+/// The progress of asking relays for the address of another control node.
+#[derive(Clone, Copy)]
+struct Search {
+    /// When to ask the next relay.
+    due: MonotonicTime,
+    /// How many relays have been asked.
+    round: u64,
 }
 
 impl ControlHandler {
@@ -65,14 +77,16 @@ impl ControlHandler {
     fn dial(&self, node: NodeId, address: String, me: &Me) {
         let context = Arc::clone(&self.context);
         let reason = format!("{address} did not answer within {} s", DIAL_TIMEOUT.as_secs());
-        let late = Event::DialFailed { node, reason, removed: false };
+        let timed_out = Event::DialFailed { node, reason, removed: false };
         let work = async move {
             let expect = ExpectedPeer { node: Some(node), role: Role::Control };
+            // A node that runs late because it is overloaded gives the connection more time.
             let is_late = !context.node.clock.grace().is_zero();
             let transport = if is_late { transport::patient_control() } else { transport::control() };
             match dial::dial(&context.node, &address, Protocol::Control, expect, transport).await {
                 Ok(connection) => Event::Connected { node, connection: context.node.connections.add(connection) },
                 Err(error) => {
+                    // Another control node may answer at this address.
                     if let Some(found) = error.other_node() {
                         search::add_control(&context, found, &address);
                     }
@@ -81,44 +95,46 @@ impl ControlHandler {
                 }
             }
         };
-        spawn_patiently((me, &*self.context.node.clock), DIAL_TIMEOUT, late, work);
+        spawn_patiently((me, &*self.context.node.clock), DIAL_TIMEOUT, timed_out, work);
     }
 
-    fn begin(&mut self, node: NodeId, number: u64, me: &Me) {
+    /// Starts the task that uses a new connection until it ends.
+    fn start_using(&mut self, node: NodeId, number: u64, me: &Me) {
         let Some(connection) = self.context.node.connections.get(number) else { return };
         tracing::info!(control = %node, "connected to a control node");
         self.open.insert(number, node);
         self.search = None;
         self.context.connection_up(node, connection.clone());
-        let (context, back) = (Arc::clone(&self.context), me.clone());
+        let context = Arc::clone(&self.context);
+        let actor = me.clone();
         me.spawn(async move {
             let reason = tokio::select! {
                 biased;
                 closed = connection.closed() => closed.to_string(),
-                reason = fetch(&context, &connection) => reason,
+                reason = fetch_snapshots(&context, &connection) => reason,
                 reason = report(&context, &connection) => reason,
-                reason = show(&context, &connection) => reason,
+                reason = serve_requests(&context, &connection) => reason,
             };
             tracing::info!(control = %node, reason, "connection to a control node closed");
             context.connection_down(node);
             context.node.connections.remove(number);
-            // A request may fail a moment before the reason for it is known.
+            // Ask the connection, not `reason`: a request may fail a moment before the reason for the close is known.
             let removed = connection.close_reason().is_some_and(|closed| is_removal(&closed));
             connection.close(CloseCode::Done, &reason);
-            let _ = back.send(Event::Closed { node, connection: number, reason, removed });
+            let _ = actor.send(Event::Closed { node, connection: number, reason, removed });
         });
     }
 
     /// Asks a relay for a control node now and then, for as long as dials fail.
-    fn search(&mut self, me: &Me) {
+    fn search_if_due(&mut self, me: &Me) {
         if self.context.consensus.is_some() || !self.context.connections().is_empty() {
             return;
         }
         let now = self.context.node.now();
         let next = now.saturating_add(CONTROL_SEARCH_INTERVAL);
-        let (due, round) = *self.search.get_or_insert((next, 0));
+        let Search { due, round } = *self.search.get_or_insert(Search { due: next, round: 0 });
         if now >= due {
-            self.search = Some((next, round + 1));
+            self.search = Some(Search { due: next, round: round + 1 });
             me.spawn(search::ask_relay(Arc::clone(&self.context), round));
         }
     }
@@ -133,43 +149,47 @@ impl ControlHandler {
     }
 }
 
-/// A control node that takes longer to answer has waited for the next snapshot, which is as new as can be.
+/// If a poll takes at least this long, the control node has waited for the next snapshot. That snapshot is then brand
+/// new.
 const SNAPSHOT_AWAITED: Duration = Duration::from_secs(1);
 
-/// Fetches one snapshot after the other. Returns why that ended.
-async fn fetch(context: &Arc<ControlContext>, connection: &Connection) -> String {
-    // This control node is not asked for that one again (CA-7).
+/// Long-polls for one snapshot after the other. Returns the reason when the connection is of no more use.
+async fn fetch_snapshots(context: &Arc<ControlContext>, connection: &Connection) -> String {
+    // The version of this control node's last snapshot, if that was refused for good. It is not asked for again (CA-7).
     let mut refused = Version(0);
+    // Set when a delta could not be applied.
     let mut wants_whole = false;
     loop {
-        let overtaken = context.node.next_snapshot();
+        let other_snapshot_accepted = context.node.next_snapshot();
         let present = context.node.held_snapshot();
         let held = present.as_ref().map_or(Version(0), |held| held.active.header.version);
+        // A delta can only refer to a snapshot whose signed bytes this node has.
         let base = present.filter(|held| held.signed.is_some() && !wants_whole);
-        let request = poll(context, connection, held.max(refused), base.as_ref());
+        let request = poll_request(context, connection, held.max(refused), base.as_ref());
         let asked = context.node.now();
         let answer = tokio::select! {
             biased;
-            // The other control node has sent it, so this one need not.
-            () = overtaken, if matches!(request, ControlRequest::SnapshotPoll(_)) => continue,
+            // Another control node has sent the snapshot, so this poll is withdrawn and the next one begins.
+            () = other_snapshot_accepted, if matches!(request, ControlRequest::SnapshotPoll(_)) => continue,
             answer = connection.call::<ControlRequest, ControlResponse>(&request, SNAPSHOT_POLL) => answer,
         };
-        // There is a new one at least that often.
-        let awaited = context.node.now().duration_since(asked) >= SNAPSHOT_AWAITED;
-        let age_max = if awaited { Duration::ZERO } else { POLICY_LEASE_RENEW_INTERVAL * 2 };
+        // A snapshot that came at once may be older, but every renewal of the leases makes a new one.
+        let was_awaited = context.node.now().duration_since(asked) >= SNAPSHOT_AWAITED;
+        let age_max = if was_awaited { Duration::ZERO } else { POLICY_LEASE_RENEW_INTERVAL * 2 };
         match answer {
             Ok(ControlResponse::Snapshot(signed)) => {
-                refused =
-                    take(context, connection, &signed, held, age_max, Origin::default()).await.unwrap_or_default();
+                let origin = Origin::default();
+                refused = receive(context, connection, &signed, held, age_max, origin).await.unwrap_or_default();
             }
             Ok(ControlResponse::SnapshotTraced { trace, signed }) => {
                 let origin = Origin { trace: Some(trace), digest: None };
-                refused = take(context, connection, &signed, held, age_max, origin).await.unwrap_or_default();
+                refused = receive(context, connection, &signed, held, age_max, origin).await.unwrap_or_default();
             }
             Ok(ControlResponse::SnapshotUpdate(update)) => {
                 let SnapshotUpdate { mut signed, delta, digest, trace } = *update;
                 if let Some(delta) = &delta {
-                    signed.content = base.and_then(|base| delta.apply(&base.signed?, MESSAGE_BYTES_MAX));
+                    let base_content = base.and_then(|base| base.signed);
+                    signed.content = base_content.and_then(|content| delta.apply(&content, MESSAGE_BYTES_MAX));
                 }
                 wants_whole = delta.is_some() && signed.content.is_none();
                 if wants_whole {
@@ -177,9 +197,9 @@ async fn fetch(context: &Arc<ControlContext>, connection: &Connection) -> String
                     continue;
                 }
                 let origin = Origin { trace, digest: Some(digest) };
-                refused = take(context, connection, &signed, held, age_max, origin).await.unwrap_or_default();
+                refused = receive(context, connection, &signed, held, age_max, origin).await.unwrap_or_default();
             }
-            // A busy control node answers too late. Whether it works at all shows in the reports.
+            // A timeout may only mean that the control node is busy. The reports find out whether it works at all.
             Ok(ControlResponse::Unchanged) | Err(CallError { failure: CallFailure::TimedOut(_), .. }) => {}
             Ok(ControlResponse::Refused(refusal)) => {
                 tracing::debug!(%refusal, "cannot fetch a snapshot");
@@ -194,9 +214,8 @@ async fn fetch(context: &Arc<ControlContext>, connection: &Connection) -> String
     }
 }
 
-/// The request for the next snapshot, of a node that has the content of `base`. While the control node that signed it is
-/// connected, the other one is a spare: the same content has other bytes there, and would have to be sent whole.
-fn poll(
+/// The request for a snapshot after version `have`, from a node that has the content of `base`.
+fn poll_request(
     context: &ControlContext,
     connection: &Connection,
     have: Version,
@@ -206,10 +225,17 @@ fn poll(
     if context.level().min(connection.level()) == Level::FIRST {
         return ControlRequest::SnapshotAfter { have, content_hash };
     }
-    let digest = lock(&context.digest).filter(|(hash, _)| Some(*hash) == content_hash).map(|(_, digest)| digest);
-    let signer = base.and_then(|held| held.active.signer);
-    let is_spare =
-        signer.is_some_and(|signer| signer != connection.node() && context.connections().contains_key(&signer));
+    let last_digest = *lock(&context.digest);
+    let digest = match last_digest {
+        Some((hash, digest)) if Some(hash) == content_hash => Some(digest),
+        _ => None,
+    };
+    // The control node that signed `base` is preferred for as long as it is connected. Any other one has different
+    // bytes for the same content, and would have to send it whole.
+    let is_spare = match base.and_then(|held| held.active.signer) {
+        Some(signer) => signer != connection.node() && context.connections().contains_key(&signer),
+        None => false,
+    };
     ControlRequest::SnapshotPoll(SnapshotPoll { have, content_hash, digest, is_spare })
 }
 
@@ -220,77 +246,100 @@ struct Origin {
     digest: Option<ContentDigest>,
 }
 
-/// Verifies a snapshot and passes it to the node's actor, as part of the trace of its changes. Returns its version if it
-/// is refused for good.
-async fn take(
+/// Accepts a snapshot, or notes its refusal and pauses. `held` is the version that the node had when it asked. Returns
+/// the snapshot's version if it is refused for good.
+async fn receive(
     context: &Arc<ControlContext>,
     connection: &Connection,
     signed: &SignedSnapshot,
     held: Version,
     age_max: Duration,
-    Origin { trace, digest }: Origin,
+    origin: Origin,
 ) -> Option<Version> {
-    let refused = {
-        let traced = || ContextGuard::new(TraceContext { trace, by: Some(connection.node().to_string().into()) });
-        let verified = {
-            let _during = traced();
-            snapshot::verify(&context.node, signed, age_max)
-        };
-        match verified {
-            Ok(accepted) if pinning::refuses(context, &accepted.active).await => {
-                snapshot::SnapshotError::RevokesControls { signer: signed.signer }
-            }
-            Ok(accepted) => {
-                let accepted = accepted.protected_if(context.node.settings.is_protected);
-                secret_keys::fetch_before(context, connection, &accepted.active).await;
-                let _during = traced();
-                let node = addresses::node(&context.node.registry);
-                // The node's actor sets it too; setting it here makes the next request ask for a newer one.
-                let event = node::Event::Snapshot { accepted: Box::new((*accepted.active).clone()) };
-                *lock(&context.digest) = digest.map(|digest| (accepted.active.header.content_hash, digest));
-                context.node.set_snapshot_if_newer(accepted);
-                if let Some(node) = node {
-                    let _ = node.send(event);
-                }
-                return None;
-            }
-            Err(error) => error,
-        }
-    };
-    // Another control node can only have been quicker if the node holds another version than when it asked.
-    let is_overtaken = refused.is_overtaken() && context.node.snapshot().is_some_and(|it| it.header.version != held);
+    let Err(error) = verify_and_accept(context, connection, signed, age_max, origin).await else { return None };
+    // It is no problem if another control node was quicker. That can only be so if the node's version has changed
+    // since.
+    let is_overtaken =
+        error.is_overtaken() && context.node.snapshot().is_some_and(|active| active.header.version != held);
     let version = codec::decode::<SnapshotHeader>(&signed.header).ok().map(|header| header.version);
     if !is_overtaken {
-        note_refused(context, &refused.to_string(), version.is_none_or(|version| version > held));
+        let is_newer = version.is_none_or(|version| version > held);
+        note_refused(context, &error.to_string(), is_newer);
     }
     sleep(&*context.node.clock, CALL_TIMEOUT / 10).await;
-    version.filter(|_| refused.is_final())
+    if error.is_final() { version } else { None }
 }
 
+/// Verifies a snapshot, makes it the node's current one, and passes it to the node's actor.
+async fn verify_and_accept(
+    context: &Arc<ControlContext>,
+    connection: &Connection,
+    signed: &SignedSnapshot,
+    age_max: Duration,
+    origin: Origin,
+) -> Result<(), SnapshotError> {
+    let accepted = {
+        let _in_trace = enter_trace(connection, origin.trace);
+        snapshot::verify(&context.node, signed, age_max)?
+    };
+    if pinning::refuses(context, &accepted.active).await {
+        return Err(SnapshotError::RevokesControls { signer: signed.signer });
+    }
+    let accepted = accepted.protected_if(context.node.settings.is_protected);
+    secret_keys::fetch_before(context, connection, &accepted.active).await;
+
+    let _in_trace = enter_trace(connection, origin.trace);
+    let node_actor = addresses::node(&context.node.registry);
+    let event = node::Event::Snapshot { accepted: Box::new((*accepted.active).clone()) };
+    *lock(&context.digest) = origin.digest.map(|digest| (accepted.active.header.content_hash, digest));
+    // The node's actor sets the snapshot too, but only later. The next poll must already ask for a newer one.
+    context.node.set_snapshot_if_newer(accepted);
+    if let Some(node_actor) = node_actor {
+        let _ = node_actor.send(event);
+    }
+    Ok(())
+}
+
+/// Makes what this thread does part of the trace of a snapshot's changes. The guard must not be held across an `await`.
+fn enter_trace(connection: &Connection, trace: Option<TraceId>) -> ContextGuard {
+    let by = Some(connection.node().to_string().into());
+    ContextGuard::new(TraceContext { trace, by })
+}
+
+/// Keeps the reason for `status`. Only the first refusal since a snapshot was accepted is logged.
 fn note_refused(context: &ControlContext, reason: &str, is_newer: bool) {
     if context.node.set_refused_snapshot(RefusedSnapshot { reason: reason.to_owned(), is_newer }) {
         tracing::warn!(reason, "snapshot refused, the last good one stays in use");
     }
 }
 
-/// Serves this node's pages and tunnels to the control node. Returns why that ended.
-async fn show(context: &Arc<ControlContext>, connection: &Connection) -> String {
-    let (of, peer) = (Arc::clone(context), connection.peer());
-    let tunnels = move |opened| {
-        let (context, peer) = (Arc::clone(&of), Arc::clone(&peer));
-        tokio::spawn(async move { tunnel::accept(&context, None, peer.get(), opened).await });
+/// Serves this node's pages and tunnels to the control node. Returns the reason when the connection has closed.
+async fn serve_requests(context: &Arc<ControlContext>, connection: &Connection) -> String {
+    let accept_tunnel = {
+        let context = Arc::clone(context);
+        let peer = connection.peer();
+        move |opened| {
+            let context = Arc::clone(&context);
+            let peer = Arc::clone(&peer);
+            tokio::spawn(async move { tunnel::accept(&context, None, peer.get(), opened).await });
+        }
     };
-    let (of, peer) = (Arc::clone(context), connection.peer());
-    let handler = move |request: ControlRequest, _: MonotonicTime| {
-        let (context, peer) = (Arc::clone(&of), Arc::clone(&peer));
-        async move {
-            match request {
-                ControlRequest::LastSnapshot => evidence::show(&context.node),
-                request => remote::answer(&context, peer.get(), request).await,
+    let answer_request = {
+        let context = Arc::clone(context);
+        let peer = connection.peer();
+        move |request: ControlRequest, _: MonotonicTime| {
+            let context = Arc::clone(&context);
+            let peer = Arc::clone(&peer);
+            async move {
+                match request {
+                    ControlRequest::LastSnapshot => evidence::show(&context.node),
+                    request => remote::answer(&context, peer.get(), request).await,
+                }
             }
         }
     };
-    connection.serve_with_tunnels(handler, Some(Box::new(tunnels))).await.to_string()
+    let closed = connection.serve_with_tunnels(answer_request, Some(Box::new(accept_tunnel))).await;
+    closed.to_string()
 }
 
 impl EffectHandler<ControlConnections> for ControlHandler {
@@ -299,12 +348,12 @@ impl EffectHandler<ControlConnections> for ControlHandler {
     fn handle_effect(&mut self, effect: Effect, me: &Me) {
         match effect {
             Effect::Dial { node, address } => self.dial(node, address, me),
-            Effect::Use { node, connection } => self.begin(node, connection, me),
+            Effect::Use { node, connection } => self.start_using(node, connection, me),
             Effect::Close { connection, .. } => self.close(connection, "not needed any more"),
             Effect::RetryAfter { node, after_ms } => {
                 let wait = self.context.node.clock.patience.retry_after(Duration::from_millis(after_ms));
                 me.set_timer_after(wait, node.0, Event::Retry { node });
-                self.search(me);
+                self.search_if_due(me);
             }
             Effect::Removed => self.context.note_removal(),
         }

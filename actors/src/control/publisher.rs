@@ -1,11 +1,14 @@
-//! Builds and signs the snapshots of a control node. It remembers enough of each to leave out the work, and the bytes,
-//! that an entry has not changed.
+//! Builds and signs the snapshots that a control node sends.
+//!
+//! Most log entries change few snapshots, so the publisher remembers enough to skip the others. A node's content is
+//! first *drafted* without signatures, which gives its digest. It is *built* with signatures only if the node lacks
+//! that content, and is then sent as a delta where possible.
 
 use std::{collections::BTreeMap, sync::Mutex};
 
 use postroad_cluster::{
     control::wire::update::{ContentDigest, SnapshotPoll, SnapshotUpdate},
-    delta::DeltaEncoder,
+    delta::{Delta, DeltaEncoder},
     id::{LinkId, NodeId, Version},
     relays::{
         grant::{Grant, Right, SignedGrant},
@@ -43,7 +46,7 @@ pub(super) struct Publisher(Mutex<Memory>);
 struct Memory {
     common: Common,
     nodes: BTreeMap<NodeId, Recipient>,
-    /// The key of all signatures that are kept.
+    /// The key that has made all the remembered signatures.
     key: Option<PublicKey>,
     counts: SnapshotCounts,
 }
@@ -53,7 +56,7 @@ struct Memory {
 struct Common {
     version: Version,
     links: LinkIndex,
-    /// Without a drain. It is made for the first relay that asks.
+    /// The relays' policy, without any relay's own drain. It is made when the first relay asks.
     policy: Option<(RelayPolicy, Hash)>,
     revocations: Option<(RevocationList, Hash)>,
     signed_revocations: Option<SignedRevocations>,
@@ -67,11 +70,12 @@ struct Recipient {
     grants: BTreeMap<(LinkId, Right), (Grant, SignedGrant)>,
 }
 
-/// The content of a node's snapshot at a version.
+/// What a node's content was at a version, as far as is needed to tell whether it has changed.
 #[derive(Clone, Copy)]
 struct Draft {
     version: Version,
     digest: ContentDigest,
+    /// The hash of the node's view of the workloads.
     workloads: Hash,
 }
 
@@ -82,23 +86,36 @@ struct Built {
     encoder: DeltaEncoder,
 }
 
+/// What a node is sent besides the header. If it has the content already, it gets neither `content` nor `delta`.
+struct Payload {
+    hash: Hash,
+    content: Option<Vec<u8>>,
+    delta: Option<Delta>,
+}
+
 impl Publisher {
     pub(super) fn counts(&self) -> SnapshotCounts {
         lock(&self.0).counts
     }
 
-    /// The newest version, if the node that sent this poll lacks nothing of it.
+    /// Returns the newest version if the polling node has its content and its lease already, and otherwise `None`.
     pub(super) fn confirm(&self, consensus: &Consensus, node: NodeId, poll: &SnapshotPoll) -> Option<Version> {
         // The state is read with the lock held, so that the memory never sees an older state after a newer one.
         let mut memory = lock(&self.0);
         let (state, last) = consensus.state_for(node);
-        let is_current = poll.have >= state.version
-            || poll.have >= last.lease && memory.digest(&state, node, last.content) == Some(poll.digest?);
-        is_current.then_some(state.version)
+        if poll.have >= state.version {
+            return Some(state.version);
+        }
+        // A renewed lease takes a new header, even over the same content.
+        if poll.have < last.lease {
+            return None;
+        }
+        let digest = memory.digest(&state, node, last.content)?;
+        if poll.digest == Some(digest) { Some(state.version) } else { None }
     }
 
-    /// The node's newest snapshot and its version, for a node that has the content `known`. There is none for a node that
-    /// was removed.
+    /// A node's newest snapshot and its version, or `None` if the node was removed. `known` is the hash of the content
+    /// that the node has.
     pub(super) fn update(
         &self,
         consensus: &Consensus,
@@ -107,67 +124,98 @@ impl Publisher {
         known: Option<Hash>,
         takes_deltas: bool,
     ) -> Option<(Version, SnapshotUpdate)> {
-        let memory = &mut *lock(&self.0);
+        let mut memory = lock(&self.0);
         let (state, last) = consensus.state_for(node);
-        if memory.key.replace(signer.key.public()).is_some_and(|key| key != signer.key.public()) {
-            memory.nodes.clear();
-            memory.common.signed_revocations = None;
-        }
+        memory.use_key(signer.key.public());
         let digest = memory.digest(&state, node, last.content)?;
-        let held = memory.nodes.get(&node)?.built.as_ref().filter(|built| Some(built.hash) == known);
-        let has_previous = held.is_some();
-        let (hash, content, delta) = if let Some(built) = held.filter(|built| built.digest == digest) {
-            (built.hash, None, None)
-        } else {
-            let content = memory.build(&state, node, signer)?;
-            let (hash, built) = (content_hash(&content), &mut memory.nodes.get_mut(&node)?.built);
-            let mut encoder = built.take().map_or_else(DeltaEncoder::coarse, |built| built.encoder);
-            let delta = encoder.encode(&content);
-            *built = Some(Built { digest, hash, encoder });
-            if known == Some(hash) {
-                (hash, None, None)
-            } else if has_previous && takes_deltas {
-                (hash, None, Some(delta))
-            } else {
-                (hash, Some(content), None)
-            }
-        };
+        let Payload { hash, content, delta } = memory.payload(&state, node, signer, digest, known, takes_deltas)?;
         memory.counts.signatures += 1;
-        let signed = signer.snapshot(&state.header_for(node, hash)?, content);
+        let header = state.header_for(node, hash)?;
+        let signed = signer.snapshot(&header, content);
         Some((state.version, SnapshotUpdate { signed, delta, digest, trace: None }))
     }
 }
 
 impl Memory {
-    /// The digest of a node's content, which no entry after `changed` has changed, unless by its view of workloads.
+    /// Forgets all signatures if they were made with another key.
+    fn use_key(&mut self, key: PublicKey) {
+        if self.key.is_some_and(|previous| previous != key) {
+            self.nodes.clear();
+            self.common.signed_revocations = None;
+        }
+        self.key = Some(key);
+    }
+
+    /// The digest of a node's content. The content is drafted again only if it may have changed.
+    ///
+    /// `changed` is the last entry that may have changed it. That does not cover the view of workloads, which is
+    /// compared by its hash.
     fn digest(&mut self, state: &ClusterState, node: NodeId, changed: Version) -> Option<ContentDigest> {
-        let known = self.nodes.get(&node).and_then(|recipient| recipient.draft);
-        if let Some(known) = known.filter(|known| known.version == state.version) {
-            return Some(known.digest);
+        let last_draft = self.nodes.get(&node).and_then(|recipient| recipient.draft);
+        if let Some(draft) = last_draft
+            && draft.version == state.version
+        {
+            return Some(draft.digest);
         }
         let workloads = content_hash(&state.workload_view(node));
-        let digest = match known.filter(|known| known.version >= changed && known.workloads == workloads) {
-            Some(known) => known.digest,
-            None => self.draft(state, node)?,
+        let digest = match last_draft {
+            Some(draft) if draft.version >= changed && draft.workloads == workloads => draft.digest,
+            _ => self.draft(state, node)?,
         };
-        self.nodes.entry(node).or_default().draft = Some(Draft { version: state.version, digest, workloads });
+        let recipient = self.nodes.entry(node).or_default();
+        recipient.draft = Some(Draft { version: state.version, digest, workloads });
         Some(digest)
     }
 
-    fn draft(&mut self, state: &ClusterState, node: NodeId) -> Option<ContentDigest> {
-        self.follow(state);
-        self.counts.drafted += 1;
-        let mut unsigned = |grant: &Grant| SignedGrant {
-            grant: codec::encode(grant),
-            signer: THE_CLUSTER,
-            key: [0; 32],
-            signature: Vec::new(),
-            key_signature: Vec::new(),
+    /// The smallest payload that takes a node from the content with the hash `known` to the content with this `digest`.
+    fn payload(
+        &mut self,
+        state: &ClusterState,
+        node: NodeId,
+        signer: &Signer,
+        digest: ContentDigest,
+        known: Option<Hash>,
+        takes_deltas: bool,
+    ) -> Option<Payload> {
+        let last_built = self.nodes.get(&node)?.built.as_ref();
+        let holds_last_built = last_built.is_some_and(|built| Some(built.hash) == known);
+        if holds_last_built
+            && let Some(built) = last_built
+            && built.digest == digest
+        {
+            return Some(Payload { hash: built.hash, content: None, delta: None });
+        }
+
+        let content = self.build(state, node, signer)?;
+        let hash = content_hash(&content);
+        let recipient = self.nodes.get_mut(&node)?;
+        let mut encoder = match recipient.built.take() {
+            Some(built) => built.encoder,
+            None => DeltaEncoder::coarse(),
         };
-        let own = state.own_part(&self.common.links, node, &mut unsigned)?;
+        // The encoder must see every content, even if no delta is sent, because the next delta refers to this one.
+        let delta = encoder.encode(&content);
+        recipient.built = Some(Built { digest, hash, encoder });
+
+        let payload = if known == Some(hash) {
+            Payload { hash, content: None, delta: None }
+        } else if holds_last_built && takes_deltas {
+            Payload { hash, content: None, delta: Some(delta) }
+        } else {
+            Payload { hash, content: Some(content), delta: None }
+        };
+        Some(payload)
+    }
+
+    /// Computes the digest of a node's content without signing anything. The common parts enter it by their hashes.
+    fn draft(&mut self, state: &ClusterState, node: NodeId) -> Option<ContentDigest> {
+        self.update_common(state);
+        self.counts.drafted += 1;
+        let own = state.own_part(&self.common.links, node, &mut unsigned_grant)?;
         let mut bytes = codec::encode(&own);
         if own.policy.is_some() {
-            bytes.extend_from_slice(&self.common.policy(state).1);
+            let (_, hash) = self.common.policy(state);
+            bytes.extend_from_slice(hash.as_slice());
         }
         if let Some((_, hash)) = &self.common.revocations {
             bytes.extend_from_slice(hash);
@@ -175,44 +223,47 @@ impl Memory {
         Some(ContentDigest(content_hash(&bytes)))
     }
 
-    /// The encoded content of [`ClusterState::snapshot_for`].
+    /// The encoded content of [`ClusterState::snapshot_for`]. It signs only the grants and revocations that have
+    /// changed.
     fn build(&mut self, state: &ClusterState, node: NodeId, signer: &Signer) -> Option<Vec<u8>> {
-        self.follow(state);
+        self.update_common(state);
         let Self { common, nodes, counts, .. } = self;
         counts.built += 1;
+
+        // The grants that are still needed move back into the recipient's map, and the others are dropped.
         let grants = &mut nodes.get_mut(&node)?.grants;
-        let mut before = std::mem::take(grants);
+        let mut earlier_grants = std::mem::take(grants);
         let mut sign = |grant: &Grant| {
             let key = (grant.link, grant.right);
-            let (grant, signed) = before.remove(&key).filter(|(known, _)| known == grant).unwrap_or_else(|| {
-                counts.signatures += 1;
-                (grant.clone(), signer.grant(grant))
-            });
+            let (grant, signed) = match earlier_grants.remove(&key) {
+                Some((earlier, signed)) if earlier == *grant => (earlier, signed),
+                _ => {
+                    counts.signatures += 1;
+                    (grant.clone(), signer.grant(grant))
+                }
+            };
             grants.insert(key, (grant, signed.clone()));
             signed
         };
         let own = state.own_part(&common.links, node, &mut sign)?;
-        if let (Some((list, _)), None) = (&common.revocations, &common.signed_revocations) {
+
+        if common.signed_revocations.is_none()
+            && let Some((list, _)) = &common.revocations
+        {
             counts.signatures += 1;
             common.signed_revocations = Some(signer.revocations(list));
         }
         let mut content = NodeSnapshot { revocations: common.signed_revocations.clone(), ..own };
-        // The nodes and routes of the policy are lent to each relay's content in turn.
-        let mut exchange = |content: &mut NodeSnapshot| {
-            if let Some(own) = &mut content.policy {
-                let (policy, _) = common.policy(state);
-                std::mem::swap(&mut own.nodes, &mut policy.nodes);
-                std::mem::swap(&mut own.routes, &mut policy.routes);
-            }
-        };
-        exchange(&mut content);
+
+        // The nodes and routes of the policy are large. So they are swapped in for the encoding, and not cloned.
+        common.swap_policy(state, &mut content);
         let bytes = codec::encode(&content);
-        exchange(&mut content);
+        common.swap_policy(state, &mut content);
         Some(bytes)
     }
 
-    /// Brings what snapshots have in common up to this state.
-    fn follow(&mut self, state: &ClusterState) {
+    /// Brings what snapshots have in common up to this state, and forgets removed nodes.
+    fn update_common(&mut self, state: &ClusterState) {
         if self.common.version == state.version {
             return;
         }
@@ -220,8 +271,8 @@ impl Memory {
             let hash = content_hash(&codec::encode(&list));
             (list, hash)
         });
-        let signed_revocations =
-            self.common.signed_revocations.take().filter(|_| revocations == self.common.revocations);
+        let are_revocations_same = revocations == self.common.revocations;
+        let signed_revocations = if are_revocations_same { self.common.signed_revocations.take() } else { None };
         let links = state.link_index();
         self.common = Common { version: state.version, links, policy: None, revocations, signed_revocations };
         self.nodes.retain(|node, _| state.nodes.contains_key(node));
@@ -235,5 +286,25 @@ impl Common {
             let hash = content_hash(&codec::encode_at(state.level, &policy));
             (policy, hash)
         })
+    }
+
+    /// Swaps the nodes and routes of the common policy with those in a relay's content. Other contents have no policy.
+    fn swap_policy(&mut self, state: &ClusterState, content: &mut NodeSnapshot) {
+        if let Some(own) = &mut content.policy {
+            let (common, _) = self.policy(state);
+            std::mem::swap(&mut own.nodes, &mut common.nodes);
+            std::mem::swap(&mut own.routes, &mut common.routes);
+        }
+    }
+}
+
+/// A grant with empty signatures, so that every control node drafts the same bytes.
+fn unsigned_grant(grant: &Grant) -> SignedGrant {
+    SignedGrant {
+        grant: codec::encode(grant),
+        signer: THE_CLUSTER,
+        key: [0; 32],
+        signature: Vec::new(),
+        key_signature: Vec::new(),
     }
 }
