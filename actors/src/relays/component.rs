@@ -1,6 +1,12 @@
-//! What a node starts, changes and stops for its relays and links.
+//! The relays' part in a node's life. It starts, changes and stops the actors of sessions, peers and links as each
+//! snapshot demands, adds to the node's report, and leaves the relays when the node stops.
 
-use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+    time::Duration,
+};
 
 use postroad_cluster::{
     id::{LinkId, NodeId},
@@ -47,8 +53,8 @@ use crate::{
 /// How long a connection's driver needs to send its close, with a margin.
 const CLOSES_SENT: Duration = Duration::from_millis(20);
 
-/// The same in a handover, where every flow waits meanwhile. A goodbye that is lost there does no harm, since the next
-/// worker's session replaces this one's.
+/// How long the driver gets to send a goodbye in a handover. That is shorter, because every flow waits meanwhile. A
+/// lost goodbye does no harm there, since the next worker's session replaces this one's.
 const GOODBYES_SENT: Duration = Duration::from_millis(2);
 
 /// How long goodbyes may take: relays that do not answer are not waited for any longer.
@@ -65,52 +71,38 @@ impl Component for RelaysContext {
                 Ok((Relay::default(), RelayHandler::new(Arc::clone(&context), Arc::clone(&switch))))
             }));
         }
-        let supervisors = ["sessions", "peers", "links"];
-        children.extend(supervisors.map(|id| ChildSpec::supervisor(id, Restart::Permanent, |_| Vec::new())));
+        // These supervisors start empty, and `apply` adds their children.
+        for id in ["sessions", "peers", "links"] {
+            children.push(ChildSpec::supervisor(id, Restart::Permanent, |_| Vec::new()));
+        }
         children
     }
 
     fn apply(self: &Arc<Self>, before: Option<&ActiveSnapshot>, after: &ActiveSnapshot) {
         self.circuits.recheck();
-        // Those of a control node that was removed do not count any more.
-        let same = |before: &ActiveSnapshot| {
-            before.content.revoked_nodes == after.content.revoked_nodes
-                && before.content.revocations == after.content.revocations
-        };
-        if !before.is_some_and(same)
-            && let Err(error) = revoke::apply_snapshot(self, after)
-        {
+        let has_same_revocations = before.is_some_and(|before| have_same_revocations(before, after));
+        if !has_same_revocations && let Err(error) = revoke::apply_snapshot(self, after) {
             tracing::error!(%error, "revocations rejected");
         }
-        if let (Some(relay), Some(event)) =
-            (addresses::relay_service(&self.node.registry), policy_event(&self.node, after))
+        if let Some(relay) = addresses::relay_service(&self.node.registry)
+            && let Some(event) = policy_event(&self.node, after)
         {
             let _ = relay.send(event);
         }
         let before = before.map(|before| Wanted { relays: &before.content.relays, links: &before.content.links });
         let after = Wanted { relays: &after.content.relays, links: &after.content.links };
         for change in changes(self.node.me, before, after) {
-            self.change(change);
+            self.apply_change(change);
         }
     }
 
     fn report(&self, report: &mut FleetReport) {
-        let measured = self.sessions().into_iter();
-        report.relays = measured.filter_map(|(relay, session)| Some((relay, Ok(session.round_trip_us?)))).collect_map();
-        if let Some(accepted) = self.node.snapshot() {
-            for relay in accepted.content.relays.keys() {
-                let Some(session) = addresses::session(&self.node.registry, *relay) else { continue };
-                report.relays.entry(*relay).or_insert_with(|| {
-                    let error = session.published().and_then(|(state, _)| state.last_error.clone());
-                    Err(problems::trust::reported_reason(error.as_deref()).to_owned())
-                });
-            }
-        }
-        let over_tcp = self.sessions().into_iter().filter(|(_, it)| self.socket.over_tcp(it.address).is_some());
-        report.relays_over_tcp = over_tcp.map(|(relay, _)| relay).collect_set();
+        self.report_sessions(report);
         let service = addresses::relay_service(&self.node.registry).and_then(|service| service.published());
         report.lost_sessions = service.map(|(relay, _)| relay.lost_sessions(self.node.now())).unwrap_or_default();
-        (report.loads, report.circuits) = self.carried();
+        let (loads, circuits) = self.loads_and_circuits();
+        report.loads = loads;
+        report.circuits = circuits;
         report.failing_targets = self.failing_targets().into_iter().take(REPORT_TARGETS_MAX).collect_map();
         report.failing_listeners = self.failing_listeners().into_iter().take(REPORT_TARGETS_MAX).collect_map();
         report.failed_moves = self.circuits.pairs.failed_moves();
@@ -128,8 +120,8 @@ impl Component for RelaysContext {
         problems::find(status, input, collector);
     }
 
-    /// Resets flows, closes circuits while their peers can still be reached, and has relays keep the node's
-    /// registrations for a while (RP-34).
+    /// Resets the flows, and closes the circuits while the relays still carry them to their peers. Then it leaves the
+    /// relays, which keep the node's registrations for a while (RP-34).
     async fn say_goodbye(&self) {
         self.flows.abort();
         self.close_circuits();
@@ -147,14 +139,16 @@ impl Component for RelaysContext {
 
     async fn deposit(&self) -> io::Result<()> {
         self.set_stopping();
-        let deposited = local::deposit(self).await.and(self.deposit_flows().await);
+        // The other flows are deposited even if that fails for the local ones.
+        let local_deposited = local::deposit(self).await;
+        let others_deposited = self.deposit_flows().await;
         self.flows.abort();
         if self.circuits.all().iter().any(|circuit| circuit.connection.close_reason().is_none()) {
             self.close_circuits();
             sleep(&*self.node.clock, CLOSES_SENT).await;
         }
         self.leave_sessions(GOODBYES_SENT).await;
-        deposited
+        local_deposited.and(others_deposited)
     }
 
     fn release(&self) {
@@ -163,6 +157,34 @@ impl Component for RelaysContext {
 }
 
 impl RelaysContext {
+    /// Reports for each relay its round trip or why there is no session, and which relays are reached over TCP.
+    fn report_sessions(&self, report: &mut FleetReport) {
+        let mut relays = BTreeMap::new();
+        for (relay, session) in self.sessions() {
+            if let Some(round_trip_us) = session.round_trip_us {
+                relays.insert(relay, Ok(round_trip_us));
+            }
+        }
+        if let Some(snapshot) = self.node.snapshot() {
+            for relay in snapshot.content.relays.keys() {
+                let Some(session) = addresses::session(&self.node.registry, *relay) else { continue };
+                relays.entry(*relay).or_insert_with(|| {
+                    let error = session.published().and_then(|(state, _)| state.last_error.clone());
+                    Err(problems::trust::reported_reason(error.as_deref()).to_owned())
+                });
+            }
+        }
+        report.relays = relays;
+
+        let mut over_tcp = BTreeSet::new();
+        for (relay, session) in self.sessions() {
+            if self.socket.over_tcp(session.address).is_some() {
+                over_tcp.insert(relay);
+            }
+        }
+        report.relays_over_tcp = over_tcp;
+    }
+
     /// Says goodbye to every relay. `sent` is the time that a packet is given to leave.
     async fn leave_sessions(&self, sent: Duration) {
         let clock = &*self.node.clock;
@@ -176,11 +198,11 @@ impl RelaysContext {
         sleep(clock, sent).await;
     }
 
-    fn change(self: &Arc<Self>, change: Change) {
+    fn apply_change(self: &Arc<Self>, change: Change) {
         match change {
-            Change::SessionStart { relay, address } => self.session_start(relay, address),
-            Change::SessionTarget { relay, address } => self.session_target(relay, address),
-            Change::SessionStop { relay } => self.remove(SESSIONS, &session_id(relay)),
+            Change::SessionStart { relay, address } => self.start_session(relay, address),
+            Change::SessionTarget { relay, address } => self.set_session_address(relay, address),
+            Change::SessionStop { relay } => self.remove_child(SESSIONS, &session_id(relay)),
             Change::SessionPace { seconds } => {
                 for session in addresses::sessions(&self.node.registry) {
                     let _ = session.send(session::Event::Pace { seconds });
@@ -196,15 +218,15 @@ impl RelaysContext {
                     let _ = session.send(session::Event::Endpoints { wanted: wanted.clone() });
                 }
             }
-            Change::PeerStart { peer } => self.peer_start(peer),
+            Change::PeerStart { peer } => self.start_peer(peer),
             Change::PeerStop { peer } => {
-                self.remove(PEERS, &peer_id(peer));
+                self.remove_child(PEERS, &peer_id(peer));
                 setbacks::forget(&self.node, peer);
             }
-            Change::LinkStart { link, view } => self.link_start(link, view),
-            Change::LinkChange { link, view } => self.link_change(link, view),
+            Change::LinkStart { link, view } => self.start_link(link, view),
+            Change::LinkChange { link, view } => self.update_link(link, view),
             Change::LinkStop { link } => {
-                self.remove(LINKS, &link_id(link));
+                self.remove_child(LINKS, &link_id(link));
                 self.flows.revoke(link, None);
                 lock(&self.flows.targets).forget(link);
                 lock(&self.flows.carried).remove(&link);
@@ -216,7 +238,7 @@ impl RelaysContext {
         SupervisorHandle::find(&self.node.registry, path)
     }
 
-    fn session_start(self: &Arc<Self>, relay: NodeId, address: String) {
+    fn start_session(self: &Arc<Self>, relay: NodeId, address: String) {
         let context = Arc::clone(self);
         let Some(sessions) = self.supervisor(SESSIONS) else { return };
         let added = sessions.add_actor(&session_id(relay), Restart::Permanent, move |_| {
@@ -225,78 +247,100 @@ impl RelaysContext {
             Ok((session, SessionHandler::new(Arc::clone(&context), relay)))
         });
         match added {
-            Err(AddError::Taken { .. }) => self.session_target(relay, address),
+            // The actor runs already, so it only gets the address.
+            Err(AddError::Taken { .. }) => self.set_session_address(relay, address),
             Err(error) => tracing::error!(%relay, %error, "session not started"),
             Ok(_) => {}
         }
     }
 
-    fn session_target(&self, relay: NodeId, address: String) {
+    fn set_session_address(&self, relay: NodeId, address: String) {
         if let Some(session) = addresses::session(&self.node.registry, relay) {
             let _ = session.send(session::Event::Target { address });
         }
     }
 
-    fn peer_start(self: &Arc<Self>, peer: NodeId) {
+    fn start_peer(self: &Arc<Self>, peer: NodeId) {
         let context = Arc::clone(self);
         let Some(peers) = self.supervisor(PEERS) else { return };
         let added = peers.add_actor(&peer_id(peer), Restart::Permanent, move |_| {
             Ok((Peer::new(context.node.me, peer), PeerHandler::new(Arc::clone(&context), peer)))
         });
-        log_failure(added.err(), "pair");
-    }
-
-    fn link_start(self: &Arc<Self>, link: LinkId, view: Box<LinkView>) {
-        lock(&self.flows.carried).entry(link).or_default();
-        let context = Arc::clone(self);
-        let first = view.clone();
-        let Some(links) = self.supervisor(LINKS) else { return };
-        let added = links.add_actor(&link_id(link), Restart::Permanent, move |_| {
-            let view = context.link(link).map_or_else(|| first.clone(), Box::new);
-            Ok((link::Link::new(link, view), LinkHandler::new(Arc::clone(&context), link)))
-        });
         match added {
-            Err(AddError::Taken { .. }) => self.link_change(link, view),
-            other => log_failure(other.err(), "link"),
+            // After a restart, the node's actor finds the children that it had started before.
+            Ok(_) | Err(AddError::Taken { .. }) => {}
+            Err(error) => tracing::error!(%error, "pair not started"),
         }
     }
 
-    fn link_change(&self, link: LinkId, view: Box<LinkView>) {
+    fn start_link(self: &Arc<Self>, link: LinkId, view: Box<LinkView>) {
+        lock(&self.flows.carried).entry(link).or_default();
+        let context = Arc::clone(self);
+        let first_view = view.clone();
+        let Some(links) = self.supervisor(LINKS) else { return };
+        let added = links.add_actor(&link_id(link), Restart::Permanent, move |_| {
+            // This also runs at each restart of the actor, when the snapshot may have a newer view.
+            let view = match context.link(link) {
+                Some(current) => Box::new(current),
+                None => first_view.clone(),
+            };
+            Ok((link::Link::new(link, view), LinkHandler::new(Arc::clone(&context), link)))
+        });
+        match added {
+            // The actor runs already, so it only gets the view.
+            Err(AddError::Taken { .. }) => self.update_link(link, view),
+            Err(error) => tracing::error!(%error, "link not started"),
+            Ok(_) => {}
+        }
+    }
+
+    fn update_link(&self, link: LinkId, view: Box<LinkView>) {
         if let Some(handle) = addresses::link(&self.node.registry, link) {
             let _ = handle.send(link::Event::Changed { view });
         }
     }
 
-    fn remove(&self, supervisor: &str, id: &str) {
+    fn remove_child(&self, supervisor: &str, id: &str) {
         if let Some(supervisor) = self.supervisor(supervisor) {
             let _ = supervisor.remove(id);
         }
     }
 
-    /// The load of this node on each relay, and its circuits. Both ends report a circuit, so that a link is known to
-    /// work although one of them is cut off from the control nodes.
-    fn carried(&self) -> (BTreeMap<NodeId, RelayLoad>, Vec<CircuitReport>) {
-        let flows = self.flows.by_circuit();
-        let (mut loads, mut circuits) = (BTreeMap::<NodeId, RelayLoad>::new(), Vec::new());
-        let mut relay_of = BTreeMap::new();
+    /// The load that this node puts on each relay, and its circuits.
+    ///
+    /// Both ends report a circuit. So a link is known to work even if one end is cut off from the control nodes.
+    fn loads_and_circuits(&self) -> (BTreeMap<NodeId, RelayLoad>, Vec<CircuitReport>) {
+        let flows_by_circuit = self.flows.by_circuit();
+        let mut loads = BTreeMap::<NodeId, RelayLoad>::new();
+        let mut circuits = Vec::new();
+        let mut relay_of_circuit = BTreeMap::new();
         for key in self.socket.circuits() {
             let Ok(status) = self.socket.status(key) else { continue };
-            let flows = flows.get(&key).copied().unwrap_or_default();
-            if let Some(relay) = status.relay.filter(|_| status.connected) {
+            if !status.connected {
+                continue;
+            }
+            let flows = flows_by_circuit.get(&key).copied().unwrap_or_default();
+            if let Some(relay) = status.relay {
                 let load = loads.entry(relay).or_default();
                 load.circuits += 1;
                 load.flows += flows;
-                relay_of.insert((key.peer, key.circuit), relay);
+                relay_of_circuit.insert((key.peer, key.circuit), relay);
             }
-            if status.connected && circuits.len() < REPORT_CIRCUITS_MAX {
-                let relay = status.relay.filter(|_| !status.stranded);
+            if circuits.len() < REPORT_CIRCUITS_MAX {
+                let relay = if status.stranded { None } else { status.relay };
                 circuits.push(CircuitReport { peer: key.peer, circuit: key.circuit, relay, flows });
             }
         }
-        let on_lanes = lock(&self.flows.lanes.table).flows();
-        // A lane leaves a draining relay at once. Its rest may wait for an application that pauses, and survives a cut.
-        for (path, flow) in on_lanes.into_iter().filter(|(path, _)| !self.is_draining(path.relay)) {
-            if relay_of.get(&(path.peer, flow.circuit)) != Some(&path.relay) {
+
+        let flows_on_lanes = lock(&self.flows.lanes.table).flows();
+        for (path, flow) in flows_on_lanes {
+            // A lane does not count on a draining relay, because its flow leaves at once. The bytes that are left in it
+            // may wait long for an application that pauses, and are sent again if the relay cuts the lane.
+            if self.is_draining(path.relay) {
+                continue;
+            }
+            // If the flow's circuit takes the same relay, the flow has been counted above.
+            if relay_of_circuit.get(&(path.peer, flow.circuit)) != Some(&path.relay) {
                 loads.entry(path.relay).or_default().flows += 1;
             }
         }
@@ -304,10 +348,8 @@ impl RelaysContext {
     }
 }
 
-fn log_failure(error: Option<AddError>, what: &str) {
-    match error {
-        // A restarted actor of the node finds the children that its predecessor started.
-        None | Some(AddError::Taken { .. }) => {}
-        Some(error) => tracing::error!(%error, "{what} not started"),
-    }
+/// The revoked nodes are compared too, because the revocations that a removed control node has signed stop counting.
+fn have_same_revocations(before: &ActiveSnapshot, after: &ActiveSnapshot) -> bool {
+    before.content.revoked_nodes == after.content.revoked_nodes
+        && before.content.revocations == after.content.revocations
 }

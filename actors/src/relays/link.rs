@@ -1,4 +1,5 @@
-//! The actor of one link on this node: the consumer's listener, and the end of flows whose route was revoked.
+//! The actor of one link on this node. On a consumer it keeps the listener open. On both ends it closes the flows that
+//! the link no longer allows.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -26,19 +27,19 @@ const CLOSED_WITHIN: Duration = Duration::from_millis(100);
 pub(crate) struct LinkHandler {
     context: Arc<RelaysContext>,
     link: LinkId,
-    /// Ends each of the listeners.
-    unlisten: Vec<Arc<Notify>>,
+    /// One signal for each open listener, which makes its task close it.
+    stop_signals: Vec<Arc<Notify>>,
     /// Whether the last listener may still hold the port that the next one wants.
     has_just_closed: bool,
 }
 
 impl LinkHandler {
     pub(crate) const fn new(context: Arc<RelaysContext>, link: LinkId) -> Self {
-        Self { context, link, unlisten: Vec::new(), has_just_closed: false }
+        Self { context, link, stop_signals: Vec::new(), has_just_closed: false }
     }
 
-    /// Opens all listeners of an address or none. Only `localhost` has a second one, which a host without IPv6 does without.
-    fn open(&self, address: &str) -> Result<Vec<Arc<dyn TcpListener>>, String> {
+    /// Opens all listeners of an address, or none. Only `localhost` has two, and a host without IPv6 skips the second.
+    fn open_listeners(&self, address: &str) -> Result<Vec<Arc<dyn TcpListener>>, String> {
         // Accepted connections run on the runtime of their listener.
         let _entered = self.context.node.io_runtime.enter();
         let mut listeners = Vec::new();
@@ -55,17 +56,18 @@ impl LinkHandler {
     }
 
     fn listen(&mut self, address: String, me: &Me) {
-        let opened = self.open(&address);
-        self.context.listen_tried(self.link, &address, opened.as_ref().err().map(String::as_str));
+        let opened = self.open_listeners(&address);
+        let failure = opened.as_ref().err().map(String::as_str);
+        self.context.listen_tried(self.link, &address, failure);
         let event = match opened {
             Ok(listeners) => {
                 tracing::info!(link = %self.link, address, "listening");
                 self.has_just_closed = false;
                 for listener in listeners {
-                    let end = Arc::new(Notify::new());
-                    self.unlisten.push(Arc::clone(&end));
-                    let (context, link) = (Arc::clone(&self.context), self.link);
-                    me.spawn_on(&self.context.node.io_runtime, accept(context, link, listener, end));
+                    let stop = Arc::new(Notify::new());
+                    self.stop_signals.push(Arc::clone(&stop));
+                    let accepting = accept_connections(Arc::clone(&self.context), self.link, listener, stop);
+                    me.spawn_on(&self.context.node.io_runtime, accepting);
                 }
                 Event::Listening { address }
             }
@@ -78,12 +80,17 @@ impl LinkHandler {
     }
 }
 
-/// Accepts connections until the listener is to be closed.
-async fn accept(context: Arc<RelaysContext>, link: LinkId, listener: Arc<dyn TcpListener>, end: Arc<Notify>) {
+/// Starts a flow for each connection, until `stop` is notified.
+async fn accept_connections(
+    context: Arc<RelaysContext>,
+    link: LinkId,
+    listener: Arc<dyn TcpListener>,
+    stop: Arc<Notify>,
+) {
     loop {
         let accepted = tokio::select! {
             biased;
-            () = end.notified() => return,
+            () = stop.notified() => return,
             accepted = context.node.handover.intake.accept(&*listener) => accepted,
         };
         match accepted {
@@ -105,8 +112,8 @@ impl EffectHandler<Link> for LinkHandler {
             Effect::Listen { address } => self.listen(address, me),
             Effect::StopListening => {
                 self.has_just_closed = true;
-                for end in self.unlisten.drain(..) {
-                    end.notify_one();
+                for stop in self.stop_signals.drain(..) {
+                    stop.notify_one();
                 }
             }
             Effect::EndFlowsBefore { generation } => {
@@ -118,17 +125,22 @@ impl EffectHandler<Link> for LinkHandler {
                 tracing::info!(link = %self.link, ended, "consumers removed: closing their flows");
             }
             Effect::ListenAfter { after_ms } => {
-                let is_early = std::mem::take(&mut self.has_just_closed);
-                let wait = if is_early { CLOSED_WITHIN } else { Duration::from_millis(after_ms) };
+                // If this link's last listener still held the port, it will be free in a moment.
+                let wait = if self.has_just_closed { CLOSED_WITHIN } else { Duration::from_millis(after_ms) };
+                self.has_just_closed = false;
                 me.set_timer_after(wait, 0, Event::ListenTimer);
             }
         }
     }
 
     fn on_start(&mut self, me: &Me) -> Option<Event> {
+        // A consumer of a workload has a link with itself, for which the router keeps track of the replicas.
         let is_own = self.context.link(self.link).is_some_and(|view| view.target == self.context.node.me);
         let is_routed = self.link.leads_to_replica() && !self.link.carries_images();
-        if let Some(router) = self.context.flows.router().filter(|_| is_own && is_routed) {
+        if is_own
+            && is_routed
+            && let Some(router) = self.context.flows.router()
+        {
             me.spawn_on(&self.context.node.io_runtime, router.follow(self.link));
         }
         Some(Event::Started)

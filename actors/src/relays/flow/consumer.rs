@@ -1,4 +1,7 @@
-//! The consumer's end of a flow: a tunnel on a circuit to the target node, then bytes.
+//! The consumer's end of a flow: it takes an application's connection, opens a tunnel for it, and carries its bytes.
+//!
+//! A *tunnel* is a stream on a circuit to the target's node, which a relay has admitted for the link. A *grant* is the
+//! control plane's signed permission to open one.
 
 use std::sync::Arc;
 
@@ -29,14 +32,16 @@ use crate::{
 pub(crate) enum Origin {
     /// At the link's own address on this host.
     Listener,
-    /// Inside a container, whose loopback address is no trusted proxy's.
+    /// Inside a container. Its loopback address must not be mistaken for that of a trusted proxy.
     Container,
-    /// By the node's last worker, which has read this much of it.
+    /// By the node's previous worker, which has read these bytes from it already.
     LastWorker(Box<EarlyData>),
 }
 
-/// Opens a flow for an application's connection to a link. While it is not known where that leads, the next connections wait in the
-/// system's queue.
+/// Starts a flow for an application's connection to a link.
+///
+/// While the link's target is changing, this waits to learn the new one. Further connections wait in the listener's
+/// backlog meanwhile.
 pub(crate) async fn take(context: &Arc<RelaysContext>, link: LinkId, tcp: TcpStream, origin: Origin) {
     let Some(view) = context.settled_link(link).await else { return reset(tcp) };
     let counters = Arc::new(FlowCounters::new(context.node.clock.clone()));
@@ -45,7 +50,7 @@ pub(crate) async fn take(context: &Arc<RelaysContext>, link: LinkId, tcp: TcpStr
     }
 }
 
-/// Runs the flow of a connection. Returns false if too many are open.
+/// Spawns the task of a flow. Returns false if too many flows are open.
 pub(super) fn spawn(
     context: &Arc<RelaysContext>,
     link: LinkId,
@@ -54,8 +59,8 @@ pub(super) fn spawn(
     counters: Arc<FlowCounters>,
 ) -> bool {
     let listed = FlowView::of_consumer(link, &view, &counters);
-    let of = Arc::clone(context);
-    Flows::spawn(context, listed, move |guard| run(of, guard, link, view, accepted, counters))
+    let task_context = Arc::clone(context);
+    Flows::spawn(context, listed, move |guard| run(task_context, guard, link, view, accepted, counters))
 }
 
 /// Resets a connection that cannot be served, so that it does not look like a regular end.
@@ -63,10 +68,10 @@ fn reset(mut tcp: TcpStream) {
     tcp.write.reset();
 }
 
-/// An application's connection while its flow opens; reset if it is dropped meanwhile.
-struct Held(Option<TcpStream>);
+/// Holds an application's connection while its flow opens, and resets it if the flow fails or is cancelled.
+struct ResetOnDrop(Option<TcpStream>);
 
-impl Drop for Held {
+impl Drop for ResetOnDrop {
     fn drop(&mut self) {
         if let Some(tcp) = self.0.take() {
             reset(tcp);
@@ -74,6 +79,7 @@ impl Drop for Held {
     }
 }
 
+/// The task of a flow. It carries the flow until that ends or is revoked, and records a refusal.
 async fn run(
     context: Arc<RelaysContext>,
     guard: FlowGuard,
@@ -98,9 +104,9 @@ async fn run(
     }
 }
 
-/// Reads the PROXY header with which connections from trusted sources must begin (DB-30, DB-32). From others nothing is
-/// read: what looks like a header is application data.
-async fn without_header(
+/// Reads the PROXY header with which a connection from a trusted source must begin (DB-30, DB-32). Nothing is read from
+/// other sources: if they send what looks like a header, it is application data.
+async fn strip_proxy_header(
     context: &RelaysContext,
     mut tcp: TcpStream,
     origin: &Origin,
@@ -120,21 +126,26 @@ async fn without_header(
     }
 }
 
-/// A container may run on the target's own node, where nothing needs a circuit.
-async fn carry_here(
+/// Carries a flow whose target is behind this same node, without a circuit. Containers on that node make such flows.
+async fn carry_locally(
     context: &RelaysContext,
     guard: &FlowGuard,
     link: LinkId,
     view: &LinkView,
     tcp: TcpStream,
 ) -> Result<FlowEnd, OpenRefusal> {
-    let mut held = Held(Some(tcp));
+    let mut held = ResetOnDrop(Some(tcp));
     let target = target::connect(context, link, view.generation).await;
     let target = target.map_err(|reason| OpenRefusal { code: code::TARGET_REFUSED, reason })?;
     let Some(tcp) = held.0.take() else { return Ok(FlowEnd::Finished) };
     Ok(local::join(guard, tcp, target).await)
 }
 
+/// Opens the flow and carries it to its end. The router takes a flow to a workload, a flow to this node needs no
+/// circuit, and any other gets a tunnel.
+///
+/// The steps are in one function because each nested future would keep a copy of its arguments in the task of every
+/// flow.
 async fn carry(
     context: &Arc<RelaysContext>,
     guard: &FlowGuard,
@@ -153,46 +164,52 @@ async fn carry(
             reset(tcp);
             return Err(OpenRefusal::of(ResetCode::Stopping));
         };
-        let tcp = without_header(context, tcp, &origin).await?;
+        let tcp = strip_proxy_header(context, tcp, &origin).await?;
         let carried = router.carry(guard, OwnLink::of(link, view), tcp, counters).await;
         return carried.map_err(|reason| OpenRefusal { code: code::PATH_ABSENT, reason });
     }
     if view.target == context.node.me {
         // Boxed, so that the tasks of all other flows stay small.
-        return Box::pin(carry_here(context, guard, link, view, tcp)).await;
+        return Box::pin(carry_locally(context, guard, link, view, tcp)).await;
     }
+
     let Some(grant) = view.grants.last().cloned() else {
         reset(tcp);
         let reason = "this node has no grant for the link yet; the grant comes with the next snapshot".to_owned();
         return Err(OpenRefusal { code: code::GRANT_ABSENT, reason });
     };
-    let mut held = Held(Some(without_header(context, tcp, &origin).await?));
-    let mut ahead = if let Origin::LastWorker(read) = origin { *read } else { EarlyData::default() };
+    let mut held = ResetOnDrop(Some(strip_proxy_header(context, tcp, &origin).await?));
+    // The application's first bytes are read and sent while the tunnel opens.
+    let mut early_data = if let Origin::LastWorker(read) = origin { *read } else { EarlyData::default() };
     let OpenTunnel { mut stream, tunnel, guard: stream_guard, why } = {
-        // Its copy of the grant is freed before the flow runs.
+        // This block frees the copy of the grant before the flow runs.
         let opening = OpenRequest { context, link, view, grant, purpose: Purpose::Connection };
         loop {
-            let client = held.0.as_mut().map(|tcp| EarlyClient { tcp, ahead: &mut ahead, counters: &counters });
+            let client = held.0.as_mut().map(|tcp| EarlyClient { tcp, ahead: &mut early_data, counters: &counters });
             match opening.open(client).await {
                 Ok(opened) => break opened,
                 Err(OpenError::Ended(end)) => return Ok(end),
                 Err(OpenError::Free(refusal) | OpenError::Refused(refusal)) => return Err(refusal),
                 Err(OpenError::Leaving) => {}
             }
+            // A handover has begun, so the connection is set aside for the next worker. If this worker stays after all,
+            // it gets the connection back and tries again.
             let Some(tcp) = held.0.take() else { return Ok(FlowEnd::Finished) };
-            held.0 = Box::pin(carrying::set_unopened_aside(context, guard.number, tcp, ahead.kept())).await;
+            held.0 = Box::pin(carrying::set_unopened_aside(context, guard.number, tcp, early_data.kept())).await;
             if held.0.is_none() {
                 return Ok(FlowEnd::Finished);
             }
         }
     };
+
     guard.served(tunnel, stream_guard.circuit().key, why);
     let Some(tcp) = held.0.take() else { return Ok(FlowEnd::Finished) };
+    // `carrying::carry` takes the guard if the flow leaves this stream. Its last argument lets the flow use a trunk.
     let mut stream_guard = Some(stream_guard);
     let end = carrying::carry(
         context,
         guard.number,
-        (tcp, ahead.unsent()),
+        (tcp, early_data.unsent()),
         (&mut stream, &mut stream_guard),
         &counters,
         true,
@@ -201,6 +218,7 @@ async fn carry(
     if let Some(stream_guard) = stream_guard {
         stream_guard.circuit().note_flow_ended(context.node.now());
     }
+    // A reset by the target application is an ordinary end. Any other code is a refusal by the target's node.
     if let FlowEnd::PeerReset(code) = end {
         let code = ResetCode::from_number(code);
         if code != ResetCode::PeerReset {

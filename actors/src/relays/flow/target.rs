@@ -1,5 +1,8 @@
 //! The target's end of a flow: checks the grant in its first frame, waits for a relay's admission, and connects to the
 //! target.
+//!
+//! Every stream that the other node opens on a circuit arrives here. Its first frame says whether it is a flow's
+//! tunnel, and streams of other kinds are passed to their own modules.
 
 use std::{fmt, io, sync::Arc};
 
@@ -41,8 +44,8 @@ use crate::{
     },
 };
 
-/// Serves the streams of a circuit until it ends. A closing circuit refuses them with a code that allows a retry
-/// elsewhere.
+/// Serves the streams of a circuit until the circuit ends. A closing circuit refuses new streams, with a code that lets
+/// the consumer try another circuit.
 pub(crate) async fn serve(context: Arc<RelaysContext>, circuit: Arc<Circuit>) {
     tokio::select! {
         biased;
@@ -53,6 +56,7 @@ pub(crate) async fn serve(context: Arc<RelaysContext>, circuit: Arc<Circuit>) {
 
 async fn accept_streams(context: &Arc<RelaysContext>, circuit: &Arc<Circuit>) {
     let waiting = Arc::new(Semaphore::new(TUNNELS_WAITING_MAX));
+    // The peer may attach all its detached flows at once: those of which this node is the target, not the consumer.
     circuit.expect_flows(context.flows.kept.awaited_with(circuit.key.peer, false));
     while let Some((permit, send, recv)) = next_stream(circuit, &waiting).await {
         let number = send.id().into();
@@ -61,11 +65,12 @@ async fn accept_streams(context: &Arc<RelaysContext>, circuit: &Arc<Circuit>) {
             stream.end(ResetCode::Closing);
             continue;
         };
-        tokio::spawn(take(Arc::clone(context), stream_guard, stream, permit));
+        tokio::spawn(dispatch_stream(Arc::clone(context), stream_guard, stream, permit));
     }
 }
 
-/// The next stream, once fewer than [`TUNNELS_WAITING_MAX`] wait for their admission. `None` when the circuit has ended.
+/// Accepts the next stream once fewer than [`TUNNELS_WAITING_MAX`] wait for their admission. Returns `None` when the
+/// circuit has ended.
 async fn next_stream(circuit: &Circuit, waiting: &Arc<Semaphore>) -> Option<(OwnedSemaphorePermit, Sender, Receiver)> {
     let connection = circuit.connection.quinn();
     let permit = tokio::select! {
@@ -77,12 +82,14 @@ async fn next_stream(circuit: &Circuit, waiting: &Arc<Semaphore>) -> Option<(Own
     Some((permit, send, recv))
 }
 
+/// Records a refusal, and resets the stream with its code.
 fn refuse(context: &Arc<RelaysContext>, stream: &mut Stream, code: ResetCode, about: &dyn fmt::Display, reason: &str) {
     refused(context, FlowSide::Target, code.code(), about, reason);
     stream.end(code);
 }
 
-async fn take(
+/// Reads the first frame of a stream, and starts a flow or passes the stream to the module for its kind.
+async fn dispatch_stream(
     context: Arc<RelaysContext>,
     mut stream_guard: StreamGuard,
     mut stream: Stream,
@@ -92,14 +99,20 @@ async fn take(
     let consumer = circuit.key.peer;
     let admitted = tokio::select! {
         biased;
-        admitted = admitted(&context, consumer, &mut stream) => admitted,
+        admitted = read_and_admit(&context, consumer, &mut stream) => admitted,
         () = sleep(&*context.node.clock, TUNNEL_TIMEOUT) => Err(ResetCode::NotAdmitted),
     };
+    // A handover detaches only the streams that carry an application's flow. All others are untied from it.
     if !matches!(admitted, Ok(FirstFrame::Open(_, Purpose::Connection | Purpose::Requests) | FirstFrame::Attach(_))) {
         stream_guard.untie();
     }
-    // An exchange, a trunk and a stream of notices keep their permits, which bounds their number.
-    let _permit = matches!(admitted, Ok(FirstFrame::Detach | FirstFrame::Trunk | FirstFrame::Credit)).then_some(permit);
+    // Streams of these three kinds keep their permit while they run, which bounds their number.
+    let _permit = if matches!(admitted, Ok(FirstFrame::Detach | FirstFrame::Trunk | FirstFrame::Credit)) {
+        Some(permit)
+    } else {
+        drop(permit);
+        None
+    };
     let (frame, purpose) = match admitted {
         Ok(FirstFrame::Open(frame, purpose)) => (frame, purpose),
         Ok(FirstFrame::Attach(frame)) => return attach::answer(&context, stream_guard, frame, stream),
@@ -112,7 +125,7 @@ async fn take(
             return closing::accept_close(&circuit, stream).await;
         }
         Ok(FirstFrame::Credit) => {
-            // It lasts as long as the circuit, and must not keep that open.
+            // This stream lasts as long as the circuit. With its guard, the circuit would never count as empty.
             drop(stream_guard);
             return Box::pin(credit::accept(&circuit, stream)).await;
         }
@@ -124,6 +137,7 @@ async fn take(
             return refuse(&context, &mut stream, code, &about, code.describe());
         }
     };
+
     stream_guard.admit();
     let counters = Arc::new(FlowCounters::new(context.node.clock.clone()));
     let view = FlowView {
@@ -136,11 +150,10 @@ async fn take(
         why: None,
         counters: Arc::clone(&counters),
     };
-    let of = Arc::clone(&context);
+    let task_context = Arc::clone(&context);
     let tunnel = Tunnel { id: frame.tunnel, link: frame.link, generation: frame.generation, purpose };
-    if !Flows::spawn(&context, view, move |flow_guard| {
-        run(of, flow_guard, tunnel, (stream, Some(stream_guard)), counters)
-    }) {
+    let task = move |flow_guard| run(task_context, flow_guard, tunnel, (stream, Some(stream_guard)), counters);
+    if !Flows::spawn(&context, view, task) {
         tracing::warn!(%consumer, "too many flows are open: a tunnel was reset");
     }
 }
@@ -154,25 +167,27 @@ struct Tunnel {
     purpose: Purpose,
 }
 
-/// Reads the first frame, checks it, and waits for a relay's admission. A consumer that withdraws its tunnel meanwhile
-/// learns that nothing was connected, which is true until this returns.
-async fn admitted(
+/// Reads the first frame. For a tunnel, it also checks the grant and waits for a relay's admission.
+///
+/// The target is not connected before this returns. So a consumer that withdraws its tunnel meanwhile gets
+/// `NotConnected`.
+async fn read_and_admit(
     context: &Arc<RelaysContext>,
     consumer: NodeId,
     stream: &mut Stream,
 ) -> Result<FirstFrame, ResetCode> {
     let (frame, purpose) = match stream.first().await? {
         FirstFrame::Open(frame, purpose) => (frame, purpose),
-        // Only the dialling end closes a circuit.
+        // Only the end that has dialled may close a circuit, and that is the node with the lower number.
         FirstFrame::Closing if consumer >= context.node.me => return Err(ResetCode::NotGranted),
         other => return Ok(other),
     };
     let OpenFrame { tunnel, link, generation, .. } = frame;
     let waiting = async {
-        checked(context, consumer, &frame).await?;
+        await_live_route(context, consumer, &frame).await?;
         context.admissions.wait(Admission { consumer, tunnel, link, generation }).await;
         // The route may have been revoked during the wait.
-        checked(context, consumer, &frame).await
+        await_live_route(context, consumer, &frame).await
     };
     tokio::select! {
         biased;
@@ -182,11 +197,12 @@ async fn admitted(
     Ok(FirstFrame::Open(frame, purpose))
 }
 
-/// Checks until this node's snapshot knows the route; the caller bounds the wait.
-async fn checked(context: &RelaysContext, consumer: NodeId, frame: &OpenFrame) -> Result<(), ResetCode> {
+/// Repeats [`check_grant`] until this node's snapshot has the route, or refuses it. The caller bounds the wait.
+async fn await_live_route(context: &RelaysContext, consumer: NodeId, frame: &OpenFrame) -> Result<(), ResetCode> {
+    // A consumer that the snapshot does not list may just have been added, so it gets some time.
     let listed_by = context.node.now().saturating_add(NEW_CONSUMER_TIMEOUT);
     loop {
-        match check(context, consumer, frame)? {
+        match check_grant(context, consumer, frame)? {
             RouteState::Live => return Ok(()),
             RouteState::Gone => return Err(ResetCode::Revoked),
             RouteState::Unlisted if context.node.now() >= listed_by => return Err(ResetCode::Revoked),
@@ -195,9 +211,11 @@ async fn checked(context: &RelaysContext, consumer: NodeId, frame: &OpenFrame) -
     }
 }
 
-/// Whether the frame's grant allows this consumer to open this tunnel now, by this node's own snapshot and revocations,
-/// whatever the relay has decided (RP-35). Only a newer snapshot can tell of one that is ahead (RP-31).
-fn check(context: &RelaysContext, consumer: NodeId, frame: &OpenFrame) -> Result<RouteState, ResetCode> {
+/// Checks that the frame's grant lets this consumer open this tunnel now.
+///
+/// This node decides by its own snapshot and revocations, whatever the relay has decided (RP-35). A grant that is newer
+/// than the snapshot gives [`RouteState::Ahead`], because only the next snapshot can tell whether it is valid (RP-31).
+fn check_grant(context: &RelaysContext, consumer: NodeId, frame: &OpenFrame) -> Result<RouteState, ResetCode> {
     let revoked = context.is_revoked(frame.link, frame.generation);
     let route = route(context.link(frame.link).as_ref(), context.node.me, consumer, frame.generation, revoked);
     if route == RouteState::Gone {
@@ -226,6 +244,7 @@ fn check(context: &RelaysContext, consumer: NodeId, frame: &OpenFrame) -> Result
     Ok(route)
 }
 
+/// The task of a flow. It serves the tunnel until that ends or is revoked.
 async fn run(
     context: Arc<RelaysContext>,
     flow_guard: FlowGuard,
@@ -234,11 +253,15 @@ async fn run(
     counters: Arc<FlowCounters>,
 ) {
     let test = tunnel.purpose.test();
+    // This process answers transfers and tests itself, so they end with the worker and are not handed over.
     if tunnel.link.carries_images() || test.is_some() {
         flow_guard.ends_in(Ending::Process);
     }
-    if let Some(stream_guard) = stream_guard.take_if(|_| tunnel.link.carries_images() && test.is_none()) {
-        // Dropping the stream resets it.
+    if tunnel.link.carries_images()
+        && test.is_none()
+        && let Some(stream_guard) = stream_guard.take()
+    {
+        // A revocation drops the transfer with its stream, and that resets the stream.
         return tokio::select! {
             biased;
             () = flow_guard.revoked() => {}
@@ -246,9 +269,12 @@ async fn run(
         };
     }
     let work = async {
-        match test.zip(stream.halves()) {
-            Some((kind, (send, receive))) => link_test::answer(&context, kind, send, receive).await,
-            None => carry(&flow_guard, &tunnel, &mut stream, &mut stream_guard, &counters).await,
+        if let Some(kind) = test
+            && let Some((send, receive)) = stream.halves()
+        {
+            link_test::answer(&context, kind, send, receive).await;
+        } else {
+            carry(&flow_guard, &tunnel, &mut stream, &mut stream_guard, &counters).await;
         }
     };
     tokio::select! {
@@ -259,6 +285,7 @@ async fn run(
     stream.end(ResetCode::Revoked);
 }
 
+/// Connects to the target, and carries the flow to its end.
 async fn carry(
     flow: &FlowGuard,
     tunnel: &Tunnel,
@@ -268,7 +295,8 @@ async fn carry(
 ) {
     let context = &flow.context;
     let tcp = if tunnel.link.leads_to_replica() {
-        // The consumer tries again: a program that has just started may not accept connections yet.
+        // This refusal is not recorded. A replica that has just started may not listen yet, and the consumer tries
+        // again.
         let Some(tcp) = connect_replica(context, tunnel).await else {
             return stream.end(ResetCode::TargetRefused);
         };
@@ -279,19 +307,24 @@ async fn carry(
             Err(reason) => return refuse(context, stream, ResetCode::TargetRefused, &tunnel.link, &reason),
         }
     };
+    // On these tunnels the consumer sends nothing until the connection is confirmed, so that it can safely try
+    // elsewhere.
     if (tunnel.link.leads_to_replica() || tunnel.purpose == Purpose::Requests) && !routed::confirm(stream).await {
         return;
     }
-    // An ingress reuses only a stream that it reads itself, and pieces would take the stream from it.
-    let shares = tunnel.purpose == Purpose::Connection;
-    let end = carrying::carry(context, flow.number, (tcp, Bytes::new()), (stream, guard), counters, shares).await;
+    // A tunnel for requests may not use the trunk. The ingress reuses a stream only while it reads that stream itself,
+    // which ends once a part of an answer comes over the trunk.
+    let may_use_trunk = tunnel.purpose == Purpose::Connection;
+    let end =
+        carrying::carry(context, flow.number, (tcp, Bytes::new()), (stream, guard), counters, may_use_trunk).await;
     tracing::debug!(link = %tunnel.link, tunnel = %tunnel.id, %end, "flow closed");
 }
 
-/// Connects to this node's replica, if that may serve.
+/// Connects to this node's replica. Returns `None` if the replica may not get connections now, or does not accept one.
 async fn connect_replica(context: &RelaysContext, tunnel: &Tunnel) -> Option<TcpStream> {
     let view = context.link(tunnel.link)?;
-    let (name, address) = (&view.name, view.target_address.as_ref()?);
+    let name = &view.name;
+    let address = view.target_address.as_ref()?;
     let connecting = if tunnel.purpose == Purpose::Requests {
         context.flows.router()?.connect_for_requests_here(name, address)?
     } else {
@@ -304,7 +337,7 @@ async fn connect_replica(context: &RelaysContext, tunnel: &Tunnel) -> Option<Tcp
     }
 }
 
-/// Hands a stream to the router, which answers it with images or takes a copy of data.
+/// Hands a stream to the router, which either sends container images on it or receives a copy of a workload's data.
 async fn serve_transfer(
     flow: &FlowGuard,
     link: LinkId,
@@ -312,7 +345,8 @@ async fn serve_transfer(
     mut stream: Stream,
     counters: Arc<FlowCounters>,
 ) {
-    let (Some(router), Some(view)) = (flow.context.flows.router(), flow.context.link(link)) else { return };
+    let Some(router) = flow.context.flows.router() else { return };
+    let Some(view) = flow.context.link(link) else { return };
     if routed::confirm(&mut stream).await {
         let peer = guard.circuit().key.peer;
         let stream = images::accepted(link, routed::confirmed(flow, stream, guard, Purpose::Connection), counters);
@@ -328,13 +362,14 @@ pub(in crate::relays) async fn connect(
 ) -> Result<TcpStream, String> {
     let target = context.link(link).and_then(|view| view.target_address).ok_or("the link is gone")?;
     let connected = dial(context, &target).await.map_err(|error| error.to_string());
-    context.target_tried(link, generation, connected.as_ref().err().map(String::as_str));
+    let failure = connected.as_ref().err().map(String::as_str);
+    context.target_tried(link, generation, failure);
     connected
 }
 
 /// Why the target was not reached.
 enum TargetError {
-    /// The port's errors say what was tried.
+    /// An error of the network port. Its text names the address already.
     Network(io::Error),
     NoAddress(String),
     Silent(String),
@@ -352,15 +387,21 @@ impl fmt::Display for TargetError {
     }
 }
 
+/// Resolves the target, and races connections to those of its addresses that this node's settings allow.
 async fn dial(context: &RelaysContext, target: &str) -> Result<TcpStream, TargetError> {
     let dialling = async {
-        let (network, clock) = (&context.node.network, &*context.node.clock);
+        let network = &context.node.network;
+        let clock = &*context.node.clock;
         let addresses = network.resolve(target).await.map_err(TargetError::Network)?;
         let allowed = context.node.settings.allowed_targets.select(addresses);
         let addresses = allowed.map_err(|why| TargetError::Network(io::Error::other(why)))?;
         // Attempts that lose are dropped before any byte is written, so the flow's bytes reach one connection.
         let raced = race(&addresses, |pause| sleep(clock, pause), |address| network.tcp_connect(address)).await;
-        raced.map_err(|first| first.map_or_else(|| TargetError::NoAddress(target.to_owned()), TargetError::Network))
+        match raced {
+            Ok(tcp) => Ok(tcp),
+            Err(Some(first_error)) => Err(TargetError::Network(first_error)),
+            Err(None) => Err(TargetError::NoAddress(target.to_owned())),
+        }
     };
     tokio::select! {
         biased;
