@@ -31,8 +31,8 @@ use crate::{
 /// How long each try of a move waits for one-off commands to end. The replica's stop would break them off.
 const ONE_OFFS_WAIT: Duration = Duration::from_mins(1);
 
-/// A move of more data than this begins with an ordinary copy. The standby applies all changes since its last copy while
-/// the replica is stopped, and it writes about this much in a second.
+/// A move of more data than this begins with an ordinary copy. The standby applies all changes since its last copy
+/// while the replica is stopped, and it writes about this much in a second.
 const COPIED_BEFORE_MOVE_BYTES: u64 = 256 << 20;
 
 /// What every job on the data of one workload needs.
@@ -99,8 +99,8 @@ impl JobRunner {
         }
     }
 
-    /// Carries out any job but the sending of a copy, and returns the record afterwards. A job that needs a view and has
-    /// none only reads the record.
+    /// Carries out any job but the sending of a copy, and returns the record afterwards. A job that needs a view and
+    /// has none only reads the record.
     async fn call_copier(&self, site: &mut Site, job: Job, view: Option<&DataView>) -> Result<Option<Record>, Error> {
         match (job, view) {
             (Job::CreateOwnerRecord { since }, Some(view)) => {

@@ -86,8 +86,8 @@ impl Writers {
 
     /// Shuts the gate, and waits until no writer is left.
     ///
-    /// The gate stays shut until the job has ended, even if the move is given up before. The standby could otherwise get
-    /// a copy that was read while a process wrote.
+    /// The gate stays shut until the job has ended, even if the move is given up before. The standby could otherwise
+    /// get a copy that was read while a process wrote.
     pub(super) async fn shut_gate_and_wait(&self) -> Result<(), String> {
         self.0.shut_gate();
         self.0.wait_for_starts().await;
@@ -258,8 +258,8 @@ fn has_ended(keeper: &Keeper) -> bool {
     ended.as_mut().poll(&mut context).is_ready()
 }
 
-/// Waits for all at once, so that no process is frozen for longer than the slowest keeper takes. It waits for the others
-/// after a failure too, and then returns the first one.
+/// Waits for all at once, so that no process is frozen for longer than the slowest keeper takes. It waits for the
+/// others after a failure too, and then returns the first one.
 async fn wait_for_all<T>(mut waiting: Vec<Pending<Result<T, String>>>) -> Result<Vec<T>, String> {
     let mut results = Vec::new();
     poll_fn(|context| {

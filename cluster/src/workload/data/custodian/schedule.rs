@@ -99,7 +99,7 @@ impl Schedule {
     fn use_record(&mut self, view: &DataView, recorded: Option<&KnownCopy>) {
         self.has_used_record = true;
         let Some(standby) = view.ownership.standby else { return };
-        // A copy from before this owner's first term is one that this host has taken over, and not one that it has sent.
+        // A copy from before this owner's first term was taken over by this host, and not sent by it.
         let sent = recorded.filter(|copy| copy.report.generation.term >= view.ownership.since);
         self.receivers.entry(standby).or_default().last_copy = sent.copied();
     }
