@@ -42,6 +42,8 @@ pub use self::{
 use super::{ChangeStep, DataRoot, DataTrouble, DataView, TroubleKind};
 use crate::id::{NodeId, Version};
 
+#[cfg(test)]
+mod comparison;
 mod copies;
 mod duty;
 mod event;
