@@ -1,16 +1,18 @@
-//! Answers a request: with a replica's answer as its client may get it, or with one of this host.
+//! Answers one HTTP request. The client gets a replica's answer, or this host's own if the request is refused or no
+//! replica answers.
 
 use std::{io::Cursor, mem, sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use hyper::{
-    Method, Request, Response, StatusCode, Version,
+    HeaderMap, Method, Request, Response, StatusCode, Version,
     body::Body as _,
     header::{self, HeaderValue},
+    http::request::Parts,
     upgrade::OnUpgrade,
 };
 use hyper_util::rt::TokioIo;
-use postroad_actors::start::NodeHandle;
+use postroad_actors::{start::NodeHandle, workload::routing::forward::HttpRoute};
 use postroad_cluster::{id::NodeId, workload::request::RETRY_AFTER};
 use postroad_host::config::http::{Http, InterimAnswers};
 use postroad_runtime::locks::lock;
@@ -20,7 +22,8 @@ use super::{
     access::{AccessEntry, LoggedBody},
     downstream::{body::RequestBody, client::Client, drain::Stage},
     gate::{self, Decision, Reply},
-    grpc, headers,
+    grpc,
+    headers::{self, Origin},
     interim::Interims,
     tunnel,
     upstream::{
@@ -32,10 +35,11 @@ use super::{
 /// What a client gets.
 pub(super) type Answer = Response<LoggedBody>;
 
-/// Passes requests on.
+/// Passes the requests of all clients on to replicas.
 pub(super) struct Proxy {
     node: Arc<NodeHandle>,
     forwarder: Forwarder,
+    /// Whether each request is logged.
     logs: bool,
     interim_answers: InterimAnswers,
 }
@@ -43,9 +47,11 @@ pub(super) struct Proxy {
 /// How a request has ended.
 struct Outcome {
     response: Response<Content>,
+    /// The node of the replica that has answered, or that has failed last.
     node: Option<NodeId>,
     tries: u32,
-    /// Why the answer is this host's own. Only the log has it, since clients may be anybody.
+    /// Why this host has answered in place of a replica. Only the log shows the reason, because clients are not
+    /// trusted.
     reason: Option<String>,
 }
 
@@ -61,12 +67,12 @@ impl Proxy {
         self.forwarder.replicas.close_idle();
     }
 
-    /// Room for the interim answers of a request in this version of HTTP.
+    /// Creates the queue for one request's interim answers, such as 103 Early Hints. `version` is the client's.
     pub(super) fn interims(&self, version: Version) -> Interims {
         Interims::new(self.interim_answers, version)
     }
 
-    /// Answers a request. Whoever polls this takes from `interims` each time.
+    /// Answers a request. After each poll of this future, the caller must send the client what is in `interims`.
     pub(super) async fn answer(
         &self,
         client: &Arc<Client>,
@@ -75,139 +81,196 @@ impl Proxy {
     ) -> Answer {
         let began = Instant::now();
         let (mut head, body) = request.into_parts();
-        let upgrade = headers::wanted_upgrade(&head).and_then(|_| head.extensions.remove::<OnUpgrade>());
-        // Over HTTP/1.1 hyper asks for the body when it is first read.
+        let mut upgrade = take_upgrade(&mut head);
+        // Only a client of HTTP/2 needs a `100 Continue` from here. Over HTTP/1.1, hyper sends it when the body is
+        // first read.
         let awaits_continue =
             head.version == Version::HTTP_2 && !body.is_end_stream() && headers::awaits_continue(&head.headers);
         let Decision { origin, mut route, verdict } = gate::admit(client, &self.node, &mut head, &body);
-        // It exists while the request waits, so that one whose client gives up is logged too.
-        let mut entry = self.logs.then(|| AccessEntry::new(&origin, &head, route.as_ref(), began));
+        // The entry is logged when it is dropped. It is created before the request waits, so that the request is logged
+        // even if its client gives up.
+        let mut entry = if self.logs { Some(AccessEntry::new(&origin, &head, route.as_ref(), began)) } else { None };
+
         let (permit, outcome) = match verdict {
             Ok(permit) => {
                 let route = route.as_mut().expect("an admitted request has a route");
+                // While an address moves from a link to a workload, the link may still get the request.
                 if route.predecessor.is_some() {
                     Box::pin(self.forwarder.replicas.settle_move(route)).await;
                     if let Some(entry) = &mut entry {
                         entry.workload = Some(route.workload.clone());
                     }
                 }
-                let note_try = |node, tries| {
-                    if let Some(entry) = &mut entry {
-                        self.with_name(Some(node), |node| (entry.node, entry.tries) = (node.map(Into::into), tries));
-                    }
-                };
+                let note_try = |node, tries| self.note_try(entry.as_deref_mut(), node, tries);
                 if awaits_continue {
                     interims.ask_for_body();
                 }
                 let forwarded = self.forwarder.pass(route, &head, body, interims, note_try).await;
-                (Some(permit), Outcome::forwarded(forwarded, upgrade.is_some(), || self.forwarder.page(route)))
+                let outcome = Outcome::forwarded(forwarded, upgrade.is_some(), || self.forwarder.page(route));
+                (Some(permit), outcome)
             }
             Err(reply) => (None, Outcome::replied(reply)),
         };
         let Outcome { mut response, node, tries, reason } = outcome;
-        let (status, is_call) = (response.status(), grpc::is_call(&head));
-        if is_call && reason.is_some() {
+        let status = response.status();
+
+        let is_call = grpc::is_call(&head);
+        let is_own_answer = reason.is_some();
+        if is_call && is_own_answer {
             response = grpc::failure(status);
         }
-        let stream_end = is_event_stream(&head.method, &response).then(|| client.member.reaches(Stage::ClosingStreams));
-        match upgrade.filter(|_| status == StatusCode::SWITCHING_PROTOCOLS) {
-            Some(upgrade) => {
-                let protocol = response.headers().get(header::UPGRADE).or_else(|| head.headers.get(header::UPGRADE));
-                let is_websocket = protocol.is_some_and(headers::is_websocket);
-                join(Arc::clone(client), upgrade, mem::take(response.body_mut()), is_websocket);
-            }
+        // An event stream never ends by itself, so a drain has to end it.
+        let stream_end = if is_event_stream(&head.method, &response) {
+            Some(client.member.reaches(Stage::ClosingStreams))
+        } else {
+            None
+        };
+        if status != StatusCode::SWITCHING_PROTOCOLS {
+            upgrade = None;
+        }
+        match upgrade {
+            Some(upgrade) => spawn_tunnel(Arc::clone(client), upgrade, &head, &mut response),
             None => headers::remove_hops(response.headers_mut()),
         }
-        // Over HTTP/2 the text of this host's answer would be sent, and clients take that for a protocol error.
-        if head.method == Method::HEAD {
-            *response.body_mut() = Content::default();
-        }
-        // Else an answer of an old program, cut off in the middle, would look complete.
-        *response.version_mut() = Version::HTTP_11;
-        // An answer has one such header at most, and none without TLS (RFC 6797, 7.1 and 7.2).
-        if let Some(hsts) = route.as_ref().and_then(|route| route.hsts).filter(|_| origin.is_secure) {
-            let policy = HeaderValue::try_from(hsts.header()).expect("digits and fixed words are valid in a header");
-            response.headers_mut().insert(header::STRICT_TRANSPORT_SECURITY, policy);
-        }
+        adapt_to_client(&mut response, &head.method, &origin, route.as_ref());
         response.headers_mut().insert(headers::REQUEST_ID, origin.id);
-        self.with_name(node, |node| {
+
+        self.with_node_name(node, |name| {
             if let Some(route) = &route {
                 let requests = &self.node.components().workload.routing.requests;
-                requests.count(&route.workload, node.unwrap_or_default(), status.as_u16(), began.elapsed());
+                requests.count(&route.workload, name.unwrap_or_default(), status.as_u16(), began.elapsed());
             }
             if let Some(entry) = &mut entry {
-                (entry.status, entry.node, entry.tries, entry.reason) =
-                    (Some(status), node.map(Into::into), tries, reason);
+                entry.status = Some(status);
+                entry.node = name.map(str::to_owned);
+                entry.tries = tries;
+                entry.reason = reason;
             }
         });
         let mut answer = response.map(|content| LoggedBody::new(content, entry, permit, is_call));
         if let Some(end) = stream_end {
             answer.body_mut().end_at(end);
         }
-        // Lets the other ready connections get this far, so that their answers are written in a row. Fewer writes then
-        // have to wake a reader on this host, which is the largest single cost of a small request.
+        // The task yields so that the other ready connections get this far, and their answers are written in a row.
+        // Fewer writes then have to wake a reader on this host, which is the largest single cost of a small request.
         tokio::task::yield_now().await;
         answer
     }
 
-    /// Lends the name of a node, so that counting a request copies none.
-    fn with_name(&self, node: Option<NodeId>, work: impl FnOnce(Option<&str>)) {
-        let (context, Some(node)) = (self.node.context(), node) else { return work(None) };
+    /// Notes in the log's entry, if there is one, which node has the request and how many tries have begun.
+    fn note_try(&self, entry: Option<&mut AccessEntry>, node: NodeId, tries: u32) {
+        let Some(entry) = entry else { return };
+        self.with_node_name(Some(node), |name| entry.node = name.map(str::to_owned));
+        entry.tries = tries;
+    }
+
+    /// Calls `work` with the name of a node. The name is only borrowed, so that counting a request allocates nothing.
+    fn with_node_name(&self, node: Option<NodeId>, work: impl FnOnce(Option<&str>)) {
+        let Some(node) = node else {
+            work(None);
+            return;
+        };
+        let context = self.node.context();
         if node == context.me {
-            return work(Some(context.name.as_str()));
+            work(Some(context.name.as_str()));
+            return;
         }
-        match context.snapshot().as_ref().and_then(|accepted| accepted.content.peers.get(&node)) {
+        let snapshot = context.snapshot();
+        let peer = snapshot.as_ref().and_then(|accepted| accepted.content.peers.get(&node));
+        match peer {
             Some(peer) => work(Some(peer.name.as_str())),
             None => work(Some(&node.to_string())),
         }
     }
 }
 
-/// Whether an answer is one for an `EventSource`, which drops an incomplete last event and connects again. An event stream
-/// that answers another method is one long result, and a part of it must not look like the whole.
-fn is_event_stream(method: &Method, response: &Response<Content>) -> bool {
-    let kind = || response.headers().get(header::CONTENT_TYPE)?.to_str().ok()?.split(';').next();
-    method == Method::GET
-        && !response.headers().contains_key(header::CONTENT_LENGTH)
-        && kind().is_some_and(|kind| kind.trim().eq_ignore_ascii_case("text/event-stream"))
+/// Takes hyper's handle for a switch of protocols from a request, if the client asks for a switch that is allowed.
+fn take_upgrade(head: &mut Parts) -> Option<OnUpgrade> {
+    let wants_upgrade = headers::wanted_upgrade(head).is_some();
+    if wants_upgrade { head.extensions.remove::<OnUpgrade>() } else { None }
 }
 
-/// Lets a client and a replica talk as they have agreed, once the client knows.
-fn join(client: Arc<Client>, upgrade: OnUpgrade, content: Content, is_websocket: bool) {
-    let Content::Switched(replica, first) = content else { return };
+/// Makes the changes that every answer needs, whether it comes from a replica or from this host.
+fn adapt_to_client(response: &mut Response<Content>, method: &Method, origin: &Origin, route: Option<&HttpRoute>) {
+    // An answer to HEAD has no body. Over HTTP/2 the text of this host's own answer would be sent nevertheless, and
+    // clients take that for a protocol error.
+    if method == Method::HEAD {
+        *response.body_mut() = Content::default();
+    }
+    // Every answer is marked as HTTP/1.1. In HTTP/1.0, an answer that is cut off in the middle would look complete.
+    *response.version_mut() = Version::HTTP_11;
+    // The route's HSTS header replaces that of the replica, and is sent only over TLS (RFC 6797, 7.1 and 7.2).
+    if origin.is_secure
+        && let Some(route) = route
+        && let Some(hsts) = route.hsts
+    {
+        let policy = HeaderValue::try_from(hsts.header()).expect("digits and fixed words are valid in a header");
+        response.headers_mut().insert(header::STRICT_TRANSPORT_SECURITY, policy);
+    }
+}
+
+/// Whether an answer is for an `EventSource`. Such an answer may be ended anywhere, because that client drops an
+/// incomplete last event and connects again.
+fn is_event_stream(method: &Method, response: &Response<Content>) -> bool {
+    // An event stream that answers another method is one long result, and a part of it must not look like the whole.
+    if method != Method::GET || response.headers().contains_key(header::CONTENT_LENGTH) {
+        return false;
+    }
+    media_type(response.headers()).is_some_and(|kind| kind.eq_ignore_ascii_case("text/event-stream"))
+}
+
+/// The value of `Content-Type` without its parameters.
+fn media_type(headers: &HeaderMap) -> Option<&str> {
+    let content_type = headers.get(header::CONTENT_TYPE)?.to_str().ok()?;
+    content_type.split(';').next().map(str::trim)
+}
+
+/// Takes the replica's connection out of an answer with status 101, and spawns a task that carries bytes between it and
+/// the client. The task begins once the client has been sent that answer.
+fn spawn_tunnel(client: Arc<Client>, upgrade: OnUpgrade, request: &Parts, response: &mut Response<Content>) {
+    let protocol = response.headers().get(header::UPGRADE).or_else(|| request.headers.get(header::UPGRADE));
+    let is_websocket = protocol.is_some_and(headers::is_websocket);
+    let Content::Switched(replica, first_bytes) = mem::take(response.body_mut()) else { return };
+    // The client's further bytes are of another protocol, so they must not be scanned for requests.
     lock(&client.heads).end();
     tokio::spawn(async move {
         if let Ok(upgraded) = upgrade.await {
             let (from_replica, to_replica) = split(replica);
-            let replica = tokio::io::join(Cursor::new(first).chain(from_replica), to_replica);
+            let from_replica = Cursor::new(first_bytes).chain(from_replica);
+            let replica = tokio::io::join(from_replica, to_replica);
             tunnel::carry(TokioIo::new(upgraded), replica, is_websocket, &client.member).await;
         }
     });
 }
 
+/// Whether the client may get this answer of a replica. A switch of protocols must be asked for and allowed: any other
+/// client would take the 101 for an interim answer, and wait in vain for the final one.
+fn may_pass_on(response: &Response<Content>, wants_upgrade: bool) -> bool {
+    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        return true;
+    }
+    wants_upgrade && headers::is_allowed_switch(response.headers())
+}
+
 impl Outcome {
-    fn forwarded(
-        Forwarded { answer, node, tries }: Forwarded,
-        wants_upgrade: bool,
-        page: impl FnOnce() -> Option<Bytes>,
-    ) -> Self {
+    /// The outcome of a request that was admitted. `error_page` looks up the operator's page for a server error.
+    fn forwarded(forwarded: Forwarded, wants_upgrade: bool, error_page: impl FnOnce() -> Option<Bytes>) -> Self {
+        let Forwarded { answer, node, tries } = forwarded;
         let (status, reason) = match answer {
-            Ok(response)
-                if response.status() != StatusCode::SWITCHING_PROTOCOLS
-                    || wants_upgrade && headers::is_allowed_switch(response.headers()) =>
-            {
+            Ok(response) if may_pass_on(&response, wants_upgrade) => {
                 return Self { response, node, tries, reason: None };
             }
-            // The client would wait for the real answer after a 101, and none comes.
             Ok(_) => {
                 (StatusCode::BAD_GATEWAY, "the replica switched to a protocol that it was not asked for".to_owned())
             }
             Err(failure) => failure,
         };
-        // A client's fault counts against no replica.
-        let node = node.filter(|_| status.is_server_error());
         let mut response = own_answer(status, None);
-        if let Some(page) = page().filter(|_| status.is_server_error()) {
+        if !status.is_server_error() {
+            // The fault is the client's, so it is not counted against the replica's node.
+            return Self { response, node: None, tries, reason: Some(reason) };
+        }
+        if let Some(page) = error_page() {
             *response.body_mut() = Content::Whole(page);
             response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
             response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -215,16 +278,21 @@ impl Outcome {
         Self { response, node, tries, reason: Some(reason) }
     }
 
-    fn replied(Reply { status, reason, location, content }: Reply) -> Self {
+    /// The outcome of a request that this host answers without a replica, such as a refusal or a redirect.
+    fn replied(reply: Reply) -> Self {
+        let Reply { status, reason, location, content } = reply;
         let mut response = own_answer(status, content);
-        response.headers_mut().extend(location.map(|location| (header::LOCATION, location)));
+        if let Some(location) = location {
+            response.headers_mut().insert(header::LOCATION, location);
+        }
         Self { response, node: None, tries: 0, reason: Some(reason.to_owned()) }
     }
 }
 
-/// An answer of this host itself, whose text is its status unless there is another.
+/// Builds an answer of this host itself. Without a `text`, the body names the status.
 fn own_answer(status: StatusCode, text: Option<Bytes>) -> Response<Content> {
-    let mut response = Response::new(Content::Whole(text.unwrap_or_else(|| format!("{status}\n").into())));
+    let text = text.unwrap_or_else(|| format!("{status}\n").into());
+    let mut response = Response::new(Content::Whole(text));
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
     if matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS) {

@@ -31,22 +31,23 @@ use super::{
 };
 use crate::{proxy::Proxy, tls::certificates::Certificates};
 
-/// The connections that a client may have for each request that it may have: browsers keep idle ones open.
+/// A client may have this many connections for each request that it may have, because browsers keep idle ones open.
 const CONNECTIONS_PER_REQUEST: usize = 2;
 
-/// Connections past a limit that are accepted to be told so, in total and of one client. Each takes a descriptor and
-/// perhaps a handshake, so further ones are closed at once.
+/// The most surplus connections, in total and of one client. A surplus connection exceeds a limit, and is accepted only
+/// so that its client can be told. Each takes a descriptor and perhaps a handshake, so further ones are closed at once.
 const SURPLUS_MAX: usize = 500;
-const SURPLUS_OF_ONE: usize = 100;
+const SURPLUS_PER_CLIENT_MAX: usize = 100;
 
-/// What clients may ask for in a TLS handshake. It fails if they name only others, and `curl --http1.0` names only the
-/// last.
+/// The protocols that a client may ask for in a TLS handshake. The handshake fails if the client names none of them,
+/// and `curl --http1.0` names only the last.
 const PROTOCOLS: [&str; 3] = ["h2", "http/1.1", "http/1.0"];
 
 /// The pause after a failed accept.
 const ERROR_PAUSE: Duration = Duration::from_secs(2);
 
-/// A port at which requests are accepted. Its socket and its counts of clients outlast the task that accepts.
+/// A port at which requests are accepted. Its socket and its counts of clients survive a restart of the task that
+/// accepts.
 pub(crate) struct HttpListener {
     pub(crate) port: Port,
     /// The peers whose connections begin with a PROXY header.
@@ -55,7 +56,9 @@ pub(crate) struct HttpListener {
     proxy: Arc<Proxy>,
     policy: Arc<ClientPolicy>,
     open: Arc<OpenConnections>,
+    /// Counts the connections that are within the limits.
     served: Arc<Limiter>,
+    /// Counts the connections that are only told that they exceed a limit.
     surplus: Arc<Limiter>,
     state: Mutex<State>,
 }
@@ -90,21 +93,27 @@ impl HttpListener {
             policy: Arc::clone(policy),
             open: Arc::clone(open),
             served: Limiter::new(limits.connections, limits.client_requests * CONNECTIONS_PER_REQUEST),
-            surplus: Limiter::new(SURPLUS_MAX, SURPLUS_OF_ONE),
+            surplus: Limiter::new(SURPLUS_MAX, SURPLUS_PER_CLIENT_MAX),
             state: Mutex::new(State::Unopened),
         })
     }
 
-    /// Opens the port if it is free and its certificate is usable, unless it is open already.
+    /// Returns the port's socket, and opens it first if necessary. That fails if the port is taken, or if its
+    /// certificate is unusable.
     pub(super) fn open(&self) -> Result<Arc<Socket>, String> {
-        let (Port { address, has_tls }, mut state) = (self.port, lock(&self.state));
+        let Port { address, has_tls } = self.port;
+        let mut state = lock(&self.state);
         match &*state {
             State::Unopened => {}
             State::Open(socket) => return Ok(Arc::clone(socket)),
             State::Closed => return Err("this node is stopping".to_owned()),
         }
-        let tls = has_tls.then(|| self.certificates.acceptor(&PROTOCOLS));
-        let tls = tls.transpose().map_err(|failure| failure.message)?;
+        let tls = if has_tls {
+            let acceptor = self.certificates.acceptor(&PROTOCOLS).map_err(|failure| failure.message)?;
+            Some(acceptor)
+        } else {
+            None
+        };
         let (listener, keeping) =
             kept::tcp(address).map_err(|error| format!("cannot accept HTTP requests on {address}: {error}"))?;
         let socket = Arc::new(Socket { listener, _keeping: keeping, tls });
@@ -117,13 +126,15 @@ impl HttpListener {
         *lock(&self.state) = State::Closed;
     }
 
-    /// Accepts clients for ever. Each has a task of its own, so it loses nothing if this one ends.
+    /// Accepts clients for ever. Each client gets a task of its own, so its connection goes on if this task ends.
     pub(super) async fn accept(self: Arc<Self>, socket: Arc<Socket>) -> Infallible {
         let Socket { listener, tls, .. } = &*socket;
         loop {
+            // The next connection joins a cohort, which is the group of connections that a drain ends together.
             let member = self.open.admit().await;
             let accepted = tokio::select! {
                 biased;
+                // That cohort has begun to drain, so the connection has to join the next one.
                 () = member.reaches(Stage::Draining) => continue,
                 accepted = listener.accept() => accepted,
             };
@@ -141,7 +152,8 @@ impl HttpListener {
         }
     }
 
-    /// The connection counts for its balancer until the header has named the visitor.
+    /// Reads the PROXY header of a balancer's connection, and then serves the visitor that it names. Until then the
+    /// connection counts as one of the balancer.
     fn spawn_behind_balancer(
         self: &Arc<Self>,
         mut tcp: TcpStream,
@@ -149,7 +161,7 @@ impl HttpListener {
         tls: Option<TlsAcceptor>,
         member: Member,
     ) {
-        let Some(place) = find_place(&self.served, &self.surplus, peer.ip(), true) else {
+        let Some(place) = self.find_place(peer.ip(), true) else {
             tracing::debug!(%peer, "too many HTTP clients: connection closed");
             return;
         };
@@ -166,8 +178,10 @@ impl HttpListener {
         });
     }
 
+    /// Serves a client in a task of its own. A surplus connection gets only as much time as a handshake may take.
     fn spawn_client(&self, tcp: TcpStream, peer: IpAddr, tls: Option<TlsAcceptor>, member: Member) {
-        let Some(place) = find_place(&self.served, &self.surplus, peer, self.policy.trusted.contains(peer)) else {
+        let is_proxy = self.policy.trusted.contains(peer);
+        let Some(place) = self.find_place(peer, is_proxy) else {
             tracing::debug!(%peer, "too many HTTP clients: connection closed");
             return;
         };
@@ -180,13 +194,15 @@ impl HttpListener {
             tokio::spawn(serving);
         }
     }
-}
 
-/// A place among the connections that are served, or else among the surplus ones.
-fn find_place(served: &Arc<Limiter>, surplus: &Arc<Limiter>, peer: IpAddr, is_proxy: bool) -> Option<Place> {
-    if let Some(permit) = served.acquire(peer, is_proxy) {
-        return Some(Place { _permit: permit, overload: None });
+    /// Counts a connection as served, or else as surplus. Returns `None` if there is no room for it in either.
+    fn find_place(&self, peer: IpAddr, is_proxy: bool) -> Option<Place> {
+        if let Some(permit) = self.served.acquire(peer, is_proxy) {
+            return Some(Place { _permit: permit, overload: None });
+        }
+        // A proxy has no limit of its own, so only the node's limit can have stopped it.
+        let overload = if is_proxy || self.served.is_full() { Overload::Node } else { Overload::Client };
+        let permit = self.surplus.acquire(peer, is_proxy)?;
+        Some(Place { _permit: permit, overload: Some(overload) })
     }
-    let overload = if is_proxy || served.is_full() { Overload::Node } else { Overload::Client };
-    Some(Place { _permit: surplus.acquire(peer, is_proxy)?, overload: Some(overload) })
 }

@@ -1,7 +1,7 @@
-//! One request to one replica over HTTP/1.1.
+//! Sends one request to one replica over HTTP/1.1, and reads the answer.
 //!
-//! The client's task reads and writes the replica's connection itself. So a request costs no task and no channel, and an
-//! idle connection holds no buffer.
+//! The client's task reads and writes the replica's connection itself. So a request costs no task and no channel, and
+//! an idle connection holds no buffer.
 
 mod decode;
 mod encode;
@@ -37,7 +37,7 @@ use crate::{
 };
 
 thread_local! {
-    /// Every read of a thread goes through this, and only what has come is copied out.
+    /// The buffer into which a thread reads from all its connections. Only the bytes that have arrived are copied out.
     static SCRATCH: RefCell<Box<[u8]>> = RefCell::new(vec![0; BUFFER_BYTES_MAX].into());
 }
 
@@ -46,36 +46,42 @@ pub(crate) type Pool = Arc<ReplicaPool<ReplicaStream>>;
 /// A connection while it carries a request and its answer.
 struct Exchange {
     stream: ReplicaStream,
+    /// Bytes of the request that the connection has not taken yet.
     unwritten: Bytes,
-    /// What is still to come of the request's body.
+    /// The part of the request's body that follows `unwritten`.
     upload: Option<Box<Upload>>,
+    /// Whether the request's body is sent in chunks.
     is_chunked: bool,
+    /// Bytes of the answer that have arrived, and are not decoded yet.
     unread: Bytes,
+    /// Whether the connection may carry another request after this one.
     is_reusable: bool,
 }
 
-/// The body of an answer that has not come with its head.
+/// The body of an answer that is still arriving when its head is passed on.
 struct Arriving {
     /// `None` once the body has ended.
     exchange: Option<Exchange>,
     framing: Framing,
     pool: Option<Pool>,
+    /// How fast the client reads, which decides how much is read ahead for it.
     streak: Streak,
 }
 
-/// Sends a request and waits for the head of its answer. The connection goes to `pool` once both are complete.
+/// Sends a request and waits for the head of its answer. The connection goes to `pool` once the request and the
+/// answer are both complete.
 pub(crate) async fn exchange(
     mut stream: ReplicaStream,
     head: &Parts,
-    mut upload: Upload,
+    upload: Upload,
     mut interims: InterimCount<'_>,
     pool: Option<&Pool>,
 ) -> Answered {
     let encode::Beginning { bytes, is_chunked, is_last } = encode::beginning(head, &upload, pool.is_some());
     let has_body = !upload.is_end_stream();
     stream.expect(upload.size_hint().lower());
-    // The other ready requests get this far too, and are written in a row. Their replica then sleeps less between them,
-    // and waking it is a large part of the cost of a small request.
+    // The task yields so that the other ready requests get this far, and all are written in a row. Their replica then
+    // sleeps less between them, and waking it is a large part of the cost of a small request.
     tokio::task::yield_now().await;
     let unwritten = match poll_fn(|waker| Pin::new(&mut stream).poll_write(waker, &bytes)).await {
         Ok(written) if written == bytes.len() => Bytes::new(),
@@ -83,106 +89,159 @@ pub(crate) async fn exchange(
         Err(error) => return Err(Unanswered::Unsent(Box::new(upload), error.to_string())),
     };
     drop(bytes);
-    upload.data.clear();
-    let upload = (!upload.is_held()).then(|| Box::new(upload));
+    let upload = rest_after_beginning(upload);
     let mut exchange = Exchange { stream, unwritten, upload, is_chunked, unread: Bytes::new(), is_reusable: !is_last };
     let Head { mut response, written, framing, keeps_open } =
         poll_fn(|waker| exchange.poll_head(waker, &head.method, &mut interims)).await?;
+    // A client of HTTP/1 gets the names of the headers in the case in which the replica has written them.
     if head.version != Version::HTTP_2
         && let Some(spelling) = Spelling::of_head(&mut &written[..])
     {
         response.extensions_mut().extend(spelling.for_hyper());
     }
     let status = response.status();
-    // A program may leave the body of a refused request unread, and would then take it for the next request.
-    exchange.is_reusable &= keeps_open && (!has_body || status.is_success());
-    let content = match framing {
-        _ if status == StatusCode::SWITCHING_PROTOCOLS => Content::Switched(Box::new(exchange.stream), exchange.unread),
-        Framing::Length(length) if length <= exchange.unread.len() as u64 => {
-            let whole = exchange.unread.split_to(length as usize);
-            exchange.finish(pool);
-            Content::Whole(whole)
-        }
-        _ => {
-            if let Framing::Length(length) = framing {
-                exchange.stream.expect(length);
-            }
-            let body = Arriving { exchange: Some(exchange), framing, pool: pool.cloned(), streak: Streak::default() };
-            Content::Arriving(Box::pin(body))
-        }
-    };
+    // A program that refuses a request may leave its body unread, and would then take that body for the next request.
+    let may_have_left_body = has_body && !status.is_success();
+    if !keeps_open || may_have_left_body {
+        exchange.is_reusable = false;
+    }
+    let content = exchange.into_content(status, framing, pool);
     Ok(response.map(|()| content))
 }
 
+/// The part of a body that is still to come. The data that has arrived is dropped, because [`encode::beginning`] has
+/// put it behind the request's head.
+fn rest_after_beginning(mut upload: Upload) -> Option<Box<Upload>> {
+    upload.data.clear();
+    if upload.is_held() { None } else { Some(Box::new(upload)) }
+}
+
+/// The bytes that carry a frame of a request's body. `is_last` says whether the body ends with this frame.
+fn encode_frame(frame: Option<Frame<Bytes>>, is_chunked: bool, is_last: bool) -> Bytes {
+    if !is_chunked {
+        let Some(frame) = frame else { return Bytes::new() };
+        return frame.into_data().unwrap_or_default();
+    }
+    let mut bytes = Vec::new();
+    if let Some(data) = frame.as_ref().and_then(Frame::data_ref) {
+        encode::chunk(&mut bytes, data);
+    }
+    if is_last {
+        let trailers = frame.as_ref().and_then(Frame::trailers_ref);
+        encode::last_chunk(&mut bytes, trailers);
+    }
+    bytes.into()
+}
+
+/// Whether another head follows one with this status. After a switch of protocols none does.
+fn is_interim(status: StatusCode) -> bool {
+    status.is_informational() && status != StatusCode::SWITCHING_PROTOCOLS
+}
+
+/// The failure of a request that the replica may have carried out.
+fn failed_after_sending(reason: &str) -> Unanswered {
+    Unanswered::Sent(reason.to_owned())
+}
+
 impl Exchange {
+    /// Goes on sending the request, and reads up to the head of the final answer. Interim answers go to `interims`.
     fn poll_head(
         &mut self,
         waker: &mut Context<'_>,
         method: &Method,
         interims: &mut InterimCount<'_>,
     ) -> Poll<Result<Head, Unanswered>> {
-        let sent = |reason: &str| Unanswered::Sent(reason.to_owned());
         self.send(waker).map_err(Unanswered::Incomplete)?;
         loop {
-            let head =
-                if self.unread.is_empty() { None } else { decode::head(&mut self.unread, method).map_err(sent)? };
-            match head {
-                Some(head) if !matches!(head.response.status().as_u16(), 100 | 102..200) => {
+            let head = ready!(self.poll_next_head(waker, method))?;
+            if !is_interim(head.response.status()) {
+                return Poll::Ready(Ok(head));
+            }
+            let Head { mut response, written, .. } = head;
+            if let Some(spelling) = Spelling::of_head(&mut &written[..]) {
+                response.extensions_mut().insert(spelling);
+            }
+            interims.add(response).map_err(failed_after_sending)?;
+        }
+    }
+
+    /// Reads until one whole head has arrived, of an interim answer or of the final one.
+    fn poll_next_head(&mut self, waker: &mut Context<'_>, method: &Method) -> Poll<Result<Head, Unanswered>> {
+        loop {
+            if !self.unread.is_empty() {
+                let decoded = decode::head(&mut self.unread, method).map_err(failed_after_sending)?;
+                if let Some(head) = decoded {
                     return Poll::Ready(Ok(head));
                 }
-                Some(Head { mut response, written, .. }) => {
-                    if let Some(spelling) = Spelling::of_head(&mut &written[..]) {
-                        response.extensions_mut().insert(spelling);
-                    }
-                    interims.add(response).map_err(sent)?;
+            }
+            match ready!(self.poll_fill(waker, &Streak::default())) {
+                Ok(true) => {}
+                Ok(false) => {
+                    return Poll::Ready(Err(failed_after_sending("the connection was closed before the answer")));
                 }
-                None => match ready!(self.poll_fill(waker, &Streak::default())) {
-                    Ok(true) => {}
-                    Ok(false) => return Poll::Ready(Err(sent("the connection was closed before the answer"))),
-                    Err(_) if self.stream.was_refused() => return Poll::Ready(Err(Unanswered::Refused)),
-                    Err(error) => return Poll::Ready(Err(Unanswered::Sent(error.to_string()))),
-                },
+                Err(_) if self.stream.was_refused() => return Poll::Ready(Err(Unanswered::Refused)),
+                Err(error) => return Poll::Ready(Err(Unanswered::Sent(error.to_string()))),
             }
         }
     }
 
-    /// Sends as much of the request as has come and as the replica takes. The answer is read meanwhile.
+    /// Turns the connection into the body of the answer whose head was just read.
+    fn into_content(mut self, status: StatusCode, framing: Framing, pool: Option<&Pool>) -> Content {
+        if status == StatusCode::SWITCHING_PROTOCOLS {
+            return Content::Switched(Box::new(self.stream), self.unread);
+        }
+        if let Framing::Length(length) = framing {
+            let has_arrived = length <= self.unread.len() as u64;
+            if has_arrived {
+                let whole = self.unread.split_to(length as usize);
+                self.finish(pool);
+                return Content::Whole(whole);
+            }
+            self.stream.expect(length);
+        }
+        let body = Arriving { exchange: Some(self), framing, pool: pool.cloned(), streak: Streak::default() };
+        Content::Arriving(Box::pin(body))
+    }
+
+    /// Sends the request until the client has no more of it, or the replica takes no more. This never waits, so that
+    /// the answer can be read meanwhile.
     fn send(&mut self, waker: &mut Context<'_>) -> Result<(), BodyError> {
         loop {
             while !self.unwritten.is_empty() {
                 match Pin::new(&mut self.stream).poll_write(waker, &self.unwritten) {
                     Poll::Pending => return Ok(()),
                     Poll::Ready(Ok(written)) if written > 0 => self.unwritten.advance(written),
-                    // A replica may answer early and close. If it has not answered, the next read says so.
-                    Poll::Ready(_) => (self.unwritten, self.upload, self.is_reusable) = (Bytes::new(), None, false),
+                    // A failed write is no error, because a replica may answer early and close. If the replica has not
+                    // answered, the next read fails.
+                    Poll::Ready(_) => self.abandon_sending(),
                 }
             }
             let Some(upload) = &mut self.upload else { return Ok(()) };
             let Poll::Ready(frame) = Pin::new(&mut **upload).poll_frame(waker) else { return Ok(()) };
-            let (frame, has_ended) = (frame.transpose()?, upload.is_end_stream());
-            self.unwritten = if self.is_chunked {
-                let mut bytes = Vec::new();
-                encode::chunk(&mut bytes, frame.as_ref().and_then(Frame::data_ref).map_or(&[][..], |data| &data[..]));
-                if has_ended {
-                    encode::last_chunk(&mut bytes, frame.as_ref().and_then(Frame::trailers_ref));
-                }
-                bytes.into()
-            } else {
-                frame.and_then(|frame| frame.into_data().ok()).unwrap_or_default()
-            };
+            let frame = frame.transpose()?;
+            let has_ended = upload.is_end_stream();
+            self.unwritten = encode_frame(frame, self.is_chunked, has_ended);
             if has_ended {
                 self.upload = None;
             }
         }
     }
 
-    /// Reads more of the answer. Returns false at the end of the connection.
+    /// Drops the rest of the request, after which the connection cannot carry another.
+    fn abandon_sending(&mut self) {
+        self.unwritten = Bytes::new();
+        self.upload = None;
+        self.is_reusable = false;
+    }
+
+    /// Appends more of the answer to `unread`. Returns false at the end of the connection.
     fn poll_fill(&mut self, waker: &mut Context<'_>, streak: &Streak) -> Poll<Result<bool, ContentError>> {
         let Self { stream, unread, .. } = self;
         if unread.len() >= BUFFER_BYTES_MAX {
             return Poll::Ready(Err("the headers of its answer are larger than 64 KiB".into()));
         }
         let mut room = BUFFER_BYTES_MAX - unread.len();
+        // While many answers wait for their clients, only a fast client gets large reads.
         if read_ahead::is_crowded() && !streak.is_fast() {
             room = room.min(SMALL_READ_BYTES);
         }
@@ -194,14 +253,16 @@ impl Exchange {
         })
     }
 
-    /// The answer is complete. If the request is not, the connection is reset, so the program sees that it was cut.
+    /// Puts the connection into the pool or closes it, once the answer is complete.
     fn finish(self, pool: Option<&Pool>) {
         if self.upload.is_some() || !self.unwritten.is_empty() {
+            // Dropping the stream resets the connection, so the program sees that the request was cut off.
             return;
         }
-        match pool.filter(|_| self.is_reusable && self.unread.is_empty()) {
-            Some(pool) => pool.put(self.stream),
-            None => self.stream.close(),
+        let may_reuse = self.is_reusable && self.unread.is_empty();
+        match pool {
+            Some(pool) if may_reuse => pool.put(self.stream),
+            _ => self.stream.close(),
         }
     }
 }
@@ -223,14 +284,19 @@ impl Body for Arriving {
             if frame.is_some() || *framing == ENDED {
                 break frame;
             }
-            match (ready!(exchange.poll_fill(waker, streak))?, *framing) {
-                (true, _) => {}
-                (false, Framing::UntilClose) => *framing = ENDED,
-                (false, _) => return Poll::Ready(Some(Err("the connection was closed".into()))),
+            let is_open = ready!(exchange.poll_fill(waker, streak))?;
+            if !is_open {
+                if *framing != Framing::UntilClose {
+                    return Poll::Ready(Some(Err("the connection was closed".into())));
+                }
+                *framing = ENDED;
             }
         };
-        streak.note_given(frame.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len));
-        if let Some(exchange) = slot.take_if(|_| *framing == ENDED) {
+        let data = frame.as_ref().and_then(Frame::data_ref);
+        streak.note_given(data.map_or(0, Bytes::len));
+        if *framing == ENDED
+            && let Some(exchange) = slot.take()
+        {
             exchange.finish(pool.as_ref());
         }
         Poll::Ready(frame.map(Ok))
