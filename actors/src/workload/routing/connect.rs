@@ -1,4 +1,9 @@
-//! How a connection reaches a replica: the only one on whichever node holds the lease, or the first of several that accepts.
+//! Chooses a replica for a connection, and connects to it.
+//!
+//! A workload with a lease has one replica, on the node that holds the lease. The replicas of any other workload are
+//! tried in order until one accepts.
+//!
+//! `own` is always this node's link with itself, which stands for the workload here.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -22,34 +27,46 @@ use crate::{
     routed_link::{LinkRouter as _, LinkStream, OwnLink, RoutedFlow},
 };
 
-/// How long a node may take to connect. Relays notice later than this that it is lost (AV-43).
+/// How long the connection to a replica's node may take. The relays need longer to notice that a node is lost (AV-43).
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The pause before that is tried again. A program that has failed is back about as soon.
+/// The pause before the replicas are tried again. A program that has failed takes about this long to restart.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// A connection that has ended earlier, and without any answer to what was sent, counts as refused.
-const SILENT_END: Duration = Duration::from_secs(1);
+/// A connection counts as refused if it ends within this time, and the replica has not answered what it was sent.
+const REFUSED_WITHIN: Duration = Duration::from_secs(1);
 
 /// A connection that a replica has accepted.
 pub(super) enum Reached {
+    /// The replica runs on this node.
     Here(TcpStream),
+    /// The replica runs on another node.
     There(Box<dyn LinkStream>),
 }
 
-/// The nodes whose replicas have had a request before.
+/// How a request's earlier tries, or its session, change the choice of a replica.
 #[derive(Clone, Copy, Debug)]
 pub enum Tried<'a> {
-    /// These replicas get it again only if no other accepts it.
+    /// The replicas on these nodes have had the request. They get it again only if no other accepts it.
     Last(&'a BTreeSet<NodeId>),
-    /// These replicas do not get it again.
+    /// The replicas on these nodes have had the request, and do not get it again.
     Excluded(&'a BTreeSet<NodeId>),
     /// The replicas are tried in this order, as far as they can be reached.
     #[doc(hidden)]
     Ranked(&'a [NodeId]),
 }
 
-/// Carries an application's connection to a replica.
+impl Tried<'_> {
+    fn puts_last(self, node: NodeId) -> bool {
+        matches!(self, Self::Last(nodes) if nodes.contains(&node))
+    }
+
+    fn excludes(self, node: NodeId) -> bool {
+        matches!(self, Self::Excluded(nodes) if nodes.contains(&node))
+    }
+}
+
+/// Carries an application's connection to a replica, until the connection ends.
 pub(super) async fn carry(
     routing: &Routing,
     flow: &dyn RoutedFlow,
@@ -58,13 +75,14 @@ pub(super) async fn carry(
     counters: Arc<FlowCounters>,
 ) -> Result<FlowEnd, String> {
     let nobody = BTreeSet::new();
-    // A client that closes or resets meanwhile may have sent bytes before, so its connection waits too.
+    // The wait goes on even if the client closes or resets, because it may have sent bytes before that.
     let reached = loop {
         tokio::select! {
             biased;
             reached = reach(routing, flow, &own, Tried::Last(&nobody)) => break reached,
             () = flow.worker_leaves() => {}
         }
+        // A handover leaves the connection to the next worker. It comes back if this worker stays after all.
         let Some(returned) = flow.set_aside(tcp).await else { return Ok(FlowEnd::Finished) };
         tcp = returned;
     };
@@ -78,8 +96,9 @@ pub(super) async fn carry(
         Reached::There(stream) => {
             let began = routing.node.now();
             let end = stream.pump(tcp, Arc::clone(&counters)).await;
-            let (now, has_asked) = (routing.node.now(), counters.sent_bytes() > 0);
-            if has_asked && counters.received_bytes() == 0 && now.duration_since(began) < SILENT_END {
+            let now = routing.node.now();
+            let is_unanswered = counters.sent_bytes() > 0 && counters.received_bytes() == 0;
+            if is_unanswered && now.duration_since(began) < REFUSED_WITHIN {
                 routing.loads.refused(own.id, node, now);
             } else {
                 routing.loads.served(own.id, node);
@@ -89,16 +108,18 @@ pub(super) async fn carry(
     }
 }
 
-/// Connects to a replica, wherever one runs by then. Meanwhile a workload with one may get several, and the other way round.
+/// Tries to connect to a replica until one accepts. Returns `None` when the limit for that wait is reached.
 pub(super) async fn reach(
     routing: &Routing,
     flow: &dyn RoutedFlow,
     own: &OwnLink,
     tried: Tried<'_>,
 ) -> Option<(NodeId, Reached)> {
-    let (waiting, clock) = (routing.places.wait(own.id), &*routing.node.clock);
+    let waiting = routing.places.wait(own.id);
+    let clock = &*routing.node.clock;
     let tries = async {
         loop {
+            // Each try looks at the workload again, because it may gain or lose its lease during the wait.
             let reached = match routing.replicas(&own.name) {
                 Some(replicas) => reach_any(routing, flow, own, &replicas, tried).await,
                 None => reach_holder(routing, flow, own, &waiting).await,
@@ -117,7 +138,7 @@ pub(super) async fn reach(
     }
 }
 
-/// Connects to the only replica, if it is known soon where that runs, and it accepts.
+/// Tries once to connect to the replica on the node that holds the lease. It first waits a while to learn that node.
 async fn reach_holder(
     routing: &Routing,
     flow: &dyn RoutedFlow,
@@ -132,12 +153,13 @@ async fn reach_holder(
     tokio::select! {
         biased;
         reached = connect(routing, flow, own, node) => Some((node, reached?)),
+        // The lease has moved to another node.
         _ = waiting.node(Some(node)) => None,
         () = sleep(&*routing.node.clock, NODE_TIMEOUT) => None,
     }
 }
 
-/// Connects to the first of several replicas that accepts.
+/// Tries each of several replicas once, and returns the first that accepts.
 async fn reach_any(
     routing: &Routing,
     flow: &dyn RoutedFlow,
@@ -145,26 +167,7 @@ async fn reach_any(
     replicas: &TargetsView,
     tried: Tried<'_>,
 ) -> Option<(NodeId, Reached)> {
-    let (me, loads) = (routing.node.me, routing.loads.get(own.id));
-    let has_trial = routing.node.snapshot().is_some_and(|it| it.content.workloads.trials.contains_key(&own.name));
-    let replica = |node: &NodeId| Replica {
-        node: *node,
-        is_reachable: if *node == me { routing.may_serve(&own.name) } else { routing.links.reaches(*node) },
-        load: loads.get(node).copied().unwrap_or_default(),
-        was_tried: replicas.failed == Some(*node) || matches!(tried, Tried::Last(before) if before.contains(node)),
-        chance: routing.node.entropy.next_u64(),
-        has_trial,
-    };
-    let is_allowed = |node: &&NodeId| !matches!(tried, Tried::Excluded(before) if before.contains(node));
-    let mut all: Vec<Replica> = replicas.nodes.iter().filter(is_allowed).map(replica).collect();
-    let order = if let Tried::Ranked(ranked) = tried {
-        let place = |it: &Replica| ranked.iter().take_while(|node| **node != it.node).count();
-        all.stable_sort_by_key(|it| (it.was_tried, !it.is_reachable, place(it)));
-        all.iter().map(|it| it.node).collect()
-    } else {
-        choice::order(me, routing.node.now(), all)
-    };
-    for node in order {
+    for node in order_replicas(routing, own, replicas, tried) {
         let reached = tokio::select! {
             biased;
             reached = connect(routing, flow, own, node) => reached,
@@ -181,66 +184,119 @@ async fn reach_any(
     None
 }
 
-/// The node that [`reach`] would try first, if it is reachable. With this node comes the replica that serves here.
+/// The nodes of the replicas, in the order in which they are tried.
+fn order_replicas(routing: &Routing, own: &OwnLink, replicas: &TargetsView, tried: Tried<'_>) -> Vec<NodeId> {
+    let me = routing.node.me;
+    let loads = routing.loads.get(own.id);
+    let has_trial =
+        routing.node.snapshot().is_some_and(|accepted| accepted.content.workloads.trials.contains_key(&own.name));
+    let mut allowed: Vec<Replica> = Vec::new();
+    for &node in &replicas.nodes {
+        if tried.excludes(node) {
+            continue;
+        }
+        allowed.push(Replica {
+            node,
+            is_reachable: if node == me { routing.may_serve(&own.name) } else { routing.links.reaches(node) },
+            load: loads.get(&node).copied().unwrap_or_default(),
+            was_tried: replicas.failed == Some(node) || tried.puts_last(node),
+            chance: routing.node.entropy.next_u64(),
+            has_trial,
+        });
+    }
+    match tried {
+        Tried::Ranked(ranked) => order_by_ranking(allowed, ranked),
+        Tried::Last(_) | Tried::Excluded(_) => choice::order(me, routing.node.now(), allowed),
+    }
+}
+
+/// Orders the replicas as `ranked` does, except that those which have failed or are unreachable come last.
+fn order_by_ranking(mut replicas: Vec<Replica>, ranked: &[NodeId]) -> Vec<NodeId> {
+    replicas.stable_sort_by_key(|replica| {
+        let position = ranked.iter().position(|node| *node == replica.node).unwrap_or(ranked.len());
+        (replica.was_tried, !replica.is_reachable, position)
+    });
+    replicas.into_iter().map(|replica| replica.node).collect()
+}
+
+/// The reachable node that [`reach`] would try first. If that is this node, the result also has the epoch of the
+/// replica that serves here.
 pub(super) fn first_choice(
     routing: &Routing,
     own: LinkId,
     workload: &Name,
     now: MonotonicTime,
 ) -> Option<(NodeId, Option<Epoch>)> {
-    let (me, accepted) = (routing.node.me, routing.node.snapshot()?);
+    let me = routing.node.me;
+    let accepted = routing.node.snapshot()?;
     if !own.leads_to_replica() {
+        // A link that an operator has added has one fixed target.
         let target = accepted.content.links.get(&own)?.target;
-        return (target == me || routing.links.reaches(target)).then_some((target, None));
+        let is_reachable = target == me || routing.links.reaches(target);
+        return if is_reachable { Some((target, None)) } else { None };
     }
-    let reachable = |node| {
-        if node == me {
-            routing.serving(workload).map(|epoch| (node, Some(epoch)))
-        } else {
-            routing.links.reaches(node).then_some((node, None))
-        }
-    };
     let Some(replicas) = accepted.content.workloads.targets.get(workload) else {
-        return reachable(routing.places.get(own).node?);
+        let holder = routing.places.get(own).node?;
+        return choose_if_reachable(routing, workload, holder);
     };
-    // This runs for each request. So only the best replica is tested for reachability, and one number breaks all ties.
-    let (random, mut unreachable) = (routing.node.entropy.next_u64(), Vec::new());
+    // This runs for each request, so it does less than `order_replicas`: it tests only the best replica for
+    // reachability, and it draws one random number to break all ties.
+    let random = routing.node.entropy.next_u64();
     let has_trial = accepted.content.workloads.trials.contains_key(workload);
     let stand_ins = routing.places.stand_ins(workload);
+    let mut unreachable: Vec<NodeId> = Vec::new();
     loop {
         let best = routing.loads.with(own, |loads| {
-            let replica = |node: &NodeId| Replica {
-                node: *node,
+            let nodes = replicas.nodes.iter().chain(&stand_ins).copied();
+            let untested = nodes.filter(|node| !unreachable.contains(node));
+            let candidates = untested.map(|node| Replica {
+                node,
                 is_reachable: true,
-                load: loads.get(node).copied().unwrap_or_default(),
-                was_tried: replicas.failed == Some(*node),
+                load: loads.get(&node).copied().unwrap_or_default(),
+                was_tried: replicas.failed == Some(node),
                 chance: (random ^ node.0).wrapping_mul(random | 1),
                 has_trial,
-            };
-            let left = replicas.nodes.iter().chain(&stand_ins).filter(|node| !unreachable.contains(*node));
-            left.map(replica).min_by_key(|replica| replica.rank(me, now))
-        });
-        let node = best?.node;
-        match reachable(node) {
-            None => unreachable.push(node),
-            chosen => return chosen,
+            });
+            candidates.min_by_key(|replica| replica.rank(me, now))
+        })?;
+        if let Some(chosen) = choose_if_reachable(routing, workload, best.node) {
+            return Some(chosen);
         }
+        unreachable.push(best.node);
     }
 }
 
-/// Tries once to connect to the target of a link that people have added.
+/// Returns `node` as the choice if it is reachable. This node is reachable if its replica serves, and another node is
+/// reachable if there is a circuit to it.
+fn choose_if_reachable(routing: &Routing, workload: &Name, node: NodeId) -> Option<(NodeId, Option<Epoch>)> {
+    if node == routing.node.me {
+        let epoch = routing.serving(workload)?;
+        return Some((node, Some(epoch)));
+    }
+    if routing.links.reaches(node) { Some((node, None)) } else { None }
+}
+
+/// Tries once to connect to the target of a link that an operator has added.
 pub(super) async fn reach_target(routing: &Routing, flow: &dyn RoutedFlow, link: LinkId) -> Option<(NodeId, Reached)> {
     let node = routing.node.snapshot()?.content.links.get(&link)?.target;
     if node == routing.node.me {
-        return Some((node, Reached::Here(routing.links.connect_to_target(link).await?)));
+        let tcp = routing.links.connect_to_target(link).await?;
+        return Some((node, Reached::Here(tcp)));
     }
-    Some((node, Reached::There(flow.open(link, true).await?)))
+    let stream = flow.open(link, true).await?;
+    Some((node, Reached::There(stream)))
 }
 
-/// Connects to the replica on a node. Returns nothing if none serves there, or it does not accept the connection.
+/// Connects to the replica on a node. Returns `None` if no replica serves there, or if it does not accept the
+/// connection.
 async fn connect(routing: &Routing, flow: &dyn RoutedFlow, own: &OwnLink, node: NodeId) -> Option<Reached> {
     if node == routing.node.me {
-        return routing.connect_here(&own.name, own.target_address.as_ref()?)?.await.ok().map(Reached::Here);
+        let address = own.target_address.as_ref()?;
+        let connecting = routing.connect_here(&own.name, address)?;
+        let tcp = connecting.await.ok()?;
+        return Some(Reached::Here(tcp));
     }
-    flow.open(routing.links.link_to(&own.name, node)?, own.for_requests).await.map(Reached::There)
+    let link = routing.links.link_to(&own.name, node)?;
+    let stream = flow.open(link, own.for_requests).await?;
+    Some(Reached::There(stream))
 }

@@ -1,12 +1,14 @@
 //! Sends a request to one replica after the other, until one answers it or another try may do harm (AV-42, AV-45).
 //!
-//! The caller writes and reads the bytes of each try, so the ingress and the simulation run this same loop. Most requests
-//! take an idle connection. All else is in boxed futures, because each client's connection holds room for the future of a
-//! request.
+//! The caller writes and reads the bytes of each try, so the ingress and the simulation run this same loop.
+//!
+//! Each client's connection holds room for the future of a request, so that future must stay small. Most requests take
+//! an idle connection, and the future that opens a new one is boxed.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
 use postroad_cluster::{
@@ -16,7 +18,6 @@ use postroad_cluster::{
         request::{Miss, RequestAttempts, RequestFailure},
     },
 };
-use postroad_core::collect::Collect as _;
 use postroad_runtime::locks::lock;
 
 pub use super::http_route::HttpRoute;
@@ -30,10 +31,10 @@ use crate::ports::sleep;
 /// Passes requests to replicas. `H` is a connection that speaks HTTP/2.
 pub struct Forwarder<H> {
     routing: Arc<Routing>,
-    /// `None` if connections are not reused.
+    /// The idle connections of each protocol. Both pools are `None` if connections are not reused.
     pub http1: Option<Arc<ReplicaPool<ReplicaStream>>>,
     pub http2: Option<Arc<ReplicaPool<H>>>,
-    /// Of the services that have a page.
+    /// The recent outages of the workloads and links that have an error page.
     outages: Mutex<Outages>,
     repeats_writes: bool,
 }
@@ -44,11 +45,11 @@ pub struct Request<'a> {
     pub route: &'a HttpRoute,
     pub method: &'a str,
     pub is_http2: bool,
-    /// Its client, if it belongs to a session that lives in one replica.
+    /// What identifies the client, if the request belongs to a session that lives in one replica.
     pub session: Option<&'a [u8]>,
-    /// Whether it waits for news. Its silence is then no sign of a replica that hangs.
+    /// Whether the request is a long poll. A late answer is then no sign that the replica hangs.
     pub is_long_poll: bool,
-    /// Whether the operator has a page for it while nothing serves.
+    /// Whether the operator has an error page, which the client gets while nothing serves the route.
     pub has_page: bool,
 }
 
@@ -57,26 +58,28 @@ pub trait Body {
     /// Whether the whole body is in memory, so that it can be sent more than once.
     fn is_held(&self) -> bool;
 
-    /// The body for one try: a copy of one that is held, and else the body itself.
+    /// The body for one try. A body that is held is copied, and any other is moved out of `self`.
     #[must_use]
     fn for_try(&mut self) -> Self;
 }
 
+/// The connection for one try.
 pub enum Connection<H> {
     /// A new connection, or an idle one with HTTP/1.1.
     Stream(ReplicaStream),
+    /// An idle connection with HTTP/2.
     Http2(H),
 }
 
-/// Why a replica has not answered a request with the body `B`.
+/// Why a replica has not answered a request. `B` is the request's body, and `E` an error in reading it from the client.
 pub enum Unanswered<B, E> {
-    /// Its node has refused the request before the first byte, because the replica may not get it.
+    /// The replica's node has refused the request before the first byte, because the replica may not get it.
     Refused,
     /// No byte of the request was sent. Its body is returned for the next try.
     Unsent(Box<B>, String),
     /// The replica may have carried the request out.
     Sent(String),
-    /// The replica still has the request, and its time is over.
+    /// The replica still has the request, and has not answered in time.
     Late,
     /// The client has not sent the whole request.
     Incomplete(E),
@@ -89,7 +92,9 @@ pub enum Failure<E> {
     Unreached(String),
     /// The last replica has failed the request, and no other may get it.
     Failed(String),
+    /// The last replica has not answered in time.
     Late,
+    /// The client has not sent the whole request.
     Incomplete(E),
 }
 
@@ -114,11 +119,10 @@ impl<H: Reusable> Forwarder<H> {
     /// With `repeats_writes`, the operator has declared that PUT and DELETE may arrive twice.
     #[must_use]
     pub fn new(routing: &Arc<Routing>, reuses_connections: bool, repeats_writes: bool) -> Self {
-        let of_pool = || reuses_connections.then(|| Arc::clone(routing));
         Self {
             routing: Arc::clone(routing),
-            http1: of_pool().map(ReplicaPool::new),
-            http2: of_pool().map(ReplicaPool::new),
+            http1: if reuses_connections { Some(ReplicaPool::new(Arc::clone(routing))) } else { None },
+            http2: if reuses_connections { Some(ReplicaPool::new(Arc::clone(routing))) } else { None },
             outages: Mutex::default(),
             repeats_writes,
         }
@@ -126,38 +130,46 @@ impl<H: Reusable> Forwarder<H> {
 
     /// Closes the connections that wait for a request.
     pub fn close_idle(&self) {
-        if let (Some(http1), Some(http2)) = (&self.http1, &self.http2) {
-            http1.clear();
-            http2.clear();
+        if let Some(pool) = &self.http1 {
+            pool.clear();
+        }
+        if let Some(pool) = &self.http2 {
+            pool.clear();
         }
     }
 
-    /// Leaves a request to the link from which its address moves, unless the workload has been online (AV-14). While
-    /// the link's service is down too, the request waits for either, and in the end for the workload alone.
+    /// Decides who gets a request while its address moves from a link to a workload (AV-14). If the link does, `route`
+    /// is replaced by the link's route.
+    ///
+    /// The link gets the request until the workload has been online. While the link's service is down too, the request
+    /// waits for whichever comes up first. When its wait for the link is over, it goes to the workload.
     pub async fn settle_move(&self, route: &mut HttpRoute) {
-        let Some((link, address)) = route.predecessor.take().map(|both| *both) else { return };
+        let Some((link, address)) = route.predecessor.take().map(|boxed| *boxed) else { return };
         if self.routing.has_moved(&address).await {
             return;
         }
-        let (pool, nobody) = (self.http1.as_ref(), BTreeSet::new());
-        let stream = match pool.and_then(|pool| pool.take(link.own, &link.workload)) {
-            None => tokio::select! {
+        let mut stream = self.http1.as_ref().and_then(|pool| pool.take(link.own, &link.workload));
+        if stream.is_none() {
+            let nobody = BTreeSet::new();
+            stream = tokio::select! {
                 biased;
-                stream = self.routing.connect_for_requests(link.own, Tried::Last(&nobody)) => stream.ok(),
+                connected = self.routing.connect_for_requests(link.own, Tried::Last(&nobody)) => connected.ok(),
                 () = self.routing.until_moved(&address) => None,
-            },
-            idle => idle,
-        };
-        match (stream, pool) {
-            (Some(stream), Some(pool)) => pool.put(stream),
-            (Some(stream), None) => stream.close(),
-            (None, _) => return,
+            };
+        }
+        let Some(stream) = stream else { return };
+        // The connection has only proved that the link's service is up. The request may take it from the pool.
+        match &self.http1 {
+            Some(pool) => pool.put(stream),
+            None => stream.close(),
         }
         *route = link;
     }
 
-    /// `send` makes one try, and returns the status and the head of its answer. `note_try` learns the node and the number
-    /// of each try as it begins, since the client may not wait for its end.
+    /// Tries replicas until one has answered the request, or no further try is allowed.
+    ///
+    /// `send` makes one try, and returns the status and the head of the answer. `note_try` is told the node and the
+    /// number of each try when the try begins, because the client may leave before it ends.
     pub async fn pass<B: Body, A, E, F: Future<Output = Result<(u16, A), Unanswered<B, E>>>>(
         &self,
         request: &Request<'_>,
@@ -167,10 +179,11 @@ impl<H: Reusable> Forwarder<H> {
     ) -> Forwarded<A, Failure<E>> {
         let is_repeatable = body.is_held() && RequestAttempts::is_repeatable(request.method, self.repeats_writes);
         let attempts = RequestAttempts { began: self.routing.node.now(), tries: 0, unanswered: 0, is_repeatable };
-        // Only a body that is held can go elsewhere after a refusal. Later tries take new connections too, since
-        // whatever has broken one idle connection may have broken the others.
+        // A request takes an idle connection only if its body is held, because after a refusal it must be sent again.
+        // Only the first try takes one, because whatever has broken one idle connection may have broken the others.
         let mut idle = if body.is_held() && request.session.is_none() { self.take_idle(request) } else { None };
-        let (own, mut progress) = (request.route.own, Progress { body, attempts, tried: BTreeSet::new() });
+        let own = request.route.own;
+        let mut progress = Progress { body, attempts, tried: BTreeSet::new() };
         loop {
             let is_reused = idle.is_some();
             let mut connection = match idle.take() {
@@ -189,12 +202,16 @@ impl<H: Reusable> Forwarder<H> {
             };
             progress.attempts.tries += 1;
             note_try(node, progress.attempts.tries);
-            let pending = (!request.is_long_poll).then(|| self.routing.note_request(own, node));
+            let pending = if request.is_long_poll { None } else { Some(self.routing.note_request(own, node)) };
             let answered = send(connection, progress.body.for_try()).await;
-            if let Some((pending, (status, _))) = pending.zip(answered.as_ref().ok()) {
-                pending.answered_with(*status);
+            if let Some(pending) = pending {
+                match &answered {
+                    Ok((status, _)) => pending.answered_with(*status),
+                    // Dropping it notes that the request has ended without an answer.
+                    Err(_) => drop(pending),
+                }
             }
-            if let Some(answer) = self.judge(own, node, answered, is_reused, &mut progress) {
+            if let Some(answer) = self.judge_try(own, node, answered, is_reused, &mut progress) {
                 return Forwarded { answer, node: Some(node), tries: progress.attempts.tries };
             }
         }
@@ -203,22 +220,37 @@ impl<H: Reusable> Forwarder<H> {
     fn take_idle(&self, request: &Request<'_>) -> Option<Connection<H>> {
         let HttpRoute { own, workload, .. } = request.route;
         if request.is_http2 {
-            self.http2.as_ref()?.take(*own, workload).map(Connection::Http2)
+            let pool = self.http2.as_ref()?;
+            pool.take(*own, workload).map(Connection::Http2)
         } else {
-            self.http1.as_ref()?.take(*own, workload).map(Connection::Stream)
+            let pool = self.http1.as_ref()?;
+            pool.take(*own, workload).map(Connection::Stream)
         }
     }
 
+    /// Closes the idle connections to one replica.
+    fn forget_idle(&self, own: LinkId, node: NodeId) {
+        if let Some(pool) = &self.http1 {
+            pool.forget(own, node);
+        }
+        if let Some(pool) = &self.http2 {
+            pool.forget(own, node);
+        }
+    }
+
+    /// Opens a new connection for a try. `tried` has the nodes whose replicas have failed the request.
     async fn connect(&self, request: &Request<'_>, tried: &BTreeSet<NodeId>) -> Result<ReplicaStream, String> {
-        let (node, own) = (&*self.routing.node, request.route.own);
-        let homes = request.session.filter(|_| tried.is_empty()).and_then(|client| {
-            Some(homes(client, &node.snapshot()?.content.workloads.targets.get(&request.route.workload)?.nodes))
-        });
-        let tried = homes.as_deref().map_or(Tried::Last(tried), Tried::Ranked);
-        let outages = request.has_page.then_some(&self.outages);
-        let limit = outages.and_then(|outages| lock(outages).wait_limit(own, node.now()));
+        let node = &*self.routing.node;
+        let own = request.route.own;
+        // A session decides the order of the replicas only until one has failed the request.
+        let session_order = if tried.is_empty() { self.order_for_session(request) } else { None };
+        let tried = match &session_order {
+            Some(nodes) => Tried::Ranked(nodes),
+            None => Tried::Last(tried),
+        };
+        let limit = self.wait_limit_in_outage(request);
         let connecting = std::pin::pin!(self.routing.connect_for_requests(own, tried));
-        let connected = match limit.filter(|_| request.method == "GET") {
+        let connected = match limit {
             Some(limit) => tokio::select! {
                 biased;
                 connected = connecting => Some(connected),
@@ -226,20 +258,43 @@ impl<H: Reusable> Forwarder<H> {
             },
             None => Some(connecting.await),
         };
-        if let Some(outages) = outages {
-            lock(outages).note(own, node.now(), matches!(connected, Some(Ok(_))));
+        if request.has_page {
+            let is_reached = matches!(connected, Some(Ok(_)));
+            lock(&self.outages).note(own, node.now(), is_reached);
         }
-        connected.ok_or("nothing has served since an earlier request waited in vain")?.map_err(|it| it.message)
+        match connected {
+            Some(Ok(stream)) => Ok(stream),
+            Some(Err(refusal)) => Err(refusal.message),
+            None => Err("nothing has served since an earlier request waited in vain".to_owned()),
+        }
     }
 
-    /// Decides what the client gets after a try. Returns `None` if another try follows.
-    fn judge<B, A, E>(
+    /// The order of the replicas for a request's session. Returns `None` if the request has no session, or if the
+    /// snapshot lists no replicas to choose from.
+    fn order_for_session(&self, request: &Request<'_>) -> Option<Vec<NodeId>> {
+        let client = request.session?;
+        let accepted = self.routing.node.snapshot()?;
+        let replicas = accepted.content.workloads.targets.get(&request.route.workload)?;
+        Some(order_for_client(client, &replicas.nodes))
+    }
+
+    /// How long a request waits for a connection, if that is less than usual. Once a request has waited in vain, a GET
+    /// waits only briefly before it gets the operator's error page.
+    fn wait_limit_in_outage(&self, request: &Request<'_>) -> Option<Duration> {
+        if !request.has_page || request.method != "GET" {
+            return None;
+        }
+        lock(&self.outages).wait_limit(request.route.own, self.routing.node.now())
+    }
+
+    /// Notes how a try has ended, and decides what the client gets. Returns `None` if another try follows.
+    fn judge_try<B, A, E>(
         &self,
         own: LinkId,
         node: NodeId,
         answered: Result<(u16, A), Unanswered<B, E>>,
         is_reused: bool,
-        Progress { body, attempts, tried }: &mut Progress<'_, B>,
+        progress: &mut Progress<'_, B>,
     ) -> Option<Result<A, Failure<E>>> {
         let routing = &*self.routing;
         let (miss, reason) = match answered {
@@ -247,40 +302,54 @@ impl<H: Reusable> Forwarder<H> {
                 let failure = RequestFailure::of_status(status);
                 routing.note_answer(own, node, failure);
                 let Some(failure) = failure else { return Some(Ok(answer)) };
-                tried.insert(node);
-                let has_other = routing.has_other_replica(own, tried);
-                return (!attempts.is_repeated(routing.node.now(), failure, has_other)).then_some(Ok(answer));
+                progress.tried.insert(node);
+                let has_other = routing.has_other_replica(own, &progress.tried);
+                if progress.attempts.is_repeated(routing.node.now(), failure, has_other) {
+                    return None;
+                }
+                return Some(Ok(answer));
             }
             Err(Unanswered::Incomplete(error)) => return Some(Err(Failure::Incomplete(error))),
             Err(Unanswered::Late) => {
                 routing.note_answer(own, node, Some(RequestFailure::Unanswered));
                 return Some(Err(Failure::Late));
             }
-            Err(Unanswered::Unsent(unsent, reason)) => {
-                **body = *unsent;
-                (Miss::Unsent, reason)
+            Err(Unanswered::Unsent(body, reason)) => {
+                *progress.body = *body;
+                (Miss::Unsent, Some(reason))
             }
-            Err(Unanswered::Refused) => (Miss::Refused, String::new()),
-            Err(Unanswered::Sent(reason)) => (Miss::Sent, reason),
+            Err(Unanswered::Refused) => (Miss::Refused, None),
+            Err(Unanswered::Sent(reason)) => (Miss::Sent, Some(reason)),
         };
-        if let (Some(http1), Some(http2), true) = (&self.http1, &self.http2, is_reused) {
-            http1.forget(own, node);
-            http2.forget(own, node);
+
+        // The connection has ended without an answer.
+        if is_reused {
+            self.forget_idle(own, node);
         }
         let now = routing.node.now();
-        let failure = attempts.count_miss(now, miss, is_reused)?;
-        tried.insert(node);
+        // A miss that does not count as a try is always followed by another try.
+        let failure = progress.attempts.count_miss(now, miss, is_reused)?;
+        progress.tried.insert(node);
         routing.note_answer(own, node, Some(failure));
-        let reason = if miss == Miss::Refused { "the connection was reset".to_owned() } else { reason };
-        (!attempts.is_repeated(now, failure, true)).then_some(Err(Failure::Failed(reason)))
+        if progress.attempts.is_repeated(now, failure, true) {
+            return None;
+        }
+        // Only a refusal has no reason of its own. It gets this far only on a new connection, where it counts as a
+        // reset.
+        let reason = reason.unwrap_or_else(|| "the connection was reset".to_owned());
+        Some(Err(Failure::Failed(reason)))
     }
 }
 
-/// The nodes in the order in which they get the sessions of this client. Every ingress finds the same order, and a node
-/// that comes or goes moves only its own clients.
-fn homes(client: &[u8], nodes: &BTreeSet<NodeId>) -> Vec<NodeId> {
-    let by_hash = nodes.iter().map(|node| (postroad_trust::sha256(&[&node.0.to_be_bytes(), client]), *node));
-    by_hash.collect_map().into_values().collect()
+/// The nodes in the order in which they get the sessions of this client, by rendezvous hashing. Every ingress finds the
+/// same order, and a node that comes or goes moves only its own clients.
+fn order_for_client(client: &[u8], nodes: &BTreeSet<NodeId>) -> Vec<NodeId> {
+    let mut by_hash = BTreeMap::new();
+    for node in nodes {
+        let hash = postroad_trust::sha256(&[&node.0.to_be_bytes(), client]);
+        by_hash.insert(hash, *node);
+    }
+    by_hash.into_values().collect()
 }
 
 #[cfg(test)]
@@ -289,14 +358,15 @@ mod tests {
 
     #[test]
     fn clients_are_spread_and_stay_where_they_are_when_another_node_goes() {
-        let (three, two) = ([1, 2, 3].map(NodeId).into(), [1, 2].map(NodeId).into());
+        let three = BTreeSet::from([1, 2, 3].map(NodeId));
+        let two = BTreeSet::from([1, 2].map(NodeId));
         let mut first = BTreeSet::new();
         for number in 0..30 {
             let client = format!("192.0.2.{number}");
-            let mut before = homes(client.as_bytes(), &three);
+            let mut before = order_for_client(client.as_bytes(), &three);
             first.insert(before[0]);
             before.retain(|node| *node != NodeId(3));
-            assert_eq!(before, homes(client.as_bytes(), &two));
+            assert_eq!(before, order_for_client(client.as_bytes(), &two));
         }
         assert_eq!(first, three);
     }

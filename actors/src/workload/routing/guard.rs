@@ -1,8 +1,8 @@
-//! The replica's end of a connection that another node's ingress reuses.
+//! Admits or refuses each request at the replica's end of a connection that another node's ingress reuses.
 //!
 //! The ingress cannot know in time that the replica has lost its lease, drains or is unhealthy. So this node decides at
-//! the first byte of each request, as it does for a new connection (AV-41). A refusal resets the flow with a code of its
-//! own, from which the ingress learns that the request may go elsewhere, whatever its method.
+//! the first byte of each request, as it does for a new connection (AV-41). A refusal resets the flow with a special
+//! code. That code tells the ingress that the request may go elsewhere, whatever its method.
 
 use std::{
     io::{self, IoSlice},
@@ -27,45 +27,61 @@ use super::Routing;
 /// The half of a connection on which the replica gets requests.
 struct GuardedWrite {
     write: Box<dyn TcpWrite>,
+    /// The parser that finds where requests begin. It has seen exactly the bytes that were written.
     starts: RequestStarts,
     routing: Weak<Routing>,
     workload: Name,
-    /// The replica that served when the connection was made. A deployment's other slot is another replica.
+    /// The epoch of the replica that served when the connection was made. A deployment's other slot has another epoch.
     epoch: Epoch,
 }
 
-/// Has a connection to the replica of this epoch refuse each request that begins while that replica may not get one.
+/// What the parser has found in the bytes of one write.
+struct Scanned {
+    /// The parser's state after those bytes.
+    starts: RequestStarts,
+    begins_request: bool,
+}
+
+/// Wraps a connection to the replica of this epoch. A write then fails if it begins a request while that replica may
+/// not serve.
 pub(super) fn guard(routing: Weak<Routing>, workload: Name, epoch: Epoch, tcp: TcpStream) -> TcpStream {
     let write = GuardedWrite { write: tcp.write, starts: RequestStarts::default(), routing, workload, epoch };
     TcpStream { write: Box::new(write), ..tcp }
 }
 
 impl GuardedWrite {
-    fn serves(&self) -> bool {
-        self.routing.upgrade().is_some_and(|routing| routing.serving(&self.workload) == Some(self.epoch))
+    /// Whether the replica at the end of this connection may get a request now.
+    fn replica_serves(&self) -> bool {
+        let Some(routing) = self.routing.upgrade() else { return false };
+        routing.serving(&self.workload) == Some(self.epoch)
     }
 
-    /// The state after the first `count` of these bytes, and whether a request begins in them.
-    fn after(&self, slices: &[IoSlice<'_>], mut count: usize) -> (RequestStarts, bool) {
-        let (mut starts, mut has_start) = (self.starts, false);
+    /// Runs a copy of the parser over the first `count` of these bytes.
+    fn scan(&self, slices: &[IoSlice<'_>], count: usize) -> Scanned {
+        let mut starts = self.starts;
+        let mut begins_request = false;
+        let mut left = count;
         for slice in slices {
-            let part = &slice[..slice.len().min(count)];
-            has_start |= starts.advance(part);
-            count -= part.len();
+            let part = &slice[..slice.len().min(left)];
+            if starts.advance(part) {
+                begins_request = true;
+            }
+            left -= part.len();
         }
-        (starts, has_start)
+        Scanned { starts, begins_request }
     }
 }
 
 impl TcpWrite for GuardedWrite {
     fn poll_write(&mut self, context: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
-        let offered = slices.iter().map(|slice| slice.len()).sum();
-        let (after_all, has_start) = self.after(slices, offered);
-        if has_start && !self.serves() {
+        let offered: usize = slices.iter().map(|slice| slice.len()).sum();
+        let scanned = self.scan(slices, offered);
+        if scanned.begins_request && !self.replica_serves() {
             return Poll::Ready(Err(REQUEST_REFUSED.into()));
         }
         let written = ready!(self.write.poll_write(context, slices))?;
-        self.starts = if written == offered { after_all } else { self.after(slices, written).0 };
+        // The parser advances only over the written bytes, because the caller offers the others again.
+        self.starts = if written == offered { scanned.starts } else { self.scan(slices, written).starts };
         Poll::Ready(Ok(written))
     }
 
@@ -81,10 +97,11 @@ impl TcpWrite for GuardedWrite {
         self.write.lasts();
     }
 
-    /// Between requests an end of file hides nothing, and many programs log a reset as an error.
+    /// Between requests the replica gets an end of file before the reset, because many programs log a reset as an
+    /// error. During a request it gets only the reset, so that it cannot take a part of the request for the whole.
     fn reset(&mut self) {
         if self.starts.is_between() {
-            // It fails only if the connection has ended already.
+            // The shutdown fails only if the connection has ended already.
             let _ = self.write.poll_shutdown(&mut Context::from_waker(Waker::noop()));
         }
         self.write.reset();

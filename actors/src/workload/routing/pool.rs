@@ -1,7 +1,7 @@
-//! Connections to replicas that wait for the ingress's next request.
+//! Keeps idle connections to replicas for the ingress's next requests.
 //!
-//! The replica is chosen for each request as for a new connection, and an idle connection only saves the opening. It
-//! counts as no load. The pool has a timer only while it has connections.
+//! Each request first gets its replica, by the same rule as a new connection. An idle connection to that replica only
+//! saves opening one, and does not count as load. The pool has a timer only while it has connections.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -20,15 +20,15 @@ use postroad_runtime::locks::lock;
 use super::{Routing, connect, stream::ReplicaStream};
 use crate::ports::sleep;
 
-/// How often connections are closed that have been idle for too long.
+/// How often the pool looks for connections that have been idle for too long.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A connection with the state of its protocol. Dropping it closes it.
 pub trait Reusable: Send + 'static {
-    /// The stream that carries it.
+    /// The stream that carries the connection.
     fn stream(&mut self) -> impl DerefMut<Target = ReplicaStream>;
 
-    /// Whether it can take a request, as far as its protocol tells.
+    /// Whether the connection can take a request, as far as its protocol tells.
     fn is_ready(&mut self) -> bool;
 }
 
@@ -52,25 +52,27 @@ pub struct ReplicaPool<C> {
 type Idle<C> = VecDeque<(MonotonicTime, C)>;
 
 struct State<C> {
-    /// By this node's link with itself, and by the replica's node.
+    /// The key is this node's link with itself, which stands for the workload, and the replica's node.
     idle: BTreeMap<(LinkId, NodeId), Idle<C>>,
-    is_swept: bool,
+    /// Whether a task runs that closes old connections.
+    has_sweeper: bool,
 }
 
 impl<C: Reusable> ReplicaPool<C> {
     #[must_use]
     pub fn new(routing: Arc<Routing>) -> Arc<Self> {
-        Arc::new(Self { routing, state: Mutex::new(State { idle: BTreeMap::new(), is_swept: false }) })
+        Arc::new(Self { routing, state: Mutex::new(State { idle: BTreeMap::new(), has_sweeper: false }) })
     }
 
     /// An idle connection to the replica that is to get the next request, if there is one. The replica's node may still
     /// refuse the request: see [`ReplicaStream::was_refused`].
     pub fn take(&self, own: LinkId, workload: &Name) -> Option<C> {
-        let (routing, now) = (&*self.routing, self.routing.node.now());
+        let routing = &*self.routing;
+        let now = routing.node.now();
         let (node, epoch) = connect::first_choice(routing, own, workload, now)?;
         loop {
-            // The newest, so that those which a peak has left become old.
-            let (since, mut connection) = lock(&self.state).idle.get_mut(&(own, node))?.pop_back()?;
+            // A connection that fails one of these tests is dropped, which closes it.
+            let (since, mut connection) = self.pop_newest(own, node)?;
             if is_recent(since, now) && connection.stream().leads_to(epoch) && connection.is_ready() {
                 connection.stream().resume(routing.loads.count(own, node));
                 routing.places.note_connection(own);
@@ -79,17 +81,27 @@ impl<C: Reusable> ReplicaPool<C> {
         }
     }
 
-    /// Keeps a connection whose request and answer are both complete, or closes it.
+    /// The newest connection is used first, so that the extra ones from a peak of requests grow old and are closed.
+    fn pop_newest(&self, own: LinkId, node: NodeId) -> Option<(MonotonicTime, C)> {
+        let mut state = lock(&self.state);
+        let idle = state.idle.get_mut(&(own, node))?;
+        idle.pop_back()
+    }
+
+    /// Keeps a connection whose request and answer are both complete. Closes it if it can take no further request.
     pub fn put(self: &Arc<Self>, mut connection: C) {
         let Some(key) = connection.stream().rest() else { return };
-        let (node, mut state) = (&self.routing.node, lock(&self.state));
+        let node = &self.routing.node;
+        let mut state = lock(&self.state);
         let idle = state.idle.entry(key).or_default();
-        let surplus = if idle.len() < IDLE_CONNECTIONS_MAX { None } else { idle.pop_front() };
+        let evicted = if idle.len() < IDLE_CONNECTIONS_MAX { None } else { idle.pop_front() };
         idle.push_back((node.now(), connection));
-        let was_swept = std::mem::replace(&mut state.is_swept, true);
+        let needs_sweeper = !state.has_sweeper;
+        state.has_sweeper = true;
+        // The evicted connection is closed only after the lock is released.
         drop(state);
-        drop(surplus);
-        if !was_swept {
+        drop(evicted);
+        if needs_sweeper {
             node.io_runtime.spawn(Self::sweep(Arc::downgrade(self), node.clock.clone()));
         }
     }
@@ -106,27 +118,30 @@ impl<C: Reusable> ReplicaPool<C> {
         drop(closed);
     }
 
+    /// Closes old connections now and then, until the pool is empty or is dropped.
     async fn sweep(pool: Weak<Self>, clock: Arc<dyn Clock>) {
         loop {
             sleep(&*clock, SWEEP_INTERVAL).await;
-            if !pool.upgrade().is_some_and(|pool| pool.close_old(clock.now())) {
+            let Some(pool) = pool.upgrade() else { return };
+            let has_connections = pool.close_old(clock.now());
+            if !has_connections {
                 return;
             }
         }
     }
 
-    /// Returns whether any connection is left.
+    /// Closes the connections that have been idle for too long. Returns whether any connection is left.
     fn close_old(&self, now: MonotonicTime) -> bool {
-        // The connections are dropped after the lock.
+        // `closed` is declared before the guard, so its connections are dropped after the lock is released.
         let mut closed = Vec::new();
         let mut state = lock(&self.state);
         state.idle.retain(|_, idle| {
-            let old = idle.partition_point(|(since, _)| !is_recent(*since, now));
-            closed.extend(idle.drain(..old));
+            let old_count = idle.partition_point(|(since, _)| !is_recent(*since, now));
+            closed.extend(idle.drain(..old_count));
             !idle.is_empty()
         });
-        state.is_swept = !state.idle.is_empty();
-        state.is_swept
+        state.has_sweeper = !state.idle.is_empty();
+        state.has_sweeper
     }
 }
 

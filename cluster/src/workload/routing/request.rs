@@ -11,31 +11,31 @@ use crate::workload::limits::{REQUEST_TRIES_FOR, REQUEST_TRIES_MAX};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ReplicaProtocol {
-    /// HTTP/2 for gRPC, and HTTP/1.1 for all else.
+    /// HTTP/2 for gRPC, and HTTP/1.1 for every other request.
     #[default]
     Auto,
-    /// HTTP/2 without TLS for all but requests that switch protocols.
+    /// HTTP/2 without TLS, except for requests that switch protocols.
     H2c,
 }
 
 /// The facts about a request that decide whether it is sent again.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestAttempts {
-    /// When the request arrived.
+    /// When the time for tries began: at the request's arrival, or when a reused connection failed.
     pub began: MonotonicTime,
     /// How many replicas have failed it.
     pub tries: u32,
-    /// How many of them have ended the connection instead of an answer.
+    /// How many of those replicas have ended the connection without an answer.
     pub unanswered: u32,
-    /// Whether it may arrive twice without harm.
+    /// Whether the request may arrive twice without harm.
     pub is_repeatable: bool,
 }
 
 /// A request is not sent again once this many replicas have left it unanswered.
 const UNANSWERED_MAX: u32 = 2;
 
-/// How long a request on a reused connection may wait until its host is known to be lost, and still have all its time
-/// for other replicas. On a new connection it would have waited for a takeover for as long.
+/// If a reused connection fails within this time, the request's time for tries begins again. The request may have spent
+/// that long on a lost host, and on a new connection it would have waited as long for a takeover.
 const LOSS_NOTICED_WITHIN: Duration = Duration::from_secs(30);
 
 /// How the connection of a try has ended without an answer.
@@ -44,14 +44,16 @@ const LOSS_NOTICED_WITHIN: Duration = Duration::from_secs(30);
 pub enum Miss {
     /// The replica's node has refused the request.
     Refused,
+    /// No byte of the request was sent.
     Unsent,
+    /// The replica may have got the request.
     Sent,
 }
 
 /// How a replica has failed a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestFailure {
-    /// Nothing of it was sent.
+    /// No byte of the request was sent.
     Unsent,
     /// The connection ended before an answer came.
     Unanswered,
@@ -60,12 +62,15 @@ pub enum RequestFailure {
 }
 
 impl RequestFailure {
-    /// The failure that an answer stands for, if another replica may do better.
+    /// The failure that an answer's status stands for. Returns `None` unless another replica may answer better.
     #[doc(hidden)]
     #[inline]
     #[must_use]
     pub fn of_status(status: u16) -> Option<Self> {
-        matches!(status, 502..=504).then_some(Self::Unavailable)
+        match status {
+            502..=504 => Some(Self::Unavailable),
+            _ => None,
+        }
     }
 }
 
@@ -74,39 +79,53 @@ impl RequestAttempts {
     /// declared that PUT and DELETE may.
     #[must_use]
     pub fn is_repeatable(method: &str, repeats_writes: bool) -> bool {
-        matches!(method, "GET" | "HEAD" | "OPTIONS") || repeats_writes && matches!(method, "PUT" | "DELETE")
+        match method {
+            "GET" | "HEAD" | "OPTIONS" => true,
+            "PUT" | "DELETE" => repeats_writes,
+            _ => false,
+        }
     }
 
-    /// Notes how the last try has ended. Returns nothing if that does not count as a try, so that the next follows.
+    /// Counts a try whose connection has ended without an answer. Returns `None` if the try does not count, in which
+    /// case the request is always sent again.
     #[doc(hidden)]
     pub fn count_miss(&mut self, now: MonotonicTime, miss: Miss, is_reused: bool) -> Option<RequestFailure> {
+        // This is a planted defect, which only a test switches on.
         let miss = if is_reused && crate::mutation::resends_after_reuse() { Miss::Unsent } else { miss };
-        // The replica has not had the request, and a new connection shows which one may get it.
+        // A try on a reused connection does not count if the replica has not got the request. The connection may only
+        // be outdated, and a new one shows which replica may get the request.
         if is_reused && miss != Miss::Sent {
-            (self.tries, self.began) = (self.tries - 1, now);
+            self.tries -= 1;
+            self.began = now;
             return None;
         }
         if is_reused && now.duration_since(self.began) < LOSS_NOTICED_WITHIN {
             self.began = now;
         }
-        // A node never refuses the first request of a connection that it has confirmed, so that counts as a reset.
-        let failure = if miss == Miss::Unsent { RequestFailure::Unsent } else { RequestFailure::Unanswered };
-        self.unanswered += u32::from(failure == RequestFailure::Unanswered);
-        Some(failure)
+        match miss {
+            Miss::Unsent => Some(RequestFailure::Unsent),
+            // A refusal on a new connection counts as a reset, because a node never refuses the first request of a
+            // connection that it has confirmed.
+            Miss::Refused | Miss::Sent => {
+                self.unanswered += 1;
+                Some(RequestFailure::Unanswered)
+            }
+        }
     }
 
     /// Whether the request is sent again. `has_other` says whether there is a replica that has not failed it.
     #[must_use]
     pub fn is_repeated(&self, now: MonotonicTime, failure: RequestFailure, has_other: bool) -> bool {
-        let has_tries_left = self.tries < REQUEST_TRIES_MAX && now.duration_since(self.began) < REQUEST_TRIES_FOR;
-        has_tries_left
-            && match failure {
-                RequestFailure::Unsent => true,
-                // A request that crashes the program must not crash every replica.
-                RequestFailure::Unanswered => self.is_repeatable && self.unanswered < UNANSWERED_MAX,
-                // The only replica would say the same again.
-                RequestFailure::Unavailable => self.is_repeatable && has_other,
-            }
+        if self.tries >= REQUEST_TRIES_MAX || now.duration_since(self.began) >= REQUEST_TRIES_FOR {
+            return false;
+        }
+        match failure {
+            RequestFailure::Unsent => true,
+            // A request that crashes the program must not crash every replica.
+            RequestFailure::Unanswered => self.is_repeatable && self.unanswered < UNANSWERED_MAX,
+            // Only another replica is worth a try, because the same one would answer the same again.
+            RequestFailure::Unavailable => self.is_repeatable && has_other,
+        }
     }
 }
 

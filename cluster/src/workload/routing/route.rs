@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::ingress::{HttpAddress, Redirect, RoutesView, scheme};
 use crate::{id::Name, workload::view::WorkloadView};
 
-/// An address of a node, and the workload or link that has it.
+/// An HTTP address that a node serves, and the workload or link to which it belongs.
 #[derive(Clone, Copy, Debug)]
 pub struct Route<'a> {
     pub name: &'a Name,
@@ -13,32 +13,37 @@ pub struct Route<'a> {
     pub address: &'a HttpAddress,
 }
 
+/// One route for each address of these workloads or links.
 #[inline]
-fn of(routes: &BTreeMap<Name, RoutesView>) -> impl Iterator<Item = Route<'_>> {
+fn routes_in(routes: &BTreeMap<Name, RoutesView>) -> impl Iterator<Item = Route<'_>> {
     routes.iter().flat_map(|(name, view)| view.addresses.iter().map(move |address| Route { name, view, address }))
 }
 
 /// The routes of links, and then those of workloads.
 #[inline]
 pub fn all(view: &WorkloadView) -> impl Iterator<Item = Route<'_>> {
-    of(&view.link_routes).chain(of(&view.routes))
+    routes_in(&view.link_routes).chain(routes_in(&view.routes))
 }
 
-/// The route for a normalized host and path. Of a link and a workload with the same address, it is the workload's.
+/// The route for a normalized host and path. If a link and a workload have the same address, the workload's route wins.
 #[inline]
 #[must_use]
 pub fn find<'a>(view: &'a WorkloadView, host: &str, path: &str) -> Option<Route<'a>> {
-    all(view).filter(|route| route.address.matches(host, path)).max_by_key(|route| route.address.precedence())
+    let matching = all(view).filter(|route| route.address.matches(host, path));
+    // Among equals `max_by_key` returns the last, and workloads come after links.
+    matching.max_by_key(|route| route.address.precedence())
 }
 
-/// The link that gets the requests of a workload's route until that has been online (AV-14).
+/// The link that has the same address as a workload's route. The link gets the requests until the workload has been
+/// online at that address (AV-14).
 #[inline]
 #[must_use]
 pub fn predecessor<'a>(view: &'a WorkloadView, route: Route<'_>) -> Option<Route<'a>> {
-    if !route.view.own.leads_to_replica() || route.address.redirect.is_some() {
+    let is_workload = route.view.own.leads_to_replica();
+    if !is_workload || route.address.redirect.is_some() {
         return None;
     }
-    of(&view.link_routes).find(|link| link.address.conflicts(route.address) && link.address.redirect.is_none())
+    routes_in(&view.link_routes).find(|link| link.address.conflicts(route.address) && link.address.redirect.is_none())
 }
 
 /// Whether any path of this host has a route.
@@ -47,15 +52,21 @@ pub fn has_host(view: &WorkloadView, host: &str) -> bool {
     all(view).any(|route| route.address.matches_host(host))
 }
 
-/// The `Location` of a redirect. `rest` is the request's path below the address. A name that this node serves itself
-/// is reached at the node's `tls_port`.
+/// The `Location` of a redirect. `rest` is the request's path below the address. A redirect with TLS to a name that
+/// this node serves itself leads to the node's `tls_port`.
 #[must_use]
 pub fn location(view: &WorkloadView, to: &Redirect, tls_port: u16, rest: &str, query: Option<&str>) -> String {
-    let is_own = || all(view).any(|route| route.address.host.is_some() && route.address.matches_host(&to.host));
-    let port = if to.is_secure && tls_port != 443 && is_own() { format!(":{tls_port}") } else { String::new() };
+    let needs_port = to.is_secure && tls_port != 443 && names_host(view, &to.host);
+    let port = if needs_port { format!(":{tls_port}") } else { String::new() };
     let rest = if rest.is_empty() && to.path.is_empty() { "/" } else { rest };
-    let (mark, query) = query.map_or(("", ""), |query| ("?", query));
-    format!("{}://{}{port}{}{rest}{mark}{query}", scheme(to.is_secure), to.host, to.path)
+    let question_mark = if query.is_some() { "?" } else { "" };
+    let query = query.unwrap_or_default();
+    format!("{}://{}{port}{}{rest}{question_mark}{query}", scheme(to.is_secure), to.host, to.path)
+}
+
+/// Whether a route names this host. Unlike in [`has_host`], a route for every host (`*`) does not count.
+fn names_host(view: &WorkloadView, host: &str) -> bool {
+    all(view).any(|route| route.address.host.is_some() && route.address.matches_host(host))
 }
 
 #[cfg(test)]
