@@ -1,29 +1,31 @@
-//! What the voters have shown and promised to one node, and what a majority of them makes of it.
+//! A claimant's record of what each voter has shown and promised, and what follows from that for a majority.
+//!
+//! A voter *shows* its state when it is polled, and *promises* or refuses when it is asked. One request to all voters
+//! is a *round*.
 
 use core::{cmp::Reverse, time::Duration};
 use std::collections::{BTreeMap, VecDeque};
 
-use postroad_core::{
-    collect::{Collect, StableSort},
-    time::MonotonicTime,
-};
+use postroad_core::{collect::StableSort, time::MonotonicTime};
 use serde::{Deserialize, Serialize};
 
 use super::{Answer, Epoch, LeasePolicy, Mark, Reply, VoterId, VoterView};
 use crate::id::NodeId;
 
-/// How long a voter's answer counts as current. After this time, two polls have failed.
+/// How long a voter's answer to a poll counts as current. After this time, two further polls have failed.
 const VIEW_LASTS: Duration = Duration::from_millis(2_500);
 
-/// Rounds whose answers still count: at the shortest interval these are 16 s, more than any promise that is renewed lasts.
+/// How many rounds are kept, so that their answers still count. At any interval they span more time than a promise
+/// lasts: 16 s at the shortest.
 const ROUNDS_MAX: usize = 32;
 
 /// What a node knows of the voters.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Promises {
-    /// The number of the last round. It begins at a random one, so that answers to an earlier start match none.
+    /// The number of the last round. The first number is random, so that no answer from before a restart matches a
+    /// round.
     pub round: u64,
-    /// The last rounds.
+    /// The last rounds, the oldest first.
     pub rounds: VecDeque<Round>,
     pub voters: BTreeMap<VoterId, KnownVoter>,
 }
@@ -36,37 +38,47 @@ pub struct Round {
     pub sent: MonotonicTime,
     /// How long the promises were to last.
     pub span: Duration,
-    /// The voters' marks that were known then.
+    /// The newest mark of each voter that the node knew when it sent the round.
     pub marks: BTreeMap<VoterId, Mark>,
 }
 
+/// What a node knows of one voter.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct KnownVoter {
+    /// The voter's last answer to a poll.
     pub shown: Option<Shown>,
-    /// The newest round that it has promised in.
+    /// The newest round in which the voter has promised.
     pub promised: Option<u64>,
-    /// The newest round that it has refused.
+    /// The newest round in which the voter has refused.
     pub refused: Option<u64>,
-    /// Its newest mark, with the round of that answer.
+    /// The round of the voter's newest answer, and the mark in that answer.
     pub mark: Option<(u64, Mark)>,
     /// The voter's newest mark after which a majority has confirmed the holder.
     pub covered: Option<Mark>,
 }
 
-/// When a voter is free to support the node.
+/// What a voter has shown in its answer to a poll.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shown {
-    /// When it has shown that.
+    /// When the answer arrived.
     pub at: MonotonicTime,
-    /// Since when it is free, or from when on.
+    /// The time from which the voter is free to support this node. It may be in the past.
     pub free_at: MonotonicTime,
-    /// The highest epoch that it has seen.
+    /// The highest epoch that the voter has seen.
     pub highest: Epoch,
 }
 
+impl KnownVoter {
+    /// Whether the voter's newest refusal is newer than its newest promise.
+    fn refuses(&self) -> bool {
+        let Some(refused) = self.refused else { return false };
+        self.promised.is_none_or(|promised| refused > promised)
+    }
+}
+
 impl Promises {
-    /// None yet; `random` is for the number of the first round.
+    /// An empty record. `random` decides the number of the first round.
     #[must_use]
     pub const fn new(random: u64) -> Self {
         Self { round: random >> 1, rounds: VecDeque::new(), voters: BTreeMap::new() }
@@ -75,41 +87,62 @@ impl Promises {
     /// Notes what a voter has shown to this node.
     pub(super) fn see(&mut self, from: VoterId, view: &VoterView, me: NodeId, now: MonotonicTime) {
         let known = self.voters.entry(from).or_default();
+        // A promise to this node itself does not block it.
         let left = if view.holder == Some(me) { Duration::ZERO } else { view.left };
-        let free_at = now.saturating_add(left);
-        // A free voter counts as free from its first such answer. Counted from its last answer, the wait would never
-        // end.
-        let before = known.shown.filter(|_| left.is_zero()).map(|shown| shown.free_at);
-        let free_at = before.map_or(free_at, |before| before.min(free_at));
+        let mut free_at = now.saturating_add(left);
+        // A free voter counts as free since the first answer that said so. A candidate waits for a while after that
+        // time, and the wait would never end if each poll moved it.
+        if left.is_zero()
+            && let Some(earlier) = known.shown
+        {
+            free_at = free_at.min(earlier.free_at);
+        }
         known.shown = Some(Shown { at: now, free_at, highest: view.highest });
     }
 
-    /// The epoch that a new one must exceed to get a majority. No single voter decides this: a voter that named the
-    /// highest possible epoch would stop the workload for good.
+    /// What a voter has shown, unless that is too old to count.
+    fn recently_shown(&self, voter: VoterId, now: MonotonicTime) -> Option<Shown> {
+        let shown = self.voters.get(&voter)?.shown?;
+        if now.duration_since(shown.at) <= VIEW_LASTS { Some(shown) } else { None }
+    }
+
+    /// The epoch that a new one must exceed to get a majority. The highest epoch of all voters is not used, because a
+    /// single voter that named the highest possible epoch could then stop the workload for good.
     pub(super) fn highest(&self, policy: &LeasePolicy, now: MonotonicTime) -> Epoch {
-        let shown = policy.voters.iter().filter_map(|voter| self.voters.get(voter)?.shown);
-        let present = shown.filter(|shown| now.duration_since(shown.at) <= VIEW_LASTS);
-        let mut highest: Vec<Epoch> = present.map(|shown| shown.highest).collect();
-        highest.stable_sort();
-        highest.get(policy.majority() - 1).copied().unwrap_or_default()
+        let mut epochs: Vec<Epoch> = Vec::new();
+        for voter in &policy.voters {
+            if let Some(shown) = self.recently_shown(*voter, now) {
+                epochs.push(shown.highest);
+            }
+        }
+        epochs.stable_sort();
+        epochs.get(policy.majority() - 1).copied().unwrap_or_default()
     }
 
-    /// When a majority of the voters will be free for a node, as far as they have shown.
+    /// When a majority of the voters will be free for this node. Returns `None` unless a majority has answered a recent
+    /// poll.
     pub(super) fn free_at(&self, policy: &LeasePolicy, now: MonotonicTime) -> Option<MonotonicTime> {
-        let free_at = |voter: &VoterId| {
-            let shown = self.voters.get(voter)?.shown?;
-            (now.duration_since(shown.at) <= VIEW_LASTS).then_some(shown.free_at)
-        };
-        let mut free: Vec<MonotonicTime> = policy.voters.iter().filter_map(free_at).collect();
-        free.stable_sort();
-        free.get(policy.majority() - 1).copied()
+        let mut times: Vec<MonotonicTime> = Vec::new();
+        for voter in &policy.voters {
+            if let Some(shown) = self.recently_shown(*voter, now) {
+                times.push(shown.free_at);
+            }
+        }
+        times.stable_sort();
+        times.get(policy.majority() - 1).copied()
     }
 
-    /// Notes a request to all voters, and returns its number.
+    /// Notes a request to all voters, and returns the number of its round.
     pub(super) fn begin_round(&mut self, policy: &LeasePolicy, now: MonotonicTime, span: Duration) -> u64 {
         self.round += 1;
-        let marks = policy.voters.iter().filter_map(|voter| Some((*voter, self.voters.get(voter)?.mark?.1)));
-        let marks = marks.collect_map();
+        let mut marks = BTreeMap::new();
+        for voter in &policy.voters {
+            if let Some(known) = self.voters.get(voter)
+                && let Some((_, mark)) = known.mark
+            {
+                marks.insert(*voter, mark);
+            }
+        }
         self.rounds.push_back(Round { number: self.round, sent: now, span, marks });
         if self.rounds.len() > ROUNDS_MAX {
             self.rounds.pop_front();
@@ -117,7 +150,7 @@ impl Promises {
         self.round
     }
 
-    /// Notes an answer. False if it belongs to no known round.
+    /// Notes a voter's answer to a request. Returns false, and notes nothing, if the answer belongs to no known round.
     pub(super) fn hear(&mut self, from: VoterId, answer: &Answer) -> bool {
         if !self.rounds.iter().any(|round| round.number == answer.round) {
             return false;
@@ -126,52 +159,69 @@ impl Promises {
         if voter.mark.is_none_or(|(round, _)| round < answer.round) {
             voter.mark = Some((answer.round, answer.mark));
         }
-        if let (Reply::Lower { highest }, Some(shown)) = (&answer.reply, &mut voter.shown) {
-            shown.highest = *highest;
+        if let Reply::Lower { highest } = answer.reply
+            && let Some(shown) = &mut voter.shown
+        {
+            shown.highest = highest;
         }
-        let newest = match answer.reply {
-            Reply::Yes => &mut voter.promised,
-            Reply::Held { .. } | Reply::Closed | Reply::Lower { .. } => &mut voter.refused,
-            Reply::Outdated | Reply::Behind => return true,
-        };
-        *newest = (*newest).max(Some(answer.round));
+        // Answers may arrive out of order, so the higher round is kept.
+        let round = Some(answer.round);
+        match answer.reply {
+            Reply::Yes => voter.promised = voter.promised.max(round),
+            Reply::Held { .. } | Reply::Closed | Reply::Lower { .. } => voter.refused = voter.refused.max(round),
+            // The node or the voter only lacks the newest policy, which is no refusal.
+            Reply::Outdated | Reply::Behind => {}
+        }
         true
     }
 
-    /// Whether the latest answer of a majority is a refusal.
+    /// Whether a majority of the voters has refused since its last promise.
     pub(super) fn are_refused(&self, policy: &LeasePolicy) -> bool {
-        let refuses = |known: &KnownVoter| known.refused.is_some() && known.refused > known.promised;
-        let refusing = policy.voters.iter().filter(|voter| self.voters.get(voter).is_some_and(refuses));
-        refusing.count() >= policy.majority()
+        let known = policy.voters.iter().filter_map(|voter| self.voters.get(voter));
+        let refusing = known.filter(|voter| voter.refuses()).count();
+        refusing >= policy.majority()
     }
 
-    /// The newest round for which a majority has promised at least this long, in that round or a later one.
+    /// The round from which the lease is counted. It is the newest round such that a majority has promised at least
+    /// `span`, in that round or in a later one.
     pub(super) fn counted(&self, policy: &LeasePolicy, span: Duration) -> Option<&Round> {
-        let promised = |voter: &VoterId| {
-            let newest = self.voters.get(voter)?.promised?;
-            self.rounds.iter().rfind(|round| round.number == newest && round.span >= span)
-        };
-        let mut rounds: Vec<&Round> = policy.voters.iter().filter_map(promised).collect();
+        let mut rounds: Vec<&Round> = Vec::new();
+        for voter in &policy.voters {
+            if let Some(round) = self.last_promised_round(*voter)
+                && round.span >= span
+            {
+                rounds.push(round);
+            }
+        }
         rounds.stable_sort_by_key(|round| Reverse(round.number));
         rounds.get(policy.majority() - 1).copied()
     }
 
-    /// A majority has confirmed what was known when this round was sent.
+    /// The newest round in which a voter has promised, if that round is still kept.
+    fn last_promised_round(&self, voter: VoterId) -> Option<&Round> {
+        let number = self.voters.get(&voter)?.promised?;
+        self.rounds.iter().rfind(|round| round.number == number)
+    }
+
+    /// Notes that a majority has promised in this round. That majority has confirmed the holder after each mark that
+    /// the round carries, and later requests tell each voter so.
     pub(super) fn cover(&mut self, round: &Round) {
         for (voter, known) in &mut self.voters {
             known.covered = round.marks.get(voter).copied();
         }
     }
 
-    /// Forgets what was answered, but not what the voters have shown.
+    /// Forgets all rounds, promises and refusals, but not what the voters have shown.
     pub(super) fn forget(&mut self) {
         self.rounds.clear();
         for voter in self.voters.values_mut() {
-            (voter.promised, voter.refused, voter.covered) = (None, None, None);
+            voter.promised = None;
+            voter.refused = None;
+            voter.covered = None;
         }
     }
 
-    /// Keeps to the voters of a new policy.
+    /// Forgets the voters that a new policy does not have.
     pub(super) fn follow(&mut self, policy: &LeasePolicy) {
         self.voters.retain(|voter, _| policy.voters.contains(voter));
     }

@@ -1,4 +1,7 @@
-//! A voter: promises one node at a time that it supports no other, and never shortens a promise.
+//! The voter: the behavior of a relay that votes on a workload's lease.
+//!
+//! A voter promises one node at a time that it will support no other, and never shortens a promise. It answers yes only
+//! once that promise is on disk.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -19,14 +22,15 @@ const WAITING_MAX: usize = 64;
 /// What a voter keeps on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VoteRecord {
-    /// The newest policy that it knows.
+    /// The newest policy that the voter knows.
     pub policy: LeasePolicy,
-    /// The highest epoch that it has ever voted for.
+    /// The highest epoch that the voter has ever voted for.
     pub highest: Epoch,
     /// The epoch of the last promise.
     pub epoch: Epoch,
+    /// The node that got the last promise.
     pub holder: Option<NodeId>,
-    /// No promise that it has given lasts longer than this from now on.
+    /// The longest time that any promise so far may still last. After a restart the voter is bound for this long.
     pub span: Duration,
 }
 
@@ -35,7 +39,7 @@ impl Message for VoteRecord {
 }
 
 impl VoteRecord {
-    /// That of a voter who has promised nothing yet.
+    /// The record of a voter that has promised nothing yet.
     #[must_use]
     pub const fn new(policy: LeasePolicy) -> Self {
         Self { policy, highest: Epoch(0), epoch: Epoch(0), holder: None, span: Duration::ZERO }
@@ -45,25 +49,25 @@ impl VoteRecord {
 /// The state of a voter for one workload.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Voter {
-    /// A random number of this start.
+    /// A random number that tells this start of the voter from earlier ones.
     pub start: u64,
     /// What is on disk, or on its way there.
     pub record: VoteRecord,
     /// When the promise ends.
     pub until: MonotonicTime,
-    /// When it last went to another node or epoch.
+    /// When the promise last went to another node or epoch, or was given back.
     pub changed: MonotonicTime,
-    /// Whether the epoch is renewed no more, as when its holder has said that nothing of it runs.
+    /// Whether the promised epoch is over, for example because its holder has said that the replica is gone.
     pub is_ended: bool,
-    /// How often the record was written.
+    /// The number of the newest write of the record. Writes are numbered from 1.
     pub written: u64,
-    /// How many of these writes have arrived.
+    /// The number of the newest write that has reached the disk.
     pub stored: u64,
-    /// The write that has the newest policy.
+    /// The number of the first write that has the newest policy.
     pub policy_written: u64,
-    /// The revision of the policy that has arrived.
+    /// The revision of the policy on disk.
     pub stored_revision: u64,
-    /// Answers that wait for a write.
+    /// The answers that wait for the disk, each with the number of the write that it waits for.
     pub waiting: VecDeque<(u64, ReplyId, Answer)>,
 }
 
@@ -73,14 +77,14 @@ pub struct Voter {
 pub enum Event {
     /// A node asks for the promise.
     Asked {
-        /// Who waits.
+        /// The request that waits for the answer.
         reply: ReplyId,
         /// The request.
         ask: Ask,
     },
-    /// Somebody looks, which changes nothing.
+    /// A node polls the voter's state, which changes nothing.
     Viewed {
-        /// Who waits.
+        /// The request that waits for the answer.
         reply: ReplyId,
     },
     /// A node has said that its replica has stopped.
@@ -105,13 +109,13 @@ pub enum Effect {
     },
     /// Answer a node.
     Answer {
-        /// Who waits.
+        /// The request that waits for the answer.
         reply: ReplyId,
         answer: Answer,
     },
-    /// Answer whoever looks.
+    /// Answer a poll.
     Show {
-        /// Who waits.
+        /// The request that waits for the answer.
         reply: ReplyId,
         /// The answer.
         view: VoterView,
@@ -148,7 +152,8 @@ impl Voter {
             start,
             until: now.saturating_add(record.span),
             changed: now,
-            // It may have reported the end of that promise, which proves a stop.
+            // For a stopped workload the epoch counts as over. Before its restart the voter may have reported that the
+            // promise had expired, and that report proves the stop.
             is_ended: record.holder.is_some() && record.policy.wanted == Wanted::Stopped,
             written: 0,
             stored: 0,
@@ -159,46 +164,74 @@ impl Voter {
         }
     }
 
-    fn ask(&mut self, now: MonotonicTime, ask: &Ask) -> Reply {
-        let (policy, is_known) = (&self.record.policy, self.is_known(ask));
-        if ask.revision < policy.revision && !self.may_go_on(ask) {
+    /// Decides on a node's request, and makes the promise if the reply is yes.
+    fn vote(&mut self, now: MonotonicTime, ask: &Ask) -> Reply {
+        let revision = self.record.policy.revision;
+        if ask.revision < revision && !self.may_renew_with_old_policy(ask) {
             return Reply::Outdated;
         }
-        if ask.revision > policy.revision {
+        if ask.revision > revision {
             return Reply::Behind;
         }
-        // An expired promise for a stopped workload is never renewed, because its expiry proves the stop.
-        let is_over = policy.wanted == Wanted::Stopped && now >= self.until;
-        let may_run = policy.admits(ask.node) || !ask.is_first && is_known && !is_over;
-        if !may_run || ask.span > Terms::SLOW.duration || ask.epoch.voters_version() > policy.voters_version {
+        if !self.policy_allows(now, ask) {
             return Reply::Closed;
         }
         if now < self.until && self.record.holder != Some(ask.node) {
             return Reply::Held { left: self.until.duration_since(now) };
         }
-        if ask.epoch <= self.record.highest && (ask.is_first || !is_known && !self.is_covered(ask)) {
+        if self.is_epoch_too_low(ask) {
             return Reply::Lower { highest: self.record.highest };
         }
-        self.promise(now, ask, is_known);
+        self.promise(now, ask);
         Reply::Yes
     }
 
-    /// Whether the promise is for this very replica.
-    fn is_known(&self, ask: &Ask) -> bool {
+    /// Whether the last promise went to this node and this epoch, and that epoch is not over.
+    fn has_promised(&self, ask: &Ask) -> bool {
         self.record.holder == Some(ask.node) && self.record.epoch == ask.epoch && !self.is_ended
     }
 
-    /// Whether a replica may keep running although its node has missed a change of the policy, perhaps because it
-    /// reaches no control node. If the voters have changed, the node must know the new ones, or two majorities might
-    /// not overlap. A node that was removed from the candidates sees no later policy, and may finish its stop.
-    fn may_go_on(&self, ask: &Ask) -> bool {
+    /// Whether a node may renew its promise although it has missed a change of the policy, perhaps because it reaches
+    /// no control node. The node must know the present voters in any case, or two majorities might not overlap.
+    fn may_renew_with_old_policy(&self, ask: &Ask) -> bool {
+        if ask.is_first || !self.has_promised(ask) {
+            return false;
+        }
         let policy = &self.record.policy;
-        let may_last = if ask.is_stopping() {
-            ask.revision >= policy.voters_version.into()
+        if ask.is_stopping() {
+            // A node that was removed from the candidates sees no later policy, and may finish its stop.
+            ask.revision >= u64::from(policy.voters_version)
         } else {
             policy.admits(ask.node) && ask.epoch.voters_version() == policy.voters_version
-        };
-        self.is_known(ask) && !ask.is_first && may_last
+        }
+    }
+
+    /// Whether the policy lets this voter give the promise that the node asks for.
+    fn policy_allows(&self, now: MonotonicTime, ask: &Ask) -> bool {
+        let policy = &self.record.policy;
+        // No terms have longer promises than the slowest, and no epoch can belong to a later set of voters.
+        if ask.span > Terms::SLOW.duration || ask.epoch.voters_version() > policy.voters_version {
+            return false;
+        }
+        if policy.admits(ask.node) {
+            return true;
+        }
+        // Any other node may only renew the promise that it has, while it stops its replica. An expired promise for a
+        // stopped workload is never renewed, because its expiry proves the stop.
+        let has_proved_stop = policy.wanted == Wanted::Stopped && now >= self.until;
+        !ask.is_first && self.has_promised(ask) && !has_proved_stop
+    }
+
+    /// An election needs a higher epoch than any that this voter has voted for. A renewal does not, if it has this
+    /// voter's promise already, or if a majority has confirmed it since.
+    fn is_epoch_too_low(&self, ask: &Ask) -> bool {
+        if ask.epoch > self.record.highest {
+            return false;
+        }
+        if ask.is_first {
+            return true;
+        }
+        !self.has_promised(ask) && !self.is_covered(ask)
     }
 
     /// Whether a majority has confirmed the node after this voter voted for a higher epoch. If so, the higher epoch has
@@ -207,26 +240,35 @@ impl Voter {
         ask.covered.is_some_and(|mark| mark.start == self.start && mark.at > self.changed)
     }
 
-    fn promise(&mut self, now: MonotonicTime, ask: &Ask, is_known: bool) {
-        let record = &mut self.record;
-        if !is_known {
-            (record.epoch, record.holder) = (ask.epoch, Some(ask.node));
-            record.highest = record.highest.max(ask.epoch);
-            (self.changed, self.is_ended) = (now, false);
+    /// Gives the promise to the node that asks, or extends the one that it has.
+    fn promise(&mut self, now: MonotonicTime, ask: &Ask) {
+        if !self.has_promised(ask) {
+            self.record.epoch = ask.epoch;
+            self.record.holder = Some(ask.node);
+            self.record.highest = self.record.highest.max(ask.epoch);
+            self.changed = now;
+            self.is_ended = false;
         }
         let until = now.saturating_add(ask.span);
-        // A longer promise, such as the one for a reload, stays on disk only until a later one outlasts it.
-        record.span = if until >= self.until { ask.span } else { record.span.max(ask.span) };
-        self.until = self.until.max(until);
-    }
-
-    fn end(&mut self, now: MonotonicTime, ended: Ended) {
-        if (self.record.holder, self.record.epoch) == (Some(ended.node), ended.epoch) {
-            (self.until, self.changed, self.is_ended) = (now, now, true);
+        if until >= self.until {
+            self.until = until;
+            self.record.span = ask.span;
+        } else {
+            // An earlier promise, such as the one for a reload, outlasts this one. So its span stays on disk.
+            self.record.span = self.record.span.max(ask.span);
         }
     }
 
-    fn follow(&mut self, policy: &LeasePolicy) {
+    /// Frees the voter of its promise, if the holder says that the promised replica is gone.
+    fn end_promise(&mut self, now: MonotonicTime, ended: Ended) {
+        if self.record.holder == Some(ended.node) && self.record.epoch == ended.epoch {
+            self.until = now;
+            self.changed = now;
+            self.is_ended = true;
+        }
+    }
+
+    fn adopt_policy(&mut self, policy: &LeasePolicy) {
         if policy.revision > self.record.policy.revision {
             self.record.policy = policy.clone();
         }
@@ -242,7 +284,7 @@ impl Voter {
     }
 
     /// Writes the record if the event has changed it.
-    fn store(&mut self, before: &VoteRecord, effects: &mut Vec<Effect>) {
+    fn store_if_changed(&mut self, before: &VoteRecord, effects: &mut Vec<Effect>) {
         if self.record == *before {
             return;
         }
@@ -253,22 +295,24 @@ impl Voter {
         effects.push(Effect::Store { number: self.written, record: Box::new(self.record.clone()) });
     }
 
-    /// A promise is sent only once it is on disk, or a restart would forget it. Memory changes at once, since a vote
-    /// that is decided but not recorded could go to two nodes.
-    fn answer(&mut self, reply: ReplyId, answer: Answer, effects: &mut Vec<Effect>) {
-        if answer.reply != Reply::Yes || self.stored == self.written {
+    /// Sends an answer, but holds a yes back until the promise is on disk, because a restart would otherwise forget it.
+    /// The state in memory has changed already, so the vote cannot go to a second node meanwhile.
+    fn send_or_hold(&mut self, reply: ReplyId, answer: Answer, effects: &mut Vec<Effect>) {
+        let is_on_disk = self.stored == self.written;
+        if answer.reply != Reply::Yes || is_on_disk {
             effects.push(Effect::Answer { reply, answer });
         } else if self.waiting.len() < WAITING_MAX {
             self.waiting.push_back((self.written, reply, answer));
         }
     }
 
-    fn stored(&mut self, number: u64, effects: &mut Vec<Effect>) {
+    /// Notes that a write has reached the disk, and sends the answers that have waited for it.
+    fn on_stored(&mut self, number: u64, effects: &mut Vec<Effect>) {
         self.stored = self.stored.max(number);
         if self.stored >= self.policy_written {
             self.stored_revision = self.record.policy.revision;
         }
-        while let Some((_, reply, answer)) = self.waiting.pop_front_if(|(of_write, ..)| *of_write <= self.stored) {
+        while let Some((_, reply, answer)) = self.waiting.pop_front_if(|(write, ..)| *write <= self.stored) {
             effects.push(Effect::Answer { reply, answer });
         }
     }
@@ -283,19 +327,19 @@ impl Behavior for Voter {
         let before = self.record.clone();
         match event {
             Event::Asked { reply, ask } => {
-                let decision = self.ask(turn.now, &ask);
-                self.store(&before, effects);
+                let decision = self.vote(turn.now, &ask);
+                self.store_if_changed(&before, effects);
                 let mark = Mark { start: self.start, at: turn.now };
                 let answer = Answer { epoch: ask.epoch, round: ask.round, mark, reply: decision };
-                self.answer(reply, answer, effects);
+                self.send_or_hold(reply, answer, effects);
             }
             Event::Viewed { reply } => effects.push(Effect::Show { reply, view: self.view(turn.now) }),
-            Event::Ended { ended } => self.end(turn.now, ended),
+            Event::Ended { ended } => self.end_promise(turn.now, ended),
             Event::PolicyChanged { policy } => {
-                self.follow(&policy);
-                self.store(&before, effects);
+                self.adopt_policy(&policy);
+                self.store_if_changed(&before, effects);
             }
-            Event::Stored { number } => self.stored(number, effects),
+            Event::Stored { number } => self.on_stored(number, effects),
         }
     }
 }

@@ -1,0 +1,92 @@
+//! How a candidate gets the lease: it polls the voters, writes a new epoch to disk, and asks the voters for that epoch.
+
+use core::time::Duration;
+
+use postroad_core::{behavior::Turn, time::MonotonicTime};
+
+use super::{Claimant, Effect, LOOK_INTERVAL, Phase, RANK_DELAY};
+use crate::workload::{lease::Epoch, limits::FAILED_FOR};
+
+/// How long a candidate waits for a majority. After that, the voters are split between candidates, or unreachable.
+const ASK_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The wait after a failed election, and the range of the jitter that is added so that two candidates do not collide
+/// again.
+const RETRY_AFTER: Duration = Duration::from_millis(300);
+const RETRY_SPREAD_MS: u64 = 300;
+
+/// How much later a node asks for the lease for each of its replicas that never became healthy. This is longer than the
+/// delays by rank and the polls of all candidates, so a node that has not tried yet comes first.
+const GAVE_WAY_DELAY: Duration = Duration::from_secs(3);
+
+impl Claimant {
+    /// Claims the lease if this node may ask for it by now, and otherwise polls the voters again.
+    pub(super) fn claim_or_poll(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
+        self.gave_way.retain(|at| now.duration_since(*at) < FAILED_FOR);
+        let may_ask_at = self.may_ask_at(now);
+        if may_ask_at.is_some_and(|at| at <= now) {
+            self.claim_next_epoch(now, effects);
+            return;
+        }
+        // A node polls even when it may not ask yet, so that it knows the voters' state when a new policy admits it.
+        for voter in &self.policy.voters {
+            effects.push(Effect::Look { to: *voter, revision: self.policy.revision });
+        }
+        let after = match may_ask_at {
+            Some(at) => at.duration_since(now).clamp(RANK_DELAY / 10, LOOK_INTERVAL),
+            None => LOOK_INTERVAL,
+        };
+        self.wake_after(after, effects);
+    }
+
+    /// When this node may ask for the lease. Returns `None` if it may not start a replica, or if too few voters have
+    /// answered its polls.
+    ///
+    /// A node asks only once a majority is free. If it asked earlier, it would keep taking votes from a healthy holder.
+    fn may_ask_at(&self, now: MonotonicTime) -> Option<MonotonicTime> {
+        if !self.may_start() {
+            return None;
+        }
+        let free_at = self.promises.free_at(&self.policy, now)?;
+        let delay = RANK_DELAY * self.rank() + GAVE_WAY_DELAY * self.gave_way.len() as u32;
+        Some(free_at.saturating_add(delay).max(self.waits_until))
+    }
+
+    fn may_start(&self) -> bool {
+        self.policy.admits(self.me) && !self.is_unprepared
+    }
+
+    /// Chooses a new epoch, and has it written to disk before the voters are asked. Without that, a restarted node
+    /// could ask for the same epoch twice, and win it after it was given back.
+    pub(super) fn claim_next_epoch(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
+        let highest_shown = self.promises.highest(&self.policy, now);
+        let lowest_of_voters = Epoch::of_voters(self.policy.voters_version);
+        let epoch = highest_shown.max(self.asked).max(lowest_of_voters).next();
+        self.phase = Phase::Writing { epoch };
+        effects.push(Effect::Write { epoch });
+    }
+
+    /// Asks the voters for an epoch that has reached the disk, if the node still wants it.
+    pub(super) fn on_epoch_written(&mut self, now: MonotonicTime, epoch: Epoch, effects: &mut Vec<Effect>) {
+        self.asked = self.asked.max(epoch);
+        if self.phase != (Phase::Writing { epoch }) {
+            return;
+        }
+        if !self.may_start() {
+            self.give_lease_back(now, epoch, Duration::ZERO, effects);
+            return;
+        }
+        self.phase = Phase::Asking { epoch };
+        self.terms = self.policy.terms;
+        self.forget_answers();
+        self.ask_voters(now, epoch, true, effects);
+        self.wake_after(ASK_TIMEOUT, effects);
+    }
+
+    /// A candidate without a majority gives its votes back, and tries again later with another epoch.
+    pub(super) fn give_up_election(&mut self, turn: Turn, effects: &mut Vec<Effect>) {
+        let Phase::Asking { epoch } = self.phase else { return };
+        let jitter = Duration::from_millis(turn.random_below(0, RETRY_SPREAD_MS));
+        self.give_lease_back(turn.now, epoch, RETRY_AFTER + jitter, effects);
+    }
+}

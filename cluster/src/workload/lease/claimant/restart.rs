@@ -1,0 +1,114 @@
+//! What a holder does when its replica is gone: it starts the next one itself, or lets another node try.
+
+use core::time::Duration;
+
+use postroad_core::time::MonotonicTime;
+
+use super::{Cause, Claimant, Effect, LOOK_INTERVAL, Phase};
+use crate::workload::lease::Epoch;
+
+/// After this many unplanned stops within [`FAILURES_WITHIN`], another node gets to try.
+const FAILURES_MAX: usize = 3;
+const FAILURES_WITHIN: Duration = Duration::from_mins(1);
+
+/// The most entries of [`Claimant::gave_way`]. Each delays this node's next claim, and a takeover must not be much
+/// later.
+const GAVE_WAY_MAX: usize = 5;
+
+impl Claimant {
+    /// Starts the next replica at once if this node may, and otherwise gives the lease back.
+    pub(super) fn on_replica_gone(
+        &mut self,
+        now: MonotonicTime,
+        epoch: Epoch,
+        cause: Cause,
+        effects: &mut Vec<Effect>,
+    ) {
+        let next = match self.phase {
+            Phase::Holding { epoch: held } if held == epoch => None,
+            Phase::Ending { epoch: held, next } if held == epoch => next,
+            _ => return,
+        };
+        let was_wanted = matches!(self.phase, Phase::Holding { .. }) && !self.is_unprepared;
+        if was_wanted && self.policy.admits(self.me) {
+            let starts_again = match cause {
+                Cause::Exited => {
+                    let fails_often = self.count_failure(now);
+                    !fails_often
+                }
+                Cause::Replaced => true,
+                Cause::Kept => false,
+            };
+            if starts_again {
+                // The node need not wait for the voters to be free, because a promise to it does not block its next
+                // epoch.
+                self.claim_next_epoch(now, effects);
+                return;
+            }
+        }
+        // The node stands back if the policy names another node, or if its own replica keeps failing.
+        let keeps_failing = was_wanted && cause == Cause::Exited;
+        let wait = if next.is_some() || keeps_failing { self.time_for_others() } else { Duration::ZERO };
+        self.give_lease_back(now, epoch, wait, effects);
+    }
+
+    /// Restarts a failed replica after `wait`, or lets another node try. `never_healthy` says that the replica has not
+    /// passed its check since it started.
+    pub(super) fn on_replica_failed(
+        &mut self,
+        now: MonotonicTime,
+        epoch: Epoch,
+        wait: Duration,
+        never_healthy: bool,
+        effects: &mut Vec<Effect>,
+    ) {
+        let is_wanted = self.phase == (Phase::Holding { epoch }) && self.policy.admits(self.me);
+        let restarts_at_once = wait.is_zero() && !never_healthy;
+        if !is_wanted || restarts_at_once {
+            self.on_replica_gone(now, epoch, Cause::Exited, effects);
+            return;
+        }
+        if never_healthy {
+            if !self.is_only_candidate() {
+                self.gave_way.push_front(now);
+                self.gave_way.truncate(GAVE_WAY_MAX);
+            }
+            self.give_lease_back(now, epoch, wait.max(self.time_for_others()), effects);
+            return;
+        }
+        let fails_often = self.count_failure(now);
+        if fails_often {
+            self.give_lease_back(now, epoch, wait.max(self.time_for_others()), effects);
+        } else if wait >= self.terms.duration {
+            // The promises would expire during the wait in any case.
+            self.give_lease_back(now, epoch, wait, effects);
+        } else {
+            // The node keeps the promises, so the workload stays here if they outlast the wait.
+            self.phase = Phase::Looking;
+            self.waits_until = now.saturating_add(wait);
+            self.forget_answers();
+            self.wake_after(Duration::ZERO, effects);
+        }
+    }
+
+    /// Counts an unplanned stop, and returns whether there have been too many lately. If so, the count begins again.
+    fn count_failure(&mut self, now: MonotonicTime) -> bool {
+        self.failures.push_back(now);
+        self.failures.retain(|at| now.duration_since(*at) < FAILURES_WITHIN);
+        let fails_often = self.failures.len() >= FAILURES_MAX;
+        if fails_often {
+            self.failures.clear();
+        }
+        fails_often
+    }
+
+    /// How long a node that gives way leaves the lease to others. An only candidate, such as the owner of a workload's
+    /// data, has nobody to wait for.
+    fn time_for_others(&self) -> Duration {
+        if self.is_only_candidate() { LOOK_INTERVAL } else { self.terms.duration * 2 }
+    }
+
+    fn is_only_candidate(&self) -> bool {
+        self.policy.candidates == [self.me]
+    }
+}
