@@ -1,11 +1,12 @@
-//! Requests of a capability to relays, and its answers on relays. They travel over the nodes' sessions, which know nothing of
-//! what is in them.
+//! The traits by which a capability sends requests to relays, and answers them there.
+//!
+//! A request travels as opaque bytes over the node's session with the relay.
 
 use std::{future::Future, pin::Pin};
 
 use postroad_cluster::id::NodeId;
 
-/// An answer that is awaited; an error says why there is none.
+/// The future of a relay's answer. An error says why no answer came.
 pub(crate) type AnswerFuture = Pin<Box<dyn Future<Output = Result<Vec<u8>, String>> + Send>>;
 
 /// Sends requests to relays.
@@ -16,6 +17,6 @@ pub(crate) trait RelayCaller: Send + Sync {
 
 /// Answers requests of nodes, on a relay.
 pub(crate) trait RelayAnswerer: Send + Sync {
-    /// Answers a request. The session proves from which node it is.
+    /// Answers a request. The session has proved that it comes from the node `from`.
     fn answer(&self, from: NodeId, request: &[u8]) -> AnswerFuture;
 }

@@ -1,7 +1,9 @@
-//! The actor that wants the lease of one workload, or holds it. It has the replica started, and tells its keeper how
-//! long the replica may run.
+//! The actor of a node that wants a workload's lease, or holds it.
+//!
+//! It carries out what [`Claimant`] decides: it sends requests to the voters, has the replica started, and tells the
+//! replica's keeper how long the replica may run.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use postroad_cluster::{
     id::Name,
@@ -22,21 +24,22 @@ use crate::ports::sleep;
 
 type Me = Handle<Claimant>;
 
-/// For how long after a replica was found a request waits for its session, and how often it is tried meanwhile. The
-/// replica gets no new connection before a majority has answered, and the node has only begun to dial its relays.
-const SESSIONS_WAIT: Duration = Duration::from_secs(1);
-const SESSIONS_LOOK: Duration = Duration::from_millis(20);
+/// If a replica already runs when the actor starts, requests that fail are retried for this long. The node may only
+/// have begun to dial its relays, and the replica gets no new connection until a majority has answered.
+const RETRY_FOR: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// Carries out the effects of a claimant.
 pub(super) struct ClaimantHandler {
     workloads: Arc<Workloads>,
     workload: Name,
-    /// Until when a request that finds no session is tried again.
-    insists_until: MonotonicTime,
+    /// Until when a request that fails, for example for lack of a session, is retried.
+    retries_until: MonotonicTime,
 }
 
 impl ClaimantHandler {
-    /// A claimant that goes on from the node's disk. `first` is the policy that it begins with.
+    /// Creates the claimant from the epoch on the node's disk, and its handler. `first` is the policy to use if the
+    /// snapshot does not have the workload.
     pub(super) fn begin(
         workloads: &Arc<Workloads>,
         workload: &Name,
@@ -44,67 +47,97 @@ impl ClaimantHandler {
     ) -> Result<(Claimant, Self), String> {
         let node = &workloads.node;
         let item = workloads.item(workload);
-        // Containers wait for the preparer's word, and data for the custodian's.
-        let is_unprepared = workloads.replicas.is_barred(workload)
-            || item
-                .as_ref()
-                .and_then(|it| it.replica.as_ref())
-                .is_some_and(|it| it.program.workload_kind().needs_preparation());
-        let policy = item.map_or_else(|| first.clone(), |item| item.lease);
+        let replica = item.as_ref().and_then(|item| item.replica.as_ref());
+        let needs_preparation = replica.is_some_and(|replica| replica.program.workload_kind().needs_preparation());
+        // The claimant asks for no lease until the preparer has the workload's images, and the custodian allows a start
+        // on its data. `Event::Prepared` tells it so.
+        let is_unprepared = workloads.replicas.is_barred(workload) || needs_preparation;
+        let policy = match item {
+            Some(item) => item.lease,
+            None => first.clone(),
+        };
         let asked = Asked::load(&node.store, workload)?.epoch;
         let claimant = Claimant { is_unprepared, ..Claimant::new(node.me, policy, asked, node.entropy.next_u64()) };
-        let wait = if workloads.replicas.runs(workload) { SESSIONS_WAIT } else { Duration::ZERO };
-        let insists_until = node.now().saturating_add(wait);
-        Ok((claimant, Self { workloads: Arc::clone(workloads), workload: workload.clone(), insists_until }))
+        let retry_for = if workloads.replicas.runs(workload) { RETRY_FOR } else { Duration::ZERO };
+        let retries_until = node.now().saturating_add(retry_for);
+        let handler = Self { workloads: Arc::clone(workloads), workload: workload.clone(), retries_until };
+        Ok((claimant, handler))
     }
 
-    fn write(&self, epoch: Epoch, me: &Me) {
+    fn write_epoch(&self, epoch: Epoch, me: &Me) {
         let replica = self.workloads.item(&self.workload).and_then(|item| item.replica);
         let version = replica.map(|replica| replica.version).unwrap_or_default();
         self.workloads.write_epoch(&self.workload, epoch, version, me, Event::Written { epoch });
     }
 
-    /// Sends a voter something. No answer is an answer too: the claimant asks again soon.
-    fn tell(&self, to: VoterId, kind: LeaseRequestKind, me: &Me) {
+    /// Sends a request to a voter, and passes the answer to the claimant as an event. Failures are not reported,
+    /// because the claimant asks again soon.
+    fn send_to_voter(&self, voter: VoterId, kind: LeaseRequestKind, me: &Me) {
         let request = LeaseRequest { workload: self.workload.clone(), kind };
-        let (relays, back) = (Arc::clone(&self.workloads.relays), me.clone());
-        let (node, insists_until) = (Arc::clone(&self.workloads.node), self.insists_until);
-        let work = async move {
+        let relays = Arc::clone(&self.workloads.relays);
+        let claimant = me.clone();
+        let node = Arc::clone(&self.workloads.node);
+        let retries_until = self.retries_until;
+        let call = async move {
             let bytes = loop {
-                match relays.call(to.relay(), codec::encode(&request)).await {
+                match relays.call(voter.relay(), codec::encode(&request)).await {
                     Ok(bytes) => break bytes,
-                    Err(_) if node.now() < insists_until => sleep(&*node.clock, SESSIONS_LOOK).await,
+                    Err(_) if node.now() < retries_until => sleep(&*node.clock, RETRY_PAUSE).await,
                     Err(_) => return,
                 }
             };
-            if let Some(event) =
-                codec::decode::<LeaseResponse>(&bytes).ok().and_then(|response| response.into_event(to))
-            {
-                let _ = back.send(event);
+            let Ok(response) = codec::decode::<LeaseResponse>(&bytes) else { return };
+            if let Some(event) = response.into_event(voter) {
+                let _ = claimant.send(event);
             }
         };
-        let _ = me.try_spawn_in_trace(work);
+        let _ = me.try_spawn_in_trace(call);
     }
 
-    fn start(&self, epoch: Epoch, deadline: Deadline, me: &Me) {
-        let item = self.workloads.item(&self.workload);
-        let replica = item.and_then(|item| item.replica);
-        if replica.is_some_and(|replica| self.workloads.replicas.start(&self.workload, epoch, replica, deadline)) {
-            self.watch(me);
+    /// Tells all voters that no replica of this epoch runs or will ever run.
+    fn say_ended(&self, epoch: Epoch, me: &Me) {
+        let ended = Ended { node: self.workloads.node.me, epoch };
+        for voter in self.voters(me) {
+            self.send_to_voter(voter, LeaseRequestKind::Ended(ended), me);
+        }
+    }
+
+    /// The voters of the lease. A node that may not run the workload any more does not have it in its snapshot, so the
+    /// voters then come from the claimant's last policy.
+    fn voters(&self, me: &Me) -> BTreeSet<VoterId> {
+        if let Some(item) = self.workloads.item(&self.workload) {
+            return item.lease.voters;
+        }
+        match me.published() {
+            Some((claimant, _)) => claimant.policy.voters.clone(),
+            None => BTreeSet::new(),
+        }
+    }
+
+    fn start_replica(&self, epoch: Epoch, deadline: Deadline, me: &Me) {
+        let replica = self.workloads.item(&self.workload).and_then(|item| item.replica);
+        let is_started = match replica {
+            Some(replica) => self.workloads.replicas.start(&self.workload, epoch, replica, deadline),
+            None => false,
+        };
+        if is_started {
+            self.watch_replica(me);
         } else {
-            // The node may not run it any more, or not on this data.
+            // The node may not run the workload any more, or the state of its data forbids a start.
             let _ = me.send(Event::Gone { epoch, cause: Cause::Kept });
         }
     }
 
-    fn watch(&self, me: &Me) -> Option<Epoch> {
+    /// Arranges that the claimant gets an event when the present replica is gone. Returns that replica's epoch, or
+    /// `None` if no replica runs.
+    fn watch_replica(&self, me: &Me) -> Option<Epoch> {
         self.workloads.watch(&self.workload, me, |epoch, ending| match ending {
             Ending::Stopped(cause) => Event::Gone { epoch, cause },
             Ending::Failed { wait, moves } => Event::Failed { epoch, wait, moves },
         })
     }
 
-    fn order(&self, order: Order) {
+    fn order_keeper(&self, order: Order) {
         self.workloads.replicas.order(&self.workload, order);
     }
 }
@@ -114,33 +147,29 @@ impl EffectHandler<Claimant> for ClaimantHandler {
 
     fn handle_effect(&mut self, effect: Effect, me: &Me) {
         match effect {
-            Effect::Write { epoch } => self.write(epoch, me),
-            Effect::Look { to, revision } => self.tell(to, LeaseRequestKind::Look { revision }, me),
-            Effect::Ask { to, ask } => self.tell(to, LeaseRequestKind::Ask(ask), me),
-            Effect::Start { epoch, deadline } => self.start(epoch, deadline, me),
-            Effect::Extend { deadline } => self.order(Order::Extend(deadline)),
+            Effect::Write { epoch } => self.write_epoch(epoch, me),
+            Effect::Look { to, revision } => self.send_to_voter(to, LeaseRequestKind::Look { revision }, me),
+            Effect::Ask { to, ask } => self.send_to_voter(to, LeaseRequestKind::Ask(ask), me),
+            Effect::Start { epoch, deadline } => self.start_replica(epoch, deadline, me),
+            Effect::Extend { deadline } => self.order_keeper(Order::Extend(deadline)),
             Effect::Stop => {
                 if let Some(replica) = self.workloads.replicas.get(&self.workload) {
                     self.workloads.replicas.stop_when_quiet(&self.workload, &replica);
                 }
             }
-            Effect::Kill => self.order(Order::Kill),
-            Effect::SayEnded { epoch } => {
-                let ended = Ended { node: self.workloads.node.me, epoch };
-                // A node that may not run the workload any more does not see it either, and still owes its voters this.
-                let voters = self.workloads.item(&self.workload).map(|item| item.lease.voters);
-                let voters = voters.or_else(|| me.published().map(|(state, _)| state.policy.voters.clone()));
-                for voter in voters.unwrap_or_default() {
-                    self.tell(voter, LeaseRequestKind::Ended(ended), me);
-                }
-            }
+            Effect::Kill => self.order_keeper(Order::Kill),
+            Effect::SayEnded { epoch } => self.say_ended(epoch, me),
             Effect::TimerAfter { number, after } => me.set_timer_after(after, 0, Event::Timer { number }),
         }
     }
 
     fn on_start(&mut self, me: &Me) -> Option<Event> {
         self.workloads.replicas.inform_starter(&self.workload);
-        // The replica may be of an earlier incarnation of this actor, or of the node.
-        Some(self.watch(me).map_or(Event::Timer { number: 0 }, |epoch| Event::Found { epoch }))
+        // A replica may still run from before a restart of this actor, or of the node.
+        let event = match self.watch_replica(me) {
+            Some(epoch) => Event::Found { epoch },
+            None => Event::Timer { number: 0 },
+        };
+        Some(event)
     }
 }

@@ -1,4 +1,4 @@
-//! The actor of a relay that votes on one workload.
+//! The actor of a relay that votes on one workload's lease. It stores the promises of [`Voter`], and sends its answers.
 
 use std::sync::Arc;
 
@@ -30,44 +30,69 @@ pub(super) struct VoterHandler {
     policy: LeasePolicy,
 }
 
-fn key(workload: &Name) -> Vec<u8> {
+/// The key of a workload's [`VoteRecord`] in the store.
+fn record_key(workload: &Name) -> Vec<u8> {
     format!("voted/{workload}").into_bytes()
 }
 
+fn policy_in_snapshot(node: &NodeContext, workload: &Name) -> Option<LeasePolicy> {
+    let accepted = node.snapshot()?;
+    let item = accepted.content.workloads.workloads.get(workload)?;
+    Some(item.lease.clone())
+}
+
 impl VoterHandler {
-    /// A voter that goes on from its disk. `first` is the policy that it begins with.
+    /// Creates the voter from its record on disk, and its handler. `first` is the policy to use if the snapshot does
+    /// not have the workload.
     pub(super) fn begin(
         node: &Arc<NodeContext>,
         workload: &Name,
         first: &LeasePolicy,
     ) -> Result<(Voter, Self), String> {
-        let newest = node
-            .snapshot()
-            .and_then(|accepted| accepted.content.workloads.workloads.get(workload).map(|item| item.lease.clone()));
-        let policy = newest.unwrap_or_else(|| first.clone());
-        let stored = node.store.get(Table::Promise, &key(workload)).map_err(|error| error.to_string())?;
+        let policy = policy_in_snapshot(node, workload).unwrap_or_else(|| first.clone());
+        let stored = node.store.get(Table::Promise, &record_key(workload)).map_err(|error| error.to_string())?;
         let record = match stored {
             Some(bytes) => codec::decode(&bytes).map_err(|error| error.to_string())?,
-            // Nothing counts as known before it is on disk.
+            // A new voter begins at revision 0, because a policy counts as known only once it is on disk. The first
+            // event brings the real revision, and so has it written.
             None => VoteRecord::new(LeasePolicy { revision: 0, ..policy.clone() }),
         };
         let voter = Voter::new(record, node.entropy.next_u64(), node.now());
-        Ok((voter, Self { node: Arc::clone(node), workload: workload.clone(), policy }))
+        let handler = Self { node: Arc::clone(node), workload: workload.clone(), policy };
+        Ok((voter, handler))
+    }
+
+    /// Writes the record, and tells the voter when it is on disk. A write that fails makes the actor fail.
+    fn store_record(&self, number: u64, record: &VoteRecord, me: &Me) {
+        let value = Some(codec::encode(record));
+        let write = KeyWrite { table: Table::Promise, key: record_key(&self.workload), value };
+        let voter = me.clone();
+        let workload = self.workload.clone();
+        let done = move |stored: Result<(), StoreError>| match stored {
+            Ok(()) => {
+                let _ = voter.send(Event::Stored { number });
+            }
+            Err(error) => voter.fail(format!("a promise for {workload} was not stored: {error}")),
+        };
+        // The result is ignored here, because `done` gets every error too.
+        let _ = self.node.store.write_when_possible(vec![write], Box::new(done));
     }
 }
 
 /// Forgets the promises for a workload on which this relay votes no longer.
 pub(super) fn forget(node: &NodeContext, workload: &Name) {
-    // An unreadable view does not say that the relay votes no longer, and its promises must outlast it.
+    // The promises are kept if this release cannot read the snapshot's workloads, because the relay may still be a
+    // voter.
     if node.held_snapshot().is_some_and(|held| held.lacks::<WorkloadView>()) {
         return;
     }
-    let write = KeyWrite { table: Table::Promise, key: key(workload), value: None };
-    // What stays on disk costs some bytes, and its epochs are older than those of any later workload.
+    let write = KeyWrite { table: Table::Promise, key: record_key(workload), value: None };
+    // A failed removal does no harm. The record is small, and its epochs are lower than those of any later workload.
     let _ = node.store.write_then(vec![write], Box::new(|_| {}));
 }
 
-/// Answers a node. It speaks for nobody else: another node's replica has not stopped because it says so.
+/// Passes a node's request to the voter, and returns the answer. A node may speak only for itself. Otherwise it could
+/// declare that another node's replica has stopped.
 pub(super) async fn answer(voter: &Me, from: NodeId, kind: LeaseRequestKind) -> Result<LeaseResponse, String> {
     let answered = match kind {
         LeaseRequestKind::Look { .. } => voter.ask(CALL_TIMEOUT, |reply| Event::Viewed { reply }).await,
@@ -91,19 +116,13 @@ impl EffectHandler<Voter> for VoterHandler {
 
     fn handle_effect(&mut self, effect: Effect, me: &Me) {
         match effect {
-            Effect::Store { number, record } => {
-                let value = Some(codec::encode(&*record));
-                let write = KeyWrite { table: Table::Promise, key: key(&self.workload), value };
-                let (back, workload) = (me.clone(), self.workload.clone());
-                let done = move |stored: Result<(), StoreError>| match stored {
-                    Ok(()) => _ = back.send(Event::Stored { number }),
-                    Err(error) => back.fail(format!("a promise for {workload} was not stored: {error}")),
-                };
-                // An error is also told to `done`.
-                let _ = self.node.store.write_when_possible(vec![write], Box::new(done));
+            Effect::Store { number, record } => self.store_record(number, &record, me),
+            Effect::Answer { reply, answer } => {
+                me.reply(reply, answer.into());
             }
-            Effect::Answer { reply, answer } => _ = me.reply(reply, answer.into()),
-            Effect::Show { reply, view } => _ = me.reply(reply, LeaseResponse::View(view)),
+            Effect::Show { reply, view } => {
+                me.reply(reply, LeaseResponse::View(view));
+            }
         }
     }
 

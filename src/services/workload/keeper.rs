@@ -1,8 +1,10 @@
-//! The keeper's process: it starts one replica, stops it by a deadline that it was told, and proves that nothing is
-//! left.
+//! The keeper's process. It starts one replica, stops it by the deadline that the node has set, and proves that no
+//! process of the replica is left.
 //!
 //! While the replica runs, nothing here waits for the node or for a disk: either may hang just when the replica has to
 //! stop. If the keeper itself freezes, its [`KillTimer`] kills both keeper and replica.
+//!
+//! The keeper's child is the replica's *first process*, which starts the program and reports to the keeper.
 
 use std::{
     io::{self, BufRead, PipeWriter},
@@ -27,7 +29,7 @@ use super::{
     countdown::{Countdown, Node, Subject as _, publish, withdraw},
     kill_timer::KillTimer,
     message::{
-        Answer, ContainmentKind, FirstReport, FromNode, KeeperRecord, ReplicaEnd, ReplicaSpec, Report, Request,
+        Answer, ContainmentKind, FirstReport, FromNode, KeeperRecord, Pause, ReplicaEnd, ReplicaSpec, Report, Request,
         StartError, output_file,
     },
     output_log,
@@ -37,29 +39,29 @@ use super::{
 /// How long the last output of a replica may take to reach its file.
 const OUTPUT_MAX: Duration = Duration::from_secs(1);
 
-/// How long the news of a replica's end waits for that output. A disk that hangs must not hold up a takeover.
+/// How long the report of a replica's end waits for that output. A disk that hangs must not hold up a takeover.
 const LAST_LINES_WAIT: Duration = Duration::from_millis(250);
 
-/// How often it is looked whether what was prepared in vain has stopped.
-const LOOK_INTERVAL: Duration = Duration::from_millis(5);
+/// After a failed start, how often the keeper kills the replica's processes until none is left.
+const KILL_INTERVAL: Duration = Duration::from_millis(5);
 
 const NO_CGROUP: &str = "this host gives the replica no cgroup of version 2, so it cannot be paused. Run the node as \
     root, or under systemd with postroad service install, and restart the workload";
 
-/// The process, from its start to its end. `serve_containers` gets the node's first line if that is not about a
-/// program.
+/// The keeper's main function. The node's first line says what to run. If that is not a program, the line is passed to
+/// `serve_containers`.
 pub(super) fn run(serve_containers: impl AsyncFnOnce(&str, Node) -> io::Result<()>) -> ExitCode {
-    // The longest name that the kernel takes.
+    // The name has 15 bytes, which is the most that the kernel takes.
     let _ = rustix::thread::set_name(c"postroad-keeper");
-    // The signals of the node's terminal are for the node alone.
+    // The keeper starts a session of its own, so that it gets no signals from the node's terminal.
     let _ = setsid();
-    // Where this fails, `ContainmentKind::gap` says what follows.
+    // The keeper goes on if it cannot leave the node's cgroup. `ContainmentKind::gap` describes the consequence.
     let _ = cgroup::leave_node();
     let work = async {
-        let (order, node) = hear_node()?;
-        match ReplicaSpec::from_line(&order) {
-            Some(spec) => serve(&spec, node).await,
-            None => serve_containers(&order, node).await,
+        let (line, node) = read_first_line()?;
+        match ReplicaSpec::from_line(&line) {
+            Some(spec) => serve_program(&spec, node).await,
+            None => serve_containers(&line, node).await,
         }
     };
     let runtime = runtime::Builder::new_current_thread().enable_all().build();
@@ -72,62 +74,64 @@ pub(super) fn run(serve_containers: impl AsyncFnOnce(&str, Node) -> io::Result<(
     }
 }
 
-/// Takes the order for a replica from the node.
-fn hear_node() -> io::Result<(String, Node)> {
-    let node = StdUnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-    activation::enter_directory(&node)?;
-    let mut order = String::new();
-    io::BufReader::new(&node).read_line(&mut order)?;
-    node.set_nonblocking(true)?;
-    Ok((order, Node::new(UnixStream::from_std(node)?)))
+/// Reads the node's first line from standard input, which is a socket. Returns the line and the connection to the node.
+fn read_first_line() -> io::Result<(String, Node)> {
+    let socket = StdUnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+    activation::enter_directory(&socket)?;
+    let mut line = String::new();
+    io::BufReader::new(&socket).read_line(&mut line)?;
+    socket.set_nonblocking(true)?;
+    let node = Node::new(UnixStream::from_std(socket)?);
+    Ok((line, node))
 }
 
-/// Runs a program as a replica, and says in the end what became of it.
-async fn serve(spec: &ReplicaSpec, mut node: Node) -> io::Result<()> {
+/// Runs a program as a replica, and then tells the node how it has ended.
+async fn serve_program(spec: &ReplicaSpec, mut node: Node) -> io::Result<()> {
     if !spec.setup.secrets.is_empty() {
         forbid_core_dumps()?;
     }
     let (output, log) = io::pipe()?;
-    let written = output_log::write_to(&output_file(&spec.label.policy), output)?;
+    let output_written = output_log::write_to(&output_file(&spec.label.policy), output)?;
     let mut kill_timer = KillTimer::new()?;
 
-    let end = keep(spec, &mut node, log, &mut kill_timer).await.unwrap_or_else(ReplicaEnd::NotStarted);
+    let end = run_replica(spec, &mut node, log, &mut kill_timer).await.unwrap_or_else(ReplicaEnd::NotStarted);
     // The node reads a failed replica's last lines as soon as it hears of the end.
-    let _ = written.recv_timeout(LAST_LINES_WAIT);
+    let _ = output_written.recv_timeout(LAST_LINES_WAIT);
     node.tell(&Report::Gone(end));
     withdraw(&spec.label);
-    let _ = written.recv_timeout(OUTPUT_MAX);
+    let _ = output_written.recv_timeout(OUTPUT_MAX);
     Ok(())
 }
 
 /// Runs the replica until it is proved gone.
-async fn keep(
+async fn run_replica(
     spec: &ReplicaSpec,
     node: &mut Node,
     log: PipeWriter,
     kill_timer: &mut KillTimer,
 ) -> Result<ReplicaEnd, StartError> {
-    let signals = (signal(SignalKind::child())?, signal(SignalKind::terminate())?);
+    let signals = Signals { child: signal(SignalKind::child())?, terminate: signal(SignalKind::terminate())? };
+    // Orphans of the replica become children of the keeper, so none is left once the keeper has no child.
     set_child_subreaper(Some(getpid())).map_err(io::Error::from)?;
 
-    let (kind, mut containment) = contain(spec, &log)?;
+    let (kind, mut containment) = prepare_containment(spec, &log)?;
     drop(log);
-    match start(spec, kind, &containment, node, kill_timer) {
-        Ok((record, listener, countdown, first)) => {
+    match start_program(spec, kind, &containment, node, kill_timer) {
+        Ok(Started { record, listener, countdown, first }) => {
             let watch = Watch { countdown, containment, record, node, is_running: false };
             Ok(watch.run(listener, first, signals).await)
         }
         Err(error) => {
             while !containment.kill_all() {
-                sleep(LOOK_INTERVAL).await;
+                sleep(KILL_INTERVAL).await;
             }
             Err(error)
         }
     }
 }
 
-/// Prepares the replica in the first way that the host allows.
-fn contain(spec: &ReplicaSpec, log: &PipeWriter) -> Result<(ContainmentKind, Containment), StartError> {
+/// Prepares the replica's first process, in the first kind of containment that works on this host.
+fn prepare_containment(spec: &ReplicaSpec, log: &PipeWriter) -> Result<(ContainmentKind, Containment), StartError> {
     let mut tried = Vec::new();
     for kind in &spec.containments {
         match Containment::prepare(*kind, spec, log) {
@@ -138,14 +142,24 @@ fn contain(spec: &ReplicaSpec, log: &PipeWriter) -> Result<(ContainmentKind, Con
     Err(StartError::NotContained { tried })
 }
 
-/// Records the replica, and has its first process execute the program.
-fn start<'a>(
+/// What the keeper has once the first process was told to execute the program.
+struct Started<'a> {
+    record: KeeperRecord,
+    /// The socket at which a restarted node connects to the keeper.
+    listener: UnixListener,
+    countdown: Countdown<'a>,
+    /// The connection to the first process.
+    first: UnixStream,
+}
+
+/// Publishes the keeper's record, starts the countdown, and only then tells the first process to execute the program.
+fn start_program<'a>(
     spec: &ReplicaSpec,
     kind: ContainmentKind,
     containment: &Containment,
     node: &Node,
     kill_timer: &'a mut KillTimer,
-) -> Result<(KeeperRecord, UnixListener, Countdown<'a>, UnixStream), StartError> {
+) -> Result<Started<'a>, StartError> {
     let record = KeeperRecord {
         label: spec.label.clone(),
         boot: boot(),
@@ -163,29 +177,35 @@ fn start<'a>(
     let countdown = Countdown::start(spec.deadline, node, kill_timer)?;
     let first = containment.first.execute()?;
     first.set_nonblocking(true)?;
-    Ok((record, listener, countdown, UnixStream::from_std(first)?))
+    Ok(Started { record, listener, countdown, first: UnixStream::from_std(first)? })
 }
 
-/// A replica that was told to start, until it is proved gone.
+/// The signals that the keeper handles.
+struct Signals {
+    /// `SIGCHLD`: a process of the replica has exited.
+    child: SignalStream,
+    /// `SIGTERM`: the keeper is asked to stop the replica.
+    terminate: SignalStream,
+}
+
+/// The keeper's state from the start of the replica until the replica is proved gone.
 struct Watch<'a> {
     countdown: Countdown<'a>,
     containment: Containment,
     record: KeeperRecord,
     node: &'a mut Node,
-    /// Whether its program was executed.
+    /// Whether the program was executed.
     is_running: bool,
 }
 
 impl Watch<'_> {
-    async fn run(
-        mut self,
-        listener: UnixListener,
-        first: UnixStream,
-        (mut children, mut terminated): (SignalStream, SignalStream),
-    ) -> ReplicaEnd {
-        let (mut reports, requests) = split(first);
-        let mut has_first = true;
+    /// Handles events until the replica is proved gone, and returns why it has ended. The deadline's timer comes first,
+    /// so that no other event can delay it.
+    async fn run(mut self, listener: UnixListener, first: UnixStream, mut signals: Signals) -> ReplicaEnd {
+        let (mut from_first, to_first) = split(first);
+        let mut is_first_connected = true;
         while self.countdown.phase() != Phase::Gone {
+            // A branch yields an event for the countdown, or continues the loop if it has none.
             let event = select! {
                 biased;
                 () = &mut self.countdown.timer => Event::Timer,
@@ -193,37 +213,40 @@ impl Watch<'_> {
                     self.node.tell(&Report::Answer(answer));
                     continue;
                 }
-                report = reports.next::<FirstReport>(), if has_first => {
-                    has_first = report.is_some();
-                    self.on_first(report);
-                    if has_first || self.containment.is_running() {
+                report = from_first.next::<FirstReport>(), if is_first_connected => {
+                    is_first_connected = report.is_some();
+                    self.on_first_report(report);
+                    if is_first_connected || self.containment.is_running() {
                         continue;
                     }
+                    // The first process has exited, so whatever is left of the replica is killed.
                     Event::Kill
                 }
-                _ = children.recv() => {
+                _ = signals.child.recv() => {
                     self.containment.first.reap();
-                    // What it has said before its exit is read first. Its connection has ended with it.
-                    if has_first || self.containment.is_running() {
+                    // The exit of the first process counts only after its last reports are read. Until then the loop
+                    // goes on, and the branch above acts when the connection has ended.
+                    if is_first_connected || self.containment.is_running() {
                         continue;
                     }
                     Event::Kill
                 }
-                _ = terminated.recv() => Event::Stop,
+                _ = signals.terminate.recv() => Event::Stop,
+                // A node that has restarted takes the place of the previous one.
                 Ok((stream, _)) = listener.accept() => {
                     self.node.replace(stream);
-                    self.report_running();
+                    self.report_if_running();
                     continue;
                 }
-                Some(said) = self.node.incoming.next::<FromNode>() => match said {
-                    FromNode::Order(order) => order.into(),
+                Some(message) = self.node.incoming.next::<FromNode>() => match message {
+                    // Each renewal of the lease arrives here, as `Order::Extend`.
+                    FromNode::Order(order) => Event::from(order),
                     FromNode::Request(request) => {
-                        self.pass_on(&request, &requests);
+                        self.forward_request(&request, &to_first);
                         continue;
                     }
                     FromNode::Pause(request) => {
-                        let groups = self.record.group.clone().map(|group| vec![group]).ok_or(NO_CGROUP);
-                        self.countdown.on_pause(&request, groups, self.node);
+                        self.on_pause(&request);
                         continue;
                     }
                 },
@@ -233,29 +256,41 @@ impl Watch<'_> {
         self.countdown.end.unwrap_or(ReplicaEnd::Expired)
     }
 
-    /// Takes what the first process says, or the end of its connection.
-    fn on_first(&mut self, report: Option<FirstReport>) {
+    /// Handles a report of the first process. `None` means that its connection has ended.
+    fn on_first_report(&mut self, report: Option<FirstReport>) {
         match report {
-            // The first process stops by itself then.
+            // After a failed start, the first process exits by itself.
             Some(FirstReport::Started(Err(error))) => self.countdown.end = Some(ReplicaEnd::NotStarted(error)),
             Some(FirstReport::Answer(answer)) => self.node.tell(&Report::Answer(answer)),
+            // The first process has already reported how the start went.
             None if self.is_running || matches!(self.countdown.end, Some(ReplicaEnd::NotStarted(_))) => {}
-            // If it was killed before it could report, its exit status tells the node why.
+            // A first process that was killed before it could report counts as started. Its exit status then tells the
+            // node what has happened.
             Some(FirstReport::Started(Ok(()))) | None => {
                 self.is_running = true;
-                self.report_running();
+                self.report_if_running();
             }
         }
     }
 
-    fn pass_on(&self, request: &Request, first: &Outgoing) {
-        if let Err(error) = first.send(request) {
+    /// Passes a request of the node to the first process. If that fails, the keeper answers with the error.
+    fn forward_request(&self, request: &Request, to_first: &Outgoing) {
+        if let Err(error) = to_first.send(request) {
             let outcome = Err(format!("the replica takes no requests: {error}"));
             self.node.tell(&Report::Answer(Answer::new(request.request, outcome)));
         }
     }
 
-    fn report_running(&self) {
+    /// Freezes or thaws the replica, which is possible only if it has a cgroup.
+    fn on_pause(&mut self, request: &Request<Pause>) {
+        let groups = match &self.record.group {
+            Some(group) => Ok(vec![group.clone()]),
+            None => Err(NO_CGROUP),
+        };
+        self.countdown.on_pause(request, groups, self.node);
+    }
+
+    fn report_if_running(&self) {
         if self.is_running {
             self.node.tell(&Report::Running(Box::new(self.record.clone())));
         }
