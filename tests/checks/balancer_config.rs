@@ -133,6 +133,7 @@ fn mysql_is_told_of_the_setting_that_it_needs() {
     assert!(said.contains("set [routing] proxy_protocol = false") && status == Some(0), "{said}");
 }
 
+// DB-35, with `mariadb_sees_the_clients_address_and_a_failover_with_an_epoch_is_followed`.
 #[test]
 fn missing_proxy_headers_cause_a_warning() {
     let text = format!("{MINIMAL}[routing]\nproxy_protocol = false\n");

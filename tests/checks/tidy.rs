@@ -10,7 +10,7 @@ use postroad_test_support::source::{self, Source, in_word};
 
 use rules::{
     BANS, CONTEXT_FIELDS_MAX, EXCEPTIONS, IMPORTS, INCLUDES_PRODUCT_FILES, Import, LEFT_OVER, LINES_MAX,
-    MANIFEST_EXCEPTIONS, OLD_WORD_FILES, OLD_WORDS, REQUIREMENTS, RULE_FILES, WIRE_NAMES,
+    MANIFEST_EXCEPTIONS, OLD_WORD_FILES, OLD_WORDS, RULE_FILES, WIRE_NAMES,
 };
 
 /// One breach of a rule.
@@ -209,26 +209,6 @@ fn unsafety(source: &Source) -> Vec<Breach> {
     found
 }
 
-/// Requirement numbers in a line, such as `RP-5`.
-fn requirements(source: &Source) -> Vec<Breach> {
-    let mut found = Vec::new();
-    for line in &source.lines {
-        for &(prefix, highest, missing) in REQUIREMENTS {
-            for (at, _) in line.raw.match_indices(&format!("{prefix}-")) {
-                let digits = &line.raw[at + prefix.len() + 1..];
-                let digits = &digits[..digits.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(digits.len())];
-                let Ok(number) = digits.parse::<u32>() else { continue };
-                let whole = !line.raw[..at].ends_with(in_word);
-                if whole && (number == 0 || number > highest || missing.contains(&number)) {
-                    let why = "there is no such requirement, so nobody can look up what is proven";
-                    found.push(breach(source, line.number, format!("{prefix}-{number}"), why, "name the right one"));
-                }
-            }
-        }
-    }
-    found
-}
-
 /// Files that tests share by `#[path]`, and the unused code that this makes them allow.
 fn included_files(source: &Source) -> Vec<Breach> {
     let mut found = Vec::new();
@@ -256,9 +236,6 @@ fn check(source: &Source) -> Vec<Breach> {
     if source.is_rust() {
         let rules = [imports, bans, shape, contexts, selects, included_files, unsafety];
         found.extend(rules.iter().flat_map(|rule| rule(source)));
-        if !begins(&source.path, RULE_FILES) {
-            found.extend(requirements(source));
-        }
     }
     if source.path.ends_with("Cargo.toml") {
         found.extend(edges(source));
@@ -315,8 +292,6 @@ fn each_rule_catches_its_fault() {
         ("src/a.rs", &long, "at most 500"),
         ("actors/src/a.rs", "//! A.\ntokio::select! {\n    x = y => {}\n}\n", "`select!`"),
         ("src/a.rs", "//! A.\nunsafe { x() }\n", "`unsafe`"),
-        ("tests/a.rs", "//! A.\n// RP-19\n", "RP-19"),
-        ("tests/a.rs", "//! A.\n// AV-66\n", "AV-66"),
         ("actors/runtime/src/a.rs", "//! A.\nuse postroad_cluster::id::Name;\n", "names postroad-cluster"),
         ("actors/src/a.rs", "//! A.\nuse ractor::Actor;\n", "names ractor"),
         ("actors/src/a.rs", &wide, "AContext has 18 fields"),
@@ -374,7 +349,6 @@ fn what_is_allowed_passes() {
             "src/a.rs",
             "//! A.\n// SAFETY: it is checked above that the pointer\n// lives as long as this.\nunsafe { x() }\n",
         ),
-        ("tests/a.rs", "//! A.\n// RP-71 and TRAP-99\n"),
         (
             "src/a.rs",
             "//! A.\n#[serde(rename = \"knocks\")]\n#[arg(alias = \"knock\")]\nf(\"postroad_knocks_total\");\n",

@@ -74,6 +74,9 @@ fn address(stream: &TcpStream) -> String {
 }
 
 // Custom engines report their roles by variables.
+// DB-30, with `mariadb_sees_the_clients_address_and_a_failover_with_an_epoch_is_followed`,
+// `headers_are_required_from_trusted_addresses_and_forwarded_unread_from_others`,
+// `a_link_takes_proxy_headers_from_trusted_machines_alone` and `only_named_balancers_say_who_the_visitor_is`.
 #[test]
 fn a_custom_engine_is_routed_by_its_epoch_and_sees_the_clients() {
     let first = MysqlNode::start("n1", "PRIMARY", "n2");

@@ -297,6 +297,8 @@ fn two_of_three_down(cluster: &mut PostgresCluster, balancer: &Balancer) {
 
 // DB-20, D1
 // DB-1 takes two tests: writes, and a read that stays (here); the choice for reads.
+// DB-16, with `a_cluster_is_served_through_pauses_read_only_and_losses` and
+// `mariadb_sees_the_clients_address_and_a_failover_with_an_epoch_is_followed`.
 #[test]
 fn failovers_are_followed_and_with_two_primaries_writes_are_refused() {
     let Some(mut cluster) = PostgresCluster::start(2, false) else { return };

@@ -41,6 +41,7 @@ fn until_status_exits(hosts: &Hosts, host: usize, exit: i32) {
     eventually(&format!("status exits with {exit} on host {host}"), || hosts.say(host, "status").exit == exit);
 }
 
+// RP-9, with `a_service_is_installed_and_removed`.
 #[test]
 fn from_nothing_to_bytes_through_a_link() {
     let mut hosts = Hosts::new(4);

@@ -111,6 +111,9 @@ fn a_failed_rollout_says_what_went_wrong_until_the_operator_accepts_it() {
 }
 
 // AV-6
+// AV-61, AV-62, with `a_restart_waits_for_the_rollout_and_a_stop_holds_it`,
+// `a_stop_right_after_an_adoption_follows_the_takeover`, `av10_no_other_node_starts_before_the_original_is_taken_over`
+// and `few_workloads_change_at_a_time`.
 #[test]
 fn a_timeout_an_interruption_a_later_change_and_a_stop_are_told_apart() {
     let (hosts, _) = proven();

@@ -76,6 +76,7 @@ fn a_link_shows_the_operators_page_until_its_service_runs() {
     assert!(site.hosts.say(0, "config check").text.contains("it has no page"));
 }
 
+// AV-14
 #[test]
 fn an_address_moves_from_a_link_to_a_workload_without_a_failed_request() {
     let Some((site, old)) = published() else { return };

@@ -65,6 +65,9 @@ fn own_kibibytes(pid: Pid) -> u64 {
     sum
 }
 
+// RP-54, with `a_worker_that_hangs_is_replaced`,
+// `a_restart_of_a_relay_moves_nothing_and_a_lost_node_leaves_the_routing_and_heals_on_its_return`,
+// `a_dead_node_and_the_link_to_it_are_problems_since_it_fell_silent` and `failures_in_a_row_wait_longer`.
 #[test]
 fn a_worker_that_crashes_or_is_stopped_is_restarted_with_the_same_sockets_and_configuration() {
     let mut hosts = Hosts::new(2);

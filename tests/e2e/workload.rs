@@ -45,6 +45,8 @@ fn refused(output: CommandOutput, code: &str) -> String {
 
 // AV-21, AV-50: added, moved by the death of its node, moved, stopped and removed by commands, each of which says what
 // is missing.
+// AV-3, with `a_cluster_of_one_host_runs_and_updates_a_strict_workload` and
+// `only_one_replica_on_named_nodes_may_have_data_devices_or_shared_pids`.
 #[test]
 fn a_workload_runs_on_one_node_whatever_happens() {
     let mut hosts = cluster(PROGRAM);

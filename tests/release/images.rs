@@ -34,6 +34,8 @@ fn setups() -> Vec<Setup> {
     [Setup::default(), Setup::default(), podman].into_iter().chain(newer).collect()
 }
 
+// AV-7, with `images_come_from_a_private_registry_by_digest` and
+// `a_push_leaves_out_the_hosts_of_another_platform_and_is_refused_without_any`.
 #[test]
 fn images_travel_between_engines_without_a_registry() {
     let setups = setups();
@@ -189,6 +191,7 @@ fn only_our_own_is_cleaned_up(bed: &EngineBed, from: &Host<'_>, host: &Host<'_>)
     assert_eq!(restarted.page(&kept), format!("kept on {}", host.number));
 }
 
+// RP-38, with `only_the_hosts_of_a_workload_have_links_to_its_images`.
 #[test]
 fn an_image_built_on_one_host_reaches_the_standbys_and_leaves_with_its_workload() {
     let Some(bed) = EngineBed::fleet() else { return };

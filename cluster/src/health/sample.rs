@@ -96,6 +96,9 @@ mod tests {
         (0..nodes).map(NodeId).filter(|node| sampler.is_prober(*node, &server, Some(NodeId(7)))).collect()
     }
 
+    // MH-2, with `samples_are_stable_and_spread`, `a_silent_server_fails_at_the_step_that_it_does_not_answer`,
+    // `most_probes_resume_the_last_session` and
+    // `a_real_postgresql_logs_hardly_any_probe_and_fails_while_it_rejects_sessions`.
     #[test]
     fn every_server_has_enough_probers_of_each_zone() {
         assert_eq!(probers(30, 3, "fra").len(), 29, "all but its own node");

@@ -308,6 +308,9 @@ mod tests {
     }
 
     // The next one is in another failure domain, if there is one.
+    // RP-11, with `the_closest_take_new_connections_and_keep_them_through_jitter`,
+    // `the_shortest_round_trip_over_a_relay_counts_for_every_circuit` and
+    // `a_spare_is_in_another_failure_domain_even_if_that_is_far`.
     #[test]
     fn assigned_relays_are_independent_where_possible() {
         let mut three = paths(&[(1, 10), (2, 10), (3, 12)]);

@@ -242,6 +242,8 @@ mod tests {
     }
 
     // 96 h for the defaults, 224 h at the ceiling.
+    // RP-24, RP-26, with `settings_stay_in_bounds_and_defaults_are_not_kept` and
+    // `a_relay_and_a_target_that_are_cut_off_accept_the_grants_of_a_new_control_node`.
     #[test]
     fn grants_outlive_the_policy_lease_by_a_third() {
         let hours = |hours: u64| Duration::from_secs(hours * 3_600);

@@ -120,6 +120,7 @@ mod tests {
         assert!(pairs_of.len() == 30 && pairs_of.values().all(|pairs| (200..340).contains(pairs)), "{pairs_of:?}");
     }
 
+    // RP-13, with `pairs_spread_over_the_whole_pool_and_a_relay_takes_or_gives_only_its_own_share`.
     #[test]
     fn without_measurements_a_stable_hash_decides_and_a_relay_takes_or_gives_only_its_own_share() {
         let domain = FailureDomain::default();

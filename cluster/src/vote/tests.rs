@@ -125,6 +125,8 @@ fn no_prober_takes_a_voice_from_another() {
     }
 }
 
+// MH-16, with `only_a_quorum_of_independent_probers_hides_a_server`, `a_run_of_failures_is_a_claim_and_less_is_none`
+// and `m3_no_wall_clock_counts`.
 #[test]
 fn the_last_two_probers_decide_if_they_reach_each_other() {
     type Case = (&'static str, fn(&mut Mesh), bool);
@@ -175,6 +177,8 @@ fn servers_behind_a_dead_uplink_hide_nobody() {
 }
 
 // A prober that sees nobody, or whose probes were late, hides nobody.
+// MH-12, with `all_servers_of_a_dead_site_get_their_verdict`, `a_prober_that_loses_most_of_its_probes_marks_nobody` and
+// `a_prober_that_was_stopped_says_that_it_is_late`.
 #[test]
 fn the_claims_of_a_sick_prober_do_not_count() {
     let mut mesh = Mesh::new(&[0, 0, 0, 1, 1, 1]);

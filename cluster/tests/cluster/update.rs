@@ -230,6 +230,10 @@ impl Bench {
     }
 }
 
+// RP-42, with `a_run_that_stops_releases_its_own_drain_and_leaves_an_operators`,
+// `fleets_of_every_shape_are_updated_in_order_and_keep_their_flows`,
+// `an_absent_node_is_skipped_and_offered_the_update_when_it_is_back` and
+// `the_command_follows_an_update_through_its_own_node_and_a_connection_stays_open`.
 #[test]
 fn a_relay_waits_half_an_hour_for_its_flows_and_their_cut_is_audited() {
     let mut bench = Bench::started();
@@ -293,6 +297,7 @@ fn a_paused_run_follows_a_replacement_to_its_end() {
     assert!([AMS, FRA, PAR, WEB, DB].iter().all(|node| bench.program(*node).version == "0.2.0"));
 }
 
+// RP-37
 #[test]
 fn a_local_relay_is_drained_only_if_its_flows_can_move_and_otherwise_says_why() {
     let unreachable = |bench: &mut Bench| bench.report(WEB).relays.retain(|relay, _| *relay == AMS);
@@ -603,6 +608,8 @@ fn a_node_that_is_removed_or_falls_silent_does_not_keep_the_run_waiting() {
 }
 
 // A relay of an older release is served what it understands.
+// RP-27, with `what_needs_the_next_level_is_refused_with_the_nodes_that_are_behind` and
+// `sessions_with_a_relay_of_an_earlier_release_last`.
 #[test]
 fn a_relay_that_knows_no_updates_gets_no_order_and_no_byte_of_one() {
     let mut bench = Bench::started();

@@ -348,6 +348,7 @@ mod tests {
     use super::*;
 
     // These names are read too. Answers spell them as the whole API does, and a failback delay is the priority mode.
+    // AV-26
     #[test]
     fn the_fields_of_a_policy_keep_their_names() {
         let policy = json!({

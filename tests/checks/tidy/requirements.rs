@@ -1,75 +1,212 @@
-//! Every requirement of the relay pool is named in one place: on a test that shows all of it, alone or with the tests that
-//! its comment lists, or in the design's table of differences.
+//! The requirements in `docs/spec/` and the numbers that the repository names agree: every number exists there, and every
+//! requirement has a test or a mark.
 
-use std::{collections::BTreeSet, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 use postroad_test_support::source::{self, Line, Source, in_word};
 
-use super::rules::REQUIREMENTS;
+use super::{begins, rules::RULE_FILES};
 
-/// The page whose table says where Postroad differs on purpose.
-const DIFFERENCES: &str = "docs/design/sessions.md";
+const SPEC: &str = "docs/spec/";
 
-/// The checks themselves name some requirements only as examples.
-fn test_lines(sources: &[Source]) -> Vec<&Line> {
-    let tests = sources.iter().filter(|source| source.is_rust() && !source.path.starts_with("tests/checks/"));
-    tests.flat_map(|source| &source.lines).filter(|line| line.test).collect()
+const PREFIXES: [&str; 5] = ["RP", "AV", "MH", "CA", "DB"];
+
+/// A requirement with one of these says itself what it lacks, so it needs no test.
+const MARKS: [&str; 2] = ["**Not met:**", "**Not tested:**"];
+
+/// A word in backticks is the name of a test if it has this many underscores. Names of keys and hosts have fewer.
+const TEST_NAME_UNDERSCORES_MIN: usize = 3;
+
+/// An item of a list in `docs/spec/` that begins with its number in bold.
+struct Requirement {
+    number: String,
+    is_marked: bool,
+}
+
+fn is_digits(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// The numbers in a text, such as `RP-5`.
+fn numbers_in(text: &str) -> Vec<String> {
+    let mut numbers = Vec::new();
+    for word in text.split(|letter| !in_word(letter) && letter != '-') {
+        if let Some((prefix, digits)) = word.split_once('-')
+            && PREFIXES.contains(&prefix)
+            && is_digits(digits)
+        {
+            numbers.push(word.to_owned());
+        }
+    }
+    numbers
 }
 
 fn comment(line: &Line) -> Option<&str> {
     line.raw.trim_start().strip_prefix("//")
 }
 
-fn function(line: &Line) -> Option<&str> {
+fn function_name(line: &Line) -> Option<&str> {
     line.code.split_once("fn ")?.1.split('(').next()
 }
 
-fn numbers(text: &str) -> Vec<u32> {
-    let words = text.split(|letter| !in_word(letter) && letter != '-');
-    words.filter_map(|word| word.strip_prefix("RP-")?.parse().ok()).collect()
+/// The number with which the name of a function begins, such as `AV-30` for `av30_the_port_is_checked`.
+fn number_in_name(line: &Line) -> Option<String> {
+    let (first_word, _) = function_name(line)?.split_once('_')?;
+    let (prefix, digits) = first_word.split_at_checked(2)?;
+    numbers_in(&format!("{}-{digits}", prefix.to_uppercase())).pop()
 }
 
-/// The numbers in the comments and names of tests, as often as they occur.
-fn named_by_tests(lines: &[&Line]) -> Vec<u32> {
-    let words = lines.iter().filter_map(|line| function(line)).flat_map(|name| name.split('_'));
-    let in_names = words.filter_map(|word| word.strip_prefix("rp")?.parse().ok());
-    lines.iter().filter_map(|line| comment(line)).flat_map(numbers).chain(in_names).collect()
+fn read_requirements(sources: &[Source]) -> Vec<Requirement> {
+    let mut requirements: Vec<Requirement> = Vec::new();
+    for page in sources.iter().filter(|source| source.path.starts_with(SPEC)) {
+        let lines: Vec<&str> = page.lines.iter().map(|line| line.raw.as_str()).collect();
+        // An item goes on in indented lines.
+        let unwrapped = lines.join("\n").replace("\n  ", " ");
+        for item in unwrapped.lines() {
+            let Some(bold) = item.strip_prefix("- **") else { continue };
+            let Some((number, text)) = bold.split_once("**") else { continue };
+            let is_marked = MARKS.iter().any(|mark| text.contains(mark));
+            requirements.push(Requirement { number: number.to_owned(), is_marked });
+        }
+    }
+    requirements
 }
 
-/// The tests that comments list after a number, and that do not exist.
-fn missing_companions(lines: &[&Line]) -> Vec<String> {
-    let functions: BTreeSet<&str> = lines.iter().filter_map(|line| function(line)).collect();
-    let blocks = lines.split(|line| comment(line).is_none());
-    let texts = blocks
-        .flat_map(|block| block.iter().filter_map(|line| comment(line)).skip_while(|text| numbers(text).is_empty()));
-    let listed = texts.flat_map(|text| text.split('`').skip(1).step_by(2));
-    listed.filter(|name| !functions.contains(name)).map(str::to_owned).collect()
+/// The files that mean the numbers which they name. These checks name some only as examples.
+fn checked_files(sources: &[Source]) -> impl Iterator<Item = &Source> {
+    sources.iter().filter(|source| !begins(&source.path, RULE_FILES))
+}
+
+fn test_lines(sources: &[Source]) -> Vec<&Line> {
+    let rust_files = checked_files(sources).filter(|source| source.is_rust());
+    rust_files.flat_map(|source| &source.lines).filter(|line| line.test).collect()
+}
+
+/// How often the comments and names of tests have each number.
+fn count_mentions(test_lines: &[&Line]) -> BTreeMap<String, usize> {
+    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+    for line in test_lines {
+        let mut numbers = numbers_in(comment(line).unwrap_or_default());
+        numbers.extend(number_in_name(line));
+        for number in numbers {
+            *counts.entry(number).or_default() += 1;
+        }
+    }
+    counts
+}
+
+fn find_unknown_numbers(sources: &[Source], known: &BTreeSet<&str>) -> Vec<String> {
+    let mut faults = Vec::new();
+    for source in checked_files(sources) {
+        for line in &source.lines {
+            let mut numbers = numbers_in(&line.raw);
+            numbers.extend(number_in_name(line));
+            for number in numbers {
+                if !known.contains(number.as_str()) {
+                    faults.push(format!("{}:{}: {number} is not in {SPEC}", source.path, line.number));
+                }
+            }
+        }
+    }
+    faults
+}
+
+/// After a number, a comment may list the other tests that its requirement takes. Those must exist.
+fn find_missing_tests(test_lines: &[&Line]) -> Vec<String> {
+    let functions: BTreeSet<&str> = test_lines.iter().filter_map(|line| function_name(line)).collect();
+    let mut faults = Vec::new();
+    let mut follows_number = false;
+    for line in test_lines {
+        let Some(text) = comment(line) else {
+            follows_number = false;
+            continue;
+        };
+        if !numbers_in(text).is_empty() {
+            follows_number = true;
+        }
+        if !follows_number {
+            continue;
+        }
+        for name in text.split('`').skip(1).step_by(2) {
+            let is_test_name = name.matches('_').count() >= TEST_NAME_UNDERSCORES_MIN;
+            if is_test_name && !functions.contains(name) {
+                faults.push(format!("a comment lists the test `{name}`, which does not exist"));
+            }
+        }
+    }
+    faults
+}
+
+fn find_faults(sources: &[Source]) -> Vec<String> {
+    let requirements = read_requirements(sources);
+    let lines = test_lines(sources);
+    let mentions = count_mentions(&lines);
+    let mut faults = Vec::new();
+    let mut known = BTreeSet::new();
+    for Requirement { number, is_marked } in &requirements {
+        if !known.insert(number.as_str()) {
+            faults.push(format!("{SPEC} has {number} twice"));
+        }
+        let count = mentions.get(number).copied().unwrap_or(0);
+        if count == 0 && !is_marked {
+            faults.push(format!("no test names {number}; name it on the test that shows it, or mark it in {SPEC}"));
+        }
+        // On the other pages, each of the tests that a requirement takes may have its number.
+        if count > 1 && number.starts_with("RP-") {
+            faults.push(format!("tests name {number} {count} times; name it once, and list its other tests there"));
+        }
+    }
+    faults.extend(find_unknown_numbers(sources, &known));
+    faults.extend(find_missing_tests(&lines));
+    faults
 }
 
 #[test]
-fn every_requirement_of_the_relay_pool_is_named_in_one_place() {
+fn every_number_is_a_requirement_and_every_requirement_has_a_test_or_a_mark() {
     let sources = source::all(Path::new(env!("CARGO_MANIFEST_DIR")));
-    let lines = test_lines(&sources);
-    let page = sources.iter().filter(|source| source.path == DIFFERENCES).flat_map(|source| &source.lines);
-    let mut named = named_by_tests(&lines);
-    named.extend(page.filter_map(|line| line.raw.strip_prefix('|')?.split('|').next()).flat_map(numbers));
-    let (_, highest, never_given) = REQUIREMENTS.iter().find(|(prefix, ..)| *prefix == "RP").expect("RP has a range");
-    let count = |number: u32| (number, named.iter().filter(|it| **it == number).count());
-    let wrong: Vec<_> =
-        (1..=*highest).filter(|it| !never_given.contains(it)).map(count).filter(|it| it.1 != 1).collect();
-    assert!(
-        wrong.is_empty(),
-        "these RP numbers are named so many times: {wrong:?}; name each once, on the test that shows all of it, with \
-         the other tests that this takes, or else in the table of {DIFFERENCES}"
-    );
-    assert_eq!(missing_companions(&lines), Vec::<String>::new(), "a comment lists these tests, which do not exist");
+    assert!(read_requirements(&sources).len() > 100, "the requirements are not in {SPEC}");
+    let faults = find_faults(&sources);
+    assert!(faults.is_empty(), "{} faults\n{}", faults.len(), faults.join("\n"));
 }
 
 #[test]
-fn only_a_comment_or_a_name_in_a_test_names_a_requirement() {
-    let text = "// RP-1\nfn a() {}\n#[cfg(test)]\nmod tests {\n    // RP-2, RP-31: TRAP-4, with `rp7_b`\n    // and `d`.\n    \
-                fn rp7_b() { c(\"RP-5\"); }\n}\n";
-    let sources = [Source::new("src/a.rs", text, &[])];
-    let lines = test_lines(&sources);
-    assert_eq!((named_by_tests(&lines), missing_companions(&lines)), (vec![2, 31, 7], vec!["d".to_owned()]));
+fn each_kind_of_fault_is_found() {
+    let page = [
+        "- **RP-1** Only the product and a string name it.",
+        "- **RP-2** Two tests name it.",
+        "- **AV-7** The name of a test has it.",
+        "- **DB-3** It has a mark.",
+        "  **Not tested:** all of it.",
+        "- **AV-7** It is here again, and refers to MH-9.",
+    ];
+    let code = [
+        "// RP-1, CA-9 and TRAP-4",
+        "#[cfg(test)]",
+        "mod tests {",
+        "    // RP-2, with `av7_is_a_test`, `a_key` and",
+        "    // `a_test_that_is_gone`.",
+        "    fn av7_is_a_test() { say(\"RP-1\"); }",
+        "    // RP-2",
+        "    fn db8_is_another() {}",
+        "}",
+    ];
+    let sources =
+        [Source::new("docs/spec/a.md", &page.join("\n"), &[]), Source::new("src/a.rs", &code.join("\n"), &[])];
+    let expected = [
+        "no test names RP-1",
+        "tests name RP-2 2 times",
+        "docs/spec/ has AV-7 twice",
+        "docs/spec/a.md:6: MH-9 is not in",
+        "src/a.rs:1: CA-9 is not in",
+        "src/a.rs:8: DB-8 is not in",
+        "a comment lists the test `a_test_that_is_gone`",
+    ];
+    let faults = find_faults(&sources);
+    assert_eq!(faults.len(), expected.len(), "{faults:#?}");
+    for (fault, beginning) in faults.iter().zip(expected) {
+        assert!(fault.starts_with(beginning), "{faults:#?}");
+    }
 }

@@ -662,12 +662,3 @@ pub(crate) const INCLUDES_PRODUCT_FILES: &str = "tests/fuzz/targets/lib.rs";
 
 /// The longest file, its tests apart.
 pub(crate) const LINES_MAX: usize = 500;
-
-/// The requirements that exist: prefix, highest number, and the numbers below it that were never given.
-pub(crate) const REQUIREMENTS: &[(&str, u32, &[u32])] = &[
-    ("RP", 71, &[19, 23, 63, 67]),
-    ("AV", 65, &[8, 9, 18, 19, 28, 39, 48, 49, 56, 57, 58, 59]),
-    ("MH", 28, &[3, 4, 5, 6, 7, 8, 9, 17, 19]),
-    ("CA", 14, &[9]),
-    ("DB", 48, &[9, 18, 19, 24, 25, 26, 27, 28, 29, 36, 37, 38, 39]),
-];

@@ -111,6 +111,8 @@ mod tests {
         )
     }
 
+    // RP-51, with `a_local_relay_refuses_a_false_policy_pins_the_agreed_keys_and_is_audited_every_ten_minutes_at_most`
+    // and `a_remote_relay_that_trusts_no_control_node_is_marked_until_it_is_reenrolled`.
     #[test]
     fn only_the_control_nodes_mark_a_relay_and_only_if_it_accepts_none_of_them() {
         let failed = |error| Err(reported_reason(Some(error)).to_owned());
@@ -133,6 +135,7 @@ mod tests {
         }
     }
 
+    // RP-58, with `status_shows_the_manual_procedure_for_a_local_relay_of_an_older_release_that_cannot_pin_again`.
     #[test]
     fn a_local_relay_of_an_older_release_shows_the_manual_procedure_and_that_the_pool_is_updated_first() {
         let seen = ProblemAges::default();

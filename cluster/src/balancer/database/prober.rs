@@ -160,6 +160,8 @@ mod tests {
         Box::new(Err(ProbeError::new(ProbeErrorKind::Refused, "")))
     }
 
+    // DB-10, with `a_node_that_cannot_be_reached_is_excluded_at_the_third_failure`,
+    // `a_node_that_hangs_is_excluded_by_as_many_misses_as_set` and `tls_passes_from_end_to_end_and_scram_binds_to_it`.
     #[test]
     fn a_probe_begins_every_period_whether_or_not_the_last_is_back() {
         let mut prober = prober();

@@ -131,6 +131,8 @@ fn settled() -> DatabaseBalancer {
 }
 
 // Which node is the primary, as a table.
+// DB-2, with `a_restart_forgets_no_epoch`, `two_primaries_of_one_epoch_refuse_writes_until_one_is_gone`,
+// `writes_go_to_the_holder_of_the_leader_lock` and `the_first_synced_node_of_galera_gets_the_writes`.
 #[test]
 fn the_primary_is_healthy_announces_writes_and_has_the_highest_epoch() {
     let read_only = |node: &str| Ok(ProbeAnswer { writable: false, ..answer(node, Role::Primary, 2) });
@@ -253,6 +255,8 @@ fn a_recreated_database_cluster_gets_writes_only_once_it_is_configured() {
 }
 
 // What one balancer of a cluster has seen, another one knows that has never seen it.
+// DB-43, with `no_connection_is_bound_to_an_older_epoch_once_a_newer_one_was_seen` and
+// `a_nodes_balancer_works_by_the_clusters_list_with_and_without_the_cluster`.
 #[test]
 fn balancers_of_a_cluster_share_the_highest_epochs() {
     let mut first = settled();
@@ -376,6 +380,9 @@ fn there_is_no_primary_before_every_node_was_probed() {
 }
 
 // DB-45: which nodes take reads, as a table.
+// DB-3, DB-8, with `a_replica_that_the_primary_does_not_list_gets_no_reads`,
+// `a_cascading_replica_gets_reads_while_its_chain_reaches_the_primary` and
+// `the_primary_takes_reads_only_if_configured`.
 #[test]
 fn reads_go_to_nodes_that_stream_keep_up_and_have_room() {
     let no_limit = Settings { max_lag_bytes: 0, max_lag_seconds: 0, ..Settings::default() };
@@ -469,6 +476,10 @@ fn a_probe_that_a_pause_has_caught_closes_nothing_either() {
 
 // Without any probe a node's state is unknown at the age limit. That is no fault of the node, so its clients are closed
 // only once a probe has told.
+// DB-14, with `the_order_of_arrival_never_changes_the_choice`, `nodes_that_are_down_or_never_probed_get_nothing`,
+// `a_primary_that_refuses_the_monitoring_account_stays_the_primary`, `a_full_primary_is_known_after_a_restart`,
+// `an_epoch_that_was_seen_is_not_forgotten_while_its_node_is_listed` and
+// `a_refusal_shows_beside_the_answer_of_an_older_connection`.
 #[test]
 fn evidence_grows_too_old_at_its_limit_and_closes_nothing_by_itself() {
     let asleep = || {
@@ -720,6 +731,7 @@ fn what_a_lost_node_was_counts_less_than_what_others_say() {
 }
 
 // PostgreSQL's servers have no name of their own, so what protects from a wrong address is the server itself.
+// DB-11, with `the_primary_is_healthy_announces_writes_and_has_the_highest_epoch`.
 #[test]
 fn nodes_without_a_name_of_their_own_are_told_apart_by_their_servers() {
     let nameless = |node: &str, role, server: &str| {

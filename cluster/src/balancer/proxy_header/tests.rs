@@ -98,6 +98,8 @@ fn extensions_are_read_and_a_wrong_checksum_is_refused() {
 }
 
 // D6
+// DB-32, with `headers_are_required_from_trusted_addresses_and_forwarded_unread_from_others`,
+// `a_link_takes_proxy_headers_from_trusted_machines_alone` and `bytes_and_ends_pass_in_both_directions_independently`.
 #[test]
 fn a_header_of_the_greatest_length_is_read() {
     let mut block = v4_block();

@@ -153,6 +153,8 @@ impl Fleet {
 }
 
 // A dead server gets its verdict once, with its evidence, and comes back by itself.
+// MH-23, with `a_run_of_failures_is_a_claim_and_less_is_none`, `a_broken_pair_is_a_mark_that_lasts` and
+// `a_service_that_stops_is_unavailable_until_it_runs_again`.
 #[test]
 fn a_dead_server_is_hidden_and_returns() {
     let mut fleet = Fleet::new(6);
@@ -235,6 +237,8 @@ fn one_lossy_path_is_a_mark_and_many_discard_their_prober() {
 }
 
 // Of two zones with two servers each, one is cut off. The two probers that are left miss each other one way.
+// MH-27, with `servers_that_nobody_reaches_leave_the_address_records` and
+// `a_route_without_a_working_server_is_failing_in_the_smallest_cluster`.
 #[test]
 fn servers_that_nobody_reaches_are_known_as_such_without_a_verdict() {
     let mut fleet = Fleet::new(4);

@@ -438,6 +438,8 @@ fn a_node_has_few_connections() {
     assert!(matches!(bench.connect(200, TARGET)[..], [Effect::CloseSession { connection: 200, .. }]));
 }
 
+// RP-33, with `a_node_that_pings_rarely_may_be_silent_for_longer_within_a_limit` and
+// `a_host_that_is_gone_is_dropped_and_a_frozen_one_is_not`.
 #[test]
 fn a_silent_node_is_dropped_and_its_tunnels_too() {
     let mut bench = Bench::new();
@@ -598,6 +600,8 @@ fn a_revoked_route_ends_what_it_allowed() {
 }
 
 // The previous generation serves until the new one is registered.
+// RP-31, with `a_new_generation_ends_the_flows_of_the_old`, `a_connection_waits_for_its_new_route` and
+// `a_relay_says_when_its_certificate_is_not_renewed_and_renews_it_by_itself_under_an_open_flow`.
 #[test]
 fn a_new_generation_replaces_the_old_one_when_it_is_registered() {
     let mut bench = Bench::new();
@@ -620,6 +624,8 @@ fn a_new_generation_replaces_the_old_one_when_it_is_registered() {
 }
 
 // A tunnel whose generation is ahead of the policy waits for the policy and then for the registration.
+// RP-32, with `a_grant_may_come_before_its_policy` and
+// `a_refused_registration_is_tried_again_until_it_is_accepted_or_gone`.
 #[test]
 fn a_tunnel_waits_for_its_policy_and_its_endpoint() {
     let mut bench = Bench::new();
@@ -725,6 +731,13 @@ fn the_lease_ends_admission_and_nothing_else() {
 }
 
 // A node that says goodbye keeps its registrations for a while, and consumers learn that it restarts.
+// RP-62, with `a_grant_allows_its_own_use_and_nothing_else`, `without_policy_a_snapshot_is_required`,
+// `a_node_warns_at_the_first_refusal_reminds_each_minute_and_says_when_the_relay_admits_again`,
+// `pending_and_stale_revocations_are_counted`,
+// `a_link_includes_a_relay_off_the_control_nodes_or_status_names_the_node_that_reaches_none`,
+// `a_relay_that_most_nodes_cannot_reach_is_unreachable_and_unassigned_until_they_do`,
+// `a_transient_condition_defers_a_move_for_30_s_doubling_to_5_min_and_is_no_failure` and
+// `an_absent_node_is_skipped_and_offered_the_update_when_it_is_back`.
 #[test]
 fn a_node_that_restarts_is_waited_for() {
     let mut bench = Bench::new();

@@ -60,6 +60,8 @@ impl Fleet {
     }
 }
 
+// AV-46, AV-47, with `av17_containers_reach_links_by_name_on_every_host_and_keep_their_network` and
+// `connections_follow_the_replicas_that_are_healthy`.
 #[test]
 fn every_host_of_a_workload_consumes_its_links_and_listens_for_none() {
     let mut fleet = Fleet::with_targets();

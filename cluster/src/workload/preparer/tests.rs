@@ -156,6 +156,8 @@ fn a_failed_pull_is_tried_again_less_and_less_often() {
     }
 }
 
+// AV-33, with `a_hung_engine_delays_an_update_and_fails_no_placement` and
+// `a_standby_that_could_not_start_says_why_and_is_no_spare`.
 #[test]
 fn an_engine_that_is_away_delays_everything_and_fails_nothing() {
     let mut bench = Bench::default();

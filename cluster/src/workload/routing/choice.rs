@@ -215,6 +215,7 @@ mod tests {
     }
 
     // One that refuses again and again is tried less and less often, and again once it serves.
+    // AV-42, with `a_request_is_repeated_where_that_is_safe` and `requests_reach_a_replica_that_answers`.
     #[test]
     fn a_replica_that_refuses_is_avoided() {
         let avoided_for =

@@ -159,6 +159,8 @@ mod tests {
         assert_eq!(check.decide_move(at(92)), Some(false));
     }
 
+    // AV-44, with `an_address_is_checked_only_when_asked_for_and_a_running_replica_does_not_make_it_online` and
+    // `a_link_shows_the_operators_page_until_its_service_runs`.
     #[test]
     fn only_a_final_answer_without_an_error_of_the_server_is_online() {
         for (answer, expected) in [

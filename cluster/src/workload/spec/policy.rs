@@ -170,6 +170,8 @@ impl Policy {
 mod tests {
     use super::*;
 
+    // AV-15, with `the_only_replica_overlaps_with_the_next_one` and
+    // `av53_a_replaced_replica_gets_no_connections_and_is_shown_as_unfenced_until_its_node_returns`.
     #[test]
     fn the_mode_follows_from_the_stored_fields() {
         assert_eq!(Policy::STRICT.mode(), Mode::Strict);
@@ -182,6 +184,10 @@ mod tests {
     }
 
     // AV-20: the bounds of each setting, and which go with one replica.
+    // AV-1, with `av35_a_lost_replica_is_replaced`, `av2_nothing_moves_or_grows_by_itself` and
+    // `av50_a_replica_moves_though_every_control_node_is_down`.
+    // AV-22, with `a_workload_returns_to_the_node_that_is_preferred`, `replicas_return_to_preferred_nodes` and
+    // `av27_priority_mode_and_a_new_order_move_a_workload_in_each_mode`.
     #[test]
     fn only_possible_policies_are_taken() {
         let (one, three) = (Policy::default(), Policy { replicas: 3, ..Policy::default() });

@@ -176,6 +176,7 @@ fn what_no_clone_could_have_is_an_obstacle() {
 }
 
 // Published ports are a warning.
+// AV-4, with `every_obstacle_has_a_code` and `a_running_project_is_compared_with_its_files`.
 #[test]
 fn what_a_clone_will_lack_is_a_warning() {
     let changed = ["/app", "/app-2", "/app/a", "/run", "/run/a.pid", "/sbin", "/sbin/docker-init", "/scratch"];
