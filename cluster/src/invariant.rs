@@ -98,7 +98,7 @@ fn links_consistent(state: &ClusterState) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether each node has at most one session, on an open connection that has sent its hello (R17).
+/// Whether each node has at most one session, on an open connection that has sent its hello.
 ///
 /// # Errors
 /// The first session that violates this.
@@ -129,7 +129,7 @@ pub fn check_registrations_live(relay: &Relay) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether no registration went back to an older generation of the same node (R5, RP-31).
+/// Whether no registration went back to an older generation of the same node (RP-31).
 ///
 /// # Errors
 /// The first registration that did.

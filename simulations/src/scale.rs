@@ -1,4 +1,4 @@
-//! A fleet of any size, and what it costs: at rest, for a new link, and when a relay dies or is removed (R14).
+//! A fleet of any size, and what it costs: at rest, for a new link, and when a relay dies or is removed.
 //!
 //! - [`fleet`]: its nodes, links and flows
 //! - `meter`: counts datagrams

@@ -114,7 +114,7 @@ fn assert_refused(port: u16, bytes: &[u8]) {
     assert!(matches!(refused.kind(), ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof), "{bytes:?}: {refused}");
 }
 
-// D6
+// Every kind of valid and invalid PROXY header, from a trusted address and from another.
 // DB-34 takes two tests: the refusal (here); a direct session beside a `source`.
 #[test]
 fn headers_are_required_from_trusted_addresses_and_forwarded_unread_from_others() {
@@ -291,7 +291,7 @@ fn receive(mut stream: &TcpStream) -> (Vec<u8>, u64) {
     }
 }
 
-// D7
+// Random data in random chunks, whose end falls at every class of offset.
 #[test]
 fn a_random_gigabyte_is_echoed_unchanged_and_leaves_no_work_behind() {
     let node = MysqlNode::start("n1", "NONE", "");
@@ -315,7 +315,7 @@ fn a_random_gigabyte_is_echoed_unchanged_and_leaves_no_work_behind() {
     assert_rests(&balancer);
 }
 
-// D9
+// The chosen replica refuses a connection, and later swallows one.
 // DB-6 takes three tests: the next node (here); MySQL's error in both languages; PostgreSQL's.
 #[test]
 fn a_replica_that_refuses_or_drops_a_connection_only_delays_the_client() {

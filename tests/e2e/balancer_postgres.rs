@@ -112,7 +112,7 @@ impl Session {
     }
 }
 
-// A healthy cluster, and then D2, D3, D4, D5 and D8.
+// A healthy cluster, and then an idle primary, a paused replay, a primary that is read-only or silent, and lost nodes.
 // DB-13, DB-22, DB-41
 // DB-12 takes two tests: PostgreSQL (here); MariaDB.
 // DB-23 takes two tests: a connection that stays (here); one that is closed.
@@ -185,7 +185,7 @@ fn active_sessions_are_counted(cluster: &PostgresCluster, balancer: &Balancer) {
     until("its end", || (balancer.node("db-2")["active"] == 0).then_some(()));
 }
 
-// D3: no replica falls behind a primary that is idle for 30 s, with a limit of 2 s.
+// No replica falls behind a primary that is idle for 30 s, with a limit of 2 s.
 //
 // PostgreSQL writes by itself up to 15 s after a change, and when it vacuums. A replica is then rightly behind until a
 // probe has seen it replay that, which a busy machine may delay beyond the limit. So the 30 s begin again after a write
@@ -219,7 +219,7 @@ fn replica_without_reads(balancer: &Balancer, duration: Duration) -> Option<Valu
     None
 }
 
-// D2
+// A standby whose replay is paused loses its reads, and gets them back when it has caught up.
 fn replay_paused(cluster: &PostgresCluster, balancer: &Balancer) {
     cluster.ask(1, "SELECT pg_wal_replay_pause()");
     let rows = "INSERT INTO orders SELECT n, repeat('x', 1000) FROM generate_series(1, 12000) n";
@@ -266,7 +266,7 @@ fn read_only_primary(cluster: &PostgresCluster, balancer: &Balancer) {
     balancer.settle("db-1", &["db-2", "db-3"]);
 }
 
-// D4: no answers. A stopped server still accepts TCP; its clients are closed within the bound, not at the first miss.
+// No answers. A stopped server still accepts TCP; its clients are closed within the bound, not at the first miss.
 fn black_holed_primary(cluster: &PostgresCluster, balancer: &Balancer) {
     let session = Session::open(balancer.rw);
     assert_eq!(session.node().as_deref(), Some("db-1"));
@@ -281,7 +281,7 @@ fn black_holed_primary(cluster: &PostgresCluster, balancer: &Balancer) {
     assert!(log.contains("node db-1 excluded") && log.contains("write connections were closed"), "{log}");
 }
 
-// D5: with two of three down, there is never a connection to one of them.
+// With two of three down, there is never a connection to one of them.
 fn two_of_three_down(cluster: &mut PostgresCluster, balancer: &Balancer) {
     cluster.stop(0);
     cluster.stop(1);
@@ -295,7 +295,7 @@ fn two_of_three_down(cluster: &mut PostgresCluster, balancer: &Balancer) {
     assert!(ports[0]["refused"].as_u64().unwrap() >= 5 && ports[1]["refused"] == 0, "{ports}");
 }
 
-// DB-20, D1
+// DB-20: a failover, and then two standbys that are promoted to the same timeline.
 // DB-1 takes two tests: writes, and a read that stays (here); the choice for reads.
 // DB-16, with `a_cluster_is_served_through_pauses_read_only_and_losses` and
 // `mariadb_sees_the_clients_address_and_a_failover_with_an_epoch_is_followed`.
@@ -321,7 +321,7 @@ fn failovers_are_followed_and_with_two_primaries_writes_are_refused() {
     assert_eq!(status["epoch"], 2);
     assert_eq!(balancer.node("db-1")["no_reads"], "it reports that it is a primary and was not chosen");
 
-    // D1: the other standby is promoted by hand too, to the same timeline.
+    // The other standby is promoted by hand too, to the same timeline.
     let session = Session::open(balancer.rw);
     cluster.promote(2);
     session.closed_after(Instant::now());
@@ -454,7 +454,7 @@ fn a_balancer_that_was_paused_closes_nothing_at_a_healthy_primary() {
     assert!(session.is_open() && session.node().as_deref() == Some("db-1"), "{}", balancer.log());
 }
 
-// DB-20, D4: the network to the primary is cut without any close; its clients are closed within the bound, and it
+// DB-20: the network to the primary is cut without any close; its clients are closed within the bound, and it
 // serves again when the network works again.
 #[test]
 fn a_primary_that_is_cut_off_is_excluded_within_the_bound() {
@@ -507,7 +507,7 @@ fn tls_passes_from_end_to_end_and_scram_binds_to_it() {
     }
 }
 
-// DB-13, DB-21, DB-42, D4 (demoted), D8: one node unreachable from the start, no primary while there is a replica, an
+// DB-13, DB-21, DB-42: one node unreachable from the start, no primary while there is a replica, an
 // invalid source address, and a primary that changes places with its standby.
 #[test]
 fn a_balancer_starts_before_its_nodes() {

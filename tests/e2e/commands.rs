@@ -70,7 +70,7 @@ fn from_nothing_to_bytes_through_a_link() {
     hosts.say(0, &second).failed(3, "DATA_IN_USE");
     assert!(!hosts.path("authority-2").exists(), "a cluster that was not created leaves no authority behind");
 
-    // Tokens: a typo, another cluster's fingerprint, used, expired, revoked. Case R12.
+    // Tokens: a typo, another cluster's fingerprint, used, expired, revoked.
     let token = hosts.token("node");
     let good = Hosts::join(&token, "web-1");
     hosts.say(1, &good.replace("prt1-", "prt1-a")).failed(2, "TOKEN_MALFORMED");
@@ -252,7 +252,7 @@ fn drains(hosts: &mut Hosts, listen: SocketAddr) {
     hosts.say(0, "relay resume fra-1").done();
 }
 
-/// R4: thousands of short flows leave no flow and no memory behind, within 10 %. The first ones fill the buffers.
+/// Thousands of short flows leave no flow and no memory behind, within 10 %. The first ones fill the buffers.
 fn short_flows(hosts: &Hosts, listen: SocketAddr) {
     const ROUNDS: u32 = 3;
     let flows = |count: usize| {

@@ -209,7 +209,6 @@ async fn kinds() -> Vec<ContainmentKind> {
     kinds
 }
 
-// A13
 #[tokio::test]
 async fn a_replica_that_forks_and_ignores_sigterm_is_gone_before_its_lease() {
     for kind in kinds().await {
@@ -489,7 +488,7 @@ async fn the_node_that_others_kill() {
     sleep(PATIENCE).await;
 }
 
-// AV-51, A14
+// AV-51: the node is killed and not restarted, so the keeper alone stops the replica before the lease ends.
 #[tokio::test]
 async fn a_replica_stops_in_time_when_its_node_is_dead() {
     for kind in kinds().await {
@@ -508,7 +507,7 @@ async fn a_replica_stops_in_time_when_its_node_is_dead() {
     }
 }
 
-// A15
+// A node is stopped and started in order, as in an upgrade. Its replica is not restarted.
 #[tokio::test]
 async fn the_next_node_adopts_a_replica_that_goes_on() {
     for kind in kinds().await {

@@ -373,7 +373,7 @@ fn write_in_chunks(mut socket: &TcpStream, mut data: &[u8], random: &mut Random)
     socket.shutdown(Shutdown::Write).unwrap();
 }
 
-// D7, on the path alone: the end at every class of offset around the copied buffer, a page and a pipe
+// Random data ends at every class of offset around the copied buffer, a page and a pipe.
 #[tokio::test(flavor = "multi_thread")]
 async fn random_chunks_arrive_unchanged_wherever_they_end() {
     let mut random = Random(0x5EED);

@@ -77,7 +77,7 @@ fn a_workload_runs_on_one_node_whatever_happens() {
         workload["status"]["candidates"][0]["obstacle"] == "it is unreachable"
     });
     refused(hosts.say(0, "workload move api fra-1"), "AVAILABILITY_NODE_UNFIT");
-    // Case A8: a drain with nowhere to go says why.
+    // A drain with nowhere to go says why.
     let drained = hosts.say(0, "node drain par-1");
     assert!(drained.text.contains("fra-1: it is unreachable"), "{}", drained.text);
     refused(drained, "AVAILABILITY_NO_SPARE");

@@ -1,4 +1,4 @@
-//! Case A9: while hosts are cut off at random, replicas of a workload write into one file, and never two at a time.
+//! While hosts are cut off at random, replicas of a workload write into one file, and never two at a time.
 //!
 //! `POSTROAD_CUTS=100` takes half an hour, and finds what needs more accidents than a test of each change can have.
 

@@ -51,7 +51,7 @@ fn watch(script: String) -> Arc<Mutex<Vec<Sighting>>> {
     seen
 }
 
-// Case A9. `POSTROAD_CUTS=100` has the same accidents again and again.
+// Hosts are cut off at random. `POSTROAD_CUTS=100` has the same accidents again and again.
 // AV-51
 #[test]
 fn a9_two_containers_never_run_while_engines_hang() {

@@ -27,7 +27,7 @@ pub const SESSION_DISTANCE_STEP: Duration = Duration::from_millis(1);
 /// The first wait before a relay is dialled again: one that restarted listens within a fraction of a second.
 pub const SESSION_RETRY_MIN: Duration = Duration::from_millis(200);
 
-/// The same in a large pool. Other relays serve meanwhile, so the nodes' handshakes are spread out (R14).
+/// The same in a large pool. Other relays serve meanwhile, so the nodes' handshakes are spread out.
 pub const LARGE_POOL_RETRY_MIN: Duration = Duration::from_secs(2);
 
 /// The longest such wait (RP-54): a relay that is back is used within it.

@@ -192,7 +192,6 @@ mod tests {
         list.iter().map(report).collect()
     }
 
-    // R15
     #[test]
     fn a_drain_is_over_when_all_present_nodes_report_that_nothing_is_left() {
         let drain = Drain::new(Version(20), WallTime(1_000));

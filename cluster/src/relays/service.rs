@@ -36,10 +36,10 @@
 //!
 //! # Rules
 //!
-//! A node has one session, the one of the highest generation (R5, R17). Its registrations outlive the change of
+//! A node has one session, the one of the highest generation. Its registrations outlive the change of
 //! session, its channels do not, since they belong to a source address; it opens them again. When the policy's lease
-//! has ended, no endpoint is registered and no tunnel admitted; sessions and channels, and so open flows, go on
-//! (R18). While the relay drains it admits no tunnel and notifies every session; its channels stay, as a last resort,
+//! has ended, no endpoint is registered and no tunnel admitted; sessions and channels, and so open flows, go on.
+//! While the relay drains it admits no tunnel and notifies every session; its channels stay, as a last resort,
 //! until the drain's time has run out (RP-40).
 
 use core::time::Duration;

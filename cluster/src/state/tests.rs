@@ -206,7 +206,7 @@ fn others_change_only_themselves() {
     assert_eq!(code(3, describe(3)), Some(code::NOT_ALLOWED));
 }
 
-// R12
+// A second host presents a token that is already used.
 #[test]
 fn a_token_admits_exactly_one() {
     let mut fleet = Fleet::new();
@@ -255,7 +255,7 @@ fn tokens_end() {
     let mut fleet = Fleet::new();
     assert_eq!(fleet.code(enrol(9, enrolment("web-2", 9, None))), code::TOKEN_UNKNOWN);
     fleet.done(create(9, &[Role::Node]));
-    // R12: to the millisecond.
+    // To the millisecond.
     fleet.at = START + 24 * HOUR;
     assert_eq!(fleet.code(enrol(9, enrolment("web-2", 9, None))), code::TOKEN_EXPIRED);
     fleet.at -= 1;

@@ -111,7 +111,7 @@ impl ClusterState {
         Ok(Change::made(format!("{token} revoked")))
     }
 
-    // Case R12: exactly one joiner gets a token, and the same one gets the same answer again.
+    // Exactly one joiner gets a token, and the same one gets the same answer again.
     pub(super) fn enrol(&mut self, entry: Entry, token: TokenId, enrolment: Enrolment) -> Result<Change, Refusal> {
         let (now, record) = (entry.at, self.token(token, MAKE_ANOTHER)?);
         if let Some(used) = record.holder.used() {

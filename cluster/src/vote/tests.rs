@@ -154,7 +154,7 @@ fn the_last_two_probers_decide_if_they_reach_each_other() {
     }
 }
 
-// M1: each survivor misses half of its neighbors, and they agree.
+// Each survivor misses half of its neighbors, and they agree.
 #[test]
 fn all_servers_of_a_dead_site_get_their_verdict() {
     let mut mesh = Mesh::new(&[0, 0, 0, 0, 0, 1, 1, 1, 1, 1]);
@@ -164,7 +164,7 @@ fn all_servers_of_a_dead_site_get_their_verdict() {
     assert_eq!(mesh.judge().discarded, []);
 }
 
-// M2: they count once, and what they claim of the others is contradicted.
+// They count once, and what they claim of the others is contradicted.
 #[test]
 fn servers_behind_a_dead_uplink_hide_nobody() {
     let mut mesh = Mesh::new(&[0, 0, 1, 1, 2, 2]);
@@ -202,7 +202,7 @@ fn a_zone_that_blocks_a_server_is_named() {
     assert_eq!(mesh.hidden(), [5]);
 }
 
-// MH-22: m5: silence neither hides nor returns anybody; a sighting in the accusing group returns it.
+// MH-22: silence neither hides nor returns anybody; a sighting in the accusing group returns it.
 #[test]
 fn a_verdict_lasts_until_its_accusers_reach_the_server() {
     let mut mesh = Mesh::new(&[0, 0, 0, 1, 1, 1]);

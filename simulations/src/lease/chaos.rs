@@ -57,7 +57,7 @@ pub(super) struct Chaos {
     last_voters: Option<(BTreeSet<VoterId>, Option<u64>)>,
     /// Whether the cluster believes that no replica runs, and none will.
     pub(super) is_stopped: bool,
-    /// Whether somebody stops the workload again just after its start (case A12).
+    /// Whether somebody stops the workload again just after its start.
     stops_again: bool,
     /// How far back people have set a clock, for one defect.
     pub(super) wall_error: u64,

@@ -157,7 +157,7 @@ fn av5_containers_of_each_kind_fail_over_without_registry_and_control_plane() {
     }
 }
 
-// Case A9: the keeper needs no engine.
+// The keeper needs no engine.
 #[test]
 fn a_cut_off_container_is_gone_before_the_next_starts_while_its_engine_hangs() {
     run(|| async {

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use crate::support::{AMS, End, Fleet, NEAR_PORT, ended, ms, run, seconds, send, until, within};
 
-// R9: every control node is stopped, then relays are killed and restarted: flows go on, new ones of
+// Every control node is stopped, then relays are killed and restarted: flows go on, new ones of
 // the existing link open, also when only a relay is there that started without control plane, by its stored policy.
 // Nobody joins meanwhile, and the joiner learns why.
 #[test]
@@ -173,7 +173,7 @@ pub(crate) async fn is_refused(fleet: &Fleet) {
     assert_eq!(within("the refusal", seconds(70), ended(&mut *near.read)).await, End::Reset);
 }
 
-// R18: a lease of 72 h without control plane: the relay restarts from its disk after 70 h, still
+// A lease of 72 h without control plane: the relay restarts from its disk after 70 h, still
 // admits after 71 h and to the second, and no more after it. Open flows live on past 73 h. At 80 h the control node is
 // back, and nothing needs a restart.
 // RP-25, with `settings_stay_in_bounds_and_defaults_are_not_kept`.

@@ -72,7 +72,7 @@ async fn bulk(flow: &mut Flow, for_: Duration) -> Duration {
     gap
 }
 
-// R15: a drain of nothing is over within 2 s.
+// A drain of nothing is over within 2 s.
 #[test]
 fn r15_a_drain_with_nothing_to_drain_is_over_at_once() {
     run(|| async {
@@ -110,7 +110,7 @@ fn no_node_off_the_control_nodes_drains_resumes_or_disconnects_a_relay() {
     });
 }
 
-// R15: 100 idle flows move, and from the first moment on nothing new is assigned.
+// 100 idle flows move, and from the first moment on nothing new is assigned.
 // RP-40, with `the_limit_of_ten_minutes_cuts_what_could_not_move`, `what_cannot_move_is_disconnected_in_the_end` and
 // `only_an_administrator_drains_resumes_or_disconnects_a_relay`.
 #[test]
@@ -150,7 +150,7 @@ fn r15_idle_flows_move_and_nothing_new_comes() {
     });
 }
 
-// R15: a bulk flow moves to a far relay and back with no gap over 200 ms, and so do chatty ones.
+// A bulk flow moves to a far relay and back with no gap over 200 ms, and so do chatty ones.
 #[test]
 fn r15_a_bulk_flow_moves_without_a_gap() {
     run(|| async {
@@ -177,7 +177,7 @@ fn r15_a_bulk_flow_moves_without_a_gap() {
     });
 }
 
-// R3: a half-close that begins before a drain ends one direction only, whoever closes first.
+// A half-close that begins before a drain ends one direction only, whoever closes first.
 #[test]
 fn r3_a_half_close_survives_a_drain() {
     run(|| async {
@@ -202,7 +202,7 @@ fn r3_a_half_close_survives_a_drain() {
     });
 }
 
-// R15: the drain state of a relay after its restart is the cluster's, be it begun before or while the relay was away.
+// The drain state of a relay after its restart is the cluster's, be it begun before or while the relay was away.
 // RP-41, with `from_nothing_to_bytes_through_a_link`.
 #[test]
 fn r15_a_restarted_relay_drains_on() {

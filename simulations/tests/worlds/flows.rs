@@ -12,10 +12,10 @@ use crate::support::{
 /// what was taken from the window to be written, and both ends' socket buffers of 256 KiB.
 const HELD_MAX: usize = FLOW_WINDOW_BYTES as usize + 4 * FLOW_READ_BYTES + 2 * (256 << 10) + (2 << 20);
 
-/// What R1 carries one way, in bytes.
+/// The bytes that a flow carries one way over a slow path.
 const BULK: usize = 64 << 20;
 
-// R1: bulk data over 100 ms and 10 Mbit/s arrives whole. A receiver that reads nothing for a minute blocks the
+// Bulk data over 100 ms and 10 Mbit/s arrives whole. A receiver that reads nothing for a minute blocks the
 // sender; the flow is not closed, and what it holds is bounded.
 #[test]
 fn r1_a_slow_path_carries_everything_and_an_idle_reader_blocks_the_sender() {
@@ -48,7 +48,7 @@ fn r1_a_slow_path_carries_everything_and_an_idle_reader_blocks_the_sender() {
     });
 }
 
-// R2: both directions are full when the relay dies; when both ends read, everything comes, and in order.
+// Both directions are full when the relay dies; when both ends read, everything comes, and in order.
 #[test]
 fn r2_full_windows_in_both_directions_survive_the_relay() {
     run(|| async {
@@ -78,7 +78,7 @@ fn r2_full_windows_in_both_directions_survive_the_relay() {
     });
 }
 
-// R3: whoever closes first, the other direction stays whole; so it does when the relay dies between the two ends.
+// Whoever closes first, the other direction stays whole; so it does when the relay dies between the two ends.
 #[test]
 fn r3_a_half_close_ends_one_direction_only() {
     run(|| async {
@@ -174,7 +174,7 @@ fn a_relay_that_comes_back_in_time_carries_the_flows_on() {
     });
 }
 
-// R4: short flows, of which a tenth vanish without an end of file (a host that is gone: the system's keepalive resets
+// Short flows, of which a tenth vanish without an end of file (a host that is gone: the system's keepalive resets
 // the connection a minute later), leave no flow and no task behind.
 #[test]
 fn r4_short_flows_leave_nothing_behind() {

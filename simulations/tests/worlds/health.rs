@@ -194,7 +194,7 @@ impl Mesh {
     }
 }
 
-// M1: one of two sites of five dies. All its servers leave the routes at once, although each survivor
+// One of two sites of five dies. All its servers leave the routes at once, although each survivor
 // misses half of its neighbors, and come back by themselves.
 #[test]
 fn m1_a_site_that_dies_leaves_the_routes_at_once_and_returns() {
@@ -219,7 +219,7 @@ fn m1_a_site_that_dies_leaves_the_routes_at_once_and_returns() {
     });
 }
 
-// M2: three servers behind one uplink that loses its way to another server are one voice, and hide nobody. When it
+// Three servers behind one uplink that loses its way to another server are one voice, and hide nobody. When it
 // goes down, the two others hide them.
 #[test]
 fn m2_servers_behind_one_uplink_have_one_voice() {
@@ -245,7 +245,7 @@ fn m2_servers_behind_one_uplink_have_one_voice() {
     });
 }
 
-// M3: wall clocks that are 3 min slow, 10 min fast, or jump, change no verdict.
+// Wall clocks that are 3 min slow, 10 min fast, or jump, change no verdict.
 #[test]
 fn m3_no_wall_clock_counts() {
     run(|| async {
@@ -264,7 +264,7 @@ fn m3_no_wall_clock_counts() {
     });
 }
 
-// M4: two servers do not reach each other. Both are marked, each with the other's name, and none is hidden.
+// Two servers do not reach each other. Both are marked, each with the other's name, and none is hidden.
 #[test]
 fn m4_a_broken_pair_is_marked_and_hides_nobody() {
     run(|| async {
@@ -279,7 +279,7 @@ fn m4_a_broken_pair_is_marked_and_hides_nobody() {
     });
 }
 
-// M5: a server is hidden; then no report arrives any more, for ten minutes. Nobody leaves the routes, nobody returns.
+// A server is hidden; then no report arrives any more, for ten minutes. Nobody leaves the routes, nobody returns.
 #[test]
 fn m5_silence_changes_nothing() {
     run(|| async {

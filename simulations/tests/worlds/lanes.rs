@@ -61,7 +61,7 @@ fn a_large_flow_takes_a_lane_and_returns() {
         let returned = lanes(&fleet, web);
         assert_eq!((returned.memory_bytes, returned.ended["idle"]), (0, 1), "small messages are back on the circuit");
 
-        // R3: the other direction by itself, after a half-close, and with the end of the file right behind.
+        // The other direction by itself, after a half-close, and with the end of the file right behind.
         let Flow { mut near, mut far, .. } = flow;
         shut(&mut *near.write).await;
         assert_eq!(ended(&mut *far.read).await, End::File);

@@ -135,7 +135,7 @@ fn a_node_at_rest_exchanges_as_little_with_many_relays_as_with_three() {
     });
 }
 
-// R6, R14
+// A relay of a large pool fails, and is later removed for good.
 #[test]
 fn a_dead_relay_is_left_at_once_and_replaced_and_not_dialled_once_removed() {
     run(|| async {
@@ -163,7 +163,6 @@ fn a_dead_relay_is_left_at_once_and_replaced_and_not_dialled_once_removed() {
     });
 }
 
-// R9
 #[test]
 fn two_nodes_find_their_few_common_relays_without_the_control_node() {
     run(|| async {

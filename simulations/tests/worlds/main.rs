@@ -1,5 +1,4 @@
-//! Whole nodes in virtual time, and the simulated ports that they run on. Cases from the field are named as the list of cases
-//! names them (R1, R2, …).
+//! Whole nodes in virtual time, and the simulated ports that they run on.
 
 mod addresses;
 mod admission;

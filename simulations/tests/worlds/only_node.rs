@@ -93,7 +93,7 @@ fn a_cluster_of_one_host_runs_and_updates_a_strict_workload() {
     });
 }
 
-// Case A7
+// The only node that may run the workload is cut off, and returns.
 #[test]
 fn it_outlasts_a_cut_and_returns_after_a_reboot_without_a_control_node() {
     run(|| async {

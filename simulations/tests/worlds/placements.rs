@@ -48,7 +48,7 @@ async fn running(seed: u64, on: &[usize], policy: Policy) -> World {
     world
 }
 
-// Case A6: a lost node's replica is replaced, without one too many when the node returns.
+// A lost node's replica is replaced, without one too many when the node returns.
 #[test]
 fn a_lost_replica_gets_another_node() {
     run(|| async {
@@ -161,7 +161,7 @@ fn a_found_replica_of_a_removed_workload_is_stopped_and_then_no_longer_reported(
     });
 }
 
-// Cases A7 and A10: replicas go on while nobody can be reached, also without any control node.
+// Replicas go on while nobody can be reached, also without any control node.
 #[test]
 fn a_replica_that_is_cut_off_goes_on() {
     run(|| async {
@@ -358,7 +358,7 @@ fn a_change_leaves_enough_replicas() {
     });
 }
 
-// Case A8: a node is drained in the middle of an update. Both finish, and a replica answers all the while.
+// A node is drained in the middle of an update. Both finish, and a replica answers all the while.
 #[test]
 fn a8_a_drain_during_an_update_leaves_enough_replicas() {
     run(|| async {
@@ -456,7 +456,7 @@ fn several_replicas_become_one() {
     });
 }
 
-// Case A12: a stop that comes before the nodes have taken over holds every replica.
+// A stop that comes before the nodes have taken over holds every replica.
 #[test]
 fn a_stop_right_after_the_start_holds_every_replica() {
     run(|| async {

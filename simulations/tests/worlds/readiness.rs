@@ -56,7 +56,7 @@ async fn served_by(world: &World, from: usize) -> Option<usize> {
     Some(timeout(seconds(10), connect(world, from)).await.ok()??.1)
 }
 
-// Case A5: the only replica takes 90 s to get ready. It keeps its lease, and gets no connection until then. When it is
+// The only replica takes 90 s to get ready. It keeps its lease, and gets no connection until then. When it is
 // ill later, it restarts.
 // AV-30 takes four tests: no connection before the check passes (here); which check that is; a container's own check; a
 // slot whose application hangs.

@@ -183,7 +183,7 @@ fn a_relay_without_its_identity_is_another_one_and_an_old_flow_hides_a_refusal()
     });
 }
 
-// R12: the old identity is refused within 90 s, although its host still runs. The new host has the links.
+// The old identity is refused within 90 s, although its host still runs. The new host has the links.
 #[test]
 fn r12_the_old_certificate_is_refused_after_a_reenrolment() {
     run(|| async {

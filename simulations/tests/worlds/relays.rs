@@ -36,7 +36,7 @@ async fn swallow(fleet: &mut Fleet, to_relay: bool) {
     within("the flow goes on", seconds(2), flow.echo()).await;
 }
 
-// R6, R16: packets between node and relay are dropped in one direction, after the handshake: both ends notice within 5
+// Packets between node and relay are dropped in one direction, after the handshake: both ends notice within 5
 // s, `status` does not say "up", and the flow goes on elsewhere.
 #[test]
 fn r6_r16_a_one_way_path_is_no_path() {
@@ -72,7 +72,7 @@ async fn stall(fleet: &mut Fleet, killed: bool) -> Duration {
     slowest
 }
 
-// R10: with three relays the nearest is killed, then black-holed: open flows stall under 150 and 300 ms, and a new flow
+// With three relays the nearest is killed, then black-holed: open flows stall under 150 and 300 ms, and a new flow
 // opens within 2 s.
 #[test]
 fn r10_a_relay_that_vanishes_is_hardly_felt() {
@@ -149,7 +149,7 @@ fn loss_and_jitter_move_nothing() {
     }
 }
 
-// R7: relay 1 of 3 is killed under 200 flows. All go on; nothing new goes to it until it has proven itself.
+// Relay 1 of 3 is killed under 200 flows. All go on; nothing new goes to it until it has proven itself.
 #[test]
 fn r7_a_dead_relay_is_not_chosen_until_it_has_proven_itself() {
     run(|| async {
@@ -214,7 +214,7 @@ fn nodes_of_a_restarted_relay_are_back_at_once() {
     });
 }
 
-// R8: the path between a relay and the control nodes is cut for ten minutes: no flow moves or ends, new ones are
+// The path between a relay and the control nodes is cut for ten minutes: no flow moves or ends, new ones are
 // admitted there.
 #[test]
 fn r8_a_relay_without_control_nodes_goes_on() {

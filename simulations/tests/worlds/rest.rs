@@ -218,7 +218,7 @@ fn the_first_connection_after_a_silence_hardly_waits_for_a_dead_relay() {
     }
 }
 
-// R6: only the sessions tell circuits at rest of it.
+// The relay's packets vanish without a reset, so only the sessions tell circuits at rest of it.
 #[test]
 fn circuits_at_rest_leave_a_relay_that_is_cut_off_within_5_s() {
     for (is_consumer, is_outward) in [(true, true), (true, false), (false, true), (false, false)] {

@@ -114,7 +114,7 @@ fn what_was_admitted_ahead_opens_no_revoked_route() {
     });
 }
 
-// R11: a flow ends at once when its route is revoked, the relay be it connected, just restarted, or cut off for
+// A flow ends at once when its route is revoked, the relay be it connected, just restarted, or cut off for
 // 89 and 91 s; then revoked, granted and revoked again within a minute.
 #[test]
 fn r11_a_revoked_route_ends_its_flows_and_nothing_else() {

@@ -26,7 +26,7 @@ use tokio::time::sleep;
 
 use crate::support::{ms, run, seconds, until, within};
 
-// R14
+// What a fleet costs at rest, and when a relay dies or is removed.
 #[test]
 fn a_fleet_keeps_its_goals_as_it_grows() {
     let sizes = [Size { nodes: 10, relays: 5, links: 10 }, Size { nodes: 24, relays: 7, links: 34 }];

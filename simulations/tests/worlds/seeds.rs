@@ -28,7 +28,7 @@ fn a_host_that_started_hours_behind_returns_when_its_clock_is_set_right() {
     assert!(report.is_good(), "{report}");
 }
 
-// R15: three of four relays are drained and resumed, two of them at a time: nothing is lost, and no flow stalls
+// Three of four relays are drained and resumed, two of them at a time: nothing is lost, and no flow stalls
 // for 200 ms.
 #[test]
 fn drains_are_hardly_felt() {

@@ -23,7 +23,7 @@ async fn another(fleet: &Fleet, node: usize, relay: usize) -> Connection {
     outbound.connect(address, Protocol::Relay, expect, transport::session()).await.expect("it is the node itself")
 }
 
-// R5: a session freezes, the node registers again with a newer one, then the old one's goodbye arrives, at once and 30
+// A session freezes, the node registers again with a newer one, then the old one's goodbye arrives, at once and 30
 // s late: the newer registration serves all along. An older session is not welcome at all.
 #[test]
 fn r5_a_late_goodbye_ends_nothing() {
@@ -60,7 +60,7 @@ fn r5_a_late_goodbye_ends_nothing() {
     });
 }
 
-// R17: a node is killed and started 100 times in 60 s: it is admitted each time within 2 s and uses one slot.
+// A node is killed and started 100 times in 60 s: it is admitted each time within 2 s and uses one slot.
 #[test]
 fn r17_a_node_that_dies_100_times_uses_one_slot() {
     run(|| async {

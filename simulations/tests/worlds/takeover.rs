@@ -27,7 +27,7 @@ fn runs_on(world: &World, index: usize) -> bool {
     world.replicas.places(&api()) == [host(index)]
 }
 
-// Case A3: a workload is to fail over sooner, and its host is cut off while the voters learn of that one after the other. What they
+// A workload is to fail over sooner, and its host is cut off while the voters learn of that one after the other. What they
 // have promised for longer still holds.
 #[test]
 fn a3_promises_outlive_a_change_of_their_terms() {
@@ -48,7 +48,7 @@ fn a3_promises_outlive_a_change_of_their_terms() {
     });
 }
 
-// Case A4: the leader of the control nodes dies with the only replica, which costs its clients no more than the replica
+// The leader of the control nodes dies with the only replica, which costs its clients no more than the replica
 // alone.
 #[test]
 fn a4_the_leader_dies_with_the_replica() {
@@ -69,7 +69,7 @@ fn a4_the_leader_dies_with_the_replica() {
     });
 }
 
-// Case A7: the only node that can run the only replica is cut off, and starts it again once it has dialled the relays.
+// The only node that can run the only replica is cut off, and starts it again once it has dialled the relays.
 // After a minute it does that as seldom as it ever will.
 #[test]
 fn a7_the_only_node_starts_its_replica_when_it_is_back() {
@@ -84,7 +84,7 @@ fn a7_the_only_node_starts_its_replica_when_it_is_back() {
     });
 }
 
-// Case A11: a preferred node that fails every 50 s gets its workload back only once it has been healthy for a minute,
+// A preferred node that fails every 50 s gets its workload back only once it has been healthy for a minute,
 // and until then nothing moves.
 #[test]
 fn a11_nothing_returns_to_a_node_that_comes_and_goes() {

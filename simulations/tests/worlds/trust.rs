@@ -25,7 +25,7 @@ fn code(result: Result<NodeId, SetupError>) -> &'static str {
     result.err().map_or("none", |error| error.code())
 }
 
-// R12: a token admits one host. Used, too old by a second, used by two at once, or unknown: exactly one success, and
+// A token admits one host. Used, too old by a second, used by two at once, or unknown: exactly one success, and
 // the others learn why. A host that was refused may come again with another token.
 #[test]
 fn r12_a_token_admits_exactly_one_host() {

@@ -158,7 +158,7 @@ fn av50_a_replica_moves_though_every_control_node_is_down() {
     });
 }
 
-// AV-51, case A1: a node that is cut off stops its replica before its promises end, and another one starts it within
+// AV-51: a node that is cut off stops its replica before its promises end, and another one starts it within
 // the 9 s that `workload check` shows.
 // AV-54 takes three tests: the time (here); what `check` shows; the refusal.
 #[test]
@@ -175,7 +175,7 @@ fn av51_a_cut_off_node_stops_its_replica_first() {
     });
 }
 
-// Case A2: requests arrive, and only the voters' answers are lost. They go on to prolong their promises, and it stops
+// Requests arrive, and only the voters' answers are lost. They go on to prolong their promises, and it stops
 // all the same.
 #[test]
 fn a2_a_node_that_hears_no_answer_ends_its_replica() {
@@ -192,7 +192,7 @@ fn a2_a_node_that_hears_no_answer_ends_its_replica() {
     });
 }
 
-// Case A8: a drained node stops its replica and says so, and the next one starts at once. While no other node is there,
+// A drained node stops its replica and says so, and the next one starts at once. While no other node is there,
 // it keeps it.
 #[test]
 fn a8_a_drained_node_hands_its_replica_over() {
@@ -220,7 +220,7 @@ fn a8_a_drained_node_hands_its_replica_over() {
     });
 }
 
-// Case A10: without any relay the only replica stops on time, and returns by itself with the relays.
+// Without any relay the only replica stops on time, and returns by itself with the relays.
 #[test]
 fn a10_a_replica_returns_with_the_relays() {
     run(|| async {

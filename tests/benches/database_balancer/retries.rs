@@ -1,5 +1,5 @@
 //! Measures how long a client waits if its first node fails: one that refuses, and one that drops the connection
-//! attempt (D9).
+//! attempt.
 
 use std::{
     net::{SocketAddr, TcpStream},

@@ -112,7 +112,7 @@ mod tests {
         history
     }
 
-    // D3: with an idle primary no replica is behind, however long it idles.
+    // With an idle primary no replica is behind, however long it idles.
     // DB-15 takes three tests: the formula (here); a replica that stops; an idle primary.
     #[test]
     fn lag_grows_from_when_the_primary_was_first_beyond() {
@@ -122,7 +122,7 @@ mod tests {
             let lag = history.lag(at(30), Position::bytes(replayed), u64::MAX);
             assert_eq!(lag, Lag { bytes, duration: Duration::from_secs(seconds) }, "replayed {replayed}");
         }
-        // D2: never negative, also when the replica was probed after the primary.
+        // Never negative, also when the replica was probed after the primary.
         assert_eq!(history.lag(at(30), Position::bytes(999), u64::MAX), Lag::default());
         assert_eq!(LogPositionHistory::default().lag(at(30), Position::bytes(1), u64::MAX), Lag::default());
     }

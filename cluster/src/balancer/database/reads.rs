@@ -121,7 +121,7 @@ impl<'a> ChoiceInput<'a> {
         Ok(answer)
     }
 
-    /// Whether the answer is from a node of the primary's Galera cluster. Without a primary any cluster counts (D8).
+    /// Whether the answer is from a node of the primary's Galera cluster. Without a primary any cluster counts.
     fn is_galera_peer(&self, answer: &ProbeAnswer, primary: Option<&Target>) -> bool {
         let Some(galera) = &answer.galera else { return false };
         let Some(primary) = primary.filter(|primary| !self.is_assumed(&primary.node)) else { return true };
@@ -158,7 +158,7 @@ impl<'a> ChoiceInput<'a> {
         if self.nodes.get(node).is_some_and(|evidence| evidence.lock.no_load_balance) {
             return Err(ReadExclusion::NoLoadBalance);
         }
-        // Without a primary that answers this cannot be checked, and reads go on (D8).
+        // Without a primary that answers this cannot be checked, and reads go on.
         if let Some(primary) = primary.filter(|primary| !self.is_assumed(&primary.node))
             && let Some((_, leads)) = self.nodes.get(&primary.node).and_then(|evidence| evidence.answer.as_ref())
             && !self.streams(node, answer, leads)

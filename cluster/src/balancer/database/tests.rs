@@ -364,7 +364,7 @@ fn a_full_primary_is_known_after_a_restart() {
     assert_eq!(write(&balancer), Err(&NoPrimary::NobodyAnnounces));
 }
 
-// D8: a balancer that has just started does not treat the first primary that answers as the newest.
+// A balancer that has just started does not treat the first primary that answers as the newest.
 #[test]
 fn there_is_no_primary_before_every_node_was_probed() {
     let mut balancer = DatabaseBalancer::new(Settings::default(), list(&NODES), Memory::default());
@@ -506,7 +506,7 @@ fn evidence_grows_too_old_at_its_limit_and_closes_nothing_by_itself() {
     assert_eq!(closed(&probed(&mut replaced, 5_010, "b", primary("b", 2))), Some(Some("b")));
 }
 
-// DB-20, D4: as many time-outs as set, and not fewer, exclude a node that answers nothing any more.
+// DB-20: as many time-outs as set, and not fewer, exclude a node that answers nothing any more.
 #[test]
 fn a_node_that_hangs_is_excluded_by_as_many_misses_as_set() {
     let mut balancer = settled();
@@ -541,7 +541,7 @@ fn a_node_that_hangs_is_excluded_by_as_many_misses_as_set() {
     assert_eq!(missed, [false, false, true]);
 }
 
-// D4: what a node reports of itself takes effect at once, and so does a higher epoch elsewhere.
+// What a node reports of itself takes effect at once, and so does a higher epoch elsewhere.
 // DB-20 takes four tests: what acts at once (here); misses within the bound; real writes and reads; a real black hole.
 #[test]
 fn a_demotion_a_promotion_and_a_read_only_primary_take_effect_at_once() {
@@ -570,7 +570,7 @@ fn an_epoch_that_was_seen_is_not_forgotten_while_its_node_is_listed() {
     assert_eq!(write(&balancer), Ok("a"), "the operator has removed the lost one");
 }
 
-// D1: two standbys promoted; writes are refused, closed and both named; with one stopped they go on.
+// Two standbys promoted; writes are refused, closed and both named; with one stopped they go on.
 #[test]
 fn two_primaries_of_one_epoch_refuse_writes_until_one_is_gone() {
     let mut balancer = settled();
@@ -586,7 +586,7 @@ fn two_primaries_of_one_epoch_refuse_writes_until_one_is_gone() {
     assert_eq!(write(&balancer), Ok("b"));
 }
 
-// DB-15, D2: a replica that stops replaying gets no reads until it has caught up.
+// DB-15: a replica that stops replaying gets no reads until it has caught up.
 #[test]
 fn a_replica_that_stops_replaying_leaves_and_returns() {
     let mut balancer = settled();
@@ -605,7 +605,7 @@ fn a_replica_that_stops_replaying_leaves_and_returns() {
     assert_eq!(readers(&balancer), ["b", "c"]);
 }
 
-// DB-15, D3: with an idle primary no replica is behind.
+// DB-15: with an idle primary no replica is behind.
 #[test]
 fn an_idle_primary_keeps_its_replicas_in_the_reads() {
     let mut balancer = settled();
@@ -618,7 +618,7 @@ fn an_idle_primary_keeps_its_replicas_in_the_reads() {
     }
 }
 
-// D5, D8: a node that is down or was never probed gets nothing.
+// A node that is down or was never probed gets nothing.
 #[test]
 fn nodes_that_are_down_or_never_probed_get_nothing() {
     let mut balancer = balancer();

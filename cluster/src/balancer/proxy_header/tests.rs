@@ -1,4 +1,4 @@
-//! Each line of case D6, and properties: byte by byte, never a panic, what is written is read back.
+//! Valid and invalid PROXY headers of every kind, and properties: byte by byte, never a panic, what is written is read back.
 
 use proptest::prelude::*;
 
@@ -54,7 +54,6 @@ fn v4_block() -> Vec<u8> {
     client().encode()[FIXED_BYTES..].to_vec()
 }
 
-// D6
 #[test]
 fn local_means_the_real_peer_and_its_address_block_is_skipped() {
     assert_eq!(outcome(&with_block(LOCAL, UNSPECIFIED, &[])), Ok(Some(Header::Local)));
@@ -66,7 +65,6 @@ fn local_means_the_real_peer_and_its_address_block_is_skipped() {
     assert_eq!(client().client(peer), "203.0.113.9:51000".parse().unwrap());
 }
 
-// D6
 #[test]
 fn an_unspecified_or_unix_client_is_the_real_peer() {
     assert_eq!(outcome(&with_block(PROXY, UNSPECIFIED, &[])), Ok(Some(Header::Local)));
@@ -74,7 +72,6 @@ fn an_unspecified_or_unix_client_is_the_real_peer() {
     assert_eq!(outcome(&with_block(PROXY, UNIX_STREAM, &[7; PROXY_HEADER_UNIX_BYTES])), Ok(Some(Header::Local)));
 }
 
-// D6
 #[test]
 fn extensions_are_read_and_a_wrong_checksum_is_refused() {
     let mut block = v4_block();
@@ -97,7 +94,6 @@ fn extensions_are_read_and_a_wrong_checksum_is_refused() {
     assert_eq!(crc32c(&[0; 32], &(0..0)), 0x8A91_36AA);
 }
 
-// D6
 // DB-32, with `headers_are_required_from_trusted_addresses_and_forwarded_unread_from_others`,
 // `a_link_takes_proxy_headers_from_trusted_machines_alone` and `bytes_and_ends_pass_in_both_directions_independently`.
 #[test]
@@ -113,7 +109,6 @@ fn a_header_of_the_greatest_length_is_read() {
     assert_eq!(one_by_one(&bytes), (Ok(Some(client())), PROXY_HEADER_BYTES_MAX));
 }
 
-// D6
 #[test]
 fn unknown_values_are_refused_at_their_byte() {
     for (bytes, refused, at) in [
@@ -133,7 +128,6 @@ fn unknown_values_are_refused_at_their_byte() {
     }
 }
 
-// D6: version 1 text
 #[test]
 fn a_header_of_version_1_is_told_apart_from_none() {
     let text = b"PROXY TCP4 203.0.113.9 10.0.0.1 51000 3306\r\n";
@@ -141,7 +135,7 @@ fn a_header_of_version_1_is_told_apart_from_none() {
     assert_eq!(outcome(text), Err(ProxyHeaderError::VersionOne));
 }
 
-// D6: missing from a trusted address
+// A trusted address sends no header.
 #[test]
 fn bytes_that_are_no_header_are_refused_at_the_first_wrong_one() {
     for (bytes, at) in

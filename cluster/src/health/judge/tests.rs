@@ -364,7 +364,7 @@ fn paths_that_fail_now_and_then_do_not_fill_the_log() {
     assert!((1..=60).contains(&entries), "{entries} entries in an hour");
 }
 
-// M5: a new leader, or silence, changes no verdict.
+// A new leader, or silence, changes no verdict.
 #[test]
 fn a_new_leader_decides_nothing_before_it_has_heard_enough() {
     let mut fleet = Fleet::new(6);

@@ -295,7 +295,7 @@ fn open_flows_stay_on_a_relay_that_refuses_new_ones() {
     assert!(pair.moves.is_empty(), "{:?}", pair.moves);
 }
 
-// R13
+// Another relay comes nearer step by step, while some probes of the present one are lost.
 #[test]
 fn nearer_means_30_percent_and_5_ms_and_missing_samples_move_nothing() {
     let mut pair = Pair::new(&[20, 40], 1);

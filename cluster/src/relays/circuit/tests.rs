@@ -191,7 +191,7 @@ impl World {
         let to = take.path.relay.unwrap();
         if !matches!(take.reason, MoveReason::First | MoveReason::Followed) {
             assert!(candidates.contains(&to) || echoed == Some(to), "{to} was no candidate: {take:?}");
-            // R7: a relay that was left in silence has come back since.
+            // A relay that was left in silence has come back since.
             let (left, came_back) = (it.left.get(&to), it.came_back.get(&to));
             assert!(left.is_none_or(|left| came_back.is_some_and(|sent| sent >= left)), "{to} is not proven: {take:?}");
         }
@@ -472,7 +472,7 @@ fn a_long_path_waits_three_round_trips() {
 
 #[test]
 fn a_silence_of_one_direction_is_noticed_whichever_end_sends() {
-    // R6, R16
+    // The path through the relay drops all packets of one direction, without a reset.
     for direction in [A, B] {
         for sends in [[true, false], [false, true], [true, true]] {
             let mut world = World::new(&[(7, 1), (8, 1)]);
@@ -490,7 +490,7 @@ fn a_silence_of_one_direction_is_noticed_whichever_end_sends() {
 
 #[test]
 fn an_idle_circuit_leaves_a_dead_relay_before_it_is_needed() {
-    // R6: within 5 s
+    // A path that swallows packets without a reset is left within 5 s.
     let mut world = World::new(&[(7, 1), (8, 1)]);
     world.run(ms(5_000));
     world.kill(7);
@@ -518,7 +518,7 @@ fn an_end_that_only_seems_to_wait_reports_no_stall() {
 
 #[test]
 fn a_relay_that_died_is_no_candidate_until_a_probe_came_back_after_it() {
-    // R7
+    // One relay after the other is killed, and the first must not be chosen again unproven.
     let mut world = World::new(&[(7, 1), (8, 1)]);
     world.ends[A].sends = true;
     world.run(ms(2_000));
@@ -609,7 +609,6 @@ fn a_faster_path_waits_out_the_difference_of_the_paths() {
     assert_eq!(world.ends[A].takes.last().unwrap().1.hold, Duration::ZERO);
 }
 
-// R13
 #[test]
 fn lost_probes_do_not_change_the_usual_round_trip() {
     let mut world = World::new(&[(7, 10), (8, 9)]);

@@ -58,7 +58,7 @@ impl Relay {
         }
     }
 
-    /// A newer session replaces the older; one that is not newer is refused (R5, R17).
+    /// A newer session replaces the older; one that is not newer is refused.
     pub(super) fn hello(&mut self, asker: Asker, session: Generation, effects: &mut Vec<Effect>) -> Step {
         let Some(known) = self.connections.get(&asker.connection) else {
             return Step::Answer(NodeResponse::Refused(ended("the session has ended")));
@@ -114,7 +114,7 @@ impl Relay {
         effects.push(Effect::CloseSession { connection: old, reason });
     }
 
-    /// A node ends its session on purpose; a goodbye of an older session ends nothing (R5).
+    /// A node ends its session on purpose; a goodbye of an older session ends nothing.
     pub(super) fn goodbye(&mut self, turn: Turn, asker: Asker, session: Generation, effects: &mut Vec<Effect>) {
         self.reply(asker.reply, NodeResponse::Done, effects);
         let Some(known) = self.connections.get(&asker.connection) else { return };
@@ -178,7 +178,7 @@ impl Relay {
         self.waiting_end(connection, effects);
     }
 
-    /// Closes the sessions of nodes that the policy no longer has, or has with another key (R12).
+    /// Closes the sessions of nodes that the policy no longer has, or has with another key.
     pub(super) fn close_unauthorized(&mut self, held: &ActivePolicy, effects: &mut Vec<Effect>) {
         let unwelcome =
             |known: &Connection| known.session.is_some() && held.policy.nodes.get(&known.node) != Some(&known.public);

@@ -274,7 +274,7 @@ fn a_request_before_the_hello_is_refused() {
     assert!(!bench.relay.connections.contains_key(&14));
 }
 
-// R15: a draining relay notifies every session, accepts no new tunnel, keeps its channels until its time has
+// A draining relay notifies every session, accepts no new tunnel, keeps its channels until its time has
 // run out and then closes them; back in service it admits again.
 #[test]
 fn a_draining_relay_takes_nothing_new_and_disconnects_in_the_end() {
@@ -316,7 +316,7 @@ fn revoked(version: u64, routes: &[(u64, u64)]) -> Event {
     Event::Revoked { revocations: Some(Verified::new_unchecked(revocations)) }
 }
 
-// R11: revocations count whatever the policy says; they are cumulative, and every session is notified of them.
+// Revocations count whatever the policy says; they are cumulative, and every session is notified of them.
 #[test]
 fn a_revoked_route_is_not_admitted_though_the_policy_has_it() {
     let mut bench = Bench::new();
@@ -384,7 +384,7 @@ fn a_forced_drain_disconnects_at_once() {
     assert_eq!(bench.relay.gauges().channels, 0);
 }
 
-// R5: generation 7 registers, freezes, 8 registers, then the goodbye of 7 arrives, soon or late.
+// Generation 7 registers, freezes, 8 registers, then the goodbye of 7 arrives, soon or late.
 #[test]
 fn a_late_goodbye_ends_nothing_newer() {
     let mut bench = Bench::bare();
@@ -414,7 +414,7 @@ fn a_late_goodbye_ends_nothing_newer() {
     assert_eq!(bench.relay.sessions[&TARGET], 21);
 }
 
-// R17: a node that is killed and started again and again has one slot, and is admitted each time.
+// A node that is killed and started again and again has one slot, and is admitted each time.
 #[test]
 fn a_restarted_node_has_one_slot() {
     let mut bench = Bench::new();
@@ -580,7 +580,7 @@ fn a_session_has_few_pending_requests() {
     assert!(matches!(bench.admit(1)[..], [Effect::Ask { .. }]));
 }
 
-// R11: a revoked route loses its registration and its channels.
+// A revoked route loses its registration and its channels.
 #[test]
 fn a_revoked_route_ends_what_it_allowed() {
     let mut bench = Bench::new();
@@ -701,7 +701,7 @@ fn without_policy_a_snapshot_is_required() {
     assert!(refusal.message.contains("policy snapshot is required"));
 }
 
-// R18: new flows until the lease ends, to the millisecond; open flows go on.
+// New flows until the lease ends, to the millisecond; open flows go on.
 #[test]
 fn the_lease_ends_admission_and_nothing_else() {
     let mut bench = Bench::new();
@@ -756,7 +756,7 @@ fn a_node_that_restarts_is_waited_for() {
     assert_eq!(bench.relay.gauges(), RelayGauges { sessions: 0, registrations: 0, channels: 0, waiting: 0 });
 }
 
-// R12: a removed node, or an old identity, is disconnected by the policy that no longer has it.
+// A removed node, or an old identity, is disconnected by the policy that no longer has it.
 #[test]
 fn a_removed_node_loses_its_session() {
     let mut bench = Bench::new();

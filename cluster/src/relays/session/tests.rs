@@ -95,7 +95,6 @@ fn a_rarely_pinged_session_is_pinged_soon_when_in_doubt_and_each_second_until_it
     }
 }
 
-// R14
 #[test]
 fn the_nodes_of_a_large_pool_do_not_dial_a_lost_relay_together() {
     let mut per_tenth_second = BTreeMap::<u64, usize>::new();
@@ -126,7 +125,7 @@ fn what_belongs_to_an_old_connection_changes_nothing() {
     assert!(matches!(&on(&mut session, Event::Connected { connection: 8 })[..], [Effect::Close { .. }]));
 }
 
-// R6, R16: a path that is dead in one direction is noticed by the pings, which need both.
+// A path that is dead in one direction is noticed by the pings, which need both.
 #[test]
 fn a_silent_relay_is_left() {
     let mut session = up();

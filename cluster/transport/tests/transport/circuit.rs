@@ -30,7 +30,7 @@ fn moves(world: &mut World, end: usize) -> Vec<(MoveReason, NodeId, usize)> {
 
 #[tokio::test(start_paused = true)]
 async fn eight_mebibytes_survive_two_relays() {
-    // The sockets at both ends notice nothing. R7: a dead relay is not chosen again.
+    // The sockets at both ends notice nothing, and a dead relay is not chosen again.
     let mut world = World::new(3, Duration::from_millis(1));
     let circuit = world.connect(5).await;
     pause(1_500).await;
@@ -161,7 +161,7 @@ async fn loss_and_jitter_move_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn one_way_black_holes_are_left_by_both_ends() {
-    // R6, R16: each of the four one-way paths of the relay in use, with data in each direction.
+    // Each of the four one-way paths of the relay in use, with data in each direction.
     for hole in 0..4 {
         for from in [0, 1] {
             let mut world = World::new(2, Duration::from_millis(1));
@@ -187,7 +187,7 @@ async fn one_way_black_holes_are_left_by_both_ends() {
 
 #[tokio::test(start_paused = true)]
 async fn full_windows_and_a_dead_relay_lose_nothing() {
-    // R2
+    // Both ends write and neither reads until the windows are full. Then the relay dies.
     for round in 0..5 {
         let mut world = World::new(2, Duration::from_millis(1));
         let circuit = world.connect(5).await;

@@ -440,7 +440,7 @@ fn a_renewal_for_another_node_closes_the_connection() {
     });
 }
 
-// R12: a revocation ends open connections, at once and at both ends, and leaves others alone.
+// A revocation ends open connections, at once and at both ends, and leaves others alone.
 #[test]
 fn a_revocation_closes_open_connections_at_once() {
     paused(|| async {

@@ -50,7 +50,7 @@ fn kill_relay_in_use(world: &mut World, circuit: &TestCircuit) {
 
 #[tokio::test(start_paused = true)]
 async fn half_closes_carry_the_other_direction_whole() {
-    // R3: who closes first, with and without a relay that dies.
+    // Who closes first, with and without a relay that dies.
     for first in [0, 1] {
         for kill in [false, true] {
             let (mut world, circuit) = world().await;
@@ -266,7 +266,7 @@ async fn a_slow_reader_stops_no_other_flow() {
     assert_eq!(quick.ends[1].read_all().await.unwrap(), pattern(0, 2 * MIB));
     assert!(started.elapsed() < Duration::from_secs(2));
     pause(60_000).await;
-    assert!(!blocked.is_finished(), "R1: never closed");
+    assert!(!blocked.is_finished(), "a flow whose reader pauses is never closed");
     blocked.abort();
 }
 

@@ -1,4 +1,4 @@
-//! Joining with a token: dead seeds, wrong fingerprints, refused tokens, and which answers a joiner accepts (R12).
+//! Joining with a token: dead seeds, wrong fingerprints, refused tokens, and which answers a joiner accepts.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -199,7 +199,7 @@ fn a_joiner_becomes_a_node_past_dead_seeds() {
     });
 }
 
-// R12: one use; the same key again gets the same answer, another key does not.
+// One use; the same key again gets the same answer, another key does not.
 #[test]
 fn a_used_token_is_valid_only_for_its_own_key() {
     paused(|| async {

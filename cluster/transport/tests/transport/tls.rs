@@ -1,4 +1,4 @@
-//! Which peers get a connection: every kind of wrong certificate is refused, and both ends learn why (R12).
+//! Which peers get a connection: every kind of wrong certificate is refused, and both ends learn why.
 
 use std::{sync::Arc, time::Duration};
 
@@ -136,7 +136,7 @@ fn an_absent_certificate_is_refused_with_the_reason() {
     });
 }
 
-// R12: after a re-enrolment the old node is refused, while the new one is accepted.
+// After a re-enrolment the old node is refused, while the new one is accepted.
 #[test]
 fn newer_trust_and_certificates_take_effect_at_once() {
     paused(|| async {

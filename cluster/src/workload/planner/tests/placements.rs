@@ -65,7 +65,9 @@ impl Fleet {
     }
 }
 
-// AV-20, AV-35: a lost node's replica is replaced after the replacement delay, and only then given up. Cases A6 and A7.
+// AV-20, AV-35: a lost node's replica is replaced after the replacement delay, and only then given up.
+// AV-32, with `several_replicas_stop_everywhere`, `a_node_on_which_a_replica_fails_is_left`,
+// `a_failed_return_is_retried` and `the_count_is_right_after_any_trouble`.
 #[test]
 fn av35_a_lost_replica_is_replaced() {
     let mut fleet = fleet(Policy { replace_after_seconds: 20, ..Policy::default() });
