@@ -1,4 +1,13 @@
 //! The replicas of workloads that run on this node, and what it remembers of those that have stopped.
+//!
+//! - `start`: the steps by which a replica gets permission to start; `asked`: the epoch that is stored before a start
+//! - `gate`: whether anything may start on a workload's data; `custody`: what the gate shares with the custodian;
+//!   `arrivals`: the copies that are offered to this host
+//! - `running`: one replica; `slots`: where replicas are listed; `unstarted`: one that has failed before its start
+//! - `open`: the connections to a replica; `drain`: the wait for them before a stop
+//! - `containers`, `project`: what containers and Compose projects need in addition
+//! - `one_offs`, `commands`: commands beside a replica and inside it
+//! - `notes`: what the node's next worker is told
 
 use std::{
     collections::BTreeMap,
@@ -18,10 +27,7 @@ use postroad_cluster::{
         check::Probe,
         checker::{Event as CheckerEvent, Remedy, Watched},
         condition::ReplicaHealth,
-        lease::{
-            Epoch,
-            keeper::{Deadline, Order},
-        },
+        lease::{Epoch, keeper::Order},
         limits::{END_BYTES_MAX, KILL_REPORTED_FOR},
         preparer::Findings,
         view::{ReplicaReport, ReplicaUsage, ReplicaView, RunningReport, WorkloadView},
@@ -32,23 +38,23 @@ use postroad_core::{
     time::{MonotonicTime, WallTime},
 };
 use postroad_runtime::locks::lock;
-use postroad_store::Done;
 
 pub(super) use self::{
     asked::Asked,
-    gate::{Arrival, Custody, added, trouble, wanted_data},
+    custody::{Arrival, Custody, trouble, wanted_data},
+    gate::added,
     notes::Notes,
     one_offs::{Purpose, Wanted},
     running::RunningReplica,
 };
-use self::{one_offs::OneOffs, running::wanted, slots::Slots, unstarted::Unstarted};
-use super::{routing::peers::Peers, secrets};
+use self::{one_offs::OneOffs, slots::Slots};
+use super::routing::peers::Peers;
 use crate::{
     addresses,
     context::NodeContext,
     ports::{
         one_off::is_one_off,
-        replica::{FoundReplica, OutputFuture, OutputPart, ReplicaEnd, ReplicaRunner, ReplicaStart, StopKill},
+        replica::{FoundReplica, OutputFuture, OutputPart, ReplicaEnd, ReplicaRunner, StopKill},
         sleep,
     },
 };
@@ -57,6 +63,7 @@ mod arrivals;
 mod asked;
 mod commands;
 mod containers;
+mod custody;
 mod drain;
 mod gate;
 mod notes;
@@ -65,6 +72,7 @@ mod open;
 mod project;
 mod running;
 mod slots;
+mod start;
 mod unstarted;
 
 /// The replicas of this node.
@@ -78,13 +86,13 @@ pub(super) struct Replicas {
     /// What the preparer has found.
     findings: Mutex<Arc<Findings>>,
     running: Mutex<Slots>,
-    /// It is locked before `running`.
+    /// Whoever needs both locks takes this one before `running`.
     one_offs: Mutex<OneOffs>,
     /// Held while an actor is told of a replica or of the findings.
     informing: Mutex<()>,
     /// Whether the node stops. Its replicas go on, but none is started or gets a new connection any more.
     is_stopping: AtomicBool,
-    /// How often each was started, and what it has used lately.
+    /// How often a replica of each workload was started, and what it has used lately.
     usage: Mutex<BTreeMap<Name, KnownUsage>>,
     /// Why the last replica of each workload has stopped by itself, with the version of what it ran.
     failures: Mutex<BTreeMap<Name, (Version, WallTime, String)>>,
@@ -121,6 +129,8 @@ impl KnownUsage {
 }
 
 impl Replicas {
+    /// `found` are the replicas and one-offs that the node's last process has left. `recorded` are the workloads of
+    /// whose data this host has a record.
     pub(super) fn new(
         runner: Option<Arc<dyn ReplicaRunner>>,
         found: Vec<FoundReplica>,
@@ -129,31 +139,32 @@ impl Replicas {
         peers: Peers,
     ) -> Self {
         let mut slots = Slots::default();
-        let (one_offs, mut found): (Vec<_>, Vec<_>) = found.into_iter().partition(|it| is_one_off(it.epoch));
+        let (one_offs, mut found): (Vec<_>, Vec<_>) = found.into_iter().partition(|found| is_one_off(found.epoch));
         found.stable_sort_by_key(|replica| replica.epoch);
         for FoundReplica { workload, epoch, handle } in found {
             let asked = Asked::of_found(&node.store, &workload, epoch);
             let mut replica = RunningReplica::found(node, &workload, epoch, asked.version, asked.at, handle);
             if let Some(former) = slots.present.remove(&workload) {
                 // The newer of two may never have been ready, so it has to pass a check first.
-                (replica.is_found, replica.serves) = (false, false);
+                replica.is_found = false;
+                replica.serves = false;
                 if let Some(third) = slots.former.insert(workload.clone(), former) {
                     third.handle.order(Order::Stop);
                 }
             }
             slots.present.insert(workload, replica);
         }
-        let is_stopping = AtomicBool::default();
+        let custodies = recorded.into_iter().map(|workload| (workload, Arc::default())).collect_map();
         Self {
             node: Arc::clone(node),
             runner,
             peers,
-            custodies: gate::custodies(recorded),
+            custodies: Mutex::new(custodies),
             findings: Mutex::default(),
             running: Mutex::new(slots),
             one_offs: Mutex::new(OneOffs::new(one_offs, node.wall())),
             informing: Mutex::default(),
-            is_stopping,
+            is_stopping: AtomicBool::default(),
             usage: Mutex::default(),
             failures: Mutex::default(),
             kills: Mutex::default(),
@@ -185,49 +196,12 @@ impl Replicas {
         }
     }
 
-    /// Writes down that an epoch will be asked for.
-    pub(super) fn write(&self, workload: &Name, epoch: Epoch, version: Version, done: Done) {
-        let former = self.former(workload).map(|it| Asked { epoch: it.epoch, version: it.version, at: it.since });
-        let writes = Asked { epoch, version, at: self.node.wall() }.writes(workload, former);
-        // An error is also told to `done`.
-        let _ = self.node.store.write_when_possible(writes, done);
-    }
-
-    /// Starts a replica. Returns false if its data forbids that, which is no failure of its program.
-    #[must_use]
-    pub(super) fn start(&self, workload: &Name, epoch: Epoch, replica: ReplicaView, deadline: Deadline) -> bool {
-        let runner = self.runner.as_ref().filter(|_| !self.is_stopping.load(Ordering::Relaxed));
-        let Some(runner) = runner else { return true };
-        let Ok(_pass) = self.pass(workload) else { return false };
-        let (stop_timeout, timing) = (replica.stop_timeout(), project::timing(&replica));
-        tracing::info!(%workload, epoch = epoch.0, "starting a replica of the workload");
-        let handle = match (secrets::open(&self.node, &replica.program), self.start_setup(workload, &replica)) {
-            (Ok(secrets), Ok(setup)) => {
-                let program = replica.program.clone();
-                runner.start(ReplicaStart { workload: workload.clone(), epoch, program, deadline, secrets, setup })
-            }
-            (Err(reason), _) | (_, Err(reason)) => Arc::new(Unstarted(reason)),
-        };
-        handle.containers().inspect(|containers| containers.set_timing(timing));
-        let mut running = RunningReplica::new(&self.node, workload, epoch, replica, self.node.wall(), handle);
-        // A strict replica may get connections before it has passed a check.
-        running.is_port_doubted = running.host_port.is_some();
-        running.until = deadline.until;
-        lock(&self.usage).entry(workload.clone()).or_default().starts += 1;
-        self.extend_one_offs(workload, deadline);
-        lock(&self.running).present.insert(workload.clone(), running);
-        self.set_stop_timeout(workload, stop_timeout);
-        // A snapshot may have changed the links since the start was decided.
-        if let Some(wanted) = self.node.snapshot().as_ref().and_then(|it| wanted(&it.content.workloads, workload)) {
-            self.set_links(workload, wanted);
-        }
-        true
-    }
-
-    /// Tells the keeper ahead of a stop: by then the node may not see the workload any more.
+    /// Tells the keeper how long a stop may take. It is told in advance, because at the time of the stop the node may
+    /// not see the workload any more.
     pub(super) fn set_stop_timeout(&self, workload: &Name, timeout: Duration) {
         let mut running = lock(&self.running);
-        if let Some(replica) = running.present.get_mut(workload).filter(|it| it.stop_timeout != Some(timeout)) {
+        let Some(replica) = running.present.get_mut(workload) else { return };
+        if replica.stop_timeout != Some(timeout) {
             replica.stop_timeout = Some(timeout);
             replica.handle.order(Order::StopTimeout(timeout));
         }
@@ -323,11 +297,13 @@ impl Replicas {
 
     /// The present replica as its checker sees it, unless it is ending.
     pub(super) fn watched(&self, workload: &Name) -> Option<Box<Watched>> {
-        let (accepted, findings) = (self.node.snapshot()?, self.findings());
-        let findings = (!self.is_barred(workload)).then_some(&*findings);
+        let accepted = self.node.snapshot()?;
+        let findings = self.findings();
+        // While the gate is closed no successor could start, so the checker must not stop this replica for one.
+        let findings = if self.is_barred(workload) { None } else { Some(&*findings) };
         let mut running = lock(&self.running);
         let replica = running.present.get_mut(workload).filter(|replica| !replica.is_ending)?;
-        Some(Box::new(replica.follow(self.node.me, workload, &accepted.content.workloads, findings)))
+        Some(Box::new(replica.refresh(self.node.me, workload, &accepted.content.workloads, findings)))
     }
 
     /// Takes all work from a replica that is ending, and ends its checks. Returns the replica as it was before.

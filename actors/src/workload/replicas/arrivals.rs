@@ -9,7 +9,7 @@ use postroad_cluster::{
 use postroad_copier::Error;
 use tokio::{io::AsyncWriteExt as _, sync::oneshot};
 
-use super::{Replicas, gate::Arrival};
+use super::{Replicas, custody::Arrival};
 use crate::{
     addresses,
     ports::{links::PeerStream, sleep},

@@ -11,8 +11,7 @@ use postroad_cluster::{
     id::{Name, NodeId},
     workload::{
         container::{PinnedImage, original::OriginalOrder, preparation::PreparationView},
-        lease::{Epoch, claimant},
-        placement,
+        lease::Epoch,
         preparer::Findings,
         record::ProgramSpec,
         view::{ReplicaView, WorkloadView},
@@ -21,9 +20,8 @@ use postroad_cluster::{
 use postroad_runtime::locks::lock;
 use postroad_transport::network::{Pending, TcpStream};
 
-use super::{Replicas, running::wanted};
+use super::Replicas;
 use crate::{
-    addresses,
     ports::{
         driver::{ContainerDriver, ContainerSetup, Preparation},
         engine::DataSetup,
@@ -48,37 +46,6 @@ impl Replicas {
         let Some(accepted) = self.node.snapshot() else { return };
         for workload in accepted.content.workloads.preparations.keys() {
             self.inform_starter(workload);
-            self.inform_checker(workload);
-        }
-    }
-
-    /// Tells the claimant or the placement of a workload with containers or data whether it may start a replica.
-    pub(in crate::workload) fn inform_starter(&self, workload: &Name) {
-        let in_order = lock(&self.informing);
-        let Some(accepted) = self.node.snapshot() else { return };
-        let view = &accepted.content.workloads;
-        let has_data = self.custody(workload).is_some();
-        let replica = wanted(view, workload).filter(|it| has_data || it.program.workload_kind().needs_preparation());
-        let Some(replica) = replica else { return };
-        let is_barred = self.is_barred(workload);
-        let is_prepared = !is_barred && self.findings().may_start(view, workload, replica);
-        let renewed = self.renew(view, workload, replica, is_prepared);
-        if let Some(claimant) = addresses::claimant(&self.node.registry, workload) {
-            let _ = claimant.send(claimant::Event::Prepared { is_prepared });
-        }
-        if let Some(placed) = addresses::placement(&self.node.registry, workload) {
-            if has_data {
-                let _ = placed.send(placement::Event::Barred { is_barred });
-            }
-            // Unlike `Prepared`, this overtakes no earlier event, so the placement never replaces what has been renewed.
-            let current = self.get(workload).filter(|it| is_prepared && it.run > 0 && it.version == replica.version);
-            let _ = placed.send(match current {
-                Some(current) => placement::Event::Renewed { epoch: current.epoch, version: replica.version },
-                None => placement::Event::Prepared { version: is_prepared.then_some(replica.version) },
-            });
-        }
-        drop(in_order);
-        if renewed {
             self.inform_checker(workload);
         }
     }
@@ -114,13 +81,15 @@ impl Replicas {
 
     /// What the driver needs to start a replica, or why none may start.
     pub(super) fn start_setup(&self, workload: &Name, replica: &ReplicaView) -> Result<ContainerSetup, String> {
-        let accepted = self.node.snapshot().filter(|_| replica.program.workload_kind().needs_engine());
-        let Some(accepted) = accepted else { return Ok(ContainerSetup::default()) };
+        let Some(accepted) = self.node.snapshot() else { return Ok(ContainerSetup::default()) };
+        if !replica.program.workload_kind().needs_engine() {
+            return Ok(ContainerSetup::default());
+        }
         if self.driver().is_none() {
             return Err("this host's configuration names no container engine".to_owned());
         }
         let setup = self.setup(&accepted.content.workloads, workload, &replica.program)?;
-        if setup.original.as_ref().is_some_and(|it| matches!(it.order, OriginalOrder::GiveBack { .. })) {
+        if setup.original.as_ref().is_some_and(|original| matches!(original.order, OriginalOrder::GiveBack { .. })) {
             return Err("the workload is being disabled".to_owned());
         }
         Ok(ContainerSetup { links: self.peers.links(workload, replica), ..setup })

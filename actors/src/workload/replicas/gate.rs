@@ -1,154 +1,133 @@
-//! The gate through which everything starts that may write a workload's data.
+//! The gate gives permission to start anything that may write a workload's data: a replica, a one-off command, or an
+//! original that is given back. It is unrelated to the directory of the same name that containers mount.
+//!
+//! The state of the gate is not stored. Each request derives it from the newest snapshot and the workload's
+//! [`Custody`], and the first row that applies decides:
+//!
+//! | state | when | it ends when |
+//! |---|---|---|
+//! | `Barred` | The custodian has not read this host's record of the data. | the custodian has read it |
+//! | `Barred` | Another host owns the data, or the owner is in doubt or changing. | log and record name this host |
+//! | `Barred` | The data is missing or was replaced. | a check of the roots passes |
+//! | `HeldForMove` | A move is reading its last copy. | that job ends, even if the move was given up earlier |
+//! | `Open` | Otherwise, and always for a workload without a custody. | |
+//!
+//! An open gate issues a [`Pass`]. A copy can freeze, and a move can wait for, only the processes that the node has
+//! listed. The pass stands in for a process until it is listed, so that neither overlooks one that is just starting.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard},
-};
+use std::sync::Arc;
 
 use postroad_cluster::{
-    id::{Name, Version},
-    printable::shortened,
+    id::{Name, NodeId, Version},
     workload::{
-        data::{
-            DataView, TroubleKind,
-            custodian::{Event, Standing},
-        },
-        limits::DATA_REASON_BYTES_MAX,
+        data::{DataView, custodian::Event},
         view::WorkloadView,
     },
 };
-use postroad_copier::{Error, Progress, Site};
-use postroad_core::{
-    collect::Collect,
-    time::{Clock as _, MonotonicTime},
-};
+use postroad_core::time::{Clock as _, MonotonicTime};
 use postroad_runtime::locks::lock;
-use tokio::sync::{Notify, oneshot};
 
-use super::{Replicas, running::wanted};
+use super::{
+    Replicas,
+    custody::{Custody, CustodyState, RootCheck, trouble, wanted_data},
+    running::wanted,
+};
 use crate::{
     addresses,
-    ports::{
-        data::{DataHost, DataPurpose, WantedData},
-        links::PeerStream,
-    },
+    ports::data::{DataHost, DataPurpose},
 };
 
-/// The data of one workload on this host. It outlives the custodian's actor, as the copier's threads may.
-#[derive(Default)]
-pub(crate) struct Custody {
-    /// A job holds it.
-    pub(crate) site: tokio::sync::Mutex<Option<Site>>,
-    state: Mutex<CustodyState>,
-    pub(crate) changed: Notify,
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum GateState {
+    Open,
+    /// This host may not write the data, for the given reason.
+    Barred(&'static str),
+    /// This host may write the data, but a move is reading it and needs it unchanged.
+    HeldForMove,
 }
 
-#[derive(Default)]
-pub(crate) struct CustodyState {
-    pub(crate) standing: Standing,
-    /// Whether the roots have failed the latest check before a start.
-    has_failed_check: bool,
-    /// How many are passing the gate, and how many ever have.
-    pub(crate) passing: usize,
-    pub(crate) passed: u64,
-    /// How many moves are reading the data as it was left.
-    pub(crate) holds: usize,
-    /// When the latest freeze has ended, or will at the latest.
-    pub(crate) paused_until: MonotonicTime,
-    /// That of the latest copy that this host has sent.
-    pub(crate) progress: Arc<Progress>,
-    pub(crate) arrival: Option<Arrival>,
+impl GateState {
+    /// `added` is the log entry that added the workload, and `view` is what the snapshot says about its data.
+    fn decide(state: &CustodyState, roots: RootCheck, me: NodeId, added: Version, view: Option<&DataView>) -> Self {
+        if let Some(reason) = state.standing.obstacle(me, added, view, roots == RootCheck::Passed) {
+            return Self::Barred(reason);
+        }
+        if state.holds > 0 {
+            return Self::HeldForMove;
+        }
+        Self::Open
+    }
 }
 
-/// A stream of the owner that waits for the custodian.
-pub(crate) struct Arrival {
-    pub(crate) stream: Box<dyn PeerStream>,
-    /// Takes the stream back, with the reason if no copy is taken.
-    pub(crate) back: oneshot::Sender<(Box<dyn PeerStream>, Option<Error>)>,
+/// Permission to start a replica, a one-off command or an original. Keep it until what has started is listed among the
+/// node's replicas or one-offs, or until the original has been given back.
+pub(crate) struct Pass {
+    /// The custody that counts this pass, if the workload has one.
+    custody: Option<Arc<Custody>>,
 }
-
-/// Leave to start something. It is dropped once that is listed among the node's replicas or one-offs.
-pub(crate) struct Pass(Option<Arc<Custody>>);
 
 impl Drop for Pass {
     fn drop(&mut self) {
-        if let Some(custody) = &self.0 {
-            custody.change(|state| state.passing -= 1);
+        if let Some(custody) = &self.custody {
+            custody.change(CustodyState::return_pass);
         }
     }
 }
 
-impl Custody {
-    pub(crate) fn state(&self) -> MutexGuard<'_, CustodyState> {
-        lock(&self.state)
-    }
-
-    pub(crate) fn change(&self, change: impl FnOnce(&mut CustodyState)) {
-        change(&mut self.state());
-        self.changed.notify_waiters();
-    }
-}
-
-pub(super) fn custodies(recorded: Vec<Name>) -> Mutex<BTreeMap<Name, Arc<Custody>>> {
-    Mutex::new(recorded.into_iter().map(|workload| (workload, Arc::default())).collect_map())
-}
-
-/// The entry that added a workload whose data this node may have or use.
+/// The log entry that added a workload, if this node may have or use its data. It tells the workload from an earlier
+/// one of the same name.
 pub(crate) fn added(view: &WorkloadView, workload: &Name) -> Option<Version> {
-    let of_data = view.data.get(workload).map(|data| data.added);
-    of_data.or_else(|| Some(wanted(view, workload)?.added)).or_else(|| Some(view.originals.get(workload)?.added))
-}
-
-pub(crate) fn wanted_data(workload: &Name, view: &DataView, purpose: DataPurpose) -> WantedData {
-    WantedData { workload: workload.clone(), roots: view.roots.clone(), program: view.program.clone(), purpose }
-}
-
-/// An error of the copier as it is reported. Its text may come from another host.
-pub(crate) fn trouble(error: &Error) -> (TroubleKind, String) {
-    let kind = match error {
-        Error::Lost(_) => TroubleKind::Lost,
-        Error::Occupied(_) => TroubleKind::Occupied,
-        Error::Superseded(_) => TroubleKind::Superseded,
-        Error::Unsound(_) => TroubleKind::Unsound,
-        Error::NoRoom(_) => TroubleKind::NoRoom,
-        Error::PauseTooShort(_) => TroubleKind::PauseTooShort,
-        Error::Failed(_) => TroubleKind::Failed,
-    };
-    (kind, shortened(&error.to_string(), DATA_REASON_BYTES_MAX))
+    if let Some(data) = view.data.get(workload) {
+        return Some(data.added);
+    }
+    if let Some(replica) = wanted(view, workload) {
+        return Some(replica.added);
+    }
+    view.originals.get(workload).map(|original| original.added)
 }
 
 impl Replicas {
+    /// The port to the data of workloads on this host.
     pub(in crate::workload) fn data(&self) -> Option<Arc<dyn DataHost>> {
         self.runner.as_ref()?.data()
     }
 
-    /// Nothing unless the host has a record of the workload's data, or has had a view of it.
+    /// The custody of a workload's data. A workload has one if this host had a record of the data when the node
+    /// started, or from the first snapshot that has a view of the data.
     pub(in crate::workload) fn custody(&self, workload: &Name) -> Option<Arc<Custody>> {
-        let has_view = self.node.snapshot().is_some_and(|it| it.content.workloads.data.contains_key(workload));
-        let mut all = lock(&self.custodies);
-        if has_view { Some(Arc::clone(all.entry(workload.clone()).or_default())) } else { all.get(workload).cloned() }
+        let has_view = self.node.snapshot().is_some_and(|known| known.content.workloads.data.contains_key(workload));
+        let mut custodies = lock(&self.custodies);
+        if has_view {
+            return Some(Arc::clone(custodies.entry(workload.clone()).or_default()));
+        }
+        custodies.get(workload).cloned()
     }
 
     pub(in crate::workload) fn custodies(&self) -> Vec<(Name, Arc<Custody>)> {
         lock(&self.custodies).iter().map(|(workload, custody)| (workload.clone(), Arc::clone(custody))).collect()
     }
 
-    /// It goes by the newest snapshot, so the gate closes before the custodian has heard why.
-    fn obstacle(&self, workload: &Name, state: &CustodyState, passes: bool) -> Option<&'static str> {
-        let accepted = self.node.snapshot()?;
+    /// The gate reads the newest snapshot, and does not wait until that is on disk as the custodian does. So it closes
+    /// as soon as the node learns of a reason.
+    fn gate_state(&self, workload: &Name, state: &CustodyState, roots: RootCheck) -> GateState {
+        let Some(accepted) = self.node.snapshot() else { return GateState::Open };
         let view = &accepted.content.workloads;
-        let held = (state.holds > 0).then_some("the last copy of a move is being read");
-        state.standing.obstacle(self.node.me, added(view, workload)?, view.data.get(workload), passes).or(held)
+        let Some(added) = added(view, workload) else { return GateState::Open };
+        GateState::decide(state, roots, self.node.me, added, view.data.get(workload))
     }
 
-    /// Whether it is of no use to try a start, or to stop a replica for its successor.
+    /// Whether the gate would refuse a pass even if the roots passed their next check. While that is so, the node tries
+    /// no start, and stops no replica to make room for a successor.
     pub(in crate::workload) fn is_barred(&self, workload: &Name) -> bool {
-        self.custody(workload).is_some_and(|custody| self.obstacle(workload, &custody.state(), true).is_some())
+        let Some(custody) = self.custody(workload) else { return false };
+        let state = custody.state();
+        self.gate_state(workload, &state, RootCheck::Passed) != GateState::Open
     }
 
-    /// Looks whether the roots are still the recorded ones, for the [`Replicas::pass`] that follows.
+    /// Checks that the roots are still the recorded ones, and keeps the result for the next [`Replicas::pass`]. The
+    /// custodian is told of a failure.
     pub(in crate::workload) async fn check_roots(&self, workload: &Name) {
-        let view = self.node.snapshot().and_then(|it| it.content.workloads.data.get(workload).cloned());
+        let view = self.node.snapshot().and_then(|known| known.content.workloads.data.get(workload).cloned());
         let (Some(view), Some(host), Some(custody)) = (view, self.data(), self.custody(workload)) else { return };
         if self.is_barred(workload) {
             return;
@@ -157,31 +136,38 @@ impl Replicas {
             Ok(open) => postroad_copier::check_roots(&open.files, &*host.threads()).await,
             Err(error) => Err(error),
         };
-        custody.state().has_failed_check = checked.is_err();
-        if let (Err(error), Some(custodian)) = (checked, addresses::custodian(&self.node.registry, workload)) {
+        let Err(error) = checked else {
+            custody.state().root_check = RootCheck::Passed;
+            return;
+        };
+        custody.state().root_check = RootCheck::Failed;
+        if let Some(custodian) = addresses::custodian(&self.node.registry, workload) {
             let (kind, reason) = trouble(&error);
             let _ = custodian.send(Event::CheckFailed { kind, reason });
         }
     }
 
-    /// Lets something start, or says why it may not.
+    /// Issues a pass if the gate is open, or says why it is closed.
     pub(in crate::workload) fn pass(&self, workload: &Name) -> Result<Pass, &'static str> {
-        let Some(custody) = self.custody(workload) else { return Ok(Pass(None)) };
+        let Some(custody) = self.custody(workload) else { return Ok(Pass { custody: None }) };
+        // The decision and the count share one lock, so a move either closes the gate first or sees this pass.
         let mut state = custody.state();
-        if let Some(obstacle) = self.obstacle(workload, &state, !state.has_failed_check) {
-            return Err(obstacle);
+        match self.gate_state(workload, &state, state.root_check) {
+            GateState::Open => state.issue_pass(),
+            GateState::Barred(reason) => return Err(reason),
+            GateState::HeldForMove => return Err("the last copy of a move is being read"),
         }
-        (state.passing, state.passed) = (state.passing + 1, state.passed + 1);
         drop(state);
-        Ok(Pass(Some(custody)))
+        Ok(Pass { custody: Some(custody) })
     }
 
+    /// Checks the roots, and then asks for a pass.
     pub(in crate::workload) async fn check_and_pass(&self, workload: &Name) -> Result<Pass, &'static str> {
         self.check_roots(workload).await;
         self.pass(workload)
     }
 
-    /// Whether a copy has frozen the workload since that moment.
+    /// Whether a copy has kept the workload frozen at any time after `since`.
     pub(in crate::workload) fn was_paused(&self, workload: &Name, since: MonotonicTime) -> bool {
         self.custody(workload).is_some_and(|custody| custody.state().paused_until > since)
     }
@@ -198,5 +184,89 @@ impl Replicas {
                 () = changed => {}
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use postroad_cluster::workload::{
+        data::{DataRole, Ownership, custodian::Recorded},
+        record::ProgramSpec,
+    };
+
+    use super::*;
+
+    const ME: NodeId = NodeId(1);
+    const OTHER: NodeId = NodeId(2);
+    const ADDED: Version = Version(7);
+
+    fn view_with_owner(owner: NodeId) -> DataView {
+        DataView {
+            added: ADDED,
+            revision: ADDED.0,
+            ownership: Ownership::new(owner, ADDED),
+            roots: Vec::new(),
+            program: ProgramSpec::default(),
+            original: None,
+            copy_every: Duration::ZERO,
+            max_pause: Duration::ZERO,
+        }
+    }
+
+    /// The state of a host whose custodian has read this record, and has checked the roots.
+    fn state_with_role(role: DataRole) -> CustodyState {
+        let mut state = CustodyState::default();
+        state.standing.has_read_record = true;
+        state.standing.record = Some(Recorded { added: ADDED, term: ADDED.0, role, copy: None });
+        state.standing.checked_roots = Some(Vec::new());
+        state
+    }
+
+    #[test]
+    fn the_gate_opens_only_for_the_owner_of_intact_data_that_no_move_reads() {
+        let owner = DataRole::Owner { since: ADDED.0 };
+        let not_owned = GateState::Barred("another node owns the workload's data");
+        let not_intact =
+            GateState::Barred("the workload's data on this host is missing, was replaced, or is being checked");
+        for (role, owner_in_log, roots, holds, expected) in [
+            (owner, ME, RootCheck::Passed, 0, GateState::Open),
+            (owner, ME, RootCheck::Passed, 1, GateState::HeldForMove),
+            (owner, ME, RootCheck::Failed, 0, not_intact),
+            (owner, ME, RootCheck::Failed, 1, not_intact),
+            (owner, OTHER, RootCheck::Passed, 0, not_owned),
+            (DataRole::Standby, OTHER, RootCheck::Passed, 0, not_owned),
+            (DataRole::Standby, ME, RootCheck::Passed, 0, not_intact),
+        ] {
+            let mut state = state_with_role(role);
+            state.holds = holds;
+            let found = GateState::decide(&state, roots, ME, ADDED, Some(&view_with_owner(owner_in_log)));
+            assert_eq!(found, expected, "{role:?}, {owner_in_log:?}, {roots:?}, {holds}");
+        }
+    }
+
+    #[test]
+    fn without_a_view_of_the_data_the_record_alone_decides() {
+        for (state, expected) in [
+            (CustodyState::default(), false),
+            (state_with_role(DataRole::Owner { since: ADDED.0 }), true),
+            (state_with_role(DataRole::Standby), false),
+            (state_with_role(DataRole::Replaced), false),
+        ] {
+            let is_open = GateState::decide(&state, RootCheck::Passed, ME, ADDED, None) == GateState::Open;
+            assert_eq!(is_open, expected, "{:?}", state.standing);
+        }
+    }
+
+    #[test]
+    fn a_dropped_pass_still_counts_among_those_ever_issued() {
+        let custody = Arc::new(Custody::default());
+        custody.state().issue_pass();
+        let pass = Pass { custody: Some(Arc::clone(&custody)) };
+        assert_eq!(custody.state().passing, 1);
+        drop(pass);
+        assert_eq!(custody.state().passing, 0);
+        assert_eq!(custody.state().passed, 1);
     }
 }

@@ -115,6 +115,7 @@ impl Replicas {
                 return Err("the project's services have not started yet".to_owned());
             }
         }
+        // The pass lasts until this function returns, and so until the one-off is listed.
         let _pass = self.check_and_pass(workload).await?;
         let follows_lease = deadline.is_none();
         let (own, deadline) = {

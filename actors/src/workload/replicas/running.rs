@@ -152,7 +152,7 @@ impl RunningReplica {
 
     /// Takes over what has changed for its own version, and returns what its checker needs to know. Without
     /// `findings`, no successor could start.
-    pub(super) fn follow(
+    pub(super) fn refresh(
         &mut self,
         me: NodeId,
         workload: &Name,

@@ -1,0 +1,112 @@
+//! What the gate, the custodian and the custodian's jobs share about the data of one workload on this host.
+
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use postroad_cluster::{
+    id::Name,
+    printable::shortened,
+    workload::{
+        data::{DataView, TroubleKind, custodian::Standing},
+        limits::DATA_REASON_BYTES_MAX,
+    },
+};
+use postroad_copier::{Error, Progress, Site};
+use postroad_core::time::MonotonicTime;
+use postroad_runtime::locks::lock;
+use tokio::sync::{Notify, oneshot};
+
+use crate::ports::{
+    data::{DataPurpose, WantedData},
+    links::PeerStream,
+};
+
+/// The data of one workload on this host. It outlives the custodian's actor, because the copier's threads may too.
+#[derive(Default)]
+pub(crate) struct Custody {
+    /// The copier's access to the data. A job holds this lock while it runs, so jobs never overlap.
+    pub(crate) site: tokio::sync::Mutex<Option<Site>>,
+    state: Mutex<CustodyState>,
+    /// Notified by [`Custody::change`].
+    pub(crate) changed: Notify,
+}
+
+#[derive(Default)]
+pub(crate) struct CustodyState {
+    /// What the custodian has last published about the data.
+    pub(crate) standing: Standing,
+    /// The result of the latest check of the roots before a start.
+    pub(super) root_check: RootCheck,
+    /// How many passes exist. A freeze is refused while there is one, and a move waits until there is none.
+    pub(crate) passing: usize,
+    /// How many passes the gate has ever issued. A copy is void if this grows during its freeze.
+    pub(crate) passed: u64,
+    /// How many moves are reading their last copy. The gate stays closed while there is one.
+    pub(crate) holds: usize,
+    /// When the latest freeze ended. During a freeze, this is its deadline.
+    pub(crate) paused_until: MonotonicTime,
+    /// Progress of the latest copy that this host has sent.
+    pub(crate) progress: Arc<Progress>,
+    /// The copy that the owner is offering to this host.
+    pub(crate) arrival: Option<Arrival>,
+}
+
+/// Whether the *roots*, which are the volumes and directories with the data, are the ones that this host has recorded.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum RootCheck {
+    /// They are, or only the custodian has checked them so far.
+    #[default]
+    Passed,
+    /// A root is missing, was replaced, or could not be read.
+    Failed,
+}
+
+/// A stream on which the owner offers a copy. It waits here until the custodian takes or refuses that copy.
+pub(crate) struct Arrival {
+    pub(crate) stream: Box<dyn PeerStream>,
+    /// Returns the stream to the task that closes it, with the reason if the copy is refused.
+    pub(crate) back: oneshot::Sender<(Box<dyn PeerStream>, Option<Error>)>,
+}
+
+impl Custody {
+    /// Locks the state. A change through this guard wakes nobody.
+    pub(crate) fn state(&self) -> MutexGuard<'_, CustodyState> {
+        lock(&self.state)
+    }
+
+    /// Changes the state, and wakes the tasks that wait for a change.
+    pub(crate) fn change(&self, change: impl FnOnce(&mut CustodyState)) {
+        change(&mut self.state());
+        self.changed.notify_waiters();
+    }
+}
+
+impl CustodyState {
+    pub(super) const fn issue_pass(&mut self) {
+        self.passing += 1;
+        self.passed += 1;
+    }
+
+    pub(super) const fn return_pass(&mut self) {
+        self.passing -= 1;
+    }
+}
+
+/// The request that opens a workload's data on this host.
+pub(crate) fn wanted_data(workload: &Name, view: &DataView, purpose: DataPurpose) -> WantedData {
+    WantedData { workload: workload.clone(), roots: view.roots.clone(), program: view.program.clone(), purpose }
+}
+
+/// The kind and the reason under which an error of the copier is reported. The reason is shortened, because its text
+/// may come from another host.
+pub(crate) fn trouble(error: &Error) -> (TroubleKind, String) {
+    let kind = match error {
+        Error::Lost(_) => TroubleKind::Lost,
+        Error::Occupied(_) => TroubleKind::Occupied,
+        Error::Superseded(_) => TroubleKind::Superseded,
+        Error::Unsound(_) => TroubleKind::Unsound,
+        Error::NoRoom(_) => TroubleKind::NoRoom,
+        Error::PauseTooShort(_) => TroubleKind::PauseTooShort,
+        Error::Failed(_) => TroubleKind::Failed,
+    };
+    (kind, shortened(&error.to_string(), DATA_REASON_BYTES_MAX))
+}

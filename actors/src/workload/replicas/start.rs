@@ -1,0 +1,138 @@
+//! How a replica gets permission to start, and its start.
+//!
+//! The *starter* of a workload is the actor that decides when a replica starts: the claimant if the workload needs a
+//! lease, and otherwise the placement.
+//!
+//! 1. [`Replicas::inform_starter`] tells the starter whether a start could succeed: the gate is not closed, and the
+//!    preparer has what the containers need.
+//! 2. The starter chooses an epoch. [`Replicas::check_roots`] checks the data, and [`Replicas::write`] stores the
+//!    epoch.
+//! 3. A claimant then wins the lease for that epoch.
+//! 4. [`Replicas::start`] takes a pass from the gate, hands the replica to the host, lists it, and drops the pass.
+//!
+//! The first step only avoids tries that would fail. The pass protects the data, because the gate may have closed
+//! since.
+
+use std::sync::{Arc, atomic::Ordering};
+
+use postroad_cluster::{
+    id::{Name, Version},
+    workload::{
+        lease::{Epoch, claimant, keeper::Deadline},
+        placement,
+        view::ReplicaView,
+    },
+};
+use postroad_runtime::locks::lock;
+use postroad_store::Done;
+
+use super::{Asked, Replicas, RunningReplica, project, running::wanted, unstarted::Unstarted};
+use crate::{addresses, ports::replica::ReplicaStart, workload::secrets};
+
+impl Replicas {
+    /// Tells the starter of a workload whether it may start a replica. A running project takes a new version here, as
+    /// soon as that is prepared.
+    pub(in crate::workload) fn inform_starter(&self, workload: &Name) {
+        // The lock keeps an older state from overtaking a newer one.
+        let in_order = lock(&self.informing);
+        let Some(accepted) = self.node.snapshot() else { return };
+        let view = &accepted.content.workloads;
+        let has_data = self.custody(workload).is_some();
+        let Some(replica) = wanted(view, workload) else { return };
+        if !has_data && !replica.program.workload_kind().needs_preparation() {
+            // The starter of a process without data waits for nothing.
+            return;
+        }
+        let is_barred = self.is_barred(workload);
+        let is_prepared = !is_barred && self.findings().may_start(view, workload, replica);
+        let is_renewed = self.renew(view, workload, replica, is_prepared);
+        if let Some(claimant) = addresses::claimant(&self.node.registry, workload) {
+            let _ = claimant.send(claimant::Event::Prepared { is_prepared });
+        }
+        if let Some(placement) = addresses::placement(&self.node.registry, workload) {
+            if has_data {
+                let _ = placement.send(placement::Event::Barred { is_barred });
+            }
+            let _ = placement.send(self.preparation_event(workload, replica.version, is_prepared));
+        }
+        // `inform_checker` takes the same lock.
+        drop(in_order);
+        if is_renewed {
+            self.inform_checker(workload);
+        }
+    }
+
+    /// The event that tells a placement whether `version` is prepared.
+    fn preparation_event(&self, workload: &Name, version: Version, is_prepared: bool) -> placement::Event {
+        if !is_prepared {
+            return placement::Event::Prepared { version: None };
+        }
+        match self.get(workload) {
+            // The running project has taken this version. On `Prepared`, a placement that has not heard of that yet
+            // would replace the whole replica.
+            Some(present) if present.run > 0 && present.version == version => {
+                placement::Event::Renewed { epoch: present.epoch, version }
+            }
+            _ => placement::Event::Prepared { version: Some(version) },
+        }
+    }
+
+    /// Stores the epoch and the version of the next replica, and calls `done` with the result.
+    pub(in crate::workload) fn write(&self, workload: &Name, epoch: Epoch, version: Version, done: Done) {
+        let former = self.former(workload);
+        let former = former.map(|former| Asked { epoch: former.epoch, version: former.version, at: former.since });
+        let next = Asked { epoch, version, at: self.node.wall() };
+        // An error is also passed to `done`.
+        let _ = self.node.store.write_when_possible(next.writes(workload, former), done);
+    }
+
+    /// Starts a replica. Returns false if the gate refuses it, which is no failure of its program.
+    ///
+    /// A node that is stopping, or that has never run workloads, starts nothing and returns true.
+    #[must_use]
+    pub(in crate::workload) fn start(
+        &self,
+        workload: &Name,
+        epoch: Epoch,
+        replica: ReplicaView,
+        deadline: Deadline,
+    ) -> bool {
+        let Some(runner) = &self.runner else { return true };
+        if self.is_stopping.load(Ordering::Relaxed) {
+            return true;
+        }
+        // The pass lasts until this function returns, and so until the replica is listed.
+        let Ok(_pass) = self.pass(workload) else { return false };
+        let stop_timeout = replica.stop_timeout();
+        let timing = project::timing(&replica);
+
+        tracing::info!(%workload, epoch = epoch.0, "starting a replica of the workload");
+        let handle = match (secrets::open(&self.node, &replica.program), self.start_setup(workload, &replica)) {
+            (Ok(secrets), Ok(setup)) => {
+                let program = replica.program.clone();
+                runner.start(ReplicaStart { workload: workload.clone(), epoch, program, deadline, secrets, setup })
+            }
+            (Err(reason), _) | (_, Err(reason)) => Arc::new(Unstarted(reason)),
+        };
+        if let Some(containers) = handle.containers() {
+            containers.set_timing(timing);
+        }
+
+        let mut running = RunningReplica::new(&self.node, workload, epoch, replica, self.node.wall(), handle);
+        // A strict replica may get connections before it has passed a check, and another program may have its port.
+        running.is_port_doubted = running.host_port.is_some();
+        running.until = deadline.until;
+        lock(&self.usage).entry(workload.clone()).or_default().starts += 1;
+        self.extend_one_offs(workload, deadline);
+        lock(&self.running).present.insert(workload.clone(), running);
+
+        self.set_stop_timeout(workload, stop_timeout);
+        // A snapshot may have changed the links since the start was decided.
+        if let Some(accepted) = self.node.snapshot()
+            && let Some(newest) = wanted(&accepted.content.workloads, workload)
+        {
+            self.set_links(workload, newest);
+        }
+        true
+    }
+}
