@@ -1,23 +1,30 @@
 //! The driver of replicas that consist of containers. It asks the engine to create and start them, and believes only
 //! the fence that they have stopped. It touches the world through those two ports, so the simulation runs it too.
 //!
-//! - `replica`: one replica as the node sees it
+//! - `replica`: one replica as the node sees it; `replica_state`: its phases
 //! - `host`: what the replicas of a host share, and the removal of what they have left
-//! - `life`: a replica from its gate to its end; `launch`: how its containers come to run
-//! - `project`: a replica whose services restart and change alone; `project_state`: what the node shares with it;
-//!   `services`: its decisions
+//! - `life`: the task that runs a replica. Its stages are `subject`, `room`, `launch` or `project_loop`, and `ending`
+//! - `observer`: inspects containers, and records their output
+//! - `project_loop`: keeps the services of a project running; `services`: its decisions; `project`: what the node asks
+//!   of it; `project_state`: what the two share
 //! - `one_off`: a container that runs one command
 //! - `original`: what happens to an adopted container or project apart from being a replica
 
+mod ending;
 mod host;
 mod launch;
 mod life;
+mod observer;
 mod one_off;
 mod original;
 mod project;
+mod project_loop;
 mod project_state;
 mod replica;
+mod replica_state;
+mod room;
 mod services;
+mod subject;
 
 use std::{
     collections::BTreeSet,
@@ -95,9 +102,9 @@ impl ReplicaRunner for ContainerRunner {
         Box::pin(async move {
             let resume = |found: FoundFence| {
                 if is_one_off(found.replica.epoch) {
-                    let (ReplicaId { workload, epoch }, network) =
-                        (found.replica.clone(), host.engine.network(&found.replica));
-                    let (handle, removal) = one_off::follow(&host, found.replica, found.handle, network);
+                    let ReplicaId { workload, epoch } = found.replica.clone();
+                    let network = host.engine.network(&found.replica);
+                    let (handle, removal) = one_off::register(&host, found.replica, found.handle, network);
                     spawn(&tasks, removal);
                     return FoundReplica { workload, epoch, handle };
                 }

@@ -3,15 +3,14 @@
 //! A call that has timed out may be carried out later. So each attempt begins again with the creation, which finds what
 //! is there, and only the gate decides whether a late start still runs anything.
 
-use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use postroad_cluster::{id::Name, workload::record::ProgramSpec};
-use tokio::task::JoinSet;
 
-use super::{host::Host, replica::Replica};
+use super::{observer::Observer, replica_state::State};
 use crate::ports::{
     driver::ContainerSetup,
-    engine::{Container, ContainerPlan, ContainerState, EngineError, EngineErrorKind, Gate, Selection},
+    engine::{Container, ContainerPlan, ContainerState, EngineError, EngineErrorKind, Gate},
     fence::{FenceHandle, FirstProcess},
 };
 
@@ -43,13 +42,13 @@ pub(super) fn first_process(container: &Container) -> Option<FirstProcess> {
     })
 }
 
-/// How people know a container.
+/// What a message calls a container.
 fn called(container: &Container) -> String {
     if container.service.is_empty() { "its container".to_owned() } else { format!("its service {}", container.service) }
 }
 
 /// Why a container has ended its replica, if the engine knows that it has.
-pub(super) fn exit(container: &Container) -> Option<String> {
+pub(super) fn exit_reason(container: &Container) -> Option<String> {
     match container.state {
         ContainerState::Exited { status: 0, .. } if container.is_one_off => None,
         ContainerState::Exited { is_out_of_memory: true, .. } => {
@@ -62,68 +61,15 @@ pub(super) fn exit(container: &Container) -> Option<String> {
     }
 }
 
-/// Keeps a replica's network and output in step with its containers.
-pub(super) struct Observer<'a> {
-    pub(super) host: &'a Host,
-    pub(super) replica: &'a Replica,
-    selections: Vec<Selection>,
-    /// For each container that has started: the process that it was seen with, and the task that copies its output.
-    recorders: BTreeMap<String, (Option<u32>, JoinSet<()>)>,
+/// Whether a creation or a start that has failed with this error is tried again. An image that is missing because
+/// somebody has pruned it comes back with the next preparation.
+pub(super) fn is_worth_retrying(error: &EngineError) -> bool {
+    error.is_transient() || error.kind == EngineErrorKind::Missing
 }
 
-impl<'a> Observer<'a> {
-    pub(super) const fn new(host: &'a Host, replica: &'a Replica, selections: Vec<Selection>) -> Self {
-        Self { host, replica, selections, recorders: BTreeMap::new() }
-    }
-
-    pub(super) async fn look(&mut self) -> Result<Vec<Container>, EngineError> {
-        let mut containers = Vec::new();
-        for selection in &self.selections {
-            containers.extend(self.host.engine.inspect(selection.clone()).await?);
-        }
-        self.note(&containers);
-        Ok(containers)
-    }
-
-    pub(super) fn note(&mut self, containers: &[Container]) {
-        let started: Vec<Container> =
-            containers.iter().filter(|it| it.state != ContainerState::Created).cloned().collect();
-        // A service may wait for minutes, and its start is announced.
-        let has_services = self.replica.state().project.is_some();
-        self.replica.network.enter(if has_services { &started } else { containers });
-        self.recorders.retain(|id, _| containers.iter().any(|container| container.id == *id));
-        for container in started {
-            let (id, pid) = (container.id.clone(), container.pid());
-            if self.recorders.get(&id).is_none_or(|(known, _)| pid.is_some() && pid != *known) {
-                let mut recorder = JoinSet::new();
-                recorder.spawn(self.host.engine.record_output(self.replica.id.workload.clone(), container));
-                self.recorders.insert(id, (pid, recorder));
-            }
-        }
-    }
-
-    /// A container is about to start again, and may have exited before the next look.
-    pub(super) fn forget(&mut self, container: &str) {
-        self.recorders.remove(container);
-    }
-
-    /// Completes when a container has stopped, and all its output is recorded.
-    pub(super) async fn drained_of(&mut self, container: &str) {
-        if let Some((_, recorder)) = self.recorders.get_mut(container) {
-            recorder.join_next().await;
-        }
-    }
-
-    /// The same for all.
-    pub(super) async fn drained(&mut self) {
-        for (_, recorder) in self.recorders.values_mut() {
-            recorder.join_next().await;
-        }
-    }
-}
-
-/// Why a replica will never run.
+/// Why the node gives up a replica.
 pub(super) enum Refusal {
+    /// The engine has refused its containers, or one of them has exited.
     Failed(String),
     /// A container runs where its keeper cannot reach it.
     Unfenced(String),
@@ -139,28 +85,35 @@ pub(super) struct Launch<'a, 'b> {
     pub(super) gate: Gate,
 }
 
+/// How an attempt has ended, unless a call to the engine has failed.
+enum Attempt {
+    /// The containers run, and the keeper holds them.
+    Running(Vec<Container>),
+    GiveUp(Refusal),
+}
+
 impl Launch<'_, '_> {
-    /// Tries until the containers run or are refused. The replica's end bounds this.
+    /// Tries until the containers run or are refused. The caller drops this when the replica ends.
     pub(super) async fn run(mut self) -> Result<Vec<Container>, Refusal> {
-        let (host, replica) = (self.observer.host, self.observer.replica);
+        let host = self.observer.host;
+        let replica = self.observer.replica;
         let mut pauses = host.pauses();
         loop {
             match self.attempt().await {
-                Ok(outcome) => return outcome,
-                // An image that somebody has pruned comes back with the next preparation.
-                Err(error) if error.is_transient() || error.kind == EngineErrorKind::Missing => {
-                    replica.change(|state| state.delay = Some(error.message));
-                }
+                Ok(Attempt::Running(containers)) => return Ok(containers),
+                Ok(Attempt::GiveUp(refusal)) => return Err(refusal),
+                Err(error) if is_worth_retrying(&error) => replica.note_delay(&error),
                 Err(error) => return Err(Refusal::Failed(format!("it could not be started: {error}"))),
             }
             pauses.pause().await;
         }
     }
 
-    async fn attempt(&mut self) -> Result<Result<Vec<Container>, Refusal>, EngineError> {
-        let (host, replica) = (self.observer.host, self.observer.replica);
+    async fn attempt(&mut self) -> Result<Attempt, EngineError> {
+        let host = self.observer.host;
+        let replica = self.observer.replica;
         host.engine.create(Arc::clone(&self.plan), replica.id.epoch, self.gate.clone()).await?;
-        replica.change(|state| state.is_launched = true);
+        replica.change(State::launch);
         replica.network.expect(&self.gate);
         let starting = host.engine.start(Arc::clone(&self.plan), replica.id.epoch, self.gate.clone());
         tokio::select! {
@@ -168,37 +121,42 @@ impl Launch<'_, '_> {
             started = starting => started?,
             never = self.hold_as_they_start() => match never {},
         }
-        let (mut pauses, give_up) = (host.pauses(), host.clock.now().saturating_add(UNHELD_MAX));
+
+        let mut pauses = host.pauses();
+        let give_up_at = host.clock.now().saturating_add(UNHELD_MAX);
         loop {
-            let (containers, unheld) = self.hold().await?;
-            if let Some(exit) = containers.iter().find_map(exit) {
-                return Ok(Err(Refusal::Failed(exit)));
+            let (containers, unheld) = self.inspect_and_hold().await?;
+            if let Some(why) = containers.iter().find_map(exit_reason) {
+                return Ok(Attempt::GiveUp(Refusal::Failed(why)));
             }
-            if containers.is_empty() || containers.iter().any(|it| it.state == ContainerState::Created) {
+            if containers.is_empty() || containers.iter().any(|container| container.state == ContainerState::Created) {
                 return Err(EngineError::unavailable("the engine has not started all of its containers"));
             }
-            match unheld {
-                None => return Ok(Ok(containers)),
-                Some(why) if host.clock.now() >= give_up => return Ok(Err(Refusal::Unfenced(why))),
-                Some(_) => pauses.pause().await,
+            let Some(why) = unheld else { return Ok(Attempt::Running(containers)) };
+            if host.clock.now() >= give_up_at {
+                return Ok(Attempt::GiveUp(Refusal::Unfenced(why)));
             }
+            pauses.pause().await;
         }
     }
 
-    /// A project's start may wait minutes for a service, and the answer to any start may be lost.
+    /// Has the keeper hold containers while their start is still unanswered. The start of a project may wait minutes
+    /// for one service, and the answer to any start may be lost.
     async fn hold_as_they_start(&mut self) -> Infallible {
         let mut changed = self.observer.host.engine.changed();
         loop {
             changed.await;
             changed = self.observer.host.engine.changed();
-            // The look after the start makes up for this one.
-            let _ = self.hold().await;
+            // If this fails, the inspection after the start makes up for it.
+            let _ = self.inspect_and_hold().await;
         }
     }
 
-    /// Has the keeper hold what runs. Returns the containers, and why one that may be running is not held.
-    async fn hold(&mut self) -> Result<(Vec<Container>, Option<String>), EngineError> {
-        let (containers, mut unheld) = (self.observer.look().await?, None);
+    /// Asks the engine for the containers, and has the keeper hold those that run. Returns the containers, and the
+    /// reason if one that may be running is not held.
+    async fn inspect_and_hold(&mut self) -> Result<(Vec<Container>, Option<String>), EngineError> {
+        let containers = self.observer.inspect().await?;
+        let mut unheld = None;
         for container in &containers {
             let held = match (first_process(container), &container.state) {
                 (Some(process), _) => self.keeper.hold(process).await,

@@ -55,8 +55,9 @@ impl ReplicaHandle for Keeper {
     }
 }
 
-/// The keeper as the node orders it, and the task that removes the container after the keeper's end.
-pub(super) fn follow(
+/// Lists a one-off as live, so that no clean-up removes it. Returns the keeper as the node orders it, and the task that
+/// removes the container after the keeper's end.
+pub(super) fn register(
     host: &Arc<Host>,
     id: ReplicaId,
     keeper: Arc<dyn FenceHandle>,
@@ -85,7 +86,7 @@ pub(super) async fn open(
     let opened = host.fence.open(FenceStart { replica: id.clone(), deadline: own.deadline, is_tied, subject }).await;
     let fence = opened.map_err(|end| end.failure.unwrap_or_else(|| "the lease ends too soon".to_owned()))?;
     let network = host.engine.network(&id);
-    let (keeper, removal) = follow(&host, id, Arc::clone(&fence), Arc::clone(&network));
+    let (keeper, removal) = register(&host, id, Arc::clone(&fence), Arc::clone(&network));
     let plan = launch::plan(own.workload, own.program, &own.setup);
     let plan = Arc::new(ContainerPlan { secrets: own.secrets, ..plan });
     let (links, name) = (own.setup.links, own.epoch);

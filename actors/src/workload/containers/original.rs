@@ -77,7 +77,7 @@ fn state_at_rest(original: &Original, containers: &[Container]) -> OriginalState
 
 pub(super) async fn tend(host: &Host, workload: &Name, view: &OriginalView) -> Result<OriginalReport, EngineError> {
     let OriginalView { added, original, order } = view;
-    let is_held = host.replicas_of(workload).iter().any(|it| it.is_original() && it.state().keeper.is_some());
+    let is_held = host.replicas_of(workload).iter().any(|replica| replica.is_original() && replica.keeper().is_some());
     let (state, problem) = match *order {
         OriginalOrder::GiveBack { starts } => (give_back(host, workload, view, starts).await?, None),
         OriginalOrder::TakeOver if is_held => (OriginalState::Running, None),
@@ -173,17 +173,17 @@ async fn give_back(
     // First, so that the original keeps its keeper while the engine could not restore its policies.
     inspect(host, &view.original).await?;
     for replica in host.replicas_of(workload) {
-        let keeper = replica.state().keeper.clone();
+        let keeper = replica.keeper();
         let Some(keeper) = keeper.filter(|_| replica.is_original()) else {
             return Err(EngineError::unavailable("a replica of the workload has not stopped yet"));
         };
-        if replica.leave() {
+        if replica.remove_clones() {
             return Err(EngineError::unavailable("its clones are stopping"));
         }
         replica.change(|state| state.is_detached = true);
         if let Err(why) = keeper.detach().await {
             replica.change(|state| state.is_detached = false);
-            let has_ended = replica.state().end.is_some();
+            let has_ended = replica.state().ended().is_some();
             host.known(workload, |known| known.is_winding_down |= has_ended);
             return Err(EngineError::unavailable(format!("the original's keeper has not let go of it: {why}")));
         }

@@ -1,4 +1,4 @@
-//! What the node and the driver of a project share.
+//! What the node and the loop of a project share.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use postroad_cluster::workload::record::ProgramSpec;
 use postroad_core::time::MonotonicTime;
 use serde_json::json;
 
-use super::services::Services;
+use super::services::{Services, Step};
 use crate::ports::{
     engine::{ContainerPlan, WakeFuture},
     fence::HeldProject,
@@ -16,37 +16,105 @@ use crate::ports::{
 /// What a replica of a project has beyond any replica of containers.
 pub(super) struct Project {
     pub(super) services: Services,
-    /// Nothing until a replica that was found is told.
+    /// What its containers are made from. A replica that was found has no plan until the node tells it one.
     pub(super) plan: Option<Arc<ContainerPlan>>,
+    /// The [`terms`] of its keeper.
     pub(super) terms: String,
-    /// Completes when the main service has no open connection left.
+    /// Set by an update that replaces the main service. The next stop waits for it, so that open connections can end.
     pub(super) quiet: Option<WakeFuture>,
-    /// Grows when the node asks for something.
+    /// How many requests the node has made. The loop wakes when this changes.
     pub(super) requests: u64,
-    /// What the node has not heard yet.
+    /// What the node has not heard yet. Empty news tells it that the state of a service has changed.
     pub(super) news: Option<News>,
-    /// Whether the engine is creating or starting a container.
-    pub(super) is_busy: bool,
+    /// Whether the loop's present step creates or starts containers.
+    pub(super) is_launching: bool,
 }
 
-/// What a keeper is started with, and so cannot change while it runs.
+/// The settings that a keeper is started with. A version with other terms needs another keeper, and so another replica.
 pub(super) fn terms(program: &ProgramSpec) -> String {
     let is_untied = program.containers.as_ref().is_some_and(|containers| containers.is_untied);
     json!([program.limits, is_untied, program.secrets]).to_string()
 }
 
-pub(super) fn main_of(plan: &ContainerPlan) -> &str {
+/// The main service that a plan names, or an empty string.
+fn named_main(plan: &ContainerPlan) -> &str {
     plan.program.containers.as_ref().map_or("", |containers| &containers.service)
 }
 
 impl Project {
     pub(super) fn new(HeldProject { terms, originals, adopted, .. }: HeldProject) -> Self {
         let services = Services::new(&originals, adopted);
-        Self { services, plan: None, terms, quiet: None, requests: 0, news: None, is_busy: false }
+        Self { services, plan: None, terms, quiet: None, requests: 0, news: None, is_launching: false }
     }
 
-    pub(super) fn begin(mut self, now: MonotonicTime, plan: ContainerPlan, services: Vec<Service>) -> Self {
-        self.services.begin(now, services, main_of(&plan));
-        Self { plan: Some(Arc::new(plan)), ..self }
+    /// Gives a new replica its plan.
+    pub(super) fn begin(&mut self, now: MonotonicTime, plan: ContainerPlan, services: Vec<Service>) {
+        self.services.begin(now, services, named_main(&plan));
+        self.plan = Some(Arc::new(plan));
+    }
+
+    /// Tells a replica that was found which plan it runs.
+    pub(super) fn resume(&mut self, now: MonotonicTime, plan: ContainerPlan, services: Vec<Service>) {
+        self.services.resume(now, services, named_main(&plan));
+        self.plan = Some(Arc::new(plan));
+    }
+
+    /// Takes the plan of another version, and returns whether that replaces the main service.
+    pub(super) fn renew(
+        &mut self,
+        now: MonotonicTime,
+        plan: ContainerPlan,
+        services: Vec<Service>,
+        quiet: WakeFuture,
+    ) -> bool {
+        let replaces_main = self.services.renew(now, services, named_main(&plan));
+        self.plan = Some(Arc::new(plan));
+        self.quiet = replaces_main.then_some(quiet);
+        // The node would take news of the earlier version for news of this one.
+        if let Some(news) = &mut self.news {
+            news.failure = None;
+            news.is_renewed = false;
+        }
+        replaces_main
+    }
+
+    /// Adds to what the node has not heard yet. A later failure replaces an earlier one.
+    pub(super) fn add_news(&mut self, fresh: News) {
+        let news = self.news.get_or_insert_default();
+        if fresh.failure.is_some() {
+            news.failure = fresh.failure;
+        }
+        news.has_main_ended |= fresh.has_main_ended;
+        news.is_renewed |= fresh.is_renewed;
+    }
+
+    /// Chooses the loop's next step, and returns it with the plan. Without a plan there is no step.
+    pub(super) fn begin_step(&mut self, now: MonotonicTime) -> Option<(Step, Arc<ContainerPlan>)> {
+        let step = self.services.next_step(now);
+        self.is_launching = matches!(step, Step::Create(_) | Step::Start(_));
+        Some((step, self.plan.clone()?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn news_adds_up_until_the_node_takes_it() {
+        let failure = |why: &str| News { failure: Some(why.to_owned()), ..News::default() };
+        let main_ended = News { has_main_ended: true, ..News::default() };
+        let renewed = News { is_renewed: true, ..News::default() };
+        for (first, second, expected) in [
+            (News::default(), News::default(), News::default()),
+            (failure("first"), News::default(), failure("first")),
+            (failure("first"), failure("second"), failure("second")),
+            (main_ended, renewed, News { failure: None, has_main_ended: true, is_renewed: true }),
+        ] {
+            let mut project = Project::new(HeldProject::default());
+            project.add_news(first);
+            project.add_news(second);
+            assert_eq!(project.news, Some(expected));
+        }
     }
 }

@@ -1,34 +1,28 @@
-//! One replica of containers, as the node sees and orders it.
+//! One replica of containers, as the node sees and orders it. Its own task (`life`) changes the same state.
 
 use std::{
     fmt,
     future::ready,
-    mem::discriminant,
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
 use postroad_cluster::workload::{
-    container::original::OriginalOrder,
-    lease::keeper::{Deadline, Order},
-    record::ProgramSpec,
-    settings::ProcessSignal,
+    container::original::OriginalOrder, lease::keeper::Order, record::ProgramSpec, settings::ProcessSignal,
 };
 use postroad_core::time::{Clock, MonotonicTime};
 use postroad_runtime::locks::lock;
 use postroad_transport::network::{Pending, TcpStream};
 use tokio::sync::Notify;
 
-use super::project_state::Project;
+use super::replica_state::State;
 use crate::ports::{
     command::{CommandFuture, CommandRequest, StartedCommand},
     driver::ContainerHandle,
-    engine::{
-        Container, Engine, EngineError, EngineErrorKind, EngineFuture, ExecOutput, ReplicaId, ReplicaNetwork, Selection,
-    },
+    engine::{Container, Engine, EngineError, EngineFuture, ExecOutput, ReplicaId, ReplicaNetwork, Selection},
     fence::{FenceHandle, FoundFence},
     links::ReplicaLinks,
-    replica::{EndFuture, HostUsage, OutcomeFuture, ReplicaEnd, ReplicaHandle, ReplicaStart},
+    replica::{EndFuture, HostUsage, OutcomeFuture, ReplicaHandle, ReplicaStart},
     services::{NewsFuture, ProjectHandle, Timing},
 };
 
@@ -40,37 +34,10 @@ pub(super) struct Replica {
     shared: Arc<Shared>,
 }
 
-/// What futures need that outlive a borrow of the replica.
-#[derive(Default)]
+/// The state has an `Arc` of its own, because the futures that wait for it outlive a borrow of the replica.
 struct Shared {
     state: Mutex<State>,
     changed: Notify,
-}
-
-#[derive(Default)]
-pub(super) struct State {
-    pub(super) keeper: Option<Arc<dyn FenceHandle>>,
-    /// The latest order of each kind that has come before the keeper.
-    waiting: Vec<Order>,
-    /// Nothing if the replica was found, or goes on without a deadline.
-    pub(super) deadline: Option<Deadline>,
-    pub(super) is_told_to_stop: bool,
-    pub(super) is_original: bool,
-    /// Whether its keeper was told to let go of it.
-    pub(super) is_detached: bool,
-    /// The service that has the workload's port.
-    service: String,
-    /// As the engine last described them. Empty until all have been started.
-    pub(super) containers: Vec<Container>,
-    /// Whether all have been started, even if the engine has not described them yet.
-    pub(super) is_started: bool,
-    /// Whether the engine has been asked to start them.
-    pub(super) is_launched: bool,
-    pub(super) delay: Option<String>,
-    pub(super) end: Option<ReplicaEnd>,
-    /// Its services, from its keeper's start on.
-    pub(super) project: Option<Project>,
-    pub(super) timing: Timing,
 }
 
 impl fmt::Debug for Replica {
@@ -80,12 +47,13 @@ impl fmt::Debug for Replica {
 }
 
 impl Shared {
-    async fn until<T>(&self, look: impl Fn(&mut State) -> Option<T>) -> T {
+    /// Calls `find` now and after each change of the state, until it returns something.
+    async fn wait_for<T>(&self, find: impl Fn(&mut State) -> Option<T>) -> T {
         loop {
             let changed = self.changed.notified();
-            let seen = look(&mut lock(&self.state));
-            if let Some(seen) = seen {
-                return seen;
+            let found = find(&mut lock(&self.state));
+            if let Some(found) = found {
+                return found;
             }
             changed.await;
         }
@@ -104,7 +72,7 @@ impl Replica {
         })
     }
 
-    /// `others` are the workload's replicas on this host. At most one of all is the original.
+    /// A new replica. `others` are the workload's other replicas on this host: if one is the original, this one is not.
     pub(super) fn starting(
         id: ReplicaId,
         engine: &Arc<dyn Engine>,
@@ -114,39 +82,34 @@ impl Replica {
     ) -> Arc<Self> {
         let takes_over = start.setup.original.as_ref().is_some_and(|view| view.order == OriginalOrder::TakeOver);
         let is_original = takes_over && !others.iter().any(|other| other.is_original());
-        let replica =
-            Self::new(id, engine, clock, State { deadline: Some(start.deadline), is_original, ..State::default() });
+        let replica = Self::new(id, engine, clock, State::new(start.deadline, is_original));
         replica.set_program(&start.program);
         replica.set_links(start.setup.links.clone());
         replica
     }
 
+    /// A replica that the node's last process has left.
     pub(super) fn found(engine: &Arc<dyn Engine>, clock: &Arc<dyn Clock>, found: &FoundFence) -> Arc<Self> {
-        let state = State {
-            keeper: Some(Arc::clone(&found.handle)),
-            is_original: !found.original.is_empty(),
-            is_started: found.is_started,
-            project: found.handle.project().map(Project::new),
-            ..State::default()
-        };
-        Self::new(found.replica.clone(), engine, clock, state)
+        Self::new(found.replica.clone(), engine, clock, State::found(found))
     }
 
+    /// Locks the state. A change through this guard wakes nobody.
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
         lock(&self.shared.state)
     }
 
+    /// Changes the state, and wakes the tasks that wait for a change.
     pub(super) fn change(&self, change: impl FnOnce(&mut State)) {
         change(&mut self.state());
         self.shared.changed.notify_waiters();
     }
 
-    pub(super) async fn until(&self, holds: impl Fn(&State) -> bool) {
-        self.shared.until(|state| holds(state).then_some(())).await;
+    pub(super) async fn wait_until(&self, holds: impl Fn(&State) -> bool) {
+        self.shared.wait_for(|state| holds(state).then_some(())).await;
     }
 
     pub(super) async fn told_to_stop(&self) {
-        self.until(|state| state.is_told_to_stop).await;
+        self.wait_until(|state| state.is_told_to_stop).await;
     }
 
     /// When its keeper begins to stop it, unless its deadline is extended.
@@ -154,86 +117,55 @@ impl Replica {
         self.state().deadline.map_or(MonotonicTime::NEVER, |deadline| deadline.ends_from())
     }
 
-    pub(super) fn set_keeper(&self, keeper: &Arc<dyn FenceHandle>) {
-        self.change(|state| {
-            // Under the lock, so that no later order overtakes these.
-            state.waiting.drain(..).for_each(|order| keeper.order(order));
-            state.keeper = Some(Arc::clone(keeper));
-        });
+    /// Shows an error of the engine as the reason why the replica has not started yet.
+    pub(super) fn note_delay(&self, error: &EngineError) {
+        self.change(|state| state.delay = Some(error.message.clone()));
     }
 
-    /// The running container of a service, by default of the one that has the workload's port.
-    fn container(&self, service: Option<&str>) -> Result<String, EngineError> {
-        let state = self.state();
-        let running: Vec<&Container> = state.containers.iter().filter(|it| it.pid().is_some()).collect();
-        let wanted = service.unwrap_or(&state.service);
-        let named = running.iter().find(|it| it.service == wanted);
-        match (named, &running[..]) {
-            (Some(container), _) => Ok(container.id.clone()),
-            (None, [only]) if wanted.is_empty() => Ok(only.id.clone()),
-            (None, []) if state.end.is_none() => Err(EngineError::unavailable("the replica has not started yet")),
-            (None, []) => Err(EngineError::new(EngineErrorKind::Missing, "the replica has stopped")),
-            (None, all) => {
-                let services: Vec<&str> = all.iter().map(|it| &*it.service).filter(|it| !it.is_empty()).collect();
-                Err(EngineError::refused(match (wanted, &services[..]) {
-                    (_, []) => "the workload is a single container, and has no services".to_owned(),
-                    ("", _) => format!("the project has several services, so name one of {}", services.join(", ")),
-                    _ => format!("no service {wanted} runs in the project, which has {}", services.join(", ")),
-                }))
-            }
-        }
+    /// Its keeper, if it has one yet. The state is unlocked again before the caller uses the keeper.
+    pub(super) fn keeper(&self) -> Option<Arc<dyn FenceHandle>> {
+        self.state().keeper().cloned()
+    }
+
+    fn running_container(&self, service: Option<&str>) -> Result<String, EngineError> {
+        self.state().running_container(service)
     }
 }
 
 impl ReplicaHandle for Replica {
     fn order(&self, order: Order) {
-        self.change(|state| {
-            match order {
-                Order::Extend(later) if state.deadline.is_some_and(|known| later.until > known.until) => {
-                    state.deadline = Some(later);
-                }
-                Order::Extend(_) if state.keeper.is_none() => return,
-                Order::Release => state.deadline = None,
-                Order::Stop | Order::Kill => state.is_told_to_stop = true,
-                Order::Extend(_) | Order::StopTimeout(_) => {}
-            }
-            if let Some(keeper) = &state.keeper {
-                return keeper.order(order);
-            }
-            match state.waiting.iter_mut().find(|known| discriminant(*known) == discriminant(&order)) {
-                Some(known) => *known = order,
-                None => state.waiting.push(order),
-            }
-        });
+        self.change(|state| state.take_order(order));
     }
 
     fn gap(&self) -> Option<String> {
-        let keeper = self.state().keeper.clone();
-        keeper?.gap()
+        self.keeper()?.gap()
     }
 
     fn usage(&self) -> HostUsage {
-        let keeper = self.state().keeper.clone();
-        keeper.map(|keeper| keeper.usage()).unwrap_or_default()
+        self.keeper().map(|keeper| keeper.usage()).unwrap_or_default()
     }
 
     fn ended(&self) -> EndFuture {
         let shared = Arc::clone(&self.shared);
-        Box::pin(async move { shared.until(|state| state.end.clone()).await })
+        Box::pin(async move { shared.wait_for(|state| state.ended().cloned()).await })
     }
 
     fn start_command(&self, request: CommandRequest) -> CommandFuture<StartedCommand> {
-        let starting = self.container(request.service.as_deref()).map(|it| self.engine.start_command(it, request));
-        Box::pin(async move { starting.map_err(|error| error.message)?.await.map_err(|error| error.message) })
+        let starting = match self.running_container(request.service.as_deref()) {
+            Ok(container) => self.engine.start_command(container, request),
+            Err(error) => return Box::pin(ready(Err(error.message))),
+        };
+        Box::pin(async move { starting.await.map_err(|error| error.message) })
     }
 
     fn check_port(&self, port: u16) -> OutcomeFuture {
-        let keeper = self.state().keeper.clone();
+        let keeper = self.keeper();
         Box::pin(async move { keeper.ok_or("its containers have not started")?.check_port(port).await })
     }
 
     fn reload(&self, signal: ProcessSignal) -> OutcomeFuture {
-        let (container, keeper) = (self.container(None), self.state().keeper.clone());
+        let container = self.running_container(None);
+        let keeper = self.keeper();
         Box::pin(async move {
             let container = container.map_err(|error| error.message)?;
             keeper.ok_or("the replica has no keeper")?.signal(container, signal).await
@@ -241,12 +173,12 @@ impl ReplicaHandle for Replica {
     }
 
     fn freeze(&self, at_most: Duration) -> OutcomeFuture {
-        let keeper = self.state().keeper.clone();
+        let keeper = self.keeper();
         Box::pin(async move { keeper.ok_or("the replica is just starting")?.freeze(at_most).await })
     }
 
     fn thaw(&self) -> crate::ports::data::Pending<Result<Duration, String>> {
-        let keeper = self.state().keeper.clone();
+        let keeper = self.keeper();
         Box::pin(async move { keeper.ok_or("the replica was not frozen")?.thaw().await })
     }
 
@@ -266,26 +198,26 @@ impl ContainerHandle for Replica {
 
     fn inspect(&self) -> EngineFuture<Vec<Container>> {
         let state = self.state();
-        let (ids, is_started): (Vec<_>, _) =
-            (state.containers.iter().map(|it| it.id.clone()).collect(), state.is_started);
+        let ids: Vec<String> = state.containers.iter().map(|container| container.id.clone()).collect();
+        let has_started = state.has_started();
         drop(state);
-        match (ids.is_empty(), is_started) {
-            (false, _) => self.engine.inspect(Selection::Ids(ids)),
-            (true, false) => Box::pin(ready(Ok(Vec::new()))),
-            // A replica that was found may be well, although the engine has not answered yet.
-            (true, true) => {
-                Box::pin(ready(Err(EngineError::unavailable("the engine has not described the replica yet"))))
-            }
+        if !ids.is_empty() {
+            return self.engine.inspect(Selection::Ids(ids));
         }
+        if has_started {
+            // A replica that was found may be well, so an empty list would mislead its checker.
+            return Box::pin(ready(Err(EngineError::unavailable("the engine has not described the replica yet"))));
+        }
+        Box::pin(ready(Ok(Vec::new())))
     }
 
     fn connect(&self, port: u16) -> Pending<TcpStream> {
-        let service = self.state().service.clone();
+        let service = self.state().main_service.clone();
         self.network.connect(&service, port)
     }
 
     fn exec(&self, service: Option<String>, command: Vec<String>, timeout: Duration) -> EngineFuture<ExecOutput> {
-        match self.container(service.as_deref()) {
+        match self.running_container(service.as_deref()) {
             Ok(container) => self.engine.exec(container, command, timeout),
             Err(error) => Box::pin(ready(Err(error))),
         }
@@ -296,13 +228,11 @@ impl ContainerHandle for Replica {
     }
 
     fn set_program(&self, program: &ProgramSpec) {
-        self.state().service = program.containers.as_ref().map(|spec| spec.service.clone()).unwrap_or_default();
+        self.state().main_service = program.containers.as_ref().map(|spec| spec.service.clone()).unwrap_or_default();
     }
 
     fn is_launching(&self) -> bool {
-        let state = self.state();
-        let is_busy = state.project.as_ref().is_some_and(|project| project.is_busy);
-        (is_busy || state.is_launched && !state.is_started) && state.end.is_none()
+        self.state().is_launching()
     }
 
     fn project(&self) -> Option<&dyn ProjectHandle> {
@@ -312,14 +242,19 @@ impl ContainerHandle for Replica {
 
     fn set_timing(&self, timing: Timing) {
         self.change(|state| {
-            let is_new = std::mem::replace(&mut state.timing, timing) != timing;
-            state.project.iter_mut().for_each(|project| project.requests += u64::from(is_new));
+            if state.timing == timing {
+                return;
+            }
+            state.timing = timing;
+            if let Some(project) = &mut state.project {
+                project.requests += 1;
+            }
         });
     }
 
     fn news(&self) -> NewsFuture {
         let shared = Arc::clone(&self.shared);
-        Box::pin(async move { shared.until(|state| state.project.as_mut()?.news.take()).await })
+        Box::pin(async move { shared.wait_for(|state| state.project.as_mut()?.news.take()).await })
     }
 
     fn last_seen(&self) -> Vec<Container> {
@@ -328,8 +263,8 @@ impl ContainerHandle for Replica {
 
     fn set_last_seen(&self, containers: Vec<Container>) {
         self.change(|state| {
-            // What the engine has said to this process is newer.
-            if state.is_started && state.containers.is_empty() && state.end.is_none() {
+            // If the engine has described the containers to this process, that description is newer.
+            if state.lacks_description() {
                 self.network.enter(&containers);
                 state.containers = containers;
             }

@@ -1,204 +1,237 @@
-//! What an exit, a refusal or a verdict of its health check means for a service.
+//! What an exit, a refusal of the engine or the verdict of a health check means for a service.
+//!
+//! Whatever goes wrong is a *fault* of the service, and is shown in its report. A fault for which the replica's version
+//! is to blame is also a *failure*, which the node hears of and which can roll an update back.
 
 use std::time::Duration;
 
 use postroad_core::time::MonotonicTime;
 
-use super::{Change, Life, Services, standing::ORDER_MAX};
+use super::{
+    Services,
+    records::{Life, Progress, ServiceRecord, Uptime},
+};
 use crate::ports::{
     engine::{Container, ContainerState},
     services::{Holdup, RestartPolicy, Service},
 };
 
-/// After this time Docker begins its own pauses between restarts anew. With a longer one, a worker that recycles itself
-/// would wait longer each time.
-const STEADY_AFTER: Duration = Duration::from_secs(10);
-
-/// How long a service may exit, and rely on its restart policy, until a service that has started with it is ready. A bad
-/// version of such a service is rolled back that much later.
+/// How long a service may keep exiting while it waits for another one that has started with it. A bad version of such
+/// a service is rolled back that much later.
 const SETTLES_WITHIN: Duration = Duration::from_secs(30);
 
-/// The shortest pause after the engine has refused something, which costs it more than an exit.
+/// The shortest pause after the engine has refused something. A refusal costs the engine more than an exit.
 const REFUSED_PAUSE_MIN: Duration = Duration::from_secs(1);
 
 /// How many versions of a one-off service are remembered: as many as a workload keeps revisions.
 const FINISHED_MAX: usize = 10;
 
 impl Services {
-    pub(super) fn note(&mut self, now: MonotonicTime, container: &Container, was_away: bool) {
+    /// Moves a container to the [`Life`] that its state on the engine implies.
+    pub(super) fn note_state(&mut self, now: MonotonicTime, container: &Container, was_engine_down: bool) {
         let Some(service) = self.service(&container.service).cloned() else { return };
-        let (life, is_unwanted) = (self.life(container), self.is_unwanted(container));
-        let life = match (&container.state, life) {
-            (ContainerState::Running { .. }, _) if is_unwanted => {
-                self.known.entry(container.id.clone()).or_default().is_sealed = false;
-                return;
+        if !self.is_wanted(container) {
+            if container.pid().is_some() {
+                self.container_records.entry(container.id.clone()).or_default().fate.break_seal();
             }
-            _ if is_unwanted => return,
-            (ContainerState::Running { .. }, Life::Unseen | Life::Ended { .. } | Life::Running { .. }) => {
-                self.note_running(now, &service, container, life)
+            return;
+        }
+        let before = self.life(container);
+        let life = match (&container.state, before) {
+            (ContainerState::Running { .. }, Life::Unseen | Life::Ended { .. }) => {
+                self.note_running(now, &service, container, Uptime::new(now))
+            }
+            (ContainerState::Running { .. }, Life::Running(uptime)) => {
+                self.note_running(now, &service, container, uptime)
             }
             (ContainerState::Exited { .. }, Life::Healing) => Life::Ended { restarts: true },
-            (ContainerState::Exited { status, is_out_of_memory }, Life::Unseen | Life::Running { .. }) => {
-                let was_steady =
-                    matches!(life, Life::Running { since, .. } if now.duration_since(since) >= STEADY_AFTER);
+            (ContainerState::Exited { status, is_out_of_memory }, Life::Unseen | Life::Running(_)) => {
+                let was_steady = matches!(before, Life::Running(uptime) if now >= uptime.steady_from());
                 let restarts = self.note_exit(now, &service, *status, was_steady);
-                if let Some(fault) = fault(&service, *status, *is_out_of_memory) {
-                    let is_tolerated = was_away || restarts && self.may_be_early(now, &service);
-                    self.note_fault(&service.name, fault, !is_tolerated);
+                if let Some(fault) = exit_fault(&service, *status, *is_out_of_memory) {
+                    let is_tolerated = was_engine_down || (restarts && self.may_have_started_early(now, &service));
+                    if is_tolerated {
+                        self.service_record(&service.name).fault = Some(fault);
+                    } else {
+                        self.note_fault(&service.name, fault);
+                    }
                 }
                 Life::Ended { restarts }
             }
-            _ => life,
+            _ => before,
         };
-        let known = self.known.entry(container.id.clone()).or_default();
-        known.life = life;
-        // Nothing could keep a late start of an original from outliving the replica, so a clone takes its place.
-        known.is_unwanted = matches!(life, Life::Ended { .. }) && self.originals.contains(&container.id);
+        let is_original = self.is_original(container);
+        let record = self.container_records.entry(container.id.clone()).or_default();
+        record.life = life;
+        // An original never restarts: it has no gate, so a late start could outlive the replica. A clone takes its
+        // place.
+        if is_original && matches!(life, Life::Ended { .. }) {
+            record.fate.discard();
+        }
     }
 
-    fn note_running(&mut self, now: MonotonicTime, service: &Service, container: &Container, life: Life) -> Life {
-        let (since, was_healthy, unhealthy_since) = match life {
-            Life::Running { since, was_healthy, unhealthy_since } => (since, was_healthy, unhealthy_since),
-            _ => (now, false, None),
+    fn note_running(&mut self, now: MonotonicTime, service: &Service, container: &Container, uptime: Uptime) -> Life {
+        let is_healthy = container.health.as_ref().and_then(|health| health.is_healthy);
+        let record = self.service_record(&service.name);
+        record.progress = Progress::Started;
+        match is_healthy {
+            Some(true) => {
+                record.fault = None;
+                Life::Running(Uptime { was_healthy: true, unhealthy_since: None, ..uptime })
+            }
+            Some(false) => self.note_unhealthy(now, service, uptime),
+            // Without a verdict, the service is well once it has run for a while.
+            None => {
+                if now >= uptime.steady_from() {
+                    record.fault = None;
+                }
+                Life::Running(Uptime { unhealthy_since: None, ..uptime })
+            }
+        }
+    }
+
+    fn note_unhealthy(&mut self, now: MonotonicTime, service: &Service, uptime: Uptime) -> Life {
+        let is_main = self.is_main(&service.name);
+        let is_fault = if uptime.was_healthy {
+            // Once the main service has been healthy, the workload's own check judges it.
+            !is_main
+        } else {
+            self.is_renewing() && self.service_record(&service.name).is_on_trial
         };
-        let verdict = container.health.as_ref().and_then(|health| health.is_healthy);
-        let (is_renewing, is_main) = (self.is_renewing(), self.main.as_ref() == Some(&service.name));
-        let run = self.runs.entry(service.name.clone()).or_default();
-        (run.has_started, run.is_done) = (true, false);
-        if verdict == Some(true) || verdict.is_none() && now.duration_since(since) >= STEADY_AFTER {
-            run.fault = None;
+        if is_fault && uptime.unhealthy_since.is_none() {
+            self.note_fault(&service.name, format!("its service {} is unhealthy", service.name));
         }
-        if verdict != Some(false) {
-            return Life::Running { since, was_healthy: was_healthy || verdict.is_some(), unhealthy_since: None };
-        }
-        let fault = format!("its service {} is unhealthy", service.name);
-        // The workload's own check judges the main service once that has started.
-        let is_judged = if was_healthy { !is_main } else { is_renewing && run.is_tried };
-        if is_judged && unhealthy_since.is_none() {
-            self.note_fault(&service.name, fault, true);
-        }
-        let unhealthy_since = unhealthy_since.unwrap_or(now);
-        let may_heal = was_healthy && !is_main && !service.is_one_off && service.restart != Some(RestartPolicy::No);
+        let unhealthy_since = uptime.unhealthy_since.unwrap_or(now);
+        let may_restart = !service.is_one_off && service.restart != Some(RestartPolicy::No);
+        let may_heal = uptime.was_healthy && !is_main && may_restart;
         if may_heal && now.duration_since(unhealthy_since) >= self.timing.patience {
             return Life::Healing;
         }
-        Life::Running { since, was_healthy, unhealthy_since: Some(unhealthy_since) }
+        Life::Running(Uptime { unhealthy_since: Some(unhealthy_since), ..uptime })
     }
 
-    /// Returns whether the service starts again.
+    /// Returns whether the container starts again.
     fn note_exit(&mut self, now: MonotonicTime, service: &Service, status: i32, was_steady: bool) -> bool {
-        let is_last = self.wanted(&service.name).all(|container| container.pid().is_none());
-        self.news.has_main_ended |= is_last && self.main.as_ref() == Some(&service.name);
-        let finished = self.finished.entry(service.name.clone()).or_default();
-        if service.is_one_off && status == 0 && !finished.contains(&service.settings) {
-            finished.drain(..finished.len().saturating_sub(FINISHED_MAX - 1));
-            finished.push(service.settings.clone());
+        let was_last = self.wanted(&service.name).all(|container| container.pid().is_none());
+        if was_last && self.is_main(&service.name) {
+            self.news.has_main_ended = true;
         }
-        let run = self.runs.entry(service.name.clone()).or_default();
-        let restarts = match service.restart {
-            _ if service.is_one_off && status == 0 => false,
-            None | Some(RestartPolicy::Always) => true,
-            Some(RestartPolicy::No) => false,
-            Some(RestartPolicy::OnFailure(most)) => status != 0 && most.is_none_or(|most| run.restarts < most),
-        };
-        run.failures = if was_steady { 0 } else { run.failures.saturating_add(1) };
-        run.restarts = run.restarts.saturating_add(restarts.into());
-        run.not_before = now.saturating_add(self.timing.backoff.wait(run.failures));
-        (run.has_started, run.is_done, run.fault) = (true, !restarts, None);
+        let has_finished = service.is_one_off && status == 0;
+        let history = self.finished.entry(service.name.clone()).or_default();
+        if has_finished && !history.contains(&service.settings) {
+            history.drain(..history.len().saturating_sub(FINISHED_MAX - 1));
+            history.push(service.settings.clone());
+        }
+
+        let backoff = self.timing.backoff;
+        let record = self.service_record(&service.name);
+        let restarts = !has_finished && policy_restarts(service.restart, status, record.restarts);
+        if restarts {
+            record.progress = Progress::Started;
+            record.restarts = record.restarts.saturating_add(1);
+        } else {
+            record.progress = Progress::Done;
+        }
+        record.failures = if was_steady { 0 } else { record.failures.saturating_add(1) };
+        record.not_before = now.saturating_add(backoff.wait(record.failures));
+        record.fault = None;
         restarts
     }
 
-    /// Whether a service may have exited only because another one, which has started with it, is not ready yet.
-    fn may_be_early(&self, now: MonotonicTime, service: &Service) -> bool {
-        let is_coming = |other: &Service| {
-            let run = self.runs.get(&other.name);
-            other.name != service.name && run.is_some_and(|run| run.is_tried && run.failures == 0)
+    /// Whether a service may have exited only because another one, which has started with it, is not ready yet. Many
+    /// projects rely on a restart policy for that, and name no `depends_on`.
+    fn may_have_started_early(&self, now: MonotonicTime, service: &Service) -> bool {
+        let is_coming_up = |other: &Service| {
+            let record = self.service_records.get(&other.name);
+            other.name != service.name && record.is_some_and(|record| record.is_on_trial && record.failures == 0)
         };
-        service.restart.is_some()
-            && now.duration_since(self.began) < self.timing.start_period.unwrap_or(SETTLES_WITHIN)
-            && self.all.iter().any(is_coming)
+        let limit = self.timing.start_period.unwrap_or(SETTLES_WITHIN);
+        service.restart.is_some() && now.duration_since(self.began) < limit && self.all.iter().any(is_coming_up)
     }
 
-    /// A version answers for its main service, and for those that it has started and that were well before.
-    fn note_fault(&mut self, service: &str, fault: String, may_count: bool) {
-        let is_main = self.main.as_deref() == Some(service);
-        let run = self.runs.entry(service.to_owned()).or_default();
-        let has_exited = run.failures > 0 || run.is_done;
-        if may_count && (run.is_tried && !run.is_excused || is_main && (has_exited || !run.is_excused)) {
+    /// Records a fault. It is also a failure if the version has started the service and the service was well before.
+    /// Any fault of the main service is a failure, unless that was unwell before and has not exited.
+    fn note_fault(&mut self, service: &str, fault: String) {
+        let is_main = self.is_main(service);
+        let record = self.service_records.entry(service.to_owned()).or_default();
+        let has_exited = record.failures > 0 || record.progress.is_done();
+        let is_failure = if is_main { has_exited || !record.is_excused } else { record.blames_version() };
+        if is_failure {
             self.news.failure = Some(fault.clone());
         }
-        run.fault = Some(fault);
+        record.fault = Some(fault);
     }
 
-    /// A service that cannot start for another one is a failure, which is told once.
-    pub(super) fn note_holdups(&mut self, now: MonotonicTime) {
+    /// Gives a fault to each service that waits in vain for another one.
+    pub(super) fn note_failed_waits(&mut self, now: MonotonicTime) {
         for service in self.all.clone() {
-            let is_waiting = self.runs.get(&service.name).is_some_and(|run| !run.has_started && !run.is_done);
-            // A dependency that has exited has been told, or is given time.
-            let is_told = |name: &String| self.runs.get(name).is_some_and(|run| run.fault.is_some());
-            if is_waiting
-                && !is_told(&service.name)
-                && !self.needed_by(&service.name).iter().any(is_told)
-                && let Some(Holdup::Failed(why)) = self.holdup(now, &service)
-            {
-                self.note_fault(&service.name, why, true);
+            let record = self.service_records.get(&service.name);
+            let is_waiting = record.is_some_and(|record| record.progress == Progress::Unstarted);
+            if !is_waiting || self.has_fault(&service.name) {
+                continue;
+            }
+            // The fault of a dependency has been reported already, or is being tolerated.
+            if self.dependencies(&service.name).iter().any(|other| self.has_fault(other)) {
+                continue;
+            }
+            if let Some(Holdup::Failed(why)) = self.holdup(now, &service) {
+                self.note_fault(&service.name, why);
             }
         }
+    }
+
+    fn has_fault(&self, service: &str) -> bool {
+        self.service_records.get(service).is_some_and(|record| record.fault.is_some())
+    }
+
+    fn service_record(&mut self, service: &str) -> &mut ServiceRecord {
+        self.service_records.entry(service.to_owned()).or_default()
     }
 
     /// The engine has started this container, so the next exit that it reports is a new one.
     pub(in super::super) fn note_started(&mut self, now: MonotonicTime, container: &str) {
-        if let Some(known) = self.known.get_mut(container) {
-            known.life = Life::Running { since: now, was_healthy: false, unhealthy_since: None };
+        if let Some(record) = self.container_records.get_mut(container) {
+            record.life = Life::Running(Uptime::new(now));
         }
     }
 
     /// The engine has refused to create or to start the containers of a service.
     pub(in super::super) fn note_refusal(&mut self, now: MonotonicTime, service: &str, why: &str) {
-        let run = self.runs.entry(service.to_owned()).or_default();
-        run.failures = run.failures.saturating_add(1);
-        run.not_before = now.saturating_add(self.timing.backoff.wait(run.failures).max(REFUSED_PAUSE_MIN));
-        self.note_fault(service, format!("its service {service} could not be started: {why}"), true);
+        let backoff = self.timing.backoff;
+        let record = self.service_record(service);
+        record.failures = record.failures.saturating_add(1);
+        record.not_before = now.saturating_add(backoff.wait(record.failures).max(REFUSED_PAUSE_MIN));
+        self.note_fault(service, format!("its service {service} could not be started: {why}"));
     }
 
-    /// Has the main service stop and start again, if it runs.
+    /// Has the running containers of the main service stop and start again.
     pub(in super::super) fn heal(&mut self) {
-        let running = self.containers.iter().filter(|it| self.main.as_ref() == Some(&it.service) && it.pid().is_some());
-        for container in running {
-            self.known.entry(container.id.clone()).or_default().life = Life::Healing;
+        for container in &self.containers {
+            if self.is_main(&container.service) && container.pid().is_some() {
+                self.container_records.entry(container.id.clone()).or_default().life = Life::Healing;
+            }
         }
     }
+}
 
-    pub(super) const fn is_renewing(&self) -> bool {
-        matches!(self.change, Change::Replacing | Change::Settling)
-    }
-
-    /// The next time at which something is due by itself.
-    pub(super) fn wake_at(&self, now: MonotonicTime) -> MonotonicTime {
-        let of_containers = self.containers.iter().filter_map(|container| match self.life(container) {
-            Life::Running { unhealthy_since: Some(since), .. } => Some(since.saturating_add(self.timing.patience)),
-            Life::Running { since, .. } => {
-                self.runs.get(&container.service)?.fault.as_ref().map(|_| since.saturating_add(STEADY_AFTER))
-            }
-            Life::Unseen => Some(self.began.saturating_add(ORDER_MAX)),
-            Life::Healing | Life::Ended { .. } => None,
-        });
-        let times = of_containers.chain(self.runs.values().map(|run| run.not_before));
-        times.filter(|at| *at > now).min().unwrap_or(MonotonicTime::NEVER)
+/// Whether a policy restarts a container after an exit. Without a policy, it always restarts.
+fn policy_restarts(policy: Option<RestartPolicy>, status: i32, restarts_so_far: u32) -> bool {
+    match policy {
+        None | Some(RestartPolicy::Always) => true,
+        Some(RestartPolicy::No) => false,
+        Some(RestartPolicy::OnFailure(most)) => status != 0 && most.is_none_or(|most| restarts_so_far < most),
     }
 }
 
 /// What is wrong with an exit, if anything is.
-fn fault(service: &Service, status: i32, is_out_of_memory: bool) -> Option<String> {
+fn exit_fault(service: &Service, status: i32, is_out_of_memory: bool) -> Option<String> {
     let name = &service.name;
     match status {
-        _ if is_out_of_memory && status != 0 => {
-            Some(format!("its service {name} ran out of memory, and the kernel killed it"))
-        }
         0 if service.is_one_off || service.restart.is_some() => None,
         0 => Some(format!(
             "its service {name} stopped with exit status 0. If it is meant to, give it the label postroad.one-off=true"
         )),
+        _ if is_out_of_memory => Some(format!("its service {name} ran out of memory, and the kernel killed it")),
         _ => Some(format!("its service {name} stopped with exit status {status}")),
     }
 }

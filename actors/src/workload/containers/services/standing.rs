@@ -8,9 +8,12 @@ use postroad_cluster::{
 };
 use postroad_core::time::MonotonicTime;
 
-use super::{Life, Services};
+use super::{
+    Phase, Services,
+    records::{Life, Progress, ServiceRecord},
+};
 use crate::ports::{
-    engine::ContainerState,
+    engine::{Container, ContainerHealth, ContainerState},
     services::{Condition, Holdup, Need, Service, Standing},
 };
 
@@ -18,116 +21,134 @@ use crate::ports::{
 pub(super) const ORDER_MAX: Duration = Duration::from_mins(10);
 
 impl Services {
-    /// Whether an entry of `depends_on` is met, or else what the other service has done instead.
+    /// Whether an entry of `depends_on` is met. An error says what the other service has done that makes waiting
+    /// useless.
     fn is_met(&self, need: &Need) -> Result<bool, String> {
-        let (Some(other), Some(run)) = (self.service(&need.service), self.runs.get(&need.service)) else {
-            return Ok(true);
-        };
+        let Some(other) = self.service(&need.service) else { return Ok(true) };
+        let Some(record) = self.service_records.get(&need.service) else { return Ok(true) };
         if self.wanted(&other.name).next().is_none() {
-            return match (&run.fault, need.condition) {
-                _ if other.scale == 0 || run.has_started && need.condition == Condition::Started => Ok(true),
-                (Some(_), _) => Err("has failed".to_owned()),
-                (None, Condition::Healthy) if run.is_done => Err("has exited".to_owned()),
-                (None, _) => Ok(run.is_done),
-            };
+            return is_met_without_container(need.condition, other, record);
         }
         let mut is_met = true;
         for container in self.wanted(&other.name) {
-            is_met &= match need.condition.is_met(container) {
-                // The service that waits has run beside this one before, and a rollback must be able to start it again.
-                Err(_) if !run.is_tried && container.pid().is_some() => true,
-                verdict => verdict?,
-            };
+            // The service that waits has run beside this container before, and a rollback must be able to start it
+            // again.
+            let has_run_before = !record.is_on_trial && container.pid().is_some();
+            match need.condition.is_met(container) {
+                Ok(false) => is_met = false,
+                Err(why) if !has_run_before => return Err(why),
+                Ok(true) | Err(_) => {}
+            }
         }
-        if !is_met && !run.has_started && run.fault.is_some() { Err("cannot start".to_owned()) } else { Ok(is_met) }
+        if !is_met && !record.progress.has_started() && record.fault.is_some() {
+            return Err("cannot start".to_owned());
+        }
+        Ok(is_met)
     }
 
     /// What keeps a service from its first start.
     pub(super) fn holdup(&self, now: MonotonicTime, service: &Service) -> Option<Holdup> {
-        let (name, mut waiting) = (&service.name, None);
+        let name = &service.name;
+        let mut awaited: Option<&String> = None;
         for need in &service.needs {
             match self.is_met(need) {
-                Ok(false) => waiting = waiting.or(Some(&need.service)),
+                Ok(false) => awaited = awaited.or(Some(&need.service)),
                 Err(why) if need.is_required => {
                     return Some(Holdup::Failed(format!("the service {} {why}, so {name} cannot start", need.service)));
                 }
                 Ok(true) | Err(_) => {}
             }
         }
-        let held = self.main.as_ref().filter(|_| self.timing.awaits_command);
-        let Some(waiting) = waiting else { return (held == Some(name)).then_some(Holdup::Command) };
-        let waits = format!("the service {name} waits for {waiting}");
-        let is_behind_command = held.is_some_and(|main| self.needed_by(name).contains(main));
-        Some(if is_behind_command || now.duration_since(self.began) < ORDER_MAX {
-            Holdup::Waiting(waits)
-        } else {
-            Holdup::Failed(format!("{waits}, which has taken more than {} minutes", ORDER_MAX.as_secs() / 60))
-        })
+        let Some(awaited) = awaited else { return self.awaits_command(name).then_some(Holdup::Command) };
+        let waits = format!("the service {name} waits for {awaited}");
+        // The command has a time limit of its own.
+        let is_behind_command = self.dependencies(name).iter().any(|other| self.awaits_command(other));
+        if is_behind_command || now.duration_since(self.began) < ORDER_MAX {
+            return Some(Holdup::Waiting(waits));
+        }
+        Some(Holdup::Failed(format!("{waits}, which has taken more than {} minutes", ORDER_MAX.as_secs() / 60)))
+    }
+
+    /// Whether a service starts only after the command before the rollout.
+    fn awaits_command(&self, service: &str) -> bool {
+        self.timing.awaits_command && self.is_main(service)
     }
 
     /// Why a service that is to run has no container yet that could be checked.
     fn delay(&self, now: MonotonicTime, service: &Service) -> Option<Holdup> {
-        let (name, run) = (&service.name, self.runs.get(&service.name)?);
+        let name = &service.name;
+        let record = self.service_records.get(name)?;
         if self.wanted(name).any(|container| self.life(container) == Life::Healing) {
             return Some(Holdup::Waiting(format!("the service {name} is being restarted")));
         }
-        if run.has_started || run.is_done || service.scale == 0 {
+        if record.progress != Progress::Unstarted || service.scale == 0 {
             return None;
         }
-        // The service that it waits for may itself wait for one that has failed.
-        let needed = self.needed_by(name);
-        let others = self.all.iter().filter(|other| needed.contains(&other.name));
-        let unstarted = others.filter(|other| self.runs.get(&other.name).is_some_and(|run| !run.has_started));
-        let failed = unstarted.filter_map(|other| self.holdup(now, other)).find(|it| matches!(it, Holdup::Failed(_)));
-        let own = || run.fault.clone().map(Holdup::Failed);
-        let starting = || Holdup::Waiting(format!("the service {name} is being started"));
-        Some(failed.or_else(|| self.holdup(now, service)).or_else(own).unwrap_or_else(starting))
+        if let Some(holdup) = self.failed_dependency(now, service).or_else(|| self.holdup(now, service)) {
+            return Some(holdup);
+        }
+        match &record.fault {
+            Some(fault) => Some(Holdup::Failed(fault.clone())),
+            None => Some(Holdup::Waiting(format!("the service {name} is being started"))),
+        }
     }
 
-    /// The first service that this version has started, and that has not shown yet whether it works.
-    pub(super) fn unsettled(&self, now: MonotonicTime) -> Option<String> {
-        self.all.iter().find_map(|service| {
-            let run = self.runs.get(&service.name).filter(|it| it.is_tried && !it.is_done && it.fault.is_none())?;
-            let mut verdicts = self.wanted(&service.name).filter_map(|container| container.health.as_ref());
-            match self.delay(now, service) {
-                Some(Holdup::Waiting(why)) => Some(why),
-                Some(command @ Holdup::Command) => {
-                    Some(format!("the service {} {}", service.name, command.into_reason()))
-                }
-                Some(Holdup::Failed(_)) => None,
-                None if service.is_one_off && service.scale > 0 => {
-                    Some(format!("the service {} has not finished", service.name))
-                }
-                None => (self.is_renewing() && !run.is_excused && verdicts.any(|it| it.is_healthy.is_none()))
-                    .then(|| format!("the service {} has not passed its own health check yet", service.name)),
+    /// The holdup of the first dependency that itself waits in vain.
+    fn failed_dependency(&self, now: MonotonicTime, service: &Service) -> Option<Holdup> {
+        let dependencies = self.dependencies(&service.name);
+        for other in &self.all {
+            let record = self.service_records.get(&other.name);
+            let is_unstarted = record.is_some_and(|record| !record.progress.has_started());
+            if !is_unstarted || !dependencies.contains(&other.name) {
+                continue;
             }
-        })
+            if let Some(Holdup::Failed(why)) = self.holdup(now, other) {
+                return Some(Holdup::Failed(why));
+            }
+        }
+        None
+    }
+
+    /// Says which service on trial has not shown yet whether it works, and why.
+    pub(super) fn unsettled(&self, now: MonotonicTime) -> Option<String> {
+        self.all.iter().find_map(|service| self.why_unsettled(now, service))
+    }
+
+    fn why_unsettled(&self, now: MonotonicTime, service: &Service) -> Option<String> {
+        let name = &service.name;
+        let record = self.service_records.get(name)?;
+        if !record.is_on_trial || record.progress.is_done() || record.fault.is_some() {
+            return None;
+        }
+        let awaits_verdict = self.health_checks(name).any(|health| health.is_healthy.is_none());
+        match self.delay(now, service) {
+            Some(Holdup::Waiting(why)) => Some(why),
+            Some(Holdup::Command) => Some(format!("the service {name} {}", Holdup::Command.into_reason())),
+            None if service.is_one_off && service.scale > 0 => Some(format!("the service {name} has not finished")),
+            None if self.is_renewing() && !record.is_excused && awaits_verdict => {
+                Some(format!("the service {name} has not passed its own health check yet"))
+            }
+            Some(Holdup::Failed(_)) | None => None,
+        }
+    }
+
+    /// The state of each health check that the containers of a service have themselves.
+    fn health_checks<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a ContainerHealth> {
+        self.wanted(service).filter_map(|container| container.health.as_ref())
     }
 
     /// What is wrong with a service now.
     pub(super) fn trouble(&self, service: &Service) -> Option<String> {
-        let of_container = self.wanted(&service.name).find_map(|container| match &container.state {
-            ContainerState::Other(state) => Some(format!("its service {} is {state}", service.name)),
-            ContainerState::Running { .. } if container.health.as_ref()?.is_healthy == Some(false) => {
-                Some(format!("its service {} is unhealthy", service.name))
-            }
-            _ => None,
-        });
-        self.runs.get(&service.name).and_then(|run| run.fault.clone()).or(of_container)
+        let fault = self.service_records.get(&service.name).and_then(|record| record.fault.clone());
+        fault.or_else(|| self.wanted(&service.name).find_map(container_trouble))
     }
 
     /// How long each service may have to wait for the health checks of others, in the order of `all`.
     fn start_bounds(&self) -> Vec<Duration> {
         let mut bounds = vec![Duration::ZERO; self.all.len()];
+        // Each round follows the chains of `depends_on` one step further.
         for _ in 0..self.all.len() {
-            let of_need = |need: &Need| {
-                let at = self.all.iter().position(|other| other.name == need.service)?;
-                let own =
-                    if need.condition == Condition::Healthy { self.all[at].verdict_within } else { Duration::ZERO };
-                Some(bounds[at].saturating_add(own).min(ORDER_MAX))
-            };
-            let of_service = |service: &Service| service.needs.iter().filter_map(of_need).max().unwrap_or_default();
-            let longer: Vec<Duration> = self.all.iter().map(of_service).collect();
+            let longer: Vec<Duration> = self.all.iter().map(|service| self.start_bound(service, &bounds)).collect();
             if longer == bounds {
                 break;
             }
@@ -136,53 +157,114 @@ impl Services {
         bounds
     }
 
+    /// How long a service may have to wait, if the others wait for as long as `bounds` says.
+    fn start_bound(&self, service: &Service, bounds: &[Duration]) -> Duration {
+        let mut longest = Duration::ZERO;
+        for need in &service.needs {
+            let Some(at) = self.all.iter().position(|other| other.name == need.service) else { continue };
+            let mut wait = bounds[at];
+            if need.condition == Condition::Healthy {
+                wait = wait.saturating_add(self.all[at].verdict_within);
+            }
+            longest = longest.max(wait);
+        }
+        longest.min(ORDER_MAX)
+    }
+
     fn report(&self, now: MonotonicTime, service: &Service, bound: Duration) -> Option<ServiceReport> {
-        let (name, run, trouble) = (&service.name, self.runs.get(&service.name)?, self.trouble(service));
+        let name = &service.name;
+        let record = self.service_records.get(name)?;
+        let trouble = self.trouble(service);
+        let has_trouble = trouble.is_some();
         let running = self.wanted(name).find(|container| container.pid().is_some());
-        let state = match (trouble.clone(), self.delay(now, service), running.map(|container| &container.health)) {
-            (Some(why), ..) => why,
-            (None, Some(holdup), _) => holdup.into_reason(),
-            (None, None, None) if run.is_done || service.scale == 0 => "has finished".to_owned(),
-            (None, None, None) => "is being restarted".to_owned(),
-            (None, None, Some(None)) => "runs".to_owned(),
-            (None, None, Some(Some(health))) if health.is_healthy.is_some() => "is healthy".to_owned(),
-            (None, None, Some(Some(_))) => "has not passed its own health check yet".to_owned(),
+        let state = if let Some(why) = trouble {
+            why
+        } else if let Some(holdup) = self.delay(now, service) {
+            holdup.into_reason()
+        } else {
+            untroubled_state(service, record, running).to_owned()
         };
+        // The report has the name in a field of its own.
         let subjects = [format!("its service {name} "), format!("the service {name} ")];
         let state = subjects.iter().find_map(|subject| state.strip_prefix(subject)).unwrap_or(&state);
         Some(ServiceReport {
             name: name.clone(),
             state: shortened(state, SERVICE_STATE_BYTES_MAX),
-            has_trouble: trouble.is_some(),
-            is_original: running.is_some_and(|container| self.originals.contains(&container.id)),
+            has_trouble,
+            is_original: running.is_some_and(|container| self.is_original(container)),
             is_one_off: service.is_one_off,
-            restarts: run.restarts,
+            restarts: record.restarts,
             waits_seconds_max: bound.as_secs() as u32,
         })
     }
 
+    /// Whether the main service is within the time that its own health check allows for a start. A start period that
+    /// the operator has set takes the place of that time.
+    fn is_main_starting(&self) -> bool {
+        let Some(main) = self.main.as_deref().and_then(|name| self.service(name)) else { return false };
+        let is_first_try = self.service_records.get(&main.name).is_some_and(|record| record.failures == 0);
+        let awaits_verdict =
+            self.health_checks(&main.name).any(|health| health.is_healthy.is_none() && health.age <= health.age_max);
+        self.timing.start_period.is_none() && is_first_try && awaits_verdict
+    }
+
     pub(in super::super) fn standing(&self, now: MonotonicTime) -> Standing {
-        // Containers of a replica that was found may well run before the engine has described them.
-        if self.change == super::Change::Resuming || !self.has_plan() {
+        // The containers of a replica that was found may be running well, although nothing is known of them yet.
+        if self.phase == Phase::Resuming || !self.has_plan() {
             return Standing { main: self.main.clone(), ..Standing::default() };
         }
-        let judged = || self.all.iter().filter(|it| self.main.as_ref().is_none_or(|main| *main == it.name));
-        let is_starting = |service: &Service| {
-            let mut verdicts = self.wanted(&service.name).filter_map(|container| container.health.as_ref());
-            self.runs.get(&service.name).is_some_and(|run| run.failures == 0)
-                && verdicts.any(|health| health.is_healthy.is_none() && health.age <= health.age_max)
-        };
-        let is_failing = |run: &super::Run| run.is_tried && !run.is_excused && run.fault.is_some();
+        // Without a main service, the workload's check waits for all of them.
+        let mut checked = self.all.iter().filter(|service| self.main.is_none() || self.is_main(&service.name));
+        let holdup = checked.find_map(|service| self.delay(now, service));
         let unsettled = self.unsettled(now);
-        let renewal = unsettled.clone().unwrap_or_else(|| "its outdated services are being stopped".to_owned());
-        let reports = self.all.iter().zip(self.start_bounds());
+        let is_failing = self.service_records.values().any(|record| record.blames_version() && record.fault.is_some());
+        let may_prove = unsettled.is_none() && !self.is_renewing() && !is_failing;
+        let renewal = unsettled.unwrap_or_else(|| "its outdated services are being stopped".to_owned());
+        let with_bounds = self.all.iter().zip(self.start_bounds());
         Standing {
             main: self.main.clone(),
-            holdup: judged().find_map(|service| self.delay(now, service)),
-            is_main_starting: self.main.is_some() && self.timing.start_period.is_none() && judged().any(is_starting),
+            holdup,
+            is_main_starting: self.is_main_starting(),
             renewal: self.is_renewing().then_some(renewal),
-            may_prove: unsettled.is_none() && !self.is_renewing() && !self.runs.values().any(is_failing),
-            services: reports.filter_map(|(service, bound)| self.report(now, service, bound)).collect(),
+            may_prove,
+            services: with_bounds.filter_map(|(service, bound)| self.report(now, service, bound)).collect(),
         }
+    }
+}
+
+/// Whether a service that has no container meets a condition. Its container may be yet to come, or may have been
+/// pruned.
+fn is_met_without_container(condition: Condition, service: &Service, record: &ServiceRecord) -> Result<bool, String> {
+    if service.scale == 0 || (condition == Condition::Started && record.progress.has_started()) {
+        return Ok(true);
+    }
+    if record.fault.is_some() {
+        return Err("has failed".to_owned());
+    }
+    if condition == Condition::Healthy && record.progress.is_done() {
+        return Err("has exited".to_owned());
+    }
+    Ok(record.progress.is_done())
+}
+
+fn container_trouble(container: &Container) -> Option<String> {
+    let is_unhealthy = container.health.as_ref().is_some_and(|health| health.is_healthy == Some(false));
+    match &container.state {
+        ContainerState::Other(state) => Some(format!("its service {} is {state}", container.service)),
+        ContainerState::Running { .. } if is_unhealthy => {
+            Some(format!("its service {} is unhealthy", container.service))
+        }
+        _ => None,
+    }
+}
+
+/// The state of a service that has no trouble and waits for nothing. `running` is one of its running containers.
+fn untroubled_state(service: &Service, record: &ServiceRecord, running: Option<&Container>) -> &'static str {
+    match running.map(|container| &container.health) {
+        None if record.progress.is_done() || service.scale == 0 => "has finished",
+        None => "is being restarted",
+        Some(None) => "runs",
+        Some(Some(health)) if health.is_healthy.is_some() => "is healthy",
+        Some(Some(_)) => "has not passed its own health check yet",
     }
 }

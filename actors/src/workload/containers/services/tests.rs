@@ -2,6 +2,7 @@
 
 use postroad_cluster::workload::restart::RestartBackoff;
 
+use super::records::Uptime;
 use super::*;
 use crate::ports::{
     engine::ContainerHealth,
@@ -125,8 +126,8 @@ impl Bench {
         let (mut taken, now) = (Vec::new(), self.now());
         let stopped = ContainerState::Exited { status: 143, is_out_of_memory: false };
         while taken.len() < 20 {
-            self.services.see(now, self.containers.clone(), false);
-            taken.push(match self.services.next(now) {
+            self.services.observe(now, self.containers.clone(), false);
+            taken.push(match self.services.next_step(now) {
                 Step::Rest(_) => break,
                 Step::Stop(all) => {
                     format!("stop {}", self.set(&all.into_iter().map(|(id, _)| id).collect::<Vec<_>>(), &stopped))
@@ -350,4 +351,76 @@ fn the_main_service_and_those_behind_it_wait_for_the_command_before_the_rollout(
     assert_eq!(bench.holdup(), Some(Holdup::Command));
     bench.services.set_timing(bench.now(), usual);
     assert_eq!([bench.steps(), bench.failure()], ["start web, start proxy", ""]);
+}
+
+#[test]
+fn an_update_replaces_containers_and_then_waits_until_they_have_settled() {
+    let mut bench = Bench::running();
+    assert_eq!(bench.services.phase, Phase::Steady);
+    bench.renew(changed(shop(), &["db"]));
+    assert_eq!(bench.services.phase, Phase::Replacing);
+    assert_eq!(bench.steps(), "stop db, remove db, create db, start db");
+    assert_eq!(bench.services.phase, Phase::Settling);
+    bench.check("db", true).steps();
+    assert_eq!(bench.services.phase, Phase::Steady);
+}
+
+#[test]
+fn each_request_of_the_node_sets_the_phase_whatever_it_was() {
+    let resume: fn(&mut Bench) = |bench| bench.services.resume(bench.now(), shop(), "web");
+    let renew: fn(&mut Bench) = |bench| _ = bench.renew(shop());
+    let leave: fn(&mut Bench) = |bench| bench.services.leave();
+    for before in [Phase::Steady, Phase::Resuming, Phase::Replacing, Phase::Settling, Phase::Leaving] {
+        for (request, expected) in [(resume, Phase::Resuming), (renew, Phase::Replacing), (leave, Phase::Leaving)] {
+            let mut bench = Bench::running();
+            bench.services.phase = before;
+            request(&mut bench);
+            assert_eq!(bench.services.phase, expected, "from {before:?}");
+        }
+    }
+}
+
+#[test]
+fn a_project_with_nothing_left_to_do_becomes_steady_unless_it_is_leaving() {
+    for (before, expected) in [
+        (Phase::Steady, Phase::Steady),
+        (Phase::Resuming, Phase::Steady),
+        (Phase::Replacing, Phase::Steady),
+        (Phase::Settling, Phase::Steady),
+        (Phase::Leaving, Phase::Leaving),
+    ] {
+        let mut bench = Bench::running();
+        bench.services.phase = before;
+        bench.steps();
+        assert_eq!(bench.services.phase, expected, "from {before:?}");
+    }
+}
+
+#[test]
+fn the_life_of_a_container_follows_its_state_on_the_engine() {
+    let running = ContainerState::Running { pid: 7 };
+    let exited = ContainerState::Exited { status: 1, is_out_of_memory: false };
+    let paused = ContainerState::Other("paused".to_owned());
+    let now = MonotonicTime::ZERO.saturating_add(Duration::from_secs(5));
+    let since_earlier = Life::Running(Uptime::new(MonotonicTime::ZERO));
+    let since_now = Life::Running(Uptime::new(now));
+    for (before, state, expected) in [
+        (Life::Unseen, &ContainerState::Created, Life::Unseen),
+        (Life::Unseen, &running, since_now),
+        (Life::Unseen, &exited, Life::Ended { restarts: false }),
+        (since_earlier, &running, since_earlier),
+        (since_earlier, &paused, since_earlier),
+        (since_earlier, &exited, Life::Ended { restarts: false }),
+        (Life::Healing, &running, Life::Healing),
+        (Life::Healing, &exited, Life::Ended { restarts: true }),
+        (Life::Ended { restarts: true }, &exited, Life::Ended { restarts: true }),
+        (Life::Ended { restarts: false }, &running, since_now),
+    ] {
+        let mut bench = Bench::new(vec![Service { restart: Some(RestartPolicy::No), ..service("web", &[]) }]);
+        bench.steps();
+        let container = Container { state: state.clone(), ..bench.newest("web").clone() };
+        bench.services.container_records.get_mut(&container.id).unwrap().life = before;
+        bench.services.observe(now, vec![container.clone()], false);
+        assert_eq!(bench.services.life(&container), expected, "{before:?} and {state:?}");
+    }
 }

@@ -1,0 +1,148 @@
+//! The end of a replica: finds the reason, reports the end to the node, and then removes the containers.
+
+use std::time::Duration;
+
+use postroad_cluster::workload::lease::{claimant::Cause, keeper::Order};
+
+use super::{
+    host::Host,
+    launch::{Refusal, exit_reason},
+    observer::Observer,
+    replica::Replica,
+    services::may_run,
+};
+use crate::ports::{
+    engine::{Container, ContainerState, EngineErrorKind},
+    fence::FenceHandle,
+    replica::ReplicaEnd,
+};
+
+/// How long the report of a failure waits for its exit status and its last output. The next replica waits as long.
+const EXPLAIN_MAX: Duration = Duration::from_millis(600);
+
+/// How long the last output is waited for, and then the removal. The next clean-up removes what is left after that.
+const TIDY_MAX: Duration = Duration::from_secs(30);
+
+/// The state of a container that was ended by SIGKILL.
+const KILLED: ContainerState = ContainerState::Exited { status: 137, is_out_of_memory: false };
+
+/// The end of a replica that was stopped, which is no failure.
+pub(super) const fn stopped() -> ReplicaEnd {
+    ReplicaEnd { cause: Cause::Kept, failure: None, kill: None }
+}
+
+/// The end of a replica that has failed, which counts against a rollout.
+pub(super) const fn failed(why: String) -> ReplicaEnd {
+    ReplicaEnd { cause: Cause::Exited, failure: Some(why), kill: None }
+}
+
+/// Has the keeper kill a replica that cannot go on, and returns the refusal for [`close`].
+///
+/// If the replica is already ending, this does neither. Its keeper has closed the gate then, which makes any start
+/// fail. The exception is a container that the keeper does not hold, because the keeper's stop does not reach it.
+pub(super) fn give_up(host: &Host, replica: &Replica, keeper: &dyn FenceHandle, refusal: Refusal) -> Option<Refusal> {
+    let is_told_to_stop = replica.state().is_told_to_stop;
+    let is_ending = is_told_to_stop || host.clock.now() >= replica.ends_from();
+    if is_ending && !matches!(refusal, Refusal::Unfenced(_)) {
+        return None;
+    }
+    keeper.order(Order::Kill);
+    Some(refusal)
+}
+
+/// Closes a replica whose keeper has reported `end`. `given_up` is what [`give_up`] has returned, if it was called.
+pub(super) async fn close(mut observer: Observer<'_>, end: ReplicaEnd, given_up: Option<Refusal>) {
+    let host = observer.host;
+    let replica = observer.replica;
+    if matches!(given_up, Some(Refusal::Unfenced(_))) {
+        // The keeper's proof does not cover that container, so the replica lasts until the engine has removed it.
+        host.insist(|| host.engine.remove(replica.id.clone())).await;
+    }
+    // A reason of the keeper's own, such as the end of the lease, goes before a refusal.
+    let has_own_reason = end.cause != Cause::Exited && end.failure.is_some();
+    let end = match given_up {
+        Some(Refusal::Failed(why) | Refusal::Unfenced(why)) if !has_own_reason => {
+            host.within(EXPLAIN_MAX, record_last_output(&mut observer)).await;
+            failed(why)
+        }
+        Some(Refusal::Abandoned(why)) if !has_own_reason => ReplicaEnd { failure: Some(why), ..stopped() },
+        _ if end.cause == Cause::Exited => explain_exit(&mut observer, end).await,
+        _ => end,
+    };
+    report_end(host, replica, end);
+    tidy(observer).await;
+}
+
+async fn record_last_output(observer: &mut Observer<'_>) {
+    // A container that has exited at once may not have been seen yet, and then has no recorder.
+    let _ = observer.inspect().await;
+    observer.all_output_recorded().await;
+}
+
+/// Adds what the engine says about the exit within [`EXPLAIN_MAX`] to the keeper's report.
+async fn explain_exit(observer: &mut Observer<'_>, mut end: ReplicaEnd) -> ReplicaEnd {
+    let host = observer.host;
+    // The engine's latest answer counts also if the time runs out.
+    let mut answer = Ok(Vec::new());
+    let asking = async {
+        let mut pauses = host.pauses();
+        answer = observer.inspect().await;
+        // The engine notices an exit later than the keeper does.
+        while answer.as_ref().is_ok_and(|containers| containers.iter().any(may_run)) {
+            pauses.pause().await;
+            answer = observer.inspect().await;
+        }
+        if answer.is_ok() {
+            observer.all_output_recorded().await;
+        }
+    };
+    host.within(EXPLAIN_MAX, asking).await;
+    match answer {
+        Ok(containers) => end.failure = first_exit_reason(&containers).or(end.failure),
+        // An engine that shuts down stops its containers, which is no fault of the revision (AV-33).
+        Err(error) if error.kind == EngineErrorKind::Unavailable => {
+            end.cause = Cause::Kept;
+            end.failure = end.failure.map(|failure| format!("{failure} while the container engine was down"));
+        }
+        Err(_) => {}
+    }
+    end
+}
+
+/// Why the replica has ended, if the engine can tell. When one of several containers exits, the keeper kills the
+/// others, so their exits are not the reason.
+fn first_exit_reason(containers: &[Container]) -> Option<String> {
+    containers.iter().filter(|container| containers.len() == 1 || container.state != KILLED).find_map(exit_reason)
+}
+
+/// Tells the node that the replica has ended. From then on, a clean-up may remove its containers.
+pub(super) fn report_end(host: &Host, replica: &Replica, end: ReplicaEnd) {
+    replica.network.close();
+    let has_stopped_original = {
+        let state = replica.state();
+        state.is_original && state.keeper().is_some() && !state.is_detached
+    };
+    if has_stopped_original {
+        host.known(&replica.id.workload, |known| known.is_winding_down = true);
+    }
+    host.forget(&replica.id);
+    replica.change(|state| state.end(end));
+}
+
+/// Records the last output, and removes the containers that the node has created.
+async fn tidy(mut observer: Observer<'_>) {
+    let host = observer.host;
+    let replica = observer.replica;
+    let (may_have_clones, is_detached) = {
+        let state = replica.state();
+        // A project may have clones beside its originals.
+        (!state.is_original || state.project.is_some(), state.is_detached)
+    };
+    // A detached original runs on, so its output has no end.
+    if !is_detached {
+        host.within(TIDY_MAX, observer.all_output_recorded()).await;
+    }
+    if may_have_clones {
+        host.within(TIDY_MAX, host.insist(|| host.engine.remove(replica.id.clone()))).await;
+    }
+}

@@ -1,0 +1,391 @@
+//! The loop that keeps the services of a Compose project running, from its keeper's start to the replica's end.
+//!
+//! Each *turn* inspects the containers, has the keeper hold those that run, and carries out the one step that
+//! `services` chooses. A turn ends in one of three ways:
+//!
+//! | outcome | when | what follows |
+//! |---|---|---|
+//! | [`Turn::RestUntil`] | The step is done, or nothing is due. | the next turn, at that time |
+//! | an error | The engine is down or silent, or a container is not held yet. | the next turn, after a pause |
+//! | [`Turn::GiveUp`] | The engine refuses the first start, or a container stays unheld. | the replica's end |
+//!
+//! The next turn comes earlier if the engine or the keeper announces a change, or the node makes a request. The loop
+//! also gives up if all containers have stopped while the engine is down. It does not watch for the replica's end,
+//! because its caller drops it then.
+
+use std::{collections::BTreeMap, convert::Infallible, mem::take, sync::Arc, time::Duration};
+
+use postroad_core::time::MonotonicTime;
+use tokio::task::JoinSet;
+
+use super::{
+    host::Host,
+    launch::{Refusal, UNHELD_MAX, first_process, is_worth_retrying},
+    observer::Observer,
+    original::SEAL_WITHIN,
+    replica::Replica,
+    replica_state::State,
+    services::Step,
+};
+use crate::ports::{
+    engine::{Container, ContainerPlan, EngineError, EngineErrorKind, EngineFuture, Gate},
+    fence::{FenceHandle, FirstProcess, StopRule},
+    services::{News, Part, ProjectEngine, Standing},
+    sleep,
+};
+
+/// How long a failure and a restart wait for the last output of the container that has exited.
+const OUTPUT_WAIT: Duration = Duration::from_millis(600);
+
+/// The pause after a step that was the same as the one before. A step without effect would otherwise keep a core busy.
+const REPEAT_PAUSE: Duration = Duration::from_millis(250);
+
+/// How long a start waits for the engine's answer before it inspects the containers anyway. An earlier inspection could
+/// end the watch for a container's network namespace.
+const ANSWER_WAIT: Duration = Duration::from_secs(2);
+
+pub(super) struct ProjectLoop<'a, 'b> {
+    host: &'a Host,
+    replica: &'a Replica,
+    observer: &'b mut Observer<'a>,
+    keeper: &'b dyn FenceHandle,
+    engine: Arc<dyn ProjectEngine>,
+    gate: Gate,
+    /// What the keeper was last told of each running container, by the container's id.
+    held: BTreeMap<String, Held>,
+    hold: Hold,
+    /// Whether the engine has been down since the services were last told of their containers.
+    was_engine_down: bool,
+    /// The standing of the services at the latest turn. The node gets news when it changes.
+    last_standing: Standing,
+    last_step: Option<Step>,
+}
+
+#[derive(PartialEq, Eq)]
+struct Held {
+    pid: u32,
+    rule: StopRule,
+}
+
+/// Whether the keeper held every container that ran at the latest inspection.
+enum Hold {
+    Complete,
+    /// No step is taken in this state, and the loop gives up when it has lasted for [`UNHELD_MAX`].
+    Failing {
+        since: MonotonicTime,
+        why: String,
+    },
+}
+
+/// How a turn has ended, unless it has ended in an error that may pass.
+enum Turn {
+    RestUntil(MonotonicTime),
+    GiveUp(Refusal),
+}
+
+/// The engine has not created or started a container.
+struct LaunchError {
+    /// The service of that container, if it is known.
+    service: Option<String>,
+    error: EngineError,
+}
+
+impl<'a, 'b> ProjectLoop<'a, 'b> {
+    pub(super) fn new(
+        observer: &'b mut Observer<'a>,
+        keeper: &'b dyn FenceHandle,
+        engine: Arc<dyn ProjectEngine>,
+    ) -> Self {
+        Self {
+            host: observer.host,
+            replica: observer.replica,
+            observer,
+            keeper,
+            engine,
+            gate: keeper.gate().unwrap_or_default(),
+            held: BTreeMap::new(),
+            hold: Hold::Complete,
+            was_engine_down: false,
+            last_standing: Standing::default(),
+            last_step: None,
+        }
+    }
+
+    /// Takes turns until the replica cannot go on, and returns the reason.
+    pub(super) async fn run(mut self) -> Refusal {
+        let host = self.host;
+        let replica = self.replica;
+        let mut pauses = host.pauses();
+        loop {
+            // These three come before the turn, so that a change during the turn is not missed.
+            let engine_changed = host.engine.changed();
+            let keeper_changed = self.keeper.changed();
+            let requests = replica.with_project(|project| project.requests);
+
+            let is_main_running = self.check_main_service();
+            let rest = match self.take_turn().await {
+                Ok(Turn::GiveUp(refusal)) => return refusal,
+                Ok(Turn::RestUntil(until)) => {
+                    pauses = host.pauses();
+                    replica.change(|state| state.delay = None);
+                    host.clock.sleep_until(until)
+                }
+                Err(error) => {
+                    if error.kind == EngineErrorKind::Unavailable {
+                        self.was_engine_down = true;
+                    }
+                    let have_all_stopped = self.running_containers().is_empty() && !self.has_never_run();
+                    // An engine that shuts down stops its containers, which is no fault of the revision (AV-33).
+                    if have_all_stopped && self.observer.inspect().await.is_err() {
+                        return Refusal::Abandoned("its containers stopped while the container engine was down".into());
+                    }
+                    let delay = if is_main_running { None } else { Some(error.message) };
+                    replica.change(|state| state.delay = delay);
+                    pauses.pause()
+                }
+            };
+            tokio::select! {
+                biased;
+                () = rest => {}
+                () = engine_changed => {}
+                () = keeper_changed => {}
+                () = replica.wait_until(|state| has_new_request(state, requests)) => {}
+            }
+        }
+    }
+
+    /// The ids of the containers whose first processes run. The keeper knows them also while the engine is silent.
+    fn running_containers(&self) -> Vec<String> {
+        self.keeper.project().map(|project| project.running).unwrap_or_default()
+    }
+
+    /// Returns whether the main service runs, or any service if the project has no main one. If the main service has
+    /// ended, the node is told at once, so that it sends no more connections there.
+    fn check_main_service(&self) -> bool {
+        let running = self.running_containers();
+        let main = self.last_standing.main.as_ref();
+        let mut was_held = false;
+        let mut is_running = false;
+        for (id, held) in &self.held {
+            if main.is_none_or(|main| *main == held.rule.service) {
+                was_held = true;
+                is_running |= running.contains(id);
+            }
+        }
+        if main.is_some() && was_held && !is_running {
+            self.replica.with_project(|project| project.add_news(News { has_main_ended: true, ..News::default() }));
+        }
+        is_running
+    }
+
+    async fn take_turn(&mut self) -> Result<Turn, EngineError> {
+        let host = self.host;
+        self.replica.with_project(|project| project.is_launching = false);
+        let containers = self.inspect_and_hold().await?;
+        let now = host.clock.now();
+        let is_told_to_stop = self.replica.state().is_told_to_stop;
+        let is_ending = is_told_to_stop || self.keeper.project().is_some_and(|project| project.is_stopping);
+        if let Hold::Failing { since, why } = &self.hold {
+            if now.duration_since(*since) >= UNHELD_MAX {
+                return Ok(Turn::GiveUp(Refusal::Unfenced(why.clone())));
+            }
+            return Err(EngineError::new(EngineErrorKind::Unanswered, why.clone()));
+        }
+        if is_ending {
+            // A keeper that has begun to stop has closed the gate, and the exits that follow are no failures.
+            return Ok(Turn::RestUntil(MonotonicTime::NEVER));
+        }
+        for container in &containers {
+            if container.pid().is_none() {
+                host.within(OUTPUT_WAIT, self.observer.output_recorded(&container.id)).await;
+            }
+        }
+
+        let Some((step, plan)) = self.choose_step(containers.clone()) else {
+            return Ok(Turn::RestUntil(MonotonicTime::NEVER));
+        };
+        let is_repeated = self.last_step.as_ref() == Some(&step);
+        self.last_step = Some(step.clone());
+        let mut errors = Vec::new();
+        match step {
+            Step::Rest(until) => return Ok(Turn::RestUntil(until)),
+            Step::Stop(stops) => self.stop(stops).await?,
+            Step::Seal(id) => self.seal(&id).await?,
+            Step::Remove(ids) => self.remove(ids).await?,
+            Step::Create(part) => errors = self.create(plan, part).await,
+            Step::Start(ids) => errors = self.start(ids, &containers).await,
+        }
+        let next_turn = if is_repeated { host.clock.now().saturating_add(REPEAT_PAUSE) } else { MonotonicTime::ZERO };
+        self.end_turn(errors, next_turn)
+    }
+
+    /// Asks the engine for the containers, and has the keeper hold those that run.
+    async fn inspect_and_hold(&mut self) -> Result<Vec<Container>, EngineError> {
+        let containers = self.observer.inspect().await?;
+        self.held.retain(|id, _| containers.iter().any(|container| container.id == *id && container.pid().is_some()));
+        let mut failure = None;
+        for container in &containers {
+            let Some(process) = first_process(container) else { continue };
+            let rule = self.replica.with_project(|project| project.services.stop_rule(&container.service));
+            let held = Held { pid: process.pid, rule: rule.clone() };
+            if self.held.get(&container.id) == Some(&held) {
+                continue;
+            }
+            // To the keeper every service is a one-off, because no exit of a service ends the replica.
+            let process = FirstProcess { is_one_off: true, ..process };
+            match self.keeper.hold_service(process, rule).await {
+                Ok(()) => {
+                    self.held.insert(container.id.clone(), held);
+                }
+                Err(why) => failure = Some(format!("the keeper cannot hold its service {}: {why}", container.service)),
+            }
+        }
+        let since = match self.hold {
+            Hold::Complete => self.host.clock.now(),
+            Hold::Failing { since, .. } => since,
+        };
+        self.hold = match failure {
+            None => Hold::Complete,
+            Some(why) => Hold::Failing { since, why },
+        };
+        Ok(containers)
+    }
+
+    /// Tells the services of their containers, and the node of what has changed. Returns the next step with the plan,
+    /// or nothing if there is no plan yet.
+    fn choose_step(&mut self, containers: Vec<Container>) -> Option<(Step, Arc<ContainerPlan>)> {
+        let replica = self.replica;
+        let now = self.host.clock.now();
+        let was_engine_down = take(&mut self.was_engine_down);
+        let (next, present, runs_original) = replica.with_project(|project| {
+            project.services.observe(now, containers, was_engine_down);
+            let news = take(&mut project.services.news);
+            let standing = project.services.standing(now);
+            if news != News::default() || standing != self.last_standing {
+                project.add_news(news);
+            }
+            self.last_standing = standing;
+            let next = project.begin_step(now);
+            (next, project.services.present(), project.services.runs_original())
+        });
+        replica.change(|state| {
+            state.containers = present;
+            if !runs_original {
+                state.is_original = false;
+            }
+        });
+        next
+    }
+
+    /// Stops containers. If an update replaces the main service, this first only waits for the open connections.
+    async fn stop(&mut self, stops: Vec<(String, Duration)>) -> Result<(), EngineError> {
+        let quiet = self.replica.with_project(|project| project.quiet.take());
+        if let Some(quiet) = quiet {
+            // The next turn chooses again, and the same step is no repetition then.
+            self.last_step = None;
+            quiet.await;
+            return Ok(());
+        }
+        let calls = stops.into_iter().map(|(id, grace)| self.engine.stop(id, grace)).collect();
+        run_side_by_side(calls).await
+    }
+
+    async fn seal(&self, container: &str) -> Result<(), EngineError> {
+        let host = self.host;
+        let replica = self.replica;
+        let seal = || host.fence.seal_container(&replica.id.workload, container);
+        if host.within(SEAL_WITHIN, host.insist(seal)).await.is_none() {
+            // One more try, for the reason of the failure.
+            seal().await.map_err(|why| EngineError::new(EngineErrorKind::Unanswered, why))?;
+        }
+        replica.with_project(|project| project.services.note_sealed(container));
+        Ok(())
+    }
+
+    async fn remove(&self, ids: Vec<String>) -> Result<(), EngineError> {
+        let calls = ids.into_iter().map(|id| self.engine.remove(id)).collect();
+        run_side_by_side(calls).await
+    }
+
+    /// Creates containers in one call, so an error counts for each of their services.
+    async fn create(&self, plan: Arc<ContainerPlan>, part: Part) -> Vec<LaunchError> {
+        let services: Vec<String> = part.counts.keys().cloned().collect();
+        let created = self.engine.create(plan, self.replica.id.epoch, self.gate.clone(), part).await;
+        let Err(error) = created else { return Vec::new() };
+        services.into_iter().map(|service| LaunchError { service: Some(service), error: error.clone() }).collect()
+    }
+
+    /// Starts the containers with these ids, which are among `all`.
+    async fn start(&mut self, ids: Vec<String>, all: &[Container]) -> Vec<LaunchError> {
+        let host = self.host;
+        let replica = self.replica;
+        replica.network.expect(&self.gate);
+        let mut starts = JoinSet::new();
+        for id in ids {
+            self.observer.forget(&id);
+            let starting = self.engine.start(id.clone());
+            starts.spawn(async move { (id, starting.await) });
+        }
+        let outcomes = tokio::select! {
+            biased;
+            outcomes = starts.join_all() => outcomes,
+            never = self.hold_as_they_start() => match never {},
+        };
+        let mut errors = Vec::new();
+        for (id, outcome) in outcomes {
+            match outcome {
+                Ok(()) => replica.with_project(|project| project.services.note_started(host.clock.now(), &id)),
+                Err(error) => {
+                    let container = all.iter().find(|container| container.id == id);
+                    errors.push(LaunchError { service: container.map(|container| container.service.clone()), error });
+                }
+            }
+        }
+        errors
+    }
+
+    /// Has the keeper hold containers whose starts are still unanswered, because an answer may be lost.
+    async fn hold_as_they_start(&mut self) -> Infallible {
+        let host = self.host;
+        sleep(&*host.clock, ANSWER_WAIT).await;
+        loop {
+            let changed = host.engine.changed();
+            // If this fails, the next turn makes up for it.
+            let _ = self.inspect_and_hold().await;
+            changed.await;
+        }
+    }
+
+    /// Decides how a turn ends, from the errors of its step. If the engine refuses a replica in which nothing has run,
+    /// that replica ends, so that another node can try. A later refusal is only a fault of its service.
+    fn end_turn(&self, errors: Vec<LaunchError>, next_turn: MonotonicTime) -> Result<Turn, EngineError> {
+        let host = self.host;
+        let mut outcome = Ok(Turn::RestUntil(next_turn));
+        for LaunchError { service, error } in errors {
+            if is_worth_retrying(&error) {
+                outcome = Err(error);
+            } else if self.has_never_run() {
+                return Ok(Turn::GiveUp(Refusal::Failed(format!("it could not be started: {error}"))));
+            } else if let Some(service) = service {
+                self.replica
+                    .with_project(|project| project.services.note_refusal(host.clock.now(), &service, &error.message));
+            }
+        }
+        outcome
+    }
+
+    fn has_never_run(&self) -> bool {
+        self.replica.with_project(|project| project.services.has_never_run())
+    }
+}
+
+/// Whether the node has made a request since the project had counted `known` of them.
+fn has_new_request(state: &State, known: u64) -> bool {
+    state.project.as_ref().is_some_and(|project| project.requests != known)
+}
+
+/// Waits for all calls, and fails with the error that has come first.
+async fn run_side_by_side(calls: Vec<EngineFuture<()>>) -> Result<(), EngineError> {
+    let tasks: JoinSet<Result<(), EngineError>> = calls.into_iter().collect();
+    tasks.join_all().await.into_iter().collect()
+}

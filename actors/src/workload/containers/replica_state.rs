@@ -1,0 +1,280 @@
+//! What the node and the task of a replica share about that replica. One lock protects all of it.
+//!
+//! | from | transition | to |
+//! |---|---|---|
+//! | `Preparing` | `launch`: the engine is asked to start the containers | `Launching` |
+//! | `Preparing`, `Launching` | `start`: the containers run, and the keeper holds them | `Started` |
+//! | `Preparing` | `start_project`: a project has its keeper, and its loop starts the services | `Started` |
+//! | any | `end`: nothing of the replica runs, and nothing can start | `Ended` |
+//!
+//! A replica that was found begins as `Started` if its keeper has recorded that, and as `Preparing` otherwise. An order
+//! to stop is no phase of its own, because it may come in any of them.
+
+use std::{mem::discriminant, sync::Arc};
+
+use postroad_cluster::workload::lease::keeper::{Deadline, Order};
+
+use super::project_state::Project;
+use crate::ports::{
+    engine::{Container, EngineError, EngineErrorKind},
+    fence::{FenceHandle, FoundFence},
+    replica::ReplicaEnd,
+    services::Timing,
+};
+
+#[derive(Default)]
+pub(super) struct State {
+    phase: Phase,
+    keeper: Keeper,
+    /// Nothing if the replica was found, or goes on without a deadline.
+    pub(super) deadline: Option<Deadline>,
+    pub(super) is_told_to_stop: bool,
+    /// Whether it is the workload's original, or may turn out to be. A project is while one of its originals runs.
+    pub(super) is_original: bool,
+    /// Whether its keeper was told to exit and to leave the original running.
+    pub(super) is_detached: bool,
+    /// The service that has the workload's port.
+    pub(super) main_service: String,
+    /// Its containers as the engine last described them. There are none before the phase `Started`.
+    pub(super) containers: Vec<Container>,
+    /// Why the engine has not started the replica yet.
+    pub(super) delay: Option<String>,
+    /// The services of a project, once that has a keeper.
+    pub(super) project: Option<Project>,
+    pub(super) timing: Timing,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+enum Phase {
+    /// The replica gets its keeper, and its containers are created.
+    #[default]
+    Preparing,
+    /// The engine has been asked to start the containers. No other process of the node could finish that start.
+    Launching,
+    /// The containers have been started. The engine may not have described them to this process yet.
+    Started,
+    Ended {
+        end: ReplicaEnd,
+        had_started: bool,
+    },
+}
+
+enum Keeper {
+    /// There is no keeper yet. The latest order of each kind waits for it.
+    Awaited(Vec<Order>),
+    Started(Arc<dyn FenceHandle>),
+}
+
+impl Default for Keeper {
+    fn default() -> Self {
+        Self::Awaited(Vec::new())
+    }
+}
+
+impl State {
+    pub(super) fn new(deadline: Deadline, is_original: bool) -> Self {
+        Self { deadline: Some(deadline), is_original, ..Self::default() }
+    }
+
+    pub(super) fn found(found: &FoundFence) -> Self {
+        Self {
+            phase: if found.is_started { Phase::Started } else { Phase::Preparing },
+            keeper: Keeper::Started(Arc::clone(&found.handle)),
+            is_original: !found.original.is_empty(),
+            project: found.handle.project().map(Project::new),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn launch(&mut self) {
+        if self.phase == Phase::Preparing {
+            self.phase = Phase::Launching;
+        }
+    }
+
+    pub(super) fn start(&mut self, containers: Vec<Container>) {
+        self.phase = Phase::Started;
+        self.containers = containers;
+        self.delay = None;
+    }
+
+    pub(super) fn start_project(&mut self, project: Project) {
+        self.phase = Phase::Started;
+        self.project = Some(project);
+        self.delay = None;
+    }
+
+    pub(super) fn end(&mut self, end: ReplicaEnd) {
+        self.phase = Phase::Ended { end, had_started: self.has_started() };
+        self.containers = Vec::new();
+        self.delay = None;
+    }
+
+    /// Whether the replica has reached the phase `Started`, even if it has ended since.
+    pub(super) const fn has_started(&self) -> bool {
+        matches!(self.phase, Phase::Started | Phase::Ended { had_started: true, .. })
+    }
+
+    /// How the replica has ended, if it has.
+    pub(super) const fn ended(&self) -> Option<&ReplicaEnd> {
+        match &self.phase {
+            Phase::Ended { end, .. } => Some(end),
+            Phase::Preparing | Phase::Launching | Phase::Started => None,
+        }
+    }
+
+    /// Whether the engine is starting containers for this replica, so that a reload of the node should wait.
+    pub(super) fn is_launching(&self) -> bool {
+        match self.phase {
+            Phase::Launching => true,
+            Phase::Preparing | Phase::Started => self.project.as_ref().is_some_and(|project| project.is_launching),
+            Phase::Ended { .. } => false,
+        }
+    }
+
+    /// Whether the containers have been started, but this process has no description of them.
+    pub(super) fn lacks_description(&self) -> bool {
+        self.phase == Phase::Started && self.containers.is_empty()
+    }
+
+    pub(super) const fn keeper(&self) -> Option<&Arc<dyn FenceHandle>> {
+        match &self.keeper {
+            Keeper::Awaited(_) => None,
+            Keeper::Started(keeper) => Some(keeper),
+        }
+    }
+
+    /// Gives the new keeper the orders that have waited for it. The lock keeps later orders from overtaking these.
+    pub(super) fn set_keeper(&mut self, keeper: &Arc<dyn FenceHandle>) {
+        if let Keeper::Awaited(waiting) = &self.keeper {
+            for order in waiting {
+                keeper.order(*order);
+            }
+        }
+        self.keeper = Keeper::Started(Arc::clone(keeper));
+    }
+
+    /// Takes note of an order, and passes it to the keeper or keeps it until there is one.
+    pub(super) fn take_order(&mut self, order: Order) {
+        match order {
+            Order::Extend(new) => {
+                let is_later = self.deadline.is_some_and(|known| new.until > known.until);
+                if is_later {
+                    self.deadline = Some(new);
+                } else if self.keeper().is_none() {
+                    // It must not replace a later deadline that is waiting.
+                    return;
+                }
+            }
+            Order::Release => self.deadline = None,
+            Order::Stop | Order::Kill => self.is_told_to_stop = true,
+            Order::StopTimeout(_) => {}
+        }
+        match &mut self.keeper {
+            Keeper::Started(keeper) => keeper.order(order),
+            Keeper::Awaited(waiting) => {
+                let kind = discriminant(&order);
+                match waiting.iter().position(|known| discriminant(known) == kind) {
+                    Some(place) => waiting[place] = order,
+                    None => waiting.push(order),
+                }
+            }
+        }
+    }
+
+    /// The id of the running container of a service, by default of the main service.
+    pub(super) fn running_container(&self, service: Option<&str>) -> Result<String, EngineError> {
+        let wanted = service.unwrap_or(&self.main_service);
+        let running: Vec<&Container> = self.containers.iter().filter(|container| container.pid().is_some()).collect();
+        if let Some(container) = running.iter().find(|container| container.service == wanted) {
+            return Ok(container.id.clone());
+        }
+        match running[..] {
+            [only] if wanted.is_empty() => Ok(only.id.clone()),
+            [] if self.ended().is_some() => Err(EngineError::new(EngineErrorKind::Missing, "the replica has stopped")),
+            [] => Err(EngineError::unavailable("the replica has not started yet")),
+            _ => Err(EngineError::refused(no_such_service(wanted, &running))),
+        }
+    }
+}
+
+/// Says why none of the running containers is that of the wanted service.
+fn no_such_service(wanted: &str, running: &[&Container]) -> String {
+    let mut services: Vec<&str> = running.iter().map(|container| container.service.as_str()).collect();
+    services.retain(|service| !service.is_empty());
+    if services.is_empty() {
+        return "the workload is a single container, and has no services".to_owned();
+    }
+    let services = services.join(", ");
+    if wanted.is_empty() {
+        return format!("the project has several services, so name one of {services}");
+    }
+    format!("no service {wanted} runs in the project, which has {services}")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use postroad_cluster::workload::lease::claimant::Cause;
+    use postroad_core::time::MonotonicTime;
+
+    use super::*;
+    use crate::ports::fence::HeldProject;
+
+    fn deadline(until: u64) -> Deadline {
+        Deadline { until: MonotonicTime(until), grace: Duration::ZERO, kill: Duration::ZERO }
+    }
+
+    #[test]
+    fn a_replica_is_launching_until_it_has_started_or_ended() {
+        let stopped = ReplicaEnd { cause: Cause::Kept, failure: None, kill: None };
+        for (transitions, is_launching, has_started, has_ended) in [
+            ("", false, false, false),
+            ("launch", true, false, false),
+            ("launch launch", true, false, false),
+            ("launch start", false, true, false),
+            ("launch end", false, false, true),
+            ("launch start end", false, true, true),
+            ("start", false, true, false),
+            ("end", false, false, true),
+            ("project", false, true, false),
+            ("project service", true, true, false),
+            ("project service end", false, true, true),
+        ] {
+            let mut state = State::new(deadline(10), false);
+            for transition in transitions.split_whitespace() {
+                match transition {
+                    "launch" => state.launch(),
+                    "start" => state.start(Vec::new()),
+                    "project" => state.start_project(Project::new(HeldProject::default())),
+                    "service" => state.project.as_mut().unwrap().is_launching = true,
+                    _ => state.end(stopped.clone()),
+                }
+            }
+            assert_eq!(state.is_launching(), is_launching, "{transitions}");
+            assert_eq!(state.has_started(), has_started, "{transitions}");
+            assert_eq!(state.ended().is_some(), has_ended, "{transitions}");
+        }
+    }
+
+    #[test]
+    fn the_latest_order_of_each_kind_waits_for_the_keeper() {
+        let extend = |until| Order::Extend(deadline(until));
+        for (orders, expected, until) in [
+            (vec![extend(20), Order::Stop, extend(30)], vec![extend(30), Order::Stop], Some(30)),
+            (vec![extend(30), extend(20)], vec![extend(30)], Some(30)),
+            (vec![extend(5)], vec![], Some(10)),
+            (vec![Order::Release, extend(20)], vec![Order::Release], None),
+            (vec![Order::Stop, Order::Kill, Order::Stop], vec![Order::Stop, Order::Kill], Some(10)),
+        ] {
+            let mut state = State::new(deadline(10), false);
+            for order in &orders {
+                state.take_order(*order);
+            }
+            assert!(matches!(&state.keeper, Keeper::Awaited(waiting) if *waiting == expected), "{orders:?}");
+            assert_eq!(state.deadline, until.map(deadline), "{orders:?}");
+            assert_eq!(state.is_told_to_stop, orders.contains(&Order::Stop), "{orders:?}");
+        }
+    }
+}

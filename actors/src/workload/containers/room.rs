@@ -1,0 +1,86 @@
+//! What a new replica waits for before it creates containers: earlier containers may still have its ports, its subnets
+//! or its data.
+
+use std::time::Duration;
+
+use postroad_cluster::workload::container::original::Original;
+
+use super::{host::Host, original, replica::Replica, services::may_run};
+use crate::ports::engine::EngineError;
+
+/// How long a start waits until the engine has freed the ports and subnets of the replica before it.
+const MAKE_ROOM_MAX: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Room<'a> {
+    NotNeeded,
+    /// The replica needs the ports or subnets of earlier replicas, and of the original if it replaces one. A busy port
+    /// only fails a start, so the wait has a limit.
+    ForPorts(Option<&'a Original>),
+    /// The replica replaces an original, and uses its data. Two programs on the same data would ruin it, so the wait
+    /// has no limit.
+    ForData(&'a Original),
+}
+
+impl<'a> Room<'a> {
+    /// `replaced` is the original whose place the replica takes. `is_anchored` says that the containers use something
+    /// of this host, such as data. `reuses_ports` says that they publish an original's ports, or have a project's
+    /// networks.
+    pub(super) const fn needed(replaced: Option<&'a Original>, is_anchored: bool, reuses_ports: bool) -> Self {
+        match replaced {
+            _ if !reuses_ports => Self::NotNeeded,
+            Some(original) if is_anchored => Self::ForData(original),
+            _ => Self::ForPorts(replaced),
+        }
+    }
+
+    pub(super) async fn wait(self, host: &Host, replica: &Replica) {
+        match self {
+            Self::NotNeeded => {}
+            Self::ForPorts(replaced) => {
+                host.within(MAKE_ROOM_MAX, make_room(host, replica, replaced)).await;
+            }
+            Self::ForData(replaced) => make_room(host, replica, Some(replaced)).await,
+        }
+    }
+}
+
+/// Completes when the workload's earlier replicas are removed, and the engine has seen the replaced original stop.
+async fn make_room(host: &Host, replica: &Replica, replaced: Option<&Original>) {
+    let attempt = || async {
+        let outcome = try_to_make_room(host, replica, replaced).await;
+        outcome.inspect_err(|error| replica.note_delay(error))
+    };
+    host.insist(attempt).await;
+}
+
+async fn try_to_make_room(host: &Host, replica: &Replica, replaced: Option<&Original>) -> Result<(), EngineError> {
+    host.sweep(Some(&replica.id.workload)).await?;
+    let Some(replaced) = replaced else { return Ok(()) };
+    if original::inspect(host, replaced).await?.iter().any(may_run) {
+        return Err(EngineError::unavailable("the original has not stopped yet"));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use postroad_cluster::id::NodeId;
+
+    use super::*;
+
+    #[test]
+    fn only_the_clone_of_an_original_with_data_waits_without_a_limit() {
+        let original = Original { node: NodeId(1), name: "shop".to_owned(), containers: Vec::new() };
+        for (replaced, is_anchored, reuses_ports, expected) in [
+            (None, false, false, Room::NotNeeded),
+            (None, true, false, Room::NotNeeded),
+            (None, false, true, Room::ForPorts(None)),
+            (None, true, true, Room::ForPorts(None)),
+            (Some(&original), false, true, Room::ForPorts(Some(&original))),
+            (Some(&original), true, true, Room::ForData(&original)),
+        ] {
+            assert_eq!(Room::needed(replaced, is_anchored, reuses_ports), expected);
+        }
+    }
+}

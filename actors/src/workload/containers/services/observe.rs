@@ -1,0 +1,146 @@
+//! Takes in what the engine says about a project's containers, and finds the containers that must go.
+
+use postroad_core::time::MonotonicTime;
+
+use super::{
+    Phase, Services, may_run,
+    records::{ContainerRecord, Fate},
+};
+use crate::ports::engine::{Container, ContainerState};
+
+impl Services {
+    /// Takes in the engine's list of containers. `was_engine_down` says whether the engine has been down since the last
+    /// list. An exit is then no failure, because an engine stops its containers when it shuts down.
+    pub(in super::super) fn observe(&mut self, now: MonotonicTime, containers: Vec<Container>, was_engine_down: bool) {
+        self.update_container_records(&containers);
+        self.containers = containers;
+        if !self.has_plan() {
+            return;
+        }
+        if self.phase == Phase::Resuming {
+            self.accept_found_containers();
+        }
+        // First, so that the exit of an outdated container is no failure.
+        self.mark_unwanted();
+        for container in self.containers.clone() {
+            self.note_state(now, &container, was_engine_down);
+        }
+        // Again, because other containers may have to go with an original that has just ended.
+        self.mark_unwanted();
+        if self.phase == Phase::Replacing {
+            self.finish_replacing();
+        }
+        self.note_failed_waits(now);
+        if self.phase == Phase::Settling {
+            self.finish_settling(now);
+        }
+    }
+
+    /// The fence has sealed this original.
+    pub(in super::super) fn note_sealed(&mut self, container: &str) {
+        if let Some(record) = self.container_records.get_mut(container) {
+            record.fate.seal();
+        }
+    }
+
+    /// Forgets the containers that are gone, and gives each new one a record.
+    fn update_container_records(&mut self, containers: &[Container]) {
+        self.container_records.retain(|id, _| containers.iter().any(|container| container.id == *id));
+        for container in containers {
+            let grace = self.service(&container.service).and_then(|service| service.grace);
+            let new = self.first_record(container, containers);
+            let record = self.container_records.entry(container.id.clone()).or_insert(new);
+            record.grace = record.grace.or(grace);
+        }
+    }
+
+    fn first_record(&self, container: &Container, all: &[Container]) -> ContainerRecord {
+        if !self.is_original(container) {
+            return ContainerRecord { settings: container.settings.clone(), ..ContainerRecord::default() };
+        }
+        let settings = self.adopted.get(&container.service).unwrap_or(&container.settings).clone();
+        let had_ended = !may_run(container);
+        let has_clone = all.iter().any(|other| other.service == container.service && !self.is_original(other));
+        let fate = if had_ended && has_clone { Fate::Unwanted } else { Fate::Wanted };
+        ContainerRecord { settings, fate, had_ended, ..ContainerRecord::default() }
+    }
+
+    /// Counts the containers of a replica that was found as up to date. Their digests prove nothing, because the
+    /// release that has created them may compute other digests than this one.
+    fn accept_found_containers(&mut self) {
+        self.phase = Phase::Steady;
+        for container in &self.containers {
+            let Some(service) = self.all.iter().find(|service| service.name == container.service) else { continue };
+            if let Some(record) = self.container_records.get_mut(&container.id) {
+                record.settings.clone_from(&service.settings);
+            }
+        }
+        // All containers are created before any starts. So once one has started, a one-off service without a container
+        // has finished earlier.
+        if self.containers.iter().all(|container| container.state == ContainerState::Created) {
+            return;
+        }
+        for service in &self.all {
+            let has_container = self.containers.iter().any(|container| container.service == service.name);
+            if !service.is_one_off || has_container {
+                continue;
+            }
+            self.service_records.entry(service.name.clone()).or_default().progress.assume_done();
+            let history = self.finished.entry(service.name.clone()).or_default();
+            if !history.contains(&service.settings) {
+                *history = vec![service.settings.clone()];
+            }
+        }
+    }
+
+    /// Leaves `Replacing` if no outdated container is left, and no new one is lacking.
+    fn finish_replacing(&mut self) {
+        let is_any_left = self.containers.iter().any(|container| self.is_in_the_way(container));
+        // A container that waits for the end of a pause is lacking too.
+        let is_any_lacking = self.due_creation(MonotonicTime::NEVER).is_some();
+        if !is_any_left && !is_any_lacking {
+            self.phase = Phase::Settling;
+            self.news.is_renewed = true;
+        }
+    }
+
+    /// Leaves `Settling` if each service on trial has shown whether it works.
+    fn finish_settling(&mut self, now: MonotonicTime) {
+        if self.unsettled(now).is_none() {
+            self.phase = Phase::Steady;
+        }
+    }
+
+    /// Discards the containers that must go. It takes one at a time, because each changes what holds for the others.
+    pub(super) fn mark_unwanted(&mut self) {
+        while let Some(id) = self.next_to_discard() {
+            self.container_records.entry(id).or_default().fate.discard();
+        }
+    }
+
+    fn next_to_discard(&self) -> Option<String> {
+        let container =
+            self.containers.iter().find(|container| self.is_wanted(container) && self.must_go(container))?;
+        Some(container.id.clone())
+    }
+
+    fn must_go(&self, container: &Container) -> bool {
+        let Some(service) = self.service(&container.service) else { return true };
+        let record = self.container_records.get(&container.id);
+        let is_outdated = record.is_none_or(|record| record.settings != service.settings);
+        let is_surplus = self.wanted(&service.name).skip(service.scale).any(|other| other.id == container.id);
+        if is_outdated || is_surplus {
+            return true;
+        }
+        if self.phase == Phase::Leaving {
+            return !self.is_original(container);
+        }
+        // A container is replaced along with those of the services that it follows.
+        self.containers.iter().any(|other| service.follows.contains(&other.service) && self.is_being_replaced(other))
+    }
+
+    fn is_being_replaced(&self, container: &Container) -> bool {
+        let had_ended = self.container_records.get(&container.id).is_some_and(|record| record.had_ended);
+        self.is_in_the_way(container) && !had_ended
+    }
+}

@@ -1,0 +1,200 @@
+//! What is remembered of each container and each service of a project.
+//!
+//! The [`Life`] of a container is what it has done. `exits` makes these transitions:
+//!
+//! | from | when | to |
+//! |---|---|---|
+//! | `Unseen`, `Ended` | it is started, or is seen running | `Running` |
+//! | `Unseen`, `Running` | it is seen to have exited | `Ended`, which restarts if its policy says so |
+//! | `Running` | it stays unhealthy, or the workload's check fails | `Healing` |
+//! | `Healing` | it is seen to have exited | `Ended`, which restarts |
+//!
+//! Its [`Fate`] is what is to become of it. No container becomes wanted again:
+//!
+//! | from | transition | to |
+//! |---|---|---|
+//! | `Wanted` | `discard`: it is outdated or too many, or is an original that has ended | `Unwanted` |
+//! | `Unwanted` | `seal`: the fence has sealed this original, while a clone is removed instead | `Sealed` |
+//! | `Sealed` | `break_seal`: it is seen running again | `Unwanted` |
+//!
+//! The [`Progress`] of a service is how far it has come with its present settings:
+//!
+//! | from | when | to |
+//! |---|---|---|
+//! | any | a container is seen running, or exits and is to restart | `Started` |
+//! | any | a container exits, and is not to restart | `Done` |
+//! | `Unstarted` | a one-off service turns out to have finished before | `DoneEarlier` |
+
+use std::time::Duration;
+
+use postroad_core::time::MonotonicTime;
+
+/// A container that has run for this long restarts without the pauses of earlier exits, as under Docker. With a longer
+/// time, a worker that recycles itself would wait longer at each restart.
+const STEADY_AFTER: Duration = Duration::from_secs(10);
+
+/// What is remembered of a container, for as long as the engine lists it.
+#[derive(Debug, Default)]
+pub(super) struct ContainerRecord {
+    /// The digest of the settings that it runs with.
+    pub(super) settings: String,
+    pub(super) life: Life,
+    pub(super) fate: Fate,
+    /// Whether it is an original that had already ended when this process of the node first saw it. The containers
+    /// that are replaced along with it were replaced back then, and must not be replaced again.
+    pub(super) had_ended: bool,
+    /// How long it has to stop. It is kept here because an update may remove its service from the plan.
+    pub(super) grace: Option<Duration>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Life {
+    /// It has not been seen to run or to exit.
+    #[default]
+    Unseen,
+    Running(Uptime),
+    /// It is to stop, and then to start again.
+    Healing,
+    Ended {
+        restarts: bool,
+    },
+}
+
+/// One run of a container, from a start to the next exit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Uptime {
+    pub(super) since: MonotonicTime,
+    /// Whether it has passed its own health check during this run.
+    pub(super) was_healthy: bool,
+    pub(super) unhealthy_since: Option<MonotonicTime>,
+}
+
+impl Uptime {
+    pub(super) const fn new(since: MonotonicTime) -> Self {
+        Self { since, was_healthy: false, unhealthy_since: None }
+    }
+
+    /// The time from which the container counts as running steadily.
+    pub(super) const fn steady_from(&self) -> MonotonicTime {
+        self.since.saturating_add(STEADY_AFTER)
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Fate {
+    #[default]
+    Wanted,
+    /// It is to stop for good. A clone is then removed, and an original is sealed.
+    Unwanted,
+    /// It is an original that has ended, and that the engine cannot start.
+    Sealed,
+}
+
+impl Fate {
+    pub(super) fn discard(&mut self) {
+        if *self == Self::Wanted {
+            *self = Self::Unwanted;
+        }
+    }
+
+    pub(super) fn seal(&mut self) {
+        if *self == Self::Unwanted {
+            *self = Self::Sealed;
+        }
+    }
+
+    pub(super) fn break_seal(&mut self) {
+        if *self == Self::Sealed {
+            *self = Self::Unwanted;
+        }
+    }
+}
+
+/// What is remembered of a service, until its settings change.
+#[derive(Debug, Default)]
+pub(super) struct ServiceRecord {
+    pub(super) progress: Progress,
+    /// Whether the replica's present version has started it. That version is not proven until the service works.
+    pub(super) is_on_trial: bool,
+    /// Whether it was already unwell before the version that has started it.
+    pub(super) is_excused: bool,
+    /// How many starts in a row were refused, or were soon followed by an exit.
+    pub(super) failures: u32,
+    pub(super) restarts: u32,
+    /// The end of its pause after an exit or a refusal.
+    pub(super) not_before: MonotonicTime,
+    /// What has gone wrong. It is cleared when the service is well again.
+    pub(super) fault: Option<String>,
+}
+
+impl ServiceRecord {
+    /// Whether the replica's present version is to blame for a fault of this service.
+    pub(super) const fn blames_version(&self) -> bool {
+        self.is_on_trial && !self.is_excused
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Progress {
+    /// It waits for its first start, and so for the services that it needs.
+    #[default]
+    Unstarted,
+    /// It runs, or is to restart. As under Docker, a restart waits for no other service.
+    Started,
+    /// It has exited, and is not to restart.
+    Done,
+    /// It is a one-off service that had finished before this record was made.
+    DoneEarlier,
+}
+
+impl Progress {
+    /// Whether one of its containers has been seen to run or to exit.
+    pub(super) const fn has_started(self) -> bool {
+        matches!(self, Self::Started | Self::Done)
+    }
+
+    pub(super) const fn is_done(self) -> bool {
+        matches!(self, Self::Done | Self::DoneEarlier)
+    }
+
+    /// The service has finished, although no exit was seen.
+    pub(super) const fn assume_done(&mut self) {
+        *self = if self.has_started() { Self::Done } else { Self::DoneEarlier };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_unwanted_container_is_sealed_and_none_is_wanted_again() {
+        use Fate::{Sealed, Unwanted, Wanted};
+        let after = |mut fate: Fate, transition: fn(&mut Fate)| {
+            transition(&mut fate);
+            fate
+        };
+        for (before, discarded, sealed, seen_running) in [
+            (Wanted, Unwanted, Wanted, Wanted),
+            (Unwanted, Unwanted, Sealed, Unwanted),
+            (Sealed, Sealed, Sealed, Unwanted),
+        ] {
+            assert_eq!(after(before, Fate::discard), discarded, "{before:?}");
+            assert_eq!(after(before, Fate::seal), sealed, "{before:?}");
+            assert_eq!(after(before, Fate::break_seal), seen_running, "{before:?}");
+        }
+    }
+
+    #[test]
+    fn a_service_that_is_assumed_done_has_started_only_if_that_was_seen() {
+        for (mut progress, expected) in [
+            (Progress::Unstarted, Progress::DoneEarlier),
+            (Progress::Started, Progress::Done),
+            (Progress::Done, Progress::Done),
+            (Progress::DoneEarlier, Progress::DoneEarlier),
+        ] {
+            progress.assume_done();
+            assert_eq!(progress, expected);
+        }
+    }
+}

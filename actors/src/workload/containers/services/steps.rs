@@ -1,0 +1,137 @@
+//! Chooses the next step for the containers of a project. The first of these that is due wins:
+//!
+//! 1. Stop the containers that are unwanted or healing.
+//! 2. Remove the unwanted clones, and then seal each unwanted original.
+//! 3. Create the containers that are lacking.
+//! 4. Start the containers whose turn has come.
+//! 5. Rest until a pause or a time limit ends.
+
+use std::collections::BTreeSet;
+
+use postroad_core::{collect::Collect, time::MonotonicTime};
+
+use super::{GRACE_DEFAULT, Phase, Services, Step, may_run, records::Life, standing::ORDER_MAX};
+use crate::ports::{
+    engine::{Container, ContainerState},
+    services::Part,
+};
+
+impl Services {
+    pub(in super::super) fn next_step(&self, now: MonotonicTime) -> Step {
+        if !self.has_plan() || self.phase == Phase::Resuming {
+            return Step::Rest(MonotonicTime::NEVER);
+        }
+        if let Some(step) = self.due_stop() {
+            return step;
+        }
+        if let Some(step) = self.due_removal() {
+            return step;
+        }
+        if self.phase == Phase::Leaving {
+            return Step::Rest(MonotonicTime::NEVER);
+        }
+        if let Some(step) = self.due_creation(now) {
+            return step;
+        }
+        if let Some(step) = self.due_start(now) {
+            return step;
+        }
+        Step::Rest(self.wake_at(now))
+    }
+
+    /// A container stops only after the containers that need it.
+    fn due_stop(&self) -> Option<Step> {
+        let due: Vec<&Container> = self.containers.iter().filter(|container| self.must_stop(container)).collect();
+        if due.is_empty() {
+            return None;
+        }
+        let needed: BTreeSet<String> =
+            due.iter().flat_map(|container| self.dependencies(&container.service)).collect_set();
+        let mut first = due.clone();
+        first.retain(|container| !needed.contains(&container.service));
+        if first.is_empty() {
+            // The services need each other. Compose refuses that, but a definition may come from a compromised host.
+            first = due;
+        }
+        let mut stops = Vec::new();
+        for container in first {
+            let grace = self.container_records.get(&container.id).and_then(|record| record.grace);
+            stops.push((container.id.clone(), grace.unwrap_or(GRACE_DEFAULT)));
+        }
+        Some(Step::Stop(stops))
+    }
+
+    fn must_stop(&self, container: &Container) -> bool {
+        may_run(container) && (!self.is_wanted(container) || self.life(container) == Life::Healing)
+    }
+
+    fn due_removal(&self) -> Option<Step> {
+        let due = self.containers.iter().filter(|container| self.is_in_the_way(container));
+        let ids = due.map(|container| container.id.clone());
+        let (originals, clones): (Vec<String>, Vec<String>) = ids.partition(|id| self.originals.contains(id));
+        if !clones.is_empty() {
+            return Some(Step::Remove(clones));
+        }
+        originals.into_iter().next().map(Step::Seal)
+    }
+
+    pub(super) fn due_creation(&self, now: MonotonicTime) -> Option<Step> {
+        let mut part = Part::default();
+        for service in &self.all {
+            let name = &service.name;
+            let record = self.service_records.get(name);
+            let is_due = record.is_some_and(|record| !record.progress.is_done() && now >= record.not_before);
+            if is_due && self.wanted(name).count() < service.scale {
+                let originals = self.wanted(name).filter(|container| self.is_original(container)).count();
+                part.counts.insert(name.clone(), service.scale - originals);
+            } else if let Some(container) = self.wanted(name).next() {
+                part.others.insert(name.clone(), container.id.clone());
+            }
+        }
+        if part.counts.is_empty() { None } else { Some(Step::Create(part)) }
+    }
+
+    fn due_start(&self, now: MonotonicTime) -> Option<Step> {
+        let due = self.containers.iter().filter(|container| self.may_start(now, container));
+        let ids: Vec<String> = due.map(|container| container.id.clone()).collect();
+        if ids.is_empty() { None } else { Some(Step::Start(ids)) }
+    }
+
+    fn may_start(&self, now: MonotonicTime, container: &Container) -> bool {
+        let Some(service) = self.service(&container.service) else { return false };
+        let Some(record) = self.service_records.get(&container.service) else { return false };
+        if !self.is_wanted(container) || now < record.not_before {
+            return false;
+        }
+        match container.state {
+            ContainerState::Created => record.progress.has_started() || self.holdup(now, service).is_none(),
+            ContainerState::Exited { .. } => self.life(container) == Life::Ended { restarts: true },
+            ContainerState::Running { .. } | ContainerState::Other(_) => false,
+        }
+    }
+
+    /// The next time at which something becomes due although nothing has happened.
+    pub(super) fn wake_at(&self, now: MonotonicTime) -> MonotonicTime {
+        let limits = self.containers.iter().filter_map(|container| self.time_limit(container));
+        let pauses = self.service_records.values().map(|record| record.not_before);
+        limits.chain(pauses).filter(|at| *at > now).min().unwrap_or(MonotonicTime::NEVER)
+    }
+
+    /// When the present state of a container has lasted long enough to mean something.
+    fn time_limit(&self, container: &Container) -> Option<MonotonicTime> {
+        match self.life(container) {
+            // It has waited too long for the services that it needs.
+            Life::Unseen => Some(self.began.saturating_add(ORDER_MAX)),
+            Life::Running(uptime) => {
+                if let Some(since) = uptime.unhealthy_since {
+                    // It is to be restarted.
+                    return Some(since.saturating_add(self.timing.patience));
+                }
+                // The fault of its service is over.
+                let record = self.service_records.get(&container.service)?;
+                record.fault.is_some().then_some(uptime.steady_from())
+            }
+            Life::Healing | Life::Ended { .. } => None,
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Chooses what the keeper of a new replica is to hold: a running original, new containers, or a project that may have
+//! both.
+
+use postroad_core::collect::Collect;
+
+use super::{host::Host, launch::first_process, original, project_state::terms, replica::Replica};
+use crate::ports::{
+    engine::{Container, EngineError},
+    fence::{FenceSubject, FirstProcess, HeldProject},
+    replica::ReplicaStart,
+    services::Service,
+};
+
+pub(super) struct Choice {
+    pub(super) subject: FenceSubject,
+    /// The containers of the original, if the replica takes that over.
+    pub(super) taken: Vec<Container>,
+}
+
+/// Tries until the engine has answered, so the caller bounds the wait. A project has `services`.
+pub(super) async fn choose_subject(
+    host: &Host,
+    replica: &Replica,
+    start: &ReplicaStart,
+    services: Option<&[Service]>,
+) -> Choice {
+    let attempt = || async {
+        let outcome = try_to_choose(host, replica, start, services).await;
+        outcome.inspect_err(|error| replica.note_delay(error))
+    };
+    host.insist(attempt).await
+}
+
+async fn try_to_choose(
+    host: &Host,
+    replica: &Replica,
+    start: &ReplicaStart,
+    services: Option<&[Service]>,
+) -> Result<Choice, EngineError> {
+    let is_original = replica.state().is_original;
+    let mut taken = Vec::new();
+    if is_original && let Some(view) = &start.setup.original {
+        taken = original::disarm(host, &start.workload, &view.original).await?;
+    }
+    let originals: Vec<FirstProcess> = taken.iter().filter_map(first_process).collect();
+    if originals.is_empty() {
+        // No original runs, so the replica gets new containers.
+        taken.clear();
+        replica.change(|state| state.is_original = false);
+    } else if services.is_none() {
+        return Ok(Choice { subject: FenceSubject::Original(originals), taken });
+    }
+
+    let cgroup_driver = host.engine.info().await?.cgroup_driver;
+    let limits = start.program.limits;
+    let secrets = start.secrets.clone();
+    let Some(services) = services else {
+        return Ok(Choice { subject: FenceSubject::Gated { cgroup_driver, limits, secrets }, taken });
+    };
+    let mut held = HeldProject { terms: terms(&start.program), ..HeldProject::default() };
+    if !originals.is_empty() {
+        held.originals = originals.iter().map(|process| process.container.clone()).collect();
+        held.adopted = services.iter().map(|service| (service.name.clone(), service.settings.clone())).collect_map();
+    }
+    Ok(Choice { subject: FenceSubject::Project { cgroup_driver, limits, secrets, originals, held }, taken })
+}
