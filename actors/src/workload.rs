@@ -15,7 +15,7 @@
 //! - `handover`: what replicas need while the node replaces its worker, or stops
 //! - [`containers`]: the driver of replicas that consist of containers; [`kinds`]: how a driver is chosen
 //! - [`routing`]: which replica gets a connection
-//! - [`status`]: the workloads as people see them; `problems`: what of that needs attention
+//! - [`status`]: the workloads as people see them; `verdict`: what they survive; `problems`: what needs attention
 
 mod before_rollout;
 mod checker;
@@ -40,6 +40,7 @@ pub mod routing;
 mod secrets;
 mod spares;
 pub mod status;
+mod verdict;
 mod voter;
 
 use std::{

@@ -17,6 +17,7 @@ thread_local! {
     static REQUESTS_OVERLOOKED: Cell<bool> = const { Cell::new(false) };
     static RESENT_AFTER_REUSE: Cell<bool> = const { Cell::new(false) };
     static ROLLOUT_FAULT: Cell<Option<RolloutFault>> = const { Cell::new(None) };
+    static VERDICT_FAULT: Cell<Option<VerdictFault>> = const { Cell::new(None) };
 }
 
 /// Makes a relay mistake the end of an old session for that of the node's newest one.
@@ -146,4 +147,25 @@ pub fn break_rollouts(fault: Option<RolloutFault>) {
 
 pub(crate) fn has(fault: RolloutFault) -> bool {
     planted::read(&ROLLOUT_FAULT) == Some(fault)
+}
+
+/// A defect in the verdict on what a workload survives.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum VerdictFault {
+    /// Voters count although they would be lost, so the verdict promises too much.
+    LostVotersCounted,
+    /// A majority is not enough, so the verdict warns of harmless losses.
+    EveryVoterNeeded,
+}
+
+/// Plants a defect in verdicts, or none.
+#[doc(hidden)]
+pub fn break_verdicts(fault: Option<VerdictFault>) {
+    VERDICT_FAULT.set(fault);
+}
+
+#[doc(hidden)]
+pub fn verdict_fault() -> Option<VerdictFault> {
+    planted::read(&VERDICT_FAULT)
 }

@@ -1,10 +1,10 @@
 //! Problems of workloads.
 
-use postroad_api::format;
+use postroad_api::{format, status::workload::verdict::Reason};
 use postroad_cluster::{printable::some, workload::rollout::RolloutState};
 use postroad_core::time::WallTime;
 
-use super::status::{CandidateStatus, WorkloadState, WorkloadStatus};
+use super::status::{CandidateStatus, Outcome, WorkloadState, WorkloadStatus};
 use crate::problem::{Kind, ProblemCollector, Severity, at_once, lasting};
 
 pub(super) fn find(workloads: &[WorkloadStatus], now: WallTime, collector: &mut ProblemCollector<'_>) {
@@ -155,11 +155,9 @@ fn no_standby(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
 
 /// The worst other problem of a workload, with what was found and what to do.
 fn problem(workload: &WorkloadStatus, now: WallTime) -> Option<(Kind, String, String)> {
-    let (name, reason) = (&workload.name, workload.reason.clone().unwrap_or_default());
-    let look = format!("See its nodes, and why each does not run it: postroad workload show {name}");
-    let (has_lease, voting, all) = (workload.needs_lease(), workload.voting(), workload.voters.len());
-    // One that its operator has left on a single node is to stop with it.
-    let moves = workload.data.is_none() && (has_lease || workload.wanted == 1 && workload.candidates.len() > 1);
+    let name = &workload.name;
+    let reason = workload.reason.as_deref().unwrap_or_default();
+    let look = hint_to_look(workload);
     Some(match workload.state {
         WorkloadState::Down => {
             (lasting(Severity::Failing, "WORKLOAD_DOWN"), format!("workload {name} does not run: {reason}"), look)
@@ -181,22 +179,51 @@ fn problem(workload: &WorkloadStatus, now: WallTime) -> Option<(Kind, String, St
                 format!("Give the link another port, such as 8081: postroad workload set {name} --link NAME:8081");
             (lasting(Severity::Degraded, "WORKLOAD_LINK_CLOSED"), message, hint)
         }
-        WorkloadState::Running if moves && workload.spares().next().is_none() && !workload.awaits_spare() => {
-            let message = format!("workload {name} would stop if its node failed: no other node can take it over");
-            let hint = match workload.candidates.iter().find(|it| it.is_drained) {
-                None if workload.candidates.iter().any(|it| it.is_reporting && it.obstacle.is_some()) => look,
-                Some(drained) => format!("Let a drained node run it again: postroad node resume {}", drained.node),
-                None => format!(
-                    "Bring its other nodes back, or let one more run it: postroad workload set {name} --on NODE"
-                ),
-            };
-            (lasting(Severity::AtRisk, "WORKLOAD_NO_SPARE"), message, hint)
-        }
-        WorkloadState::Running if has_lease && voting <= workload.majority() && all > voting => {
-            let message =
-                format!("workload {name} would stop if one more relay failed: {voting} of {all} vote on its lease");
-            (lasting(Severity::AtRisk, "WORKLOAD_FEW_VOTERS"), message, look)
-        }
+        WorkloadState::Running => return no_successor(workload).or_else(|| few_voters(workload)),
         _ => return None,
     })
+}
+
+fn hint_to_look(workload: &WorkloadStatus) -> String {
+    format!("See its nodes, and why each does not run it: postroad workload show {}", workload.name)
+}
+
+/// By its verdict, the workload would stop with some host because no other node could run it.
+fn no_successor(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
+    // Where only one host runs workloads at all, nothing is broken that an operator could mend.
+    if !workload.needs_lease() && workload.candidates.len() <= 1 {
+        return None;
+    }
+    let hosts = &workload.verdict.as_ref()?.hosts;
+    let lost =
+        hosts.iter().find(|host| host.outcome == Outcome::Stops && host.reasons.contains(&Reason::NoOtherNode))?;
+    let name = &workload.name;
+    let message = format!("workload {name} would stop if {} failed: no other node can take it over", lost.place());
+    let hint = if let Some(drained) = workload.candidates.iter().find(|candidate| candidate.is_drained) {
+        format!("Let a drained node run it again: postroad node resume {}", drained.node)
+    } else if workload.candidates.iter().any(|candidate| candidate.is_reporting && candidate.obstacle.is_some()) {
+        hint_to_look(workload)
+    } else {
+        format!("Bring its other nodes back, or let one more run it: postroad workload set {name} --on NODE")
+    };
+    Some((lasting(Severity::AtRisk, "WORKLOAD_NO_SPARE"), message, hint))
+}
+
+/// By its verdict, the workload would lose its lease with some host.
+fn few_voters(workload: &WorkloadStatus) -> Option<(Kind, String, String)> {
+    let mut places = Vec::new();
+    for host in &workload.verdict.as_ref()?.hosts {
+        if host.ends_lease() {
+            places.push(host.place());
+        }
+    }
+    if places.is_empty() {
+        return None;
+    }
+    let message = format!(
+        "workload {} would stop if one more host failed, since its lease needs the votes on {}",
+        workload.name,
+        some(places)
+    );
+    Some((lasting(Severity::AtRisk, "WORKLOAD_FEW_VOTERS"), message, hint_to_look(workload)))
 }

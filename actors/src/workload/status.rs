@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+#[doc(hidden)]
+pub use postroad_api::status::workload::verdict::{Forecast, Outcome, Verdict};
 pub use postroad_api::status::workload::{
     CandidateStatus, KilledReplica, OriginalStatus, ReplicaStatus, RolloutError, RolloutStatus, VoterStatus,
     WorkloadState, WorkloadStatus,
@@ -23,13 +25,12 @@ use postroad_cluster::{
 use crate::component::StatusInput;
 pub use crate::deprecated::in_workload_status::*;
 
+mod advice;
 mod containers;
 mod data;
-mod loss;
-mod outage;
 mod replica;
-mod room;
-mod spares;
+mod survival;
+mod unreached;
 
 /// Why a removed node can take nothing over.
 const REMOVED: &str =
@@ -40,12 +41,14 @@ pub(super) fn workloads(input: &StatusInput<'_>) -> Vec<WorkloadStatus> {
     let Some(state) = &input.agreed else { return Vec::new() };
     let reports = input.reports.iter().map(|(node, report)| (*node, report.workloads.clone()));
     let view = View { input, planner: Planner::of_reports(Agreed::of(&state.workloads, &**state), reports) };
-    let mut takeovers = room::Takeovers::default();
-    let status = |(name, record)| {
-        let status = view.workload(name, record);
-        WorkloadStatus { no_room_without: takeovers.add(record, &status), ..status }
-    };
-    state.workloads.workloads.iter().map(status).collect()
+    let mut statuses = Vec::new();
+    for (name, record) in &state.workloads.workloads {
+        statuses.push(view.workload(name, record));
+    }
+    if input.knows_fleet() {
+        view.add_verdicts(state, &mut statuses);
+    }
+    statuses
 }
 
 /// What the nodes report, and what the leader would make of it.
@@ -55,9 +58,10 @@ struct View<'a> {
 }
 
 impl View<'_> {
+    /// All but the verdict, and the fields that follow from it.
     fn workload(&self, name: &Name, record: &WorkloadRecord) -> WorkloadStatus {
-        let (history, only_node) = (record.history(), self.planner.only_node(record));
-        let (would_step_in, needs_control) = self.without_control(record);
+        let history = record.history();
+        let only_node = self.planner.only_node(record);
         let mut status = WorkloadStatus {
             name: name.clone(),
             state: WorkloadState::Unknown,
@@ -69,8 +73,8 @@ impl View<'_> {
             only_node: only_node.map(|node| self.input.name(node)),
             failover: record.spec.failover,
             next: self.planner.next_node(name).map(|node| self.input.name(node)),
-            would_step_in,
-            needs_control,
+            would_step_in: Vec::new(),
+            needs_control: None,
             candidates: self.candidates(record).into_iter().map(|node| self.candidate(name, record, node)).collect(),
             voters: record.lease.voters.iter().map(|voter| self.voter(name, *voter)).collect(),
             need: self.planner.ledger.need(name),
@@ -80,7 +84,7 @@ impl View<'_> {
             ran_last: Vec::new(),
             unreached: self.unreached(record),
             unfenced: self.unfenced(record),
-            single_points: self.single_points(record),
+            single_points: Vec::new(),
             revision: Some(history.current),
             rollout: history.rollout().map(|rollout| RolloutStatus::of(rollout, &|node| self.input.name(node))),
             is_restart_queued: history.is_restart_queued,
@@ -98,15 +102,13 @@ impl View<'_> {
             addresses: self.addresses(record),
             data: None,
             has_data: record.has_data(),
+            verdict: None,
         };
         if status.replicas.is_empty() {
             status.ran_last = self.ran_last(name, record);
         }
         status.data = self.data(name, record, &status);
         self.find_spares(record, &mut status);
-        if record.has_lease() && record.is_wanted() && self.input.knows_fleet() {
-            (status.would_step_in, status.needs_control) = self.lease_without_control(record, &status);
-        }
         let serving = status.serving().count() as u32;
         status.state = match record.lease.wanted {
             _ if self.input.present.is_none() => WorkloadState::Unknown,

@@ -30,6 +30,9 @@ mod data_reason;
 mod reason;
 mod replica;
 mod rollout;
+#[doc(hidden)]
+pub mod verdict;
+mod verdict_text;
 
 /// A replica that is replaced by another one is back within this.
 const REPLACED_WITHIN: Duration = Duration::from_mins(1);
@@ -91,7 +94,7 @@ pub struct WorkloadStatus {
     /// The unreachable nodes whose replicas were given up and may still run, since no lease stops them.
     #[serde(default)]
     pub unfenced: Vec<String>,
-    /// The nodes whose hosts would take along the majority that a takeover needs, each with what would be left.
+    /// The nodes whose hosts would take along a majority that it or its takeover needs, each with what would be left.
     #[serde(default)]
     pub single_points: Vec<(String, String)>,
     /// The revision that its specification describes. Nodes of earlier releases name none.
@@ -135,6 +138,12 @@ pub struct WorkloadStatus {
     /// Who has that data and its copy, once the workload has named a second node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<Box<DataStatus>>,
+    /// What each loss would do to it. It is missing while the workload is stopped or has no reachable node, while no
+    /// leader answers, and in the answers of earlier releases. `would_step_in`, `needs_control`, `no_room_without` and
+    /// `single_points` are derived from it.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verdict: Option<Box<verdict::Verdict>>,
 }
 
 impl WorkloadStatus {

@@ -1,5 +1,7 @@
 //! `postroad workload check`: which failures a workload would survive, and what prevents it from surviving more.
 
+mod losses;
+
 use postroad_api::{
     status::workload::{WorkloadState, WorkloadStatus},
     types::{Obstacle, Workload},
@@ -19,8 +21,7 @@ use serde::Serialize;
 use serde_json::json;
 
 /// What no policy helps with (AV-55).
-const NOT_COVERED: &str =
-    "not checked: what its data holds, the databases that it uses, and the nodes through which it is reached";
+const NOT_COVERED: &str = "not checked: what its data holds, the databases that it uses, and your DNS records";
 
 /// The result of a check.
 #[derive(Serialize)]
@@ -120,7 +121,7 @@ fn notes(workload: &Workload) -> Vec<Obstacle> {
     }
     let candidates = workload.status.iter().flat_map(|status| &status.candidates);
     let podman: Vec<_> =
-        candidates.filter(|it| it.engine.as_ref().is_some_and(|it| it.starts_with("Podman"))).collect();
+        candidates.filter(|host| host.engine.as_ref().is_some_and(|engine| engine.starts_with("Podman"))).collect();
     if !podman.is_empty() {
         let nodes = some(podman.iter().map(|candidate| &candidate.node));
         let message =
@@ -132,76 +133,62 @@ fn notes(workload: &Workload) -> Vec<Obstacle> {
     notes
 }
 
-/// What the workload's clients notice of a failure.
+/// What the workload's clients notice of a failure: the rules of its mode, and then the verdict on each loss.
 pub(super) fn promises(workload: &Workload) -> Vec<String> {
-    let policy = &workload.spec.policy;
+    let mut promises = rules_of_mode(workload);
+    if let Some(status) = &workload.status {
+        promises.extend(losses::lines(status));
+    }
+    promises
+}
+
+/// What follows from the specification alone. Whether the fleet allows a takeover is left to the verdict.
+fn rules_of_mode(workload: &Workload) -> Vec<String> {
+    let spec = &workload.spec;
     if workload.has_no_failover() {
+        let only_node = workload.status.as_ref().and_then(|status| status.only_node.clone());
         return vec![
-            format!("it has no failover: it runs only on {}, and stops if that node fails", workload.spec.on.join(", ")),
+            format!("it has no failover: it runs only on {}", only_node.unwrap_or_else(|| spec.on.join(", "))),
             "it needs no lease: it runs on while that node is cut off, and returns after a reboot without a control node"
                 .to_owned(),
         ];
     }
-    let mut promises = match policy.mode() {
-        Mode::Available => vec![
-            format!(
-                "if its node dies, a control node starts it on another node after {} s",
-                policy.replace_after_seconds
-            ),
-            if WorkloadKind::new(workload.spec.kind()).updates_in_second_slot() {
-                "an update becomes ready beside the old replica on its node, and then gets the connections".to_owned()
+    let replacement =
+        format!("a replacement waits until a node has been unreachable for {} s", spec.policy.replace_after_seconds);
+    match spec.policy.mode() {
+        Mode::Available => {
+            let update = if WorkloadKind::new(spec.kind()).updates_in_second_slot() {
+                "an update becomes ready beside the old replica on its node, and then gets the connections"
             } else {
-                "a change starts the new replica before it stops the old one, if another node is free".to_owned()
-            },
-            "a node that is cut off keeps running its replica alongside the new one, so both may write".to_owned(),
-        ],
-        Mode::Replicated => vec![format!(
-            "if a node dies, the other replicas keep serving, and a control node starts a replacement after {} s",
-            policy.replace_after_seconds
-        )],
-        Mode::Strict => lease_promises(workload),
-    };
-    promises.extend(workload.status.as_ref().and_then(WorkloadStatus::without_control));
-    promises.extend(workload.status.as_ref().and_then(lease_without_control));
-    promises
+                "a change starts the new replica before it stops the old one, if another node is free"
+            };
+            let overlap = "a node that is cut off keeps running its replica alongside the new one, so both may write";
+            vec![replacement, update.to_owned(), overlap.to_owned()]
+        }
+        Mode::Replicated => vec![replacement],
+        Mode::Strict => rules_of_lease(workload),
+    }
 }
 
-/// Whether a workload with a lease outlives the control nodes. Nodes of earlier releases do not say.
-fn lease_without_control(status: &WorkloadStatus) -> Option<String> {
-    if status.voters.is_empty() {
-        return None;
-    }
-    if status.would_step_in.is_empty() {
-        return Some(format!("without control nodes {}", status.needs_control.as_ref()?));
-    }
-    Some(format!("it outlives the control nodes, and without them it can fail over to {}", some(&status.would_step_in)))
-}
-
-/// The promises of strict mode, which follow from the terms of the lease.
-fn lease_promises(workload: &Workload) -> Vec<String> {
+/// The rules of strict mode, which follow from the terms of the lease.
+fn rules_of_lease(workload: &Workload) -> Vec<String> {
     let terms: Terms = workload.spec.failover.terms();
-    let silence = terms.usable().saturating_sub(terms.ending());
-    let has_spare = workload.status.as_ref().is_none_or(|status| status.spares().next().is_some());
+    let takeover = if data::status(workload).is_some() {
+        "it runs only on the owner of its data, so a takeover needs a promotion".to_owned()
+    } else {
+        let seconds = terms.duration.as_secs();
+        format!("a takeover waits {seconds} s for the lease of a lost node to end; its own startup time comes on top")
+    };
+    let silence = format::duration(terms.usable().saturating_sub(terms.ending()));
     vec![
-        if let Some(data) = data::status(workload) {
-            let by = data.promote_after_seconds.map_or_else(|| "by you".to_owned(), |after| format!("after {after} s"));
-            format!("if {} dies, it waits for that node, or until its standby is promoted {by}", data.owner)
-        } else if has_spare {
-            // Candidates look each second, and the promises to the dead node have to end first.
-            let seconds = terms.duration.as_secs() + 1;
-            format!("if its node dies, another node starts it within {seconds} s; its own startup time comes on top")
-        } else {
-            "if its node dies now, it stays down until that node is back".to_owned()
-        },
-        format!(
-            "a node stops its replica after {} without reaching a majority of the workload's relays",
-            format::duration(silence)
-        ),
+        takeover,
+        format!("a node stops its replica after {silence} without reaching a majority of the workload's relays"),
     ]
 }
 
 fn findings(workload: &Workload, status: &WorkloadStatus) -> Vec<Obstacle> {
-    let (name, mut found) = (&workload.name, Vec::new());
+    let name = &workload.name;
+    let mut found = Vec::new();
     let mut add = |code, message: String, hint: String| found.push(finding(code, message, hint));
     let look = || format!("See more: postroad workload show {name}");
     if !matches!(status.state, WorkloadState::Running | WorkloadState::Stopped) {
@@ -218,12 +205,7 @@ fn findings(workload: &Workload, status: &WorkloadStatus) -> Vec<Obstacle> {
             add("AVAILABILITY_FEW_RELAYS", format!("relay {} does not vote on it: {obstacle}", voter.relay), look());
         }
     }
-    if status.next.is_none()
-        && status.data.is_none()
-        && !status.awaits_spare()
-        && status.state != WorkloadState::Stopped
-        && !workload.has_no_failover()
-    {
+    if losses::lacks_spare(workload, status) {
         let hint = if status.candidates.iter().any(|candidate| candidate.is_preparing) {
             format!("Wait until another node has the images: postroad workload show {name}")
         } else if workload.spec.on.is_empty() && workload.spec.containers.is_some() {
@@ -246,14 +228,11 @@ fn findings(workload: &Workload, status: &WorkloadStatus) -> Vec<Obstacle> {
         } else {
             format!("Bring back {}: postroad status", some(status.unreached.iter().map(|(node, _)| node)))
         };
-        let message = if status.data.is_some() {
-            format!("no standby could be promoted if the host of {node} died: {left}")
-        } else {
-            format!("nothing would take over a replica on {node} if its host died: {left}")
-        };
-        add("AVAILABILITY_SINGLE_POINT", message, hint);
+        add("AVAILABILITY_SINGLE_POINT", format!("it depends on the host of {node}: without that, {left}"), hint);
     }
-    if let Some((original, problem)) = status.original.as_ref().and_then(|it| Some((it, it.problem.as_ref()?))) {
+    if let Some(original) = &status.original
+        && let Some(problem) = &original.problem
+    {
         let message = format!("its original {} on {}: {problem}", original.name, original.node);
         add("AVAILABILITY_ORIGINAL", message, look());
     }
@@ -277,7 +256,7 @@ fn findings(workload: &Workload, status: &WorkloadStatus) -> Vec<Obstacle> {
 #[cfg(test)]
 mod tests {
     use postroad_api::types::WorkloadSpec;
-    use postroad_cluster::workload::policy::Policy;
+    use postroad_cluster::workload::{policy::Policy, view::ReplicaUsage};
     use postroad_core::time::WallTime;
 
     use super::*;
@@ -301,6 +280,42 @@ mod tests {
         for code in ["_NOT_REACHED", "_NODE_UNFIT", "_FEW_RELAYS", "_NO_SPARE", "_SINGLE_POINT"] {
             assert!(checked.human.contains(&format!("(AVAILABILITY{code})")), "{}", checked.human);
         }
+    }
+
+    /// A strict workload that runs on `a`.
+    fn running(verdict: &serde_json::Value) -> Workload {
+        let replica = json!({ "node": "a", "epoch": 1, "since": 0, "is_old": false, "usage": ReplicaUsage::default() });
+        let status = json!({
+            "name": "api", "state": "running", "wanted": 1, "failover": "fast", "copies": [replica], "next": "b",
+            "candidates": [], "voters": [], "verdict": verdict,
+        });
+        serde_json::from_value(json!({ "name": "api", "spec": {}, "made": 0, "changed": 1, "status": status })).unwrap()
+    }
+
+    #[test]
+    fn the_verdict_is_printed_loss_by_loss() {
+        let few_voters = json!([{ "kind": "too-few-voters", "left": 1, "all": 3 }]);
+        let verdict = json!({
+            "hosts": [{ "replicas": ["a"], "outcome": "taken-over", "successors": ["b"], "after_seconds": 9 }],
+            "sites": [{ "name": "ams", "outcome": "stops", "reasons": few_voters }],
+            "control_nodes": { "outcome": "keeps-serving" },
+            "during_outage": { "nodes": ["b"] },
+        });
+        let checked = output(&running(&verdict), Style::default());
+        for line in [
+            "without a it moves to b after about 9 s",
+            "without the site ams it stops, since 1 of 3 voting relays would be left, and it needs 2",
+            "without control nodes it keeps running; meanwhile it can fail over to b",
+        ] {
+            assert!(checked.human.contains(line), "{}", checked.human);
+        }
+        assert_eq!(checked.exit, None);
+    }
+
+    #[test]
+    fn nothing_is_promised_for_a_node_of_an_earlier_release() {
+        let text = output(&running(&serde_json::Value::Null), Style::default()).human;
+        assert!(text.contains("a node of an earlier release has answered") && !text.contains("it moves"), "{text}");
     }
 
     // What the operator has chosen is a note, and no obstacle.
@@ -329,14 +344,14 @@ mod tests {
             entry: None,
         };
         let text = output(&workload, Style::default()).human;
-        assert!(text.contains("starts it within 9 s") && text.contains("stops its replica after 3 s"), "{text}");
+        assert!(text.contains("a takeover waits 8 s") && text.contains("stops its replica after 3 s"), "{text}");
         workload.spec.policy.replicas = 3;
         let text = output(&workload, Style::default()).human;
-        assert!(text.contains("starts a replacement after 15 s"), "{text}");
+        assert!(text.contains("has been unreachable for 15 s"), "{text}");
         workload.spec.policy = Policy::AVAILABLE;
         let text = output(&workload, Style::default()).human;
         assert!(text.contains("so both may write"), "{text}");
-        assert!(text.contains("a control node starts it") && text.contains(NOT_COVERED), "{text}");
+        assert!(text.contains("a replacement waits") && text.contains(NOT_COVERED), "{text}");
         workload.spec.on = vec!["web-1".to_owned()];
         let text = output(&workload, Style::default()).human;
         assert!(text.contains("no failover: it runs only on web-1"), "{text}");

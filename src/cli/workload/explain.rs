@@ -4,7 +4,6 @@ use postroad_api::{
     status::workload::{CandidateStatus, ReplicaStatus, WorkloadStatus},
     types::{Workload, WorkloadSpec},
 };
-use postroad_cluster::printable::some;
 use postroad_host::output::{
     format::{now, relative_time},
     result::{Output, Style},
@@ -21,7 +20,7 @@ pub(super) fn output(workload: &Workload, style: Style) -> Output {
         return Output::new(json!(null), format!("{}: this control node has no status for it yet", workload.name));
     };
     let reasons = reasons(&workload.spec, status);
-    let next = next(workload, status);
+    let next = promises(workload);
     let mut lines = vec![style.heading(&workload.name)];
     lines.extend(room::need(status).map(|need| format!("  {need}")));
     for (node, runs, why) in &reasons {
@@ -78,19 +77,4 @@ fn why_not(status: &WorkloadStatus, candidate: &CandidateStatus) -> String {
         1 => "one replica runs at a time".to_owned(),
         wanted => format!("{wanted} replicas are wanted"),
     }
-}
-
-/// What would happen if a node were lost, by the function that decides it.
-fn next(workload: &Workload, status: &WorkloadStatus) -> Vec<String> {
-    let spares: Vec<&str> = status.spares().collect();
-    let who = if spares.is_empty() {
-        "no other node could take over now".to_owned()
-    } else {
-        format!("next would be {}", some(spares))
-    };
-    let lost = status
-        .replicas
-        .iter()
-        .map(|replica| format!("if {} died now, {}", replica.node, status.without(&replica.node)));
-    promises(workload).into_iter().chain([who]).chain(lost).collect()
 }

@@ -2,7 +2,7 @@
 
 use postroad_api::{
     format::bytes,
-    status::workload::{CandidateStatus, WorkloadStatus},
+    status::workload::{CandidateStatus, WorkloadStatus, verdict::Verdict},
     types::Obstacle,
 };
 use postroad_cluster::{
@@ -53,7 +53,11 @@ pub(super) fn shortage(status: &WorkloadStatus) -> Option<Obstacle> {
 
 /// Whether the other hosts have room for a failover; nothing if no node would take over.
 pub(super) fn for_failover(status: &WorkloadStatus) -> Option<Result<String, Obstacle>> {
-    let next = status.next.as_ref().filter(|_| status.is_wanted() && !status.replicas.is_empty())?;
+    let is_stuck = |verdict: &Verdict| verdict.hosts.iter().all(|forecast| forecast.successors.is_empty());
+    if !status.is_wanted() || status.replicas.is_empty() || status.verdict.as_deref().is_some_and(is_stuck) {
+        return None;
+    }
+    let next = status.next.as_ref()?;
     let Some(host) = capacity(status, next) else {
         return Some(Ok(format!("the room for a failover is unknown, since {next} reports no figures")));
     };

@@ -140,5 +140,4 @@ fn a_replaced_owner_becomes_the_standby_by_a_discard() {
     assert!(replaced.way_to_standby().unwrap().contains("postroad workload data shop --discard b"));
     assert_eq!(replaced.why_immovable(NOW).as_deref(), Some("b: it keeps old data"));
     assert_eq!(workload("running", &json!({ "troubles": trouble("a", "pause-too-short") })).why_immovable(NOW), None);
-    assert_eq!(replaced.without("a"), "it would wait for a, since it has no standby");
 }

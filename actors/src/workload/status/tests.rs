@@ -95,6 +95,13 @@ fn member(number: u64, is_on_shared_host: bool) -> NodeRecord {
     }
 }
 
+/// The same with the nodes 1 to 3 as members, each on its own host.
+fn with_members(wanted: Wanted) -> ClusterState {
+    let mut state = agreed(wanted);
+    state.nodes = (1..=3).map(|node| (NodeId(node), member(node, false))).collect();
+    state
+}
+
 fn show(state: ClusterState, reports: BTreeMap<NodeId, FleetReport>) -> WorkloadStatus {
     let seen = ProblemAges::default();
     let input =
@@ -132,7 +139,8 @@ fn a_workload_that_does_not_run_says_why() {
 #[test]
 fn the_replicas_of_one_host_need_room_for_a_failover_together() {
     for (memory_bytes, lacks_room) in [(12, false), (11, true)] {
-        let (mut state, other) = (agreed(Wanted::Running), "admin".parse::<Name>().unwrap());
+        let mut state = with_members(Wanted::Running);
+        let other: Name = "admin".parse().unwrap();
         let mut record = state.workloads.workloads[&api()].clone();
         record.spec.program.limits.memory_bytes = Some(6);
         state.workloads.workloads = [(other.clone(), record.clone()), (api(), record)].into();
@@ -180,14 +188,27 @@ fn only_healthy_replicas_count() {
 fn a_node_that_dies_takes_its_vote_along() {
     let mut reports: BTreeMap<_, _> =
         (1..=3).map(|node| (NodeId(node), report((node == 1).then_some(7), None))).collect();
-    assert_eq!(status(Wanted::Running, reports.clone()).without("n1"), "n2 would take over after 8 s");
+    let found = show(with_members(Wanted::Running), reports.clone());
+    assert_eq!(found.without("n1"), "it moves to n2 after about 9 s");
+    assert_eq!(found.without("n3"), "no replica is lost");
     reports.remove(&NodeId(3));
-    assert!(status(Wanted::Running, reports).without("n1").starts_with("too few relays"));
+    let found = show(with_members(Wanted::Running), reports);
+    for node in ["n1", "n2"] {
+        assert_eq!(found.without(node), "it stops, since 1 of 3 voting relays would be left, and it needs 2");
+    }
+}
+
+#[test]
+fn a_stopped_workload_has_no_verdict_and_one_that_is_to_start_says_so() {
+    let reports = || (1..=3).map(|node| (NodeId(node), report(None, None))).collect();
+    assert_eq!(show(with_members(Wanted::Stopped), reports()).verdict, None);
+    let verdict = show(with_members(Wanted::Running), reports()).verdict.expect("n1 is to start it");
+    assert!(verdict.awaits_start && verdict.for_replica("n1").is_some(), "{verdict:?}");
 }
 
 #[test]
 fn a_host_that_takes_the_deciding_majority_along_is_named() {
-    // Nodes 1 and 2 may run it. Each case has the control nodes, the nodes on one host, and the silent ones.
+    // Node 1 runs it, and node 2 may. Each case has the control nodes, the nodes on one host, and the silent ones.
     let found = |has_lease: bool, controls: &[u64], together: &[u64], silent: &[u64]| {
         let mut state = agreed(Wanted::Running);
         state.nodes = (1..=5).map(|node| (NodeId(node), member(node, together.contains(&node)))).collect();
@@ -196,24 +217,27 @@ fn a_host_that_takes_the_deciding_majority_along_is_named() {
         if !has_lease {
             record.spec.policy.available_mode = true;
             record.lease.voters.clear();
+            record.placements.insert(NodeId(1), PlacementRecord::default());
         }
-        let reports = (1..=5).filter(|node| !silent.contains(node)).map(|node| (NodeId(node), report(None, None)));
-        let (seen, control_voters) = (ProblemAges::default(), controls.iter().copied().map(NodeId).collect());
+        let present = (1..=5).filter(|node| !silent.contains(node));
+        let reports = present.map(|node| (NodeId(node), report((node == 1).then_some(7), None))).collect();
+        let seen = ProblemAges::default();
+        let control_voters = controls.iter().copied().map(NodeId).collect();
         let agreed = Some(Arc::new(state));
-        let input = StatusInput { agreed, control_voters, ..StatusInput::of_reports(reports.collect(), &seen) };
+        let input = StatusInput { agreed, control_voters, ..StatusInput::of_reports(reports, &seen) };
         let status = workloads(&input).remove(0);
-        assert_eq!(status.without("n1").starts_with("too few"), status.single_points.iter().any(|it| it.0 == "n1"));
         status.single_points.into_iter().map(|(node, _)| node).collect::<Vec<_>>().join(" ")
     };
     assert_eq!(found(false, &[1], &[], &[]), "n1");
     assert_eq!(found(false, &[5], &[], &[]), "");
-    assert_eq!(found(false, &[5], &[2, 5], &[]), "n2");
-    assert_eq!(found(false, &[1, 2], &[], &[]), "n1 n2");
+    assert_eq!(found(false, &[5], &[1, 5], &[]), "n1");
+    assert_eq!(found(false, &[1, 2], &[], &[]), "n1", "the loss of a node without a replica does no harm");
     assert_eq!(found(false, &[1, 2, 3], &[], &[]), "");
     assert_eq!(found(false, &[1, 3, 4], &[1, 3], &[]), "n1");
     assert_eq!(found(false, &[1, 3, 4], &[], &[4]), "n1");
     assert_eq!(found(true, &[1], &[], &[]), "", "relays decide on a lease");
     assert_eq!(found(true, &[5], &[1, 3], &[]), "n1");
+    assert_eq!(found(true, &[5], &[2, 3], &[]), "n2", "a lease ends with its voters");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The grid of the workloads: where each replica runs, who could take it over, and which relays vote on that.
 
-use postroad_actors::workload::status::{ReplicaStatus, WorkloadState, WorkloadStatus};
-use postroad_api::status::workload::DataStatus;
+use postroad_actors::workload::status::{Outcome, ReplicaStatus, WorkloadState, WorkloadStatus};
+use postroad_api::status::workload::{DataStatus, verdict::Reason};
 use postroad_cluster::{printable::some, workload::container::ContainerKind};
 use postroad_core::{collect::StableSort, time::WallTime};
 use postroad_host::output::format::relative_time;
@@ -60,19 +60,7 @@ pub fn workloads(page: &WorkloadPage) -> Grid {
         .narrow("since", |workload| {
             workload.replicas.iter().map(|replica| replica.since).max().map(|since| relative_time(since, page.now))
         })
-        .column("could take over", |workload| {
-            let spares: Vec<&str> = workload.spares().collect();
-            if let Some(standby) = workload.data.as_ref().and_then(|data| data.promotable()) {
-                return cell(format!("{standby}, if promoted"));
-            }
-            match spares[..] {
-                _ if workload.only_node.is_some() => cell("no other node"),
-                [] if workload.awaits_spare() => cell("no other node yet").style(CellStyle::Warn),
-                [] => cell("no other node").style(CellStyle::Warn),
-                _ if workload.lacks_majority_for_takeover() => cell("none, without a majority").style(CellStyle::Warn),
-                _ => cell(spares.join(", ")),
-            }
-        })
+        .column("could take over", successors)
         .wide("if its node died now", |workload| {
             let outcome =
                 |replica: &ReplicaStatus| cell(format!("{}: {}", replica.node, workload.without(&replica.node)));
@@ -85,6 +73,41 @@ pub fn workloads(page: &WorkloadPage) -> Grid {
             row.target = workload.replicas.first().map(|replica| Target::Node(replica.node.clone()));
         })
         .done()
+}
+
+/// The nodes that are first in line for a lost replica, as the verdict names them.
+fn successors(workload: &WorkloadStatus) -> Cell {
+    if workload.lacks_majority_for_takeover() {
+        return cell("none, without a majority").style(CellStyle::Warn);
+    }
+    let Some(verdict) = &workload.verdict else {
+        let standby = workload.data.as_ref().and_then(|data| data.promotable());
+        return match (standby, &workload.next) {
+            (Some(standby), _) => cell(format!("{standby}, if promoted")),
+            (None, Some(next)) => cell(next),
+            (None, None) => cell("no other node"),
+        };
+    };
+    let mut nodes: Vec<&str> = Vec::new();
+    let mut is_tied = false;
+    for forecast in &verdict.hosts {
+        is_tied |= forecast.reasons.first().is_some_and(Reason::is_tie);
+        for node in &forecast.successors {
+            if matches!(forecast.outcome, Outcome::Promoted | Outcome::Stops) {
+                return cell(format!("{node}, if promoted"));
+            }
+            if !nodes.contains(&node.as_str()) {
+                nodes.push(node);
+            }
+        }
+    }
+    if !nodes.is_empty() {
+        cell(some(nodes))
+    } else if verdict.applies_to_a_host(&Reason::NotReadyYet) {
+        cell("no other node yet").style(CellStyle::Warn)
+    } else {
+        cell("no other node").style_if(!is_tied, CellStyle::Warn)
+    }
 }
 
 /// At most `count` workloads, those that need attention first and the stopped ones last.
@@ -134,7 +157,7 @@ fn remark(workload: &WorkloadStatus) -> Option<Cell> {
         };
         cell(text).style(rollout::state(open).style())
     });
-    let weakness = survival::weakness(workload);
+    let weakness = workload.weakness();
     match (weakness, rollout) {
         // The verdict below the table refers to the weakness, so a rollout must not hide it.
         (Some(weakness), Some(rollout)) => Some(cell(format!("{weakness}; ")).dim().and(rollout)),

@@ -92,23 +92,6 @@ impl WorkloadStatus {
         Some(format!("it can run only on {owner}, which has its data; {owner}: {obstacle}"))
     }
 
-    /// What would become of it if its owner died now.
-    pub(super) fn without_owner(&self, data: &DataStatus) -> String {
-        let owner = &data.owner;
-        let Some((standby, copy)) = data.promotable().zip(data.copy) else {
-            return format!("it would wait for {owner}, since {}", data.copy_summary());
-        };
-        if self.is_single_point(owner) {
-            return format!("it would wait for {owner}, since no majority would be left to promote {standby}");
-        }
-        match self.automatic_successor().and(data.promote_after_seconds) {
-            Some(seconds) => {
-                format!("{standby} would be promoted after {seconds} s, and the last {} be lost", copy.age())
-            }
-            None => format!("it would wait until you promote {standby}, which loses the last {}", copy.age()),
-        }
-    }
-
     /// Why its data could not leave its owner now, if so.
     pub(super) fn why_data_stays(&self, data: &DataStatus) -> Option<String> {
         // A move needs no pause, so one that is too short does not matter.

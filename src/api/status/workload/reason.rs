@@ -1,34 +1,11 @@
-//! Sentences that say why a workload is not in its desired state, and what would happen if a node failed.
+//! Sentences that say why a workload is not in its desired state, and why it cannot move.
 
 use postroad_cluster::{printable::some, workload::container::original::AdoptionState};
-use postroad_core::{collect::StableSort, time::WallTime};
+use postroad_core::time::WallTime;
 
 use super::{CandidateStatus, REPLACED_WITHIN, WorkloadState, WorkloadStatus};
 
 impl WorkloadStatus {
-    /// What would become of the replica on a node that died now, together with its relay.
-    #[must_use]
-    pub fn without(&self, node: &str) -> String {
-        if let Some(data) = &self.data {
-            return self.without_owner(data);
-        }
-        let others = self.voters.iter().filter(|voter| voter.obstacle.is_none() && voter.relay != node);
-        let mut promises: Vec<u64> = others.map(|voter| voter.left_ms).collect();
-        promises.stable_sort();
-        match (&self.next, promises.get(self.majority() - 1)) {
-            (None, _) if self.awaits_spare() => "no other node could take it over yet".to_owned(),
-            (None, _) => "no other node could run it".to_owned(),
-            (Some(_), _) if self.voters.is_empty() && self.is_single_point(node) => {
-                "too few control nodes would be left to give its replica to another node".to_owned()
-            }
-            (Some(next), _) if self.voters.is_empty() => format!("{next} would get its replica"),
-            (Some(next), Some(left)) if !self.is_single_point(node) => {
-                format!("{next} would take over after {} s", left.div_ceil(1_000))
-            }
-            (Some(_), _) => "too few relays would be left to vote for another node".to_owned(),
-        }
-    }
-
     /// Why no other node could take one of its replicas now, if so. One on which the program has just failed would fail
     /// again.
     #[must_use]

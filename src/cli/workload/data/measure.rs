@@ -1,5 +1,6 @@
 //! What `workload check` says of data: its size, the pause of a copy, and what would keep it from being copied.
 
+use postroad_admin::model::survival;
 use postroad_api::{
     Failure, endpoint,
     format::{bytes, plural},
@@ -100,14 +101,11 @@ impl Subject<'_> {
     }
 }
 
-/// Whether most control nodes would be gone with a node's host. Nodes that declare the same host fail together.
+/// Whether most control nodes would be gone with a node's host.
 fn takes_majority(client: &Client, node: &str) -> bool {
     let Ok((overview, _)) = client.call(endpoint::OVERVIEW_PAGE.request()) else { return false };
-    let host = |name: &str| overview.relays.list.iter().find(|relay| relay.name.as_str() == name)?.domain.host.as_ref();
-    let is_along = |name: &str| name == node || host(node).is_some() && host(name) == host(node);
-    overview.control.as_ref().is_some_and(|control| {
-        control.voters().filter(|voter| !is_along(&voter.name)).count() <= control.voters().count() / 2
-    })
+    let Some(control) = &overview.control else { return false };
+    survival::takes_control_majority(control, &overview.relays, node)
 }
 
 /// Adds what is known of a workload's data.

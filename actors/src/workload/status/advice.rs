@@ -1,0 +1,38 @@
+//! What an operator can do so that a lease outlives the control nodes (AV-50).
+
+use postroad_cluster::workload::limits::VOTERS_MIN;
+
+use super::View;
+
+/// The relays that a fleet needs off its control nodes: a majority of the fewest voters.
+const RELAYS_NEEDED: usize = VOTERS_MIN / 2 + 1;
+
+impl View<'_> {
+    /// `setup` and `node add` make every host after the third a plain node, so the advice begins with those.
+    pub(super) fn way_to_voters_off_control(&self) -> String {
+        if self.planner.could_vote_without_control() {
+            return "its votes move to other relays within minutes, while its node reaches all of them".to_owned();
+        }
+        let relays = self.input.agreed.as_ref().map(|state| state.relays()).unwrap_or_default();
+        let missing =
+            RELAYS_NEEDED.saturating_sub(relays.keys().filter(|id| !self.planner.is_on_control(**id)).count());
+        if missing == 0 {
+            return "two relays off the control nodes must be ready, and share no host, power or network: postroad \
+                    relay list"
+                .to_owned();
+        }
+        let mut steps = Vec::new();
+        for (node, facts) in &self.planner.agreed.nodes {
+            let is_plain = facts.may_run && !relays.contains_key(node) && !self.planner.is_on_control(*node);
+            if is_plain && self.input.reports.contains_key(node) && steps.len() < missing {
+                let name = self.input.name(*node);
+                steps.push(format!("postroad node role {name} relay --advertise HOST:9443"));
+            }
+        }
+        if steps.len() < missing {
+            return "to outlive them it needs relays on two other hosts, so add a host first: postroad node add TARGET"
+                .to_owned();
+        }
+        format!("to outlive them it needs relays on two other hosts: {}", steps.join("; "))
+    }
+}

@@ -1,0 +1,56 @@
+//! The nodes of a workload that a change has not reached, or cannot reach.
+
+use std::collections::BTreeSet;
+
+use postroad_cluster::{id::NodeId, workload::record::WorkloadRecord};
+use postroad_core::collect::Collect;
+
+use super::View;
+
+impl View<'_> {
+    /// The nodes that would have to carry out a change of the workload, and get none.
+    pub(super) fn unreached(&self, record: &WorkloadRecord) -> Vec<(String, String)> {
+        let Some(state) = self.input.agreed.as_ref().filter(|_| self.input.knows_fleet()) else { return Vec::new() };
+        let voters = record.lease.voters.iter().map(|voter| voter.relay());
+        let nodes: BTreeSet<NodeId> = record.targets().chain(voters).collect_set();
+        let why = |node: &NodeId| {
+            if self.input.is_silent(*node) {
+                return Some("it does not report to the control nodes".to_owned());
+            }
+            let release = self.input.releases.get(node).filter(|release| release.level < state.level)?;
+            Some(format!(
+                "its release {} is below the cluster's format level {}; start it with {}",
+                release.version,
+                state.level,
+                state.level.releases()
+            ))
+        };
+        let members = nodes.iter().filter(|node| state.nodes.contains_key(node));
+        members.filter_map(|node| Some((self.input.name(*node), why(node)?))).collect()
+    }
+
+    /// The silent nodes that were to stop a replica while others run theirs (AV-53).
+    pub(super) fn unfenced(&self, record: &WorkloadRecord) -> Vec<String> {
+        let may_overlap = record.is_wanted() && record.spec.policy.mode().allows_overlap() && self.input.knows_fleet();
+        if !may_overlap {
+            return Vec::new();
+        }
+        let leaving = record.placements.iter().filter(|(_, placement)| placement.is_leaving).map(|(node, _)| *node);
+        leaving.filter(|node| self.input.is_silent(*node)).map(|node| self.input.name(node)).collect()
+    }
+
+    /// Whether a takeover by this node still needs a step of the leader, or a snapshot. The replica's host may be the
+    /// only control node, and would take both with it.
+    pub(super) fn is_pending(&self, record: &WorkloadRecord, node: NodeId) -> bool {
+        if record.adoption_under_way().is_some() {
+            return true;
+        }
+        let lease = &record.lease;
+        let knows = |node: NodeId| self.input.reports.get(&node).map(|report| report.snapshot.0 >= lease.revision);
+        let voters = || lease.voters.iter().filter_map(|voter| knows(voter.relay()));
+        // Voters that are unreachable are named as such.
+        let needed = voters().count().min(lease.voters.len() / 2 + 1);
+        let is_known = knows(node) == Some(true) && voters().filter(|knows| *knows).count() >= needed;
+        record.has_lease() && record.is_wanted() && !(lease.admits(node) && is_known && record.unconfirmed().is_none())
+    }
+}

@@ -1,0 +1,194 @@
+//! Works out what each workload survives: the loss of any one host, of a site, and of all control nodes.
+//!
+//! [`judge`] is a pure function, and the only place that decides this. `docs/design/survival.md` has its rules, and the
+//! simulation compares its answers with what happens.
+//!
+//! - `facts`: what it needs of the agreed state and the reports
+//! - `losses`: which nodes fail together
+//! - `succession`: which nodes could replace a lost replica
+
+pub(super) mod facts;
+mod losses;
+mod succession;
+
+use std::collections::BTreeMap;
+
+use postroad_api::status::workload::verdict::{Forecast, Outcome, Reason, Replacement, Verdict};
+use postroad_cluster::workload::view::Amount;
+
+use self::{
+    facts::{Fleet, Workload},
+    losses::{Loss, Losses},
+    succession::{Decider, Line},
+};
+
+/// What each node would have to take in after one loss. All lost replicas need that room at once.
+type Arrivals<'a> = BTreeMap<&'a str, Amount>;
+
+/// The verdict on each of these workloads, in their order.
+pub(super) fn judge(fleet: &Fleet, workloads: &[Workload]) -> Vec<Verdict> {
+    let losses = Losses::new(fleet);
+    let mut verdicts = Vec::new();
+    for (workload, control_nodes) in workloads.iter().zip(forecast_all(fleet, workloads, &losses.control_nodes)) {
+        let unserved = workload.urls.iter().filter(|(_, nodes)| nodes.is_empty());
+        verdicts.push(Verdict {
+            control_nodes,
+            during_outage: replacement_during_outage(fleet, workload, &losses),
+            unserved: unserved.map(|(url, _)| url.clone()).collect(),
+            awaits_start: workload.awaits_start,
+            ..Verdict::default()
+        });
+    }
+    for host in losses.hosts.values() {
+        for (verdict, forecast) in verdicts.iter_mut().zip(forecast_all(fleet, workloads, host)) {
+            if changes_anything(&forecast) {
+                verdict.hosts.push(forecast);
+            }
+        }
+    }
+    for site in &losses.sites {
+        for (verdict, forecast) in verdicts.iter_mut().zip(forecast_all(fleet, workloads, site)) {
+            if changes_anything(&forecast) {
+                verdict.sites.push(forecast);
+            }
+        }
+    }
+    verdicts
+}
+
+fn changes_anything(forecast: &Forecast) -> bool {
+    !forecast.replicas.is_empty() || forecast.outcome != Outcome::KeepsServing
+}
+
+/// What one loss does to each workload.
+fn forecast_all(fleet: &Fleet, workloads: &[Workload], loss: &Loss<'_>) -> Vec<Forecast> {
+    let mut arrivals = Arrivals::new();
+    let mut forecasts = Vec::new();
+    for workload in workloads {
+        forecasts.push(forecast_one(fleet, workload, loss, &mut arrivals));
+    }
+    forecasts
+}
+
+fn forecast_one<'a>(fleet: &Fleet, workload: &'a Workload, loss: &Loss<'_>, arrivals: &mut Arrivals<'a>) -> Forecast {
+    let mut forecast = Forecast {
+        name: loss.name.to_owned(),
+        replicas: workload.replicas.iter().filter(|node| loss.takes(node)).cloned().collect(),
+        outcome: Outcome::KeepsServing,
+        ..Forecast::default()
+    };
+    if !forecast.replicas.is_empty() {
+        let line = succession::line(fleet, workload, loss);
+        replace_replicas(workload, line, arrivals, &mut forecast);
+    } else if let Some(reason) = end_of_lease(workload, loss) {
+        forecast.outcome = Outcome::Stops;
+        forecast.reasons.push(reason);
+    }
+    if forecast.outcome != Outcome::Stops
+        && let Some(reason) = why_unreachable(fleet, workload, loss, &forecast.successors)
+    {
+        forecast.outcome = Outcome::Unreachable;
+        forecast.reasons.insert(0, reason);
+    }
+    forecast
+}
+
+/// A replica on a healthy host stops when too few relays renew its lease.
+fn end_of_lease(workload: &Workload, loss: &Loss<'_>) -> Option<Reason> {
+    let supporters = &workload.lease.as_ref()?.supporters;
+    if !supporters.working.iter().any(|relay| loss.takes(relay)) {
+        return None;
+    }
+    let left = loss.minority_left(supporters)?;
+    Some(Reason::TooFewVoters { left, all: supporters.all })
+}
+
+/// Completes a forecast in which replicas are lost.
+fn replace_replicas<'a>(workload: &'a Workload, line: Line<'a>, arrivals: &mut Arrivals<'a>, forecast: &mut Forecast) {
+    let Line { mut nodes, decider, reasons } = line;
+    let lost = forecast.replicas.len();
+    forecast.reasons = reasons;
+
+    let mut has_room = true;
+    while forecast.successors.len() < lost && !nodes.is_empty() {
+        let node = nodes.remove(place_of_next(workload, &nodes, decider, arrivals));
+        has_room &= has_room_on(workload, node, arrivals);
+        let arrived = arrivals.entry(node).or_default();
+        *arrived = arrived.plus(workload.need);
+        forecast.successors.push(node.to_owned());
+    }
+    let replaced = forecast.successors.len();
+    if replaced < lost && forecast.reasons.is_empty() {
+        forecast.reasons.push(if decider == Decider::SpareVoters { Reason::NoSpare } else { Reason::NoOtherNode });
+    }
+    if !has_room {
+        forecast.reasons.push(Reason::NoRoom);
+    }
+    if replaced > 0 {
+        forecast.after_seconds = decider.delay_seconds(workload);
+    }
+
+    let has_survivor = lost < workload.replicas.len();
+    forecast.outcome = match decider {
+        _ if has_survivor && replaced == lost => Outcome::KeepsServing,
+        _ if has_survivor => Outcome::FewerReplicas,
+        _ if replaced == 0 => Outcome::Stops,
+        Decider::Operator => Outcome::Stops,
+        Decider::Promotion => Outcome::Promoted,
+        Decider::LeaseVoters | Decider::Leader { .. } | Decider::SpareVoters => Outcome::TakenOver,
+    };
+}
+
+/// Where in the line the next successor stands. Only a leader can pass over a node that has filled up.
+fn place_of_next(workload: &Workload, nodes: &[&str], decider: Decider, arrivals: &Arrivals<'_>) -> usize {
+    if !matches!(decider, Decider::Leader { prefers_room: true }) {
+        return 0;
+    }
+    nodes.iter().position(|node| has_room_on(workload, node, arrivals)).unwrap_or(0)
+}
+
+/// A host that reports no figures is given the benefit of the doubt.
+fn has_room_on(workload: &Workload, node: &str, arrivals: &Arrivals<'_>) -> bool {
+    let Some(capacity) = workload.capacities.get(node) else { return true };
+    let arrived = arrivals.get(node).copied().unwrap_or_default();
+    capacity.after(arrived).holds(workload.need)
+}
+
+/// Why clients could not reach the replicas that run after a loss. The clients of a plain port are programs on its
+/// host, so they are lost with it.
+fn why_unreachable(fleet: &Fleet, workload: &Workload, loss: &Loss<'_>, successors: &[String]) -> Option<Reason> {
+    for (url, nodes) in &workload.urls {
+        if loss.takes_all(nodes) {
+            return Some(Reason::NoIngress { url: url.clone() });
+        }
+    }
+    if !loss.takes_all(&fleet.relays) {
+        return None;
+    }
+    for consumer in &workload.consumers {
+        let has_own_replica = workload.replicas.contains(consumer) || successors.contains(consumer);
+        if !loss.takes(consumer) && !has_own_replica {
+            return Some(Reason::NoRelay);
+        }
+    }
+    None
+}
+
+/// The nodes that could replace a replica while the control nodes are down, whichever replica is lost then.
+fn replacement_during_outage(fleet: &Fleet, workload: &Workload, losses: &Losses<'_>) -> Replacement {
+    let mut line = succession::line(fleet, workload, &losses.control_nodes);
+    for replica in losses.control_nodes.survivors(&workload.replicas) {
+        if line.nodes.is_empty() {
+            break;
+        }
+        let both = losses.control_nodes_and(fleet.host_name(replica));
+        let further = succession::line(fleet, workload, &both);
+        if further.nodes.is_empty() {
+            line = further;
+        }
+    }
+    Replacement { nodes: line.nodes.into_iter().map(str::to_owned).collect(), reasons: line.reasons }
+}
+
+#[cfg(test)]
+mod tests;

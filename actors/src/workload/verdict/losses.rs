@@ -1,0 +1,108 @@
+//! The losses that a verdict considers, each with the nodes that fail together.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use postroad_cluster::mutation::{self, VerdictFault};
+
+use super::facts::{Fleet, Voters};
+
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Loss<'a> {
+    pub(super) name: &'a str,
+    nodes: BTreeSet<&'a str>,
+}
+
+impl<'a> Loss<'a> {
+    const fn new(name: &'a str) -> Self {
+        Self { name, nodes: BTreeSet::new() }
+    }
+
+    fn add(&mut self, other: &Self) {
+        self.nodes.extend(other.nodes.iter().copied());
+    }
+
+    pub(super) fn takes(&self, node: &str) -> bool {
+        self.nodes.contains(node)
+    }
+
+    /// Whether there are any such nodes, and none would be left.
+    pub(super) fn takes_all(&self, nodes: &[String]) -> bool {
+        !nodes.is_empty() && nodes.iter().all(|node| self.takes(node))
+    }
+
+    pub(super) fn survivors<'n>(&self, nodes: &'n [String]) -> Vec<&'n str> {
+        nodes.iter().map(String::as_str).filter(|node| !self.takes(node)).collect()
+    }
+
+    /// How many of the voters would be left, if that is no majority.
+    pub(super) fn minority_left(&self, voters: &Voters) -> Option<usize> {
+        let mut left = voters.working.iter().filter(|voter| !self.takes(voter)).count();
+        let mut needed = voters.all / 2 + 1;
+        match mutation::verdict_fault() {
+            Some(VerdictFault::LostVotersCounted) => left = voters.working.len(),
+            Some(VerdictFault::EveryVoterNeeded) => needed = voters.all,
+            None => {}
+        }
+        (left < needed).then_some(left)
+    }
+}
+
+pub(super) struct Losses<'a> {
+    pub(super) hosts: BTreeMap<&'a str, Loss<'a>>,
+    /// A site of one host is left out, since its loss is that of the host.
+    pub(super) sites: Vec<Loss<'a>>,
+    pub(super) control_nodes: Loss<'a>,
+}
+
+impl<'a> Losses<'a> {
+    pub(super) fn new(fleet: &'a Fleet) -> Self {
+        let mut hosts = BTreeMap::new();
+        for node in fleet.nodes.keys() {
+            let name = fleet.host_name(node);
+            let host = hosts.entry(name).or_insert_with(|| Loss::new(name));
+            host.nodes.insert(node.as_str());
+        }
+        let mut control_nodes = Loss::new("control nodes");
+        for node in &fleet.control_nodes {
+            if let Some(host) = hosts.get(fleet.host_name(node)) {
+                control_nodes.add(host);
+            }
+        }
+        Self { sites: sites(fleet, &hosts), hosts, control_nodes }
+    }
+
+    /// The loss of the control nodes together with one more host.
+    pub(super) fn control_nodes_and(&self, host: &str) -> Loss<'a> {
+        let mut both = self.control_nodes.clone();
+        if let Some(host) = self.hosts.get(host) {
+            both.add(host);
+        }
+        both
+    }
+}
+
+/// The hosts that share a power supply, and those that share a network. `setup` gives both the name of the site.
+fn sites<'a>(fleet: &'a Fleet, hosts: &BTreeMap<&'a str, Loss<'a>>) -> Vec<Loss<'a>> {
+    let mut by_power = BTreeMap::<&str, BTreeSet<&str>>::new();
+    let mut by_network = BTreeMap::<&str, BTreeSet<&str>>::new();
+    for (node, domain) in &fleet.nodes {
+        let host = fleet.host_name(node);
+        if let Some(power) = &domain.power {
+            by_power.entry(power.as_str()).or_default().insert(host);
+        }
+        if let Some(network) = &domain.network {
+            by_network.entry(network.as_str()).or_default().insert(host);
+        }
+    }
+    let mut sites = Vec::new();
+    for (name, members) in by_power.into_iter().chain(by_network) {
+        let mut site = Loss::new(name);
+        for host in members.iter().filter_map(|member| hosts.get(member)) {
+            site.add(host);
+        }
+        if members.len() > 1 && !sites.contains(&site) {
+            sites.push(site);
+        }
+    }
+    sites
+}

@@ -1,0 +1,159 @@
+//! Which nodes could replace a lost replica after a loss, and who would decide that. Each function here mirrors one
+//! mechanism: the lease, the leader's placements, spares, and promotions.
+
+use postroad_api::status::workload::verdict::Reason;
+
+use super::{
+    facts::{Fleet, FreeNodes, Spares, Standby, Succession, Workload},
+    losses::Loss,
+};
+
+/// How much later than a leader a spare starts a replica. Relays must first miss the lost node, and then vote.
+const SPARE_LATER_SECONDS: u64 = 5;
+
+/// The line of succession.
+pub(super) struct Line<'a> {
+    /// The first one gets the first replica.
+    pub(super) nodes: Vec<&'a str>,
+    pub(super) decider: Decider,
+    /// Why there are no nodes, or why an operator has to decide.
+    pub(super) reasons: Vec<Reason>,
+}
+
+/// Who lets a successor start.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Decider {
+    LeaseVoters,
+    Leader { prefers_room: bool },
+    SpareVoters,
+    Promotion,
+    Operator,
+}
+
+impl Decider {
+    /// About how long that takes.
+    pub(super) const fn delay_seconds(self, workload: &Workload) -> Option<u64> {
+        match self {
+            Self::LeaseVoters | Self::Leader { .. } | Self::Promotion => Some(workload.waits_seconds),
+            Self::SpareVoters => Some(workload.waits_seconds + SPARE_LATER_SECONDS),
+            Self::Operator => None,
+        }
+    }
+}
+
+impl Line<'_> {
+    const fn blocked(reasons: Vec<Reason>) -> Self {
+        Self { nodes: Vec::new(), decider: Decider::Operator, reasons }
+    }
+}
+
+pub(super) fn line<'a>(fleet: &Fleet, workload: &'a Workload, loss: &Loss<'_>) -> Line<'a> {
+    match &workload.succession {
+        Succession::Never(reason) => Line::blocked(vec![reason.clone()]),
+        Succession::ByLease(free) => by_lease(workload, free, loss),
+        Succession::ByPlacement { free, prefers_room, spares } => match lack_of_leader(fleet, loss) {
+            None => by_leader(free, *prefers_room, loss),
+            Some(no_leader) => without_leader(free, spares.as_ref(), no_leader, loss),
+        },
+        Succession::ByPromotion(standby) => by_promotion(fleet, workload, standby, loss),
+    }
+}
+
+/// A lease moves without the control nodes.
+fn by_lease<'a>(workload: &Workload, free: &'a FreeNodes, loss: &Loss<'_>) -> Line<'a> {
+    let mut reasons = Vec::new();
+    reasons.extend(lack_of_nodes(free, loss));
+    reasons.extend(lack_of_voters(workload, loss));
+    if !reasons.is_empty() {
+        return Line::blocked(reasons);
+    }
+    Line { nodes: loss.survivors(&free.ready), decider: Decider::LeaseVoters, reasons }
+}
+
+fn by_leader<'a>(free: &'a FreeNodes, prefers_room: bool, loss: &Loss<'_>) -> Line<'a> {
+    if let Some(reason) = lack_of_nodes(free, loss) {
+        return Line::blocked(vec![reason]);
+    }
+    Line { nodes: loss.survivors(&free.ready), decider: Decider::Leader { prefers_room }, reasons: Vec::new() }
+}
+
+/// The last reason says why no spare steps in.
+fn without_leader<'a>(
+    free: &FreeNodes,
+    spares: Result<&'a Spares, &Reason>,
+    no_leader: Reason,
+    loss: &Loss<'_>,
+) -> Line<'a> {
+    let stand_ins = match spares {
+        Ok(spares) => stand_ins(spares, loss),
+        Err(reason) => Err(reason.clone()),
+    };
+    match stand_ins {
+        Ok(nodes) => Line { nodes, decider: Decider::SpareVoters, reasons: Vec::new() },
+        Err(no_spare) => {
+            let mut reasons = Vec::new();
+            reasons.extend(lack_of_nodes(free, loss));
+            reasons.push(no_leader);
+            reasons.push(no_spare);
+            Line::blocked(reasons)
+        }
+    }
+}
+
+/// The spares that could step in.
+fn stand_ins<'a>(spares: &'a Spares, loss: &Loss<'_>) -> Result<Vec<&'a str>, Reason> {
+    let nodes = loss.survivors(&spares.nodes);
+    if nodes.is_empty() {
+        return Err(Reason::NoSpare);
+    }
+    if let Some(left) = loss.minority_left(&spares.voters) {
+        return Err(Reason::TooFewSpareVoters { left, all: spares.voters.all });
+    }
+    Ok(nodes)
+}
+
+/// A promotion needs both majorities: the voters prove the end of the old lease, and the leader names the new owner.
+fn by_promotion<'a>(fleet: &Fleet, workload: &Workload, standby: &'a Standby, loss: &Loss<'_>) -> Line<'a> {
+    let mut reasons = Vec::new();
+    match &standby.node {
+        None => reasons.push(Reason::NoCopy),
+        Some(node) if loss.takes(node) => reasons.push(Reason::StandbyLost),
+        Some(_) if !standby.can_start => reasons.push(Reason::StandbyUnfit),
+        Some(_) if !standby.is_lease_confirmed => reasons.push(Reason::NotReadyYet),
+        Some(_) => {}
+    }
+    reasons.extend(lack_of_voters(workload, loss));
+    reasons.extend(lack_of_leader(fleet, loss));
+    if !reasons.is_empty() {
+        return Line::blocked(reasons);
+    }
+
+    match standby.max_loss_seconds {
+        None => reasons.push(Reason::NeedsPromotion),
+        Some(limit) if standby.loss_seconds > limit => reasons.push(Reason::CopyTooOld),
+        Some(_) => {}
+    }
+    let decider = if reasons.is_empty() { Decider::Promotion } else { Decider::Operator };
+    Line { nodes: standby.node.iter().map(String::as_str).collect(), decider, reasons }
+}
+
+fn lack_of_nodes(free: &FreeNodes, loss: &Loss<'_>) -> Option<Reason> {
+    if free.ready.iter().any(|node| !loss.takes(node)) {
+        None
+    } else if free.pending.iter().any(|node| !loss.takes(node)) {
+        Some(Reason::NotReadyYet)
+    } else {
+        Some(Reason::NoOtherNode)
+    }
+}
+
+fn lack_of_voters(workload: &Workload, loss: &Loss<'_>) -> Option<Reason> {
+    let voters = &workload.lease.as_ref()?.voters;
+    let left = loss.minority_left(voters)?;
+    Some(Reason::TooFewVoters { left, all: voters.all })
+}
+
+fn lack_of_leader(fleet: &Fleet, loss: &Loss<'_>) -> Option<Reason> {
+    let left = loss.minority_left(&fleet.control_voters)?;
+    Some(Reason::TooFewControlNodes { left, all: fleet.control_voters.all })
+}

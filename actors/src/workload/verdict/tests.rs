@@ -1,0 +1,254 @@
+//! Tables of fleets, workloads and losses. Each letter is a node.
+
+use postroad_cluster::{failure_domain::FailureDomain, workload::view::Capacity};
+
+use super::{
+    facts::{FreeNodes, Lease, Spares, Standby, Succession, Voters},
+    *,
+};
+
+fn nodes(letters: &str) -> Vec<String> {
+    letters.chars().map(String::from).collect()
+}
+
+/// A dash stands for a voter that does not work.
+fn voters(letters: &str) -> Voters {
+    Voters { all: letters.len(), working: nodes(&letters.replace('-', "")) }
+}
+
+/// The nodes a to g, each on its own host.
+fn fleet(controls: &str, relays: &str) -> Fleet {
+    Fleet {
+        nodes: nodes("abcdefg").into_iter().map(|node| (node, FailureDomain::default())).collect(),
+        control_nodes: nodes(controls),
+        control_voters: voters(controls),
+        relays: nodes(relays),
+    }
+}
+
+fn with_domain(mut fleet: Fleet, members: &str, edit: impl Fn(&mut FailureDomain)) -> Fleet {
+    for member in nodes(members) {
+        edit(fleet.nodes.get_mut(&member).unwrap());
+    }
+    fleet
+}
+
+/// The host is named like its first node.
+fn with_shared_host(fleet: Fleet, members: &str) -> Fleet {
+    with_domain(fleet, members, |domain| domain.host = members[..1].parse().ok())
+}
+
+fn free(letters: &str) -> FreeNodes {
+    FreeNodes { ready: nodes(letters), pending: Vec::new() }
+}
+
+fn workload(replicas: &str, succession: Succession) -> Workload {
+    Workload {
+        replicas: nodes(replicas),
+        awaits_start: false,
+        lease: None,
+        succession,
+        waits_seconds: 15,
+        need: Amount::default(),
+        capacities: BTreeMap::new(),
+        consumers: Vec::new(),
+        urls: Vec::new(),
+    }
+}
+
+fn with_lease(workload: Workload, relays: &str) -> Workload {
+    Workload { lease: Some(Lease { voters: voters(relays), supporters: voters(relays) }), ..workload }
+}
+
+fn strict(holder: &str, others: &str, relays: &str) -> Workload {
+    with_lease(workload(holder, Succession::ByLease(free(others))), relays)
+}
+
+/// The first two free nodes are its spares.
+fn placed(replicas: &str, others: &str, relays: &str) -> Workload {
+    let spares = Spares { nodes: nodes(others).into_iter().take(2).collect(), voters: voters(relays) };
+    workload(replicas, Succession::ByPlacement { free: free(others), prefers_room: true, spares: Ok(spares) })
+}
+
+/// The owner is d, and the standby e has a copy that may be promoted by itself.
+fn with_data(edit: impl FnOnce(&mut Standby)) -> Workload {
+    let mut standby = Standby {
+        node: Some("e".to_owned()),
+        can_start: true,
+        is_lease_confirmed: true,
+        loss_seconds: 60,
+        max_loss_seconds: Some(60),
+    };
+    edit(&mut standby);
+    with_lease(workload("d", Succession::ByPromotion(standby)), "abc")
+}
+
+fn verdict_on(fleet: &Fleet, workload: Workload) -> Verdict {
+    judge(fleet, &[workload]).remove(0)
+}
+
+fn line(forecast: &Forecast) -> String {
+    let reasons: Vec<String> = forecast.reasons.iter().map(|reason| format!("{reason:?}")).collect();
+    let text = format!("{:?} {} {}", forecast.outcome, forecast.successors.concat(), reasons.join(" "));
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+fn lines(forecasts: &[Forecast]) -> Vec<String> {
+    forecasts.iter().map(|forecast| format!("{}: {}", forecast.name, line(forecast))).collect()
+}
+
+#[track_caller]
+fn assert_hosts(fleet: &Fleet, workload: Workload, expected: &[&str]) {
+    assert_eq!(lines(&verdict_on(fleet, workload).hosts), expected);
+}
+
+#[test]
+fn a_lease_needs_another_candidate_and_most_of_its_voters() {
+    let apart = fleet("abc", "abc");
+    assert_hosts(&apart, strict("a", "bc", "abc"), &["a: TakenOver b"]);
+    assert_hosts(&apart, strict("d", "", "abc"), &["d: Stops NoOtherNode"]);
+    assert_hosts(
+        &apart,
+        strict("a", "d", "ab-"),
+        &["a: Stops TooFewVoters { left: 1, all: 3 }", "b: Stops TooFewVoters { left: 1, all: 3 }"],
+    );
+    assert_hosts(&fleet("a", "abc"), strict("a", "b", "abc"), &["a: TakenOver b"]);
+
+    let waiting = Succession::ByLease(FreeNodes { ready: Vec::new(), pending: nodes("e") });
+    assert_hosts(&apart, with_lease(workload("d", waiting), "abc"), &["d: Stops NotReadyYet"]);
+}
+
+#[test]
+fn a_voter_that_does_not_support_the_holder_keeps_no_replica_alive() {
+    let lease = Lease { voters: voters("abc"), supporters: voters("ab-") };
+    let cut_off = Workload { lease: Some(lease), ..strict("a", "d", "abc") };
+    assert_hosts(&fleet("abc", "abc"), cut_off, &["a: TakenOver d", "b: Stops TooFewVoters { left: 1, all: 3 }"]);
+}
+
+#[test]
+fn nodes_on_one_host_fail_together() {
+    for (members, workload, expected) in [
+        ("de", strict("d", "ef", "abc"), vec!["d: TakenOver f"]),
+        ("de", strict("d", "e", "abc"), vec!["d: Stops NoOtherNode"]),
+        ("de", placed("de", "", "abc"), vec!["d: Stops NoOtherNode"]),
+        ("de", with_data(|_| {}), vec!["d: Stops StandbyLost"]),
+        ("ab", strict("d", "e", "abc"), vec!["a: Stops TooFewVoters { left: 1, all: 3 }", "d: TakenOver e"]),
+    ] {
+        assert_hosts(&with_shared_host(fleet("abc", "abc"), members), workload, &expected);
+    }
+}
+
+#[test]
+fn the_leader_replaces_a_replica_and_spares_do_without_one() {
+    let three = fleet("abc", "abc");
+    assert_hosts(&three, placed("a", "bc", "abc"), &["a: TakenOver b"]);
+    assert_hosts(&three, placed("ab", "c", "abc"), &["a: KeepsServing c", "b: KeepsServing c"]);
+    assert_hosts(&three, placed("ab", "", "abc"), &["a: FewerReplicas NoOtherNode", "b: FewerReplicas NoOtherNode"]);
+
+    let single = fleet("a", "abc");
+    let stepped_in = verdict_on(&single, placed("a", "b", "abc"));
+    assert_eq!(lines(&stepped_in.hosts), ["a: TakenOver b"]);
+    assert_eq!(stepped_in.hosts[0].after_seconds, Some(20));
+    assert_hosts(
+        &single,
+        placed("a", "b", "ab-"),
+        &["a: Stops TooFewControlNodes { left: 0, all: 1 } TooFewSpareVoters { left: 1, all: 3 }"],
+    );
+
+    let without_spares =
+        || Succession::ByPlacement { free: free("c"), prefers_room: true, spares: Err(Reason::TooFewRelays) };
+    let stops = "a: Stops TooFewControlNodes { left: 0, all: 1 } TooFewRelays";
+    assert_hosts(&single, workload("a", without_spares()), &[stops]);
+    assert_hosts(&single, workload("b", without_spares()), &["b: TakenOver c"]);
+}
+
+#[test]
+fn a_promotion_needs_a_fit_standby_both_majorities_and_its_limits() {
+    let three = fleet("abc", "abc");
+    for (workload, expected) in [
+        (with_data(|_| {}), "d: Promoted e"),
+        (with_data(|standby| standby.loss_seconds = 61), "d: Stops e CopyTooOld"),
+        (with_data(|standby| standby.max_loss_seconds = None), "d: Stops e NeedsPromotion"),
+        (with_data(|standby| standby.node = None), "d: Stops NoCopy"),
+        (with_data(|standby| standby.can_start = false), "d: Stops StandbyUnfit"),
+        (with_data(|standby| standby.is_lease_confirmed = false), "d: Stops NotReadyYet"),
+    ] {
+        assert_hosts(&three, workload, &[expected]);
+    }
+    assert_hosts(&fleet("d", "abc"), with_data(|_| {}), &["d: Stops TooFewControlNodes { left: 0, all: 1 }"]);
+}
+
+#[test]
+fn a_site_is_several_hosts_with_one_power_supply_or_one_network() {
+    let east = with_domain(fleet("abc", "abc"), "abd", |domain| {
+        domain.power = "east".parse().ok();
+        domain.network = "east".parse().ok();
+    });
+    let uplink = with_domain(east, "ef", |domain| domain.network = "uplink".parse().ok());
+    let sites = with_domain(uplink, "g", |domain| domain.power = "alone".parse().ok());
+    for (workload, expected) in [
+        (strict("g", "c", "abc"), vec!["east: Stops TooFewVoters { left: 1, all: 3 }"]),
+        (strict("e", "fg", "ceg"), vec!["uplink: TakenOver g"]),
+        (placed("efg", "c", "abc"), vec!["uplink: FewerReplicas c NoOtherNode"]),
+        (placed("d", "ag", "cef"), vec!["east: TakenOver g"]),
+    ] {
+        assert_eq!(lines(&verdict_on(&sites, workload).sites), expected);
+    }
+}
+
+// AV-50
+#[test]
+fn without_control_nodes_only_relays_elsewhere_keep_or_replace_a_replica() {
+    let few_voters = Reason::TooFewVoters { left: 1, all: 3 };
+    let no_leader = Reason::TooFewControlNodes { left: 0, all: 3 };
+    for (workload, outcome, successors, reason) in [
+        (strict("f", "g", "abd"), "Stops TooFewVoters { left: 1, all: 3 }", "", Some(few_voters.clone())),
+        (strict("f", "ag", "ade"), "KeepsServing", "g", None),
+        (strict("a", "bg", "ade"), "TakenOver g", "g", None),
+        (strict("d", "g", "ade"), "KeepsServing", "", Some(few_voters)),
+        (placed("af", "ge", "ade"), "KeepsServing g", "ge", None),
+        (placed("f", "ab", "ade"), "KeepsServing", "", Some(Reason::NoSpare)),
+        (placed("d", "g", "ade"), "KeepsServing", "", Some(Reason::TooFewSpareVoters { left: 1, all: 3 })),
+        (with_lease(with_data(|_| {}), "efg"), "KeepsServing", "", Some(no_leader)),
+        (workload("f", Succession::Never(Reason::OnlyNode)), "KeepsServing", "", Some(Reason::OnlyNode)),
+    ] {
+        let verdict = verdict_on(&fleet("abc", "abcde"), workload);
+        assert_eq!(line(&verdict.control_nodes), outcome);
+        assert_eq!(verdict.during_outage.nodes, nodes(successors), "{outcome}");
+        assert_eq!(verdict.during_outage.reasons.last(), reason.as_ref(), "{outcome}");
+    }
+}
+
+#[test]
+fn clients_need_a_node_that_serves_the_url_and_a_relay() {
+    let served_by = |consumers: &str| Workload {
+        consumers: nodes(consumers),
+        urls: vec![("http://*".to_owned(), nodes(consumers))],
+        ..placed("de", "f", "abc")
+    };
+    let with_replicas = |first: &'static str| [first, "d: KeepsServing f", "e: KeepsServing f"];
+    let one_relay = fleet("a", "a");
+    assert_hosts(&one_relay, served_by("de"), &["d: KeepsServing f", "e: KeepsServing f"]);
+    assert_hosts(&one_relay, served_by("bc"), &with_replicas("a: Unreachable NoRelay"));
+    assert_hosts(
+        &fleet("abc", "abc"),
+        served_by("b"),
+        &with_replicas("b: Unreachable NoIngress { url: \"http://*\" }"),
+    );
+    assert_eq!(verdict_on(&one_relay, served_by("")).unserved, ["http://*"]);
+}
+
+#[test]
+fn the_replicas_of_one_host_need_room_together_and_only_a_leader_looks_further() {
+    let need = Amount { memory_bytes: 6, cpu_percent: 0 };
+    let room = Capacity { total: Amount { memory_bytes: 11, cpu_percent: 100 }, ..Capacity::default() };
+    let sized = |workload: Workload| Workload {
+        need,
+        capacities: nodes("ef").into_iter().map(|node| (node, room)).collect(),
+        ..workload
+    };
+    let workloads = [strict("d", "ef", "abc"), placed("d", "ef", "abc"), strict("d", "ef", "abc")].map(sized);
+    let verdicts = judge(&fleet("abc", "abc"), &workloads);
+    let found: Vec<String> = verdicts.iter().map(|verdict| line(&verdict.hosts[0])).collect();
+    assert_eq!(found, ["TakenOver e", "TakenOver f", "TakenOver e NoRoom"]);
+}

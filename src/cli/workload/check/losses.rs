@@ -1,0 +1,66 @@
+//! What `workload check` says of losses. It prints the verdict that the node has sent, and adds nothing to it.
+
+use postroad_api::{
+    status::workload::{
+        WorkloadStatus,
+        verdict::{Reason, Verdict},
+    },
+    types::Workload,
+};
+use postroad_cluster::printable::some;
+
+/// One line for each loss that would change anything.
+pub(super) fn lines(status: &WorkloadStatus) -> Vec<String> {
+    let Some(verdict) = &status.verdict else {
+        if !status.is_of_earlier_release() {
+            return Vec::new();
+        }
+        return vec!["what each loss would do is unknown, since a node of an earlier release has answered".to_owned()];
+    };
+    let mut lines = Vec::new();
+    if verdict.awaits_start {
+        lines.push("it has no healthy replica, so the following holds only once it has one".to_owned());
+    }
+    for url in &verdict.unserved {
+        lines.push(format!("no node is known to serve {url}"));
+    }
+    lines.extend(host_lines(status, verdict));
+    for site in &verdict.sites {
+        lines.push(format!("without the site {} {}", site.name, status.describe(site)));
+    }
+    lines.push(format!("without control nodes {}", status.describe_outage(verdict)));
+    lines
+}
+
+/// Hosts with the same forecast share a line, since a workload may have hundreds of replicas.
+fn host_lines(status: &WorkloadStatus, verdict: &Verdict) -> Vec<String> {
+    let mut groups: Vec<(String, Vec<&str>)> = Vec::new();
+    for forecast in &verdict.hosts {
+        let sentence = status.describe(forecast);
+        match groups.iter_mut().find(|(known, _)| *known == sentence) {
+            Some((_, places)) => places.push(forecast.place()),
+            None => groups.push((sentence, vec![forecast.place()])),
+        }
+    }
+    let mut lines = Vec::new();
+    for (sentence, places) in groups {
+        let which = if places.len() > 1 { "one of " } else { "" };
+        lines.push(format!("without {which}{} {sentence}", some(places)));
+    }
+    lines.push("it keeps running without any other single host".to_owned());
+    lines
+}
+
+/// Whether a replica could be lost with no node left to run it.
+pub(super) fn lacks_spare(workload: &Workload, status: &WorkloadStatus) -> bool {
+    match &status.verdict {
+        Some(verdict) => {
+            verdict.applies_to_a_host(&Reason::NoOtherNode) || verdict.applies_to_a_host(&Reason::StandbyLost)
+        }
+        // Without a verdict, the node still says whether any node is next.
+        None => {
+            let may_move = status.data.is_none() && !workload.has_no_failover();
+            may_move && status.is_wanted() && status.next.is_none() && !status.awaits_spare()
+        }
+    }
+}
