@@ -8,6 +8,7 @@ use postroad_actors::{
     ports::NodeSettings,
     problem::ProblemAges,
     status::status,
+    workload::status::Outcome,
 };
 use postroad_cluster::{
     command::Action,
@@ -29,7 +30,7 @@ use crate::{
     world::{CONTROLS, HostPlan, PORT, World, host, is_control},
 };
 
-const NAMES: [&str; 8] = ["ams", "fra", "par", "nyc", "lon", "ber", "osl", "mad"];
+pub(crate) const NAMES: [&str; 8] = ["ams", "fra", "par", "nyc", "lon", "ber", "osl", "mad"];
 
 /// Every so many seeds have a growing fleet too.
 const GROWTH_EVERY: u64 = 10;
@@ -121,19 +122,7 @@ impl Growth {
             world.install(1, Level(3));
         }
         for index in 0..self.hosts {
-            if index == 0 {
-                world.init_cluster(index).await?;
-            } else {
-                world.join(index).await?;
-            }
-            // The second control node gets its vote only together with the third.
-            if index + 1 == CONTROLS {
-                world.promote(1).await?;
-                world.promote(2).await?;
-            }
-            if (CONTROLS..CONTROLS + self.relays).contains(&index) {
-                make_relay(world, index).await?;
-            }
+            enrol(world, index, (CONTROLS..CONTROLS + self.relays).contains(&index)).await?;
             if index + 1 == self.workload_at {
                 add_workload(world).await?;
             }
@@ -176,7 +165,7 @@ impl Growth {
 }
 
 /// Adds a host without the short timeouts that other worlds have.
-fn add_default_host(world: &mut World, index: usize) {
+pub(crate) fn add_default_host(world: &mut World, index: usize) {
     let role = if is_control(index) { Role::Control } else { Role::Node };
     world.add(HostPlan { name: NAMES[index], role });
     world.run_workloads(index);
@@ -184,6 +173,24 @@ fn add_default_host(world: &mut World, index: usize) {
     let defaults = NodeSettings::new((address, PORT).into(), (address, 0).into());
     let settings = &mut world.hosts[index].settings;
     *settings = NodeSettings { domain: settings.domain.clone(), advertised: settings.advertised.clone(), ..defaults };
+}
+
+/// Makes the next host a member, as `setup` and `node add` do.
+pub(crate) async fn enrol(world: &mut World, index: usize, becomes_relay: bool) -> Result<(), String> {
+    if index == 0 {
+        world.init_cluster(index).await?;
+    } else {
+        world.join(index).await?;
+    }
+    // The second control node gets its vote only together with the third.
+    if index + 1 == CONTROLS {
+        world.promote(1).await?;
+        world.promote(2).await?;
+    }
+    if becomes_relay {
+        make_relay(world, index).await?;
+    }
+    Ok(())
 }
 
 async fn make_relay(world: &mut World, index: usize) -> Result<(), String> {
@@ -211,8 +218,8 @@ fn is_said_to_outlive(world: &World) -> Result<bool, String> {
     let seen = ProblemAges::default();
     let shown = status(leader.components(), leader_facts(leader.control(), &seen), &[], &seen);
     let workload = shown.workloads.first().ok_or("no workload is shown")?;
-    let keeps_running = workload.needs_control.as_ref().is_some_and(|fate| fate.starts_with("it keeps running"));
-    Ok(keeps_running || !workload.would_step_in.is_empty())
+    let verdict = workload.verdict.as_ref().ok_or("the workload has no verdict")?;
+    Ok(verdict.control_nodes.outcome != Outcome::Stops)
 }
 
 fn set_cut(world: &World, index: usize, cut: bool) {
@@ -222,7 +229,7 @@ fn set_cut(world: &World, index: usize, cut: bool) {
     }
 }
 
-async fn propose(world: &World, action: Action) -> Result<(), String> {
+pub(crate) async fn propose(world: &World, action: Action) -> Result<(), String> {
     world.propose(action).await.map(drop).map_err(|refusal| refusal.to_string())
 }
 

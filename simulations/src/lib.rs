@@ -26,6 +26,7 @@
 //! | `run.rs`          | runs one world from its scenario to its report, in a thread of its own    |
 //! | `balancer.rs`     | a world of its own: database balancers over nodes that fail over          |
 //! | `growth.rs`       | a world of its own: a fleet that grows, and loses its control nodes       |
+//! | `survival.rs`     | a world of its own: one loss, compared with the verdict on each workload  |
 //! | `mesh.rs`         | a mesh of many servers that probe each other, without the rest of a node  |
 //! | `lease.rs`        | the lease of one workload among voters, nodes and keepers                 |
 //! | `scale.rs`        | a fleet of any size, and what its traffic, changes and failures cost      |
@@ -64,6 +65,8 @@ pub mod run;
 pub mod scale;
 pub mod scenario;
 pub mod shrink;
+#[doc(hidden)]
+pub mod survival;
 pub mod sweep;
 pub mod traffic;
 pub mod update;

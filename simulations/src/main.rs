@@ -21,6 +21,7 @@ use postroad_simulations::{
     scale,
     scenario::Scenario,
     shrink::shrink,
+    survival,
     sweep::sweep,
 };
 use tracing_subscriber::fmt::{format::Writer, time::FormatTime};
@@ -91,6 +92,17 @@ enum Verb {
         #[arg(long, conflicts_with = "defect")]
         defects: bool,
     },
+    /// Compares the verdict on what workloads survive with what a loss does to them. Example: `simulations survival 50`
+    Survival {
+        /// How many fleets.
+        count: u64,
+        /// The seed of the first.
+        #[arg(long, default_value_t = 1)]
+        first: u64,
+        /// Turns on a defect in the code, which the comparison must find. A release build has none.
+        #[arg(long, value_enum)]
+        mutation: Option<Mutation>,
+    },
 }
 
 #[derive(clap::Args)]
@@ -146,6 +158,7 @@ fn main() -> ExitCode {
         Verb::Scale { nodes, relays } => compare_sizes(usize::from(nodes), relays.map(usize::from)),
         Verb::Lease { count, first, defects: true, .. } => Ok(find_defects(first, count)),
         Verb::Lease { count, first, defect, .. } => Ok(search_leases(first, count, defect)),
+        Verb::Survival { count, first, mutation } => compare_verdicts(first, count, mutation),
     };
     match done {
         Ok(true) => ExitCode::SUCCESS,
@@ -157,10 +170,15 @@ fn main() -> ExitCode {
     }
 }
 
-fn scenario(seed: u64, options: Options) -> Result<Scenario, String> {
-    if options.mutation.is_some() && !Mutation::POSSIBLE {
+fn check_mutation(mutation: Option<Mutation>) -> Result<(), String> {
+    if mutation.is_some() && !Mutation::POSSIBLE {
         return Err("this build has no mutations; build it without --release, or with --features mutations".to_owned());
     }
+    Ok(())
+}
+
+fn scenario(seed: u64, options: Options) -> Result<Scenario, String> {
+    check_mutation(options.mutation)?;
     let mut scenario = Scenario::draw(seed, options.mutation);
     if options.no_faults {
         scenario.faults.clear();
@@ -304,6 +322,16 @@ fn search_leases(first: u64, count: u64, defect: Option<lease::Defect>) -> bool 
         None => println!("never two replicas, and no other promise was broken"),
     }
     broken.is_none()
+}
+
+fn compare_verdicts(first: u64, count: u64, mutation: Option<Mutation>) -> Result<bool, String> {
+    check_mutation(mutation)?;
+    let failed = survival::first_failure(first, count, mutation);
+    match &failed {
+        Some(report) => println!("{report}"),
+        None => println!("in {count} fleets, the loss did to each workload what its verdict had said"),
+    }
+    Ok(failed.is_none())
 }
 
 /// Whether the checks find every mistake.

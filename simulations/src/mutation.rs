@@ -66,6 +66,10 @@ pub enum Mutation {
     LostDataForgotten,
     /// A node that runs late gives its peers no longer than usual.
     LatenessIgnored,
+    /// The verdict on a workload counts voters that would be lost, and so promises too much.
+    LostVotersCounted,
+    /// The verdict takes a majority for too few, and so warns of losses that do no harm.
+    EveryVoterNeeded,
 }
 
 impl Mutation {
@@ -75,7 +79,7 @@ impl Mutation {
 
 /// Turns a mutation on for this thread, which is one world, and all others off.
 pub fn apply(mutation: Option<Mutation>) {
-    use postroad_cluster::mutation::{OrderFault, RolloutFault};
+    use postroad_cluster::mutation::{OrderFault, RolloutFault, VerdictFault};
     use postroad_copier::mutation::CopyFault;
 
     postroad_copier::mutation::plant(match mutation {
@@ -100,6 +104,11 @@ pub fn apply(mutation: Option<Mutation>) {
     postroad_cluster::mutation::break_orders(match mutation {
         Some(Mutation::EndlessOrder) => Some(OrderFault::Endless),
         Some(Mutation::HastyOrder) => Some(OrderFault::Hasty),
+        _ => None,
+    });
+    postroad_cluster::mutation::break_verdicts(match mutation {
+        Some(Mutation::LostVotersCounted) => Some(VerdictFault::LostVotersCounted),
+        Some(Mutation::EveryVoterNeeded) => Some(VerdictFault::EveryVoterNeeded),
         _ => None,
     });
     postroad_cluster::mutation::ignore_lateness(mutation == Some(Mutation::LatenessIgnored));

@@ -5,7 +5,7 @@ mod commands;
 mod data;
 mod growth;
 mod orders;
-mod panics;
+pub(crate) mod panics;
 mod reloads;
 mod updates;
 
@@ -61,7 +61,7 @@ const COMMAND_EVERY: Duration = Duration::from_secs(3);
 const STOP_WITHIN: Duration = Duration::from_secs(30);
 
 /// The stack of a world's thread: debug builds of the handshakes' libraries need more than the usual one.
-const STACK_BYTES: usize = 16 << 20;
+pub(crate) const STACK_BYTES: usize = 16 << 20;
 
 /// Runs a scenario; with `keeps` the report has the event log's text.
 #[must_use]

@@ -2,7 +2,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, PoisonError, mpsc},
+    sync::{
+        atomic::{AtomicU64, Ordering},
+        mpsc,
+    },
 };
 
 use crate::{mutation::Mutation, report::Report, run::run, scenario::Scenario};
@@ -15,21 +18,28 @@ fn threads() -> usize {
 /// Runs the scenarios of `count` seeds from `first` on, and shows each report in the order of seeds as soon as it is
 /// there. `show` returns whether to go on.
 pub fn sweep(first: u64, count: u64, mutation: Option<Mutation>, mut show: impl FnMut(&Report) -> bool) {
-    let next = Mutex::new(first);
-    let (send, receive) = mpsc::channel::<Report>();
+    sweep_with(first, count, |seed| run(&Scenario::draw(seed, mutation), false), |report| show(&report));
+}
+
+/// The same for any kind of world.
+pub(crate) fn sweep_with<R: Send>(
+    first: u64,
+    count: u64,
+    run_seed: impl Fn(u64) -> R + Sync,
+    mut show: impl FnMut(R) -> bool,
+) {
+    let next = AtomicU64::new(first);
+    let (send, receive) = mpsc::channel::<(u64, R)>();
     std::thread::scope(|scope| {
         for _ in 0..threads() {
-            let (next, send) = (&next, send.clone());
+            let next = &next;
+            let run_seed = &run_seed;
+            let send = send.clone();
             scope.spawn(move || {
                 loop {
-                    let seed = {
-                        let mut next = next.lock().unwrap_or_else(PoisonError::into_inner);
-                        let seed = *next;
-                        *next += 1;
-                        seed
-                    };
+                    let seed = next.fetch_add(1, Ordering::Relaxed);
                     // The receiver is gone once `show` has returned false.
-                    if seed >= first + count || send.send(run(&Scenario::draw(seed, mutation), false)).is_err() {
+                    if seed >= first + count || send.send((seed, run_seed(seed))).is_err() {
                         return;
                     }
                 }
@@ -38,11 +48,11 @@ pub fn sweep(first: u64, count: u64, mutation: Option<Mutation>, mut show: impl 
         drop(send);
         let mut waiting = BTreeMap::new();
         let mut due = first;
-        for report in receive {
-            waiting.insert(report.scenario.seed, report);
+        for (seed, report) in receive {
+            waiting.insert(seed, report);
             while let Some(report) = waiting.remove(&due) {
                 due += 1;
-                if !show(&report) {
+                if !show(report) {
                     return;
                 }
             }

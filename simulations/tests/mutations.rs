@@ -9,6 +9,7 @@ use postroad_simulations::{
     mutation::Mutation,
     run::run,
     scenario::{ROLLOUTS_EVERY, Scenario},
+    survival::{FaultKind, first_failure},
     sweep::sweep,
 };
 
@@ -62,6 +63,17 @@ fn assert_found_in_orders(mutation: Mutation, known: u64, by: &str) {
     if !finds(&known) {
         let seed = (1..=SEEDS).find(finds);
         advise(mutation, seed.unwrap_or_else(|| panic!("{SEEDS} seeds did not find {mutation:?}")), known);
+    }
+}
+
+/// The same among the fleets whose verdicts are compared with a loss.
+#[track_caller]
+fn assert_found_in_verdicts(mutation: Mutation, known: u64, kind: FaultKind) {
+    let report = first_failure(known, 1, Some(mutation)).or_else(|| first_failure(1, SEEDS, Some(mutation)));
+    let report = report.unwrap_or_else(|| panic!("{SEEDS} seeds did not find {mutation:?}"));
+    assert!(report.faults.iter().any(|fault| fault.kind == kind), "{report}");
+    if report.seed != known {
+        advise(mutation, report.seed, known);
     }
 }
 
@@ -185,4 +197,14 @@ fn a_request_to_a_replica_without_its_lease_is_found() {
 #[test]
 fn an_unsafe_request_that_is_repeated_is_found() {
     assert_found_in_rollouts(Mutation::ResentWrite, 10, "request-repeated");
+}
+
+#[test]
+fn a_false_promise_of_survival_is_found() {
+    assert_found_in_verdicts(Mutation::LostVotersCounted, 1, FaultKind::FalsePromise);
+}
+
+#[test]
+fn a_warning_about_a_harmless_loss_is_found() {
+    assert_found_in_verdicts(Mutation::EveryVoterNeeded, 1, FaultKind::NeedlessWarning);
 }

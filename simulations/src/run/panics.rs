@@ -7,7 +7,7 @@ thread_local! {
 }
 
 /// Records this thread's panics from now on.
-pub(super) fn watch() {
+pub(crate) fn watch() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let other = panic::take_hook();
@@ -22,6 +22,6 @@ pub(super) fn watch() {
 }
 
 /// The panics of this thread since then.
-pub(super) fn take() -> Vec<String> {
+pub(crate) fn take() -> Vec<String> {
     NOTED.take().unwrap_or_default()
 }

@@ -71,6 +71,7 @@ mod spares;
 mod status;
 mod stored;
 mod support;
+mod survival;
 mod takeover;
 mod tcp_fallback;
 mod trace;

@@ -359,6 +359,7 @@ pub(crate) const ORDER: &[Order] = &[
             "balancer report",
             "run",
             "scale shrink sweep",
+            "survival",
             "deprecated",
         ],
         why: "a world knows nothing of what is done to it and checked in it",

@@ -1,0 +1,174 @@
+//! Compares the forecast for one workload with what the loss has done to it.
+
+use std::{cmp::Ordering, fmt, time::Duration};
+
+use postroad_actors::workload::status::{Forecast, Outcome, Verdict, WorkloadStatus};
+use postroad_cluster::limits::REPORT_STALE;
+use tokio::time::sleep;
+
+use super::{
+    fleet::{self, Replicas},
+    plan::{Loss, Plan, WorkloadPlan},
+};
+use crate::{growth::NAMES, world::World};
+
+/// How much later than forecast a successor may start. An election and some reports may come in between.
+const LATE_AT_MOST: Duration = REPORT_STALE.saturating_mul(2);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FaultKind {
+    /// The loss did more harm than the verdict said.
+    FalsePromise,
+    /// It did less.
+    NeedlessWarning,
+    /// Something else went wrong.
+    BrokenWorld,
+}
+
+type Mismatch = (FaultKind, String);
+
+/// One workload that runs when the loss comes.
+pub(super) struct Case<'a> {
+    pub(super) workload: &'a WorkloadPlan,
+    forecast: Forecast,
+    /// The forecast in the words of `workload check`.
+    sentence: String,
+    before: Replicas,
+    /// Those of them whose nodes the loss spares.
+    survivors: Replicas,
+    /// The replicas after the loss, from each moment at which they changed.
+    history: Vec<(Duration, Replicas)>,
+}
+
+impl<'a> Case<'a> {
+    pub(super) fn new(
+        plan: &Plan,
+        workload: &'a WorkloadPlan,
+        status: &WorkloadStatus,
+        before: Replicas,
+    ) -> Result<Self, String> {
+        let verdict = status.verdict.as_ref().filter(|verdict| !verdict.awaits_start);
+        let verdict = verdict.ok_or_else(|| format!("a workload runs, and has no verdict that says so: {status:?}"))?;
+        let forecast = forecast_for_loss(plan, verdict);
+        let mut survivors = before.clone();
+        for index in plan.victims() {
+            survivors.remove(NAMES[index]);
+        }
+        let sentence = status.describe(&forecast);
+        Ok(Self { workload, forecast, sentence, before, survivors, history: Vec::new() })
+    }
+
+    /// Whether its settings allow an automatic promotion, and its replica is lost. The verdict has no say in this.
+    pub(super) fn may_be_promoted(&self) -> bool {
+        self.workload.max_loss_seconds.is_some() && self.survivors.is_empty()
+    }
+
+    pub(super) fn note(&mut self, at: Duration, replicas: Replicas) {
+        if self.history.last().is_none_or(|(_, last)| *last != replicas) {
+            self.history.push((at, replicas));
+        }
+    }
+
+    pub(super) async fn compare(&self, world: &World) -> Result<(), Mismatch> {
+        self.compare_replicas()?;
+        if self.forecast.outcome == Outcome::Stops {
+            self.compare_promotion(world).await
+        } else {
+            self.compare_answers(world).await
+        }
+    }
+
+    fn compare_replicas(&self) -> Result<(), Mismatch> {
+        let Some((changed, after)) = self.history.last() else {
+            return Err((FaultKind::BrokenWorld, "its replicas were never looked at".to_owned()));
+        };
+        let outcome = self.forecast.outcome;
+        let expected = match outcome {
+            Outcome::KeepsServing => self.before.len(),
+            Outcome::Stops => 0,
+            _ => self.survivors.len() + self.forecast.successors.len(),
+        };
+        let counts = format!("{} replicas run, and {expected} were forecast", after.len());
+        match after.len().cmp(&expected) {
+            Ordering::Less => return Err((FaultKind::FalsePromise, counts)),
+            Ordering::Greater => return Err((FaultKind::NeedlessWarning, counts)),
+            Ordering::Equal => {}
+        }
+        if outcome == Outcome::Stops {
+            return Ok(());
+        }
+
+        if self.survivors.iter().any(|(node, epoch)| after.get(node) != Some(epoch)) {
+            return Err((FaultKind::FalsePromise, "a replica on a healthy host was stopped".to_owned()));
+        }
+        let has_gap = self.survivors.is_empty();
+        if has_gap && matches!(outcome, Outcome::KeepsServing | Outcome::FewerReplicas) {
+            return Err((FaultKind::FalsePromise, "for a while no replica ran".to_owned()));
+        }
+        if !has_gap && matches!(outcome, Outcome::TakenOver | Outcome::Promoted) {
+            return Err((FaultKind::NeedlessWarning, "a replica ran throughout".to_owned()));
+        }
+        if outcome == Outcome::FewerReplicas && after.len() >= self.before.len() {
+            return Err((FaultKind::NeedlessWarning, "it has as many replicas as before".to_owned()));
+        }
+        let latest = Duration::from_secs(self.forecast.after_seconds.unwrap_or_default()) + LATE_AT_MOST;
+        if *changed > latest {
+            return Err((FaultKind::FalsePromise, format!("its replicas still changed after {changed:?}")));
+        }
+        Ok(())
+    }
+
+    /// If the verdict names a standby that the operator could promote, that must work.
+    async fn compare_promotion(&self, world: &World) -> Result<(), Mismatch> {
+        let Some(standby) = self.forecast.successors.first() else { return Ok(()) };
+        if let Err(refusal) = fleet::promote(world, standby).await {
+            return Err((FaultKind::FalsePromise, format!("the promotion was refused: {refusal}")));
+        }
+        sleep(LATE_AT_MOST).await;
+        if fleet::replicas(world, &self.workload.name).contains_key(standby.as_str()) {
+            Ok(())
+        } else {
+            Err((FaultKind::FalsePromise, format!("it does not run on {standby} after the promotion")))
+        }
+    }
+
+    /// Each consumer that is left must get an answer, unless the verdict says that clients cannot reach the workload.
+    async fn compare_answers(&self, world: &World) -> Result<(), Mismatch> {
+        let mut unanswered = Vec::new();
+        for &index in &self.workload.consumers {
+            let is_left = world.hosts[index].node.is_some();
+            if is_left && !fleet::is_answered(world, index, self.workload.consumer_port()).await {
+                unanswered.push(NAMES[index]);
+            }
+        }
+        match (self.forecast.outcome == Outcome::Unreachable, unanswered.is_empty()) {
+            (true, true) => Err((FaultKind::NeedlessWarning, "every consumer gets an answer".to_owned())),
+            (false, false) => Err((FaultKind::FalsePromise, format!("programs on {unanswered:?} get no answer"))),
+            (true, false) | (false, true) => Ok(()),
+        }
+    }
+}
+
+/// What the verdict says of the plan's loss. It leaves out harmless losses, and lists a site of one host as that host.
+fn forecast_for_loss(plan: &Plan, verdict: &Verdict) -> Forecast {
+    let hosts: Vec<&str> = plan.victims().into_iter().map(|index| plan.nodes[index].host).collect();
+    let listed = match plan.loss {
+        Loss::ControlNodes => Some(&verdict.control_nodes),
+        Loss::Site(site) if hosts.iter().any(|host| *host != hosts[0]) => {
+            verdict.sites.iter().find(|forecast| forecast.name == site)
+        }
+        Loss::Site(_) | Loss::Host(_) => verdict.hosts.iter().find(|forecast| hosts.contains(&forecast.name.as_str())),
+    };
+    listed.cloned().unwrap_or_else(|| Forecast { outcome: Outcome::KeepsServing, ..Forecast::default() })
+}
+
+impl fmt::Display for Case<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "  the verdict on {}: {}\n    {:?}", self.workload.name, self.sentence, self.forecast)?;
+        write!(f, "  before the loss it ran on {:?}", self.before)?;
+        for (at, replicas) in &self.history {
+            write!(f, "\n  after {at:?} on {replicas:?}")?;
+        }
+        Ok(())
+    }
+}

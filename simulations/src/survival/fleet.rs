@@ -1,0 +1,163 @@
+//! Builds the fleet of a plan, and does with it what an operator and a client do.
+
+use std::{
+    collections::BTreeMap,
+    future::poll_fn,
+    io::{ErrorKind, IoSlice},
+    net::SocketAddr,
+    time::Duration,
+};
+
+use postroad_actors::{
+    control::status::leader_facts,
+    problem::ProblemAges,
+    status::status,
+    workload::status::{WorkloadState, WorkloadStatus},
+};
+use postroad_cluster::{
+    command::Action,
+    id::{Name, NodeId},
+    limits::REPORT_STALE,
+    workload::{
+        WorkloadAction,
+        data::DataOrder,
+        lease::Epoch,
+        limits::PROMOTE_AFTER_SECONDS_MIN,
+        record::{ProgramSpec, WorkloadSpec},
+    },
+};
+use postroad_transport::network::Network as _;
+use tokio::time::{sleep, timeout};
+
+use super::plan::{Plan, WorkloadPlan};
+use crate::{
+    growth::{self, NAMES},
+    owners,
+    replicas::SimProgram,
+    world::{World, host},
+};
+
+/// How long a first replica proves itself. The default would only make each world a minute longer.
+const PROVE_AFTER_SECONDS: u32 = 5;
+
+/// How long all workloads may take to run, to be proven, and to get a first copy.
+const START_WITHIN: Duration = Duration::from_mins(2);
+
+/// How long a client waits for an answer. It may first try a replica that is lost.
+const ANSWER_WITHIN: Duration = Duration::from_secs(15);
+
+/// The epoch of the replica on each node that runs one.
+pub(super) type Replicas = BTreeMap<&'static str, Epoch>;
+
+/// Grows the fleet, adds the workloads, and waits until nothing changes any more.
+pub(super) async fn build(world: &mut World, plan: &Plan) -> Result<(), String> {
+    for (index, node) in plan.nodes.iter().enumerate() {
+        growth::add_default_host(world, index);
+        let domain = world.domain(index);
+        domain.host = node.host.parse().ok();
+        domain.power = node.site.parse().ok();
+        domain.network = node.site.parse().ok();
+    }
+    for (index, node) in plan.nodes.iter().enumerate() {
+        growth::enrol(world, index, node.becomes_relay).await?;
+    }
+    // By then every node has reported and every relay is ready, so the first voters and candidates are the final ones.
+    sleep(REPORT_STALE).await;
+    for workload in &plan.workloads {
+        add_workload(world, workload).await?;
+    }
+
+    let deadline = world.age() + START_WITHIN;
+    while let Some(late) = ask(world)?.into_iter().find(|workload| !has_started(workload)) {
+        if world.age() >= deadline {
+            return Err(format!("a workload has not started: {late:?}"));
+        }
+        sleep(Duration::from_secs(1)).await;
+    }
+    // Spares and voters have to report what they have learnt.
+    sleep(REPORT_STALE).await;
+    Ok(())
+}
+
+async fn add_workload(world: &World, plan: &WorkloadPlan) -> Result<(), String> {
+    if plan.has_data {
+        let mut spec = owners::spec(world, &plan.on, false);
+        spec.prove_after_seconds = Some(PROVE_AFTER_SECONDS);
+        spec.data.max_loss_seconds = plan.max_loss_seconds;
+        spec.data.promote_after_seconds = plan.max_loss_seconds.and(Some(PROMOTE_AFTER_SECONDS_MIN));
+        return owners::add(world, spec).await.map_err(|refusal| refusal.to_string());
+    }
+    let command = SimProgram::good("first", Some(plan.port)).command();
+    let mut spec = WorkloadSpec {
+        program: ProgramSpec { command, ..ProgramSpec::default() },
+        port: Some(plan.port),
+        policy: plan.policy,
+        prove_after_seconds: Some(PROVE_AFTER_SECONDS),
+        ..WorkloadSpec::default()
+    };
+    for index in &plan.on {
+        spec.on.push(node_id(world, *index)?);
+    }
+    for index in &plan.consumers {
+        spec.consumers.insert(node_id(world, *index)?, format!("0.0.0.0:{}", plan.consumer_port()));
+    }
+    let put = WorkloadAction::Put { name: plan.name.clone(), spec: Box::new(spec), changed: None };
+    growth::propose(world, Action::Capability(put.into())).await
+}
+
+fn node_id(world: &World, index: usize) -> Result<NodeId, String> {
+    world.hosts[index].id.ok_or_else(|| format!("{} has not joined", NAMES[index]))
+}
+
+fn has_started(workload: &WorkloadStatus) -> bool {
+    let has_copy = workload.data.as_ref().is_none_or(|data| data.copy.is_some());
+    workload.state == WorkloadState::Running && workload.open_rollout().is_none() && has_copy
+}
+
+/// The workloads as an operator gets them: in JSON, and from a control node that need not lead.
+pub(super) fn ask(world: &World) -> Result<Vec<WorkloadStatus>, String> {
+    let leader = world.leader().and_then(|index| world.hosts[index].node.as_ref()).ok_or("no node leads")?;
+    let mut running = world.hosts.iter().filter_map(|host| host.node.as_ref());
+    let asked = running.rfind(|node| node.control().group().is_some()).unwrap_or(leader);
+    let seen = ProblemAges::default();
+    let shown = status(asked.components(), leader_facts(leader.control(), &seen), &[], &seen);
+    serde_json::to_value(shown.workloads).and_then(serde_json::from_value).map_err(|error| error.to_string())
+}
+
+pub(super) async fn drain(world: &World, index: usize) -> Result<(), String> {
+    let drain = WorkloadAction::Drain { node: node_id(world, index)?, is_drained: true };
+    growth::propose(world, Action::Capability(drain.into())).await
+}
+
+pub(super) async fn promote(world: &World, standby: &str) -> Result<(), String> {
+    let index = NAMES.iter().position(|name| *name == standby).ok_or("the standby is no node")?;
+    growth::propose(world, owners::ordering(DataOrder::Promote(node_id(world, index)?))).await
+}
+
+/// The replicas that truly run, whatever nodes believe.
+pub(super) fn replicas(world: &World, workload: &Name) -> Replicas {
+    let mut replicas = Replicas::new();
+    for replica in world.replicas.all(workload) {
+        if let Some(index) = (0..world.hosts.len()).find(|index| host(*index) == replica.host) {
+            replicas.insert(NAMES[index], replica.epoch);
+        }
+    }
+    replicas
+}
+
+/// Whether a program on this node gets an answer through the port of the node.
+pub(super) async fn is_answered(world: &World, index: usize, port: u16) -> bool {
+    let request = async {
+        let address = SocketAddr::new(host(index).ip(), port);
+        let mut tcp = world.hosts[index].applications.tcp_connect(address).await.ok()?;
+        poll_fn(|waker| tcp.write.poll_write(waker, &[IoSlice::new(b"GET / HTTP/1.1\r\n\r\n")])).await.ok()?;
+        loop {
+            poll_fn(|waker| tcp.read.poll_readable(waker)).await.ok()?;
+            match tcp.read.try_read(&mut [0]) {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                read => return read.ok(),
+            }
+        }
+    };
+    matches!(timeout(ANSWER_WITHIN, request).await, Ok(Some(1)))
+}

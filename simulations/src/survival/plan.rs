@@ -1,0 +1,238 @@
+//! What a seed draws: the nodes of a fleet, its workloads, and the loss. Nodes go by their index in the world.
+
+use std::fmt;
+
+use postroad_cluster::{
+    id::Name,
+    workload::{limits::VOTERS_MIN, policy::Policy},
+};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
+
+use crate::{
+    growth::NAMES,
+    owners,
+    world::{CONTROLS, is_control},
+};
+
+const NODES_MAX: usize = 7;
+
+/// The most replicas of a workload, and the most nodes that it lists. More would outlive nearly every loss.
+const LISTED_MAX: usize = 3;
+
+const SITES: [&str; 3] = ["east", "west", "north"];
+
+/// A `--max-loss` that every copy keeps to.
+const GENEROUS_LOSS_SECONDS: u32 = 120;
+
+/// One that no copy keeps to, since the owner's lease alone lasts longer.
+const TIGHT_LOSS_SECONDS: u32 = owners::COPY_EVERY_SECONDS;
+
+pub(super) struct Plan {
+    pub(super) nodes: Vec<NodePlan>,
+    pub(super) workloads: Vec<WorkloadPlan>,
+    pub(super) earlier: Option<Earlier>,
+    pub(super) loss: Loss,
+}
+
+/// The first three nodes are control nodes, as `setup` makes them.
+pub(super) struct NodePlan {
+    pub(super) host: &'static str,
+    pub(super) site: &'static str,
+    /// Whether a plain node is made a relay, as `workload check` advises.
+    pub(super) becomes_relay: bool,
+}
+
+pub(super) struct WorkloadPlan {
+    pub(super) name: Name,
+    pub(super) policy: Policy,
+    /// The nodes that it lists; none if any may run it.
+    pub(super) on: Vec<usize>,
+    /// The nodes whose programs connect to it.
+    pub(super) consumers: Vec<usize>,
+    /// The port of its replicas.
+    pub(super) port: u16,
+    pub(super) has_data: bool,
+    /// The limit of an automatic promotion, if it allows one.
+    pub(super) max_loss_seconds: Option<u32>,
+}
+
+/// What has happened to a node some time before the operator asks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Earlier {
+    Crash(usize),
+    Drain(usize),
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Loss {
+    Host(&'static str),
+    Site(&'static str),
+    ControlNodes,
+}
+
+impl Plan {
+    pub(super) fn draw(seed: u64) -> Self {
+        let mut rng = StdRng::seed_from_u64(seed ^ 0x7375_7276_6976_616C);
+        // The larger of two draws, since the smallest fleets have few cases.
+        let count = usize::max(rng.random_range(1..=NODES_MAX), rng.random_range(1..=NODES_MAX));
+        let has_sites = rng.random_bool(0.5);
+        let nodes = draw_nodes(&mut rng, count, has_sites);
+        let workloads = draw_workloads(&mut rng, count);
+
+        // With fewer nodes, a crash could leave no leader to ask.
+        let mut earlier = None;
+        if count >= CONTROLS && rng.random_ratio(1, 3) {
+            let index = rng.random_range(0..count);
+            earlier = Some(if rng.random_bool(0.5) { Earlier::Crash(index) } else { Earlier::Drain(index) });
+        }
+        let chosen = &nodes[rng.random_range(0..count)];
+        let loss = match rng.random_range(0..4) {
+            0 => Loss::ControlNodes,
+            1 | 2 if has_sites => Loss::Site(chosen.site),
+            _ => Loss::Host(chosen.host),
+        };
+        Self { nodes, workloads, earlier, loss }
+    }
+
+    /// The nodes that still run, and that the loss takes.
+    pub(super) fn victims(&self) -> Vec<usize> {
+        let mut victims = Vec::new();
+        for (index, node) in self.nodes.iter().enumerate() {
+            let is_hit = match self.loss {
+                Loss::Host(host) => node.host == host,
+                Loss::Site(site) => node.site == site,
+                Loss::ControlNodes => self.has_running_control(node.host),
+            };
+            if is_hit && self.runs(index) {
+                victims.push(index);
+            }
+        }
+        victims
+    }
+
+    /// Whether a node runs when the operator asks.
+    fn runs(&self, index: usize) -> bool {
+        self.earlier != Some(Earlier::Crash(index))
+    }
+
+    fn has_running_control(&self, host: &str) -> bool {
+        self.nodes.iter().enumerate().any(|(index, node)| node.host == host && is_control(index) && self.runs(index))
+    }
+}
+
+impl WorkloadPlan {
+    /// The port at which its consumers accept connections.
+    pub(super) const fn consumer_port(&self) -> u16 {
+        self.port + 1_000
+    }
+}
+
+fn draw_nodes(rng: &mut StdRng, count: usize, has_sites: bool) -> Vec<NodePlan> {
+    let sites = &SITES[..rng.random_range(2..=SITES.len())];
+    let mut nodes: Vec<NodePlan> = Vec::new();
+    for (index, name) in NAMES.into_iter().enumerate().take(count) {
+        let mut host = name;
+        let mut site = if has_sites { sites[rng.random_range(0..sites.len())] } else { name };
+        if index > 0 && rng.random_ratio(1, 12) {
+            let neighbour = &nodes[rng.random_range(0..index)];
+            host = neighbour.host;
+            site = neighbour.site;
+        }
+        nodes.push(NodePlan { host, site, becomes_relay: !is_control(index) && rng.random_bool(0.6) });
+    }
+    nodes
+}
+
+/// One workload of each mode that the fleet allows, and in half of the fleets one with data.
+fn draw_workloads(rng: &mut StdRng, count: usize) -> Vec<WorkloadPlan> {
+    let mut modes = vec![("strict", Policy::STRICT), ("available", Policy::AVAILABLE)];
+    if count > 1 {
+        let replicas = rng.random_range(2..=count.min(LISTED_MAX)) as u32;
+        modes.push(("replicated", Policy { replicas, ..Policy::STRICT }));
+    }
+    let mut workloads = Vec::new();
+    for (port, (name, policy)) in (8_080..).zip(modes) {
+        let on = if rng.random_bool(0.5) { Vec::new() } else { draw_list(rng, count, policy) };
+        let consumer_count = rng.random_range(0..=2);
+        workloads.push(WorkloadPlan {
+            name: name.parse().expect("the names of the modes are valid"),
+            policy,
+            on,
+            consumers: draw_distinct(rng, count, consumer_count),
+            port,
+            has_data: false,
+            max_loss_seconds: None,
+        });
+    }
+    if rng.random_bool(0.5) {
+        let on = draw_list(rng, count, Policy::STRICT);
+        let max_loss_seconds = match rng.random_range(0..4) {
+            _ if on.len() == 1 => None,
+            0 => None,
+            1 => Some(TIGHT_LOSS_SECONDS),
+            _ => Some(GENEROUS_LOSS_SECONDS),
+        };
+        workloads.push(WorkloadPlan {
+            name: owners::name(),
+            policy: Policy::STRICT,
+            on,
+            consumers: Vec::new(),
+            port: 0,
+            has_data: true,
+            max_loss_seconds,
+        });
+    }
+    workloads
+}
+
+/// A list of nodes that the cluster accepts. A strict workload may list several only where relays can vote on it.
+fn draw_list(rng: &mut StdRng, count: usize, policy: Policy) -> Vec<usize> {
+    let longest = if policy.has_lease() && count < VOTERS_MIN { 1 } else { count.min(LISTED_MAX) };
+    let length = rng.random_range(policy.replicas as usize..=longest);
+    draw_distinct(rng, count, length)
+}
+
+/// Up to `length` different nodes.
+fn draw_distinct(rng: &mut StdRng, count: usize, length: usize) -> Vec<usize> {
+    let mut indexes: Vec<usize> = (0..count).collect();
+    indexes.shuffle(rng);
+    indexes.truncate(length);
+    indexes
+}
+
+fn names(indexes: &[usize]) -> Vec<&'static str> {
+    indexes.iter().map(|index| NAMES[*index]).collect()
+}
+
+impl fmt::Display for Plan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (index, node) in self.nodes.iter().enumerate() {
+            let role = match (is_control(index), node.becomes_relay) {
+                (true, _) => "control node",
+                (false, true) => "relay",
+                (false, false) => "plain node",
+            };
+            writeln!(f, "  {role} {}, on the host {} of the site {}", NAMES[index], node.host, node.site)?;
+        }
+        for workload in &self.workloads {
+            let on = if workload.on.is_empty() { vec!["any"] } else { names(&workload.on) };
+            write!(f, "  workload {}: {} on {on:?}", workload.name, workload.policy.replicas)?;
+            if workload.has_data {
+                writeln!(f, ", with data and --max-loss {:?}", workload.max_loss_seconds)?;
+            } else {
+                writeln!(f, ", reached from {:?}", names(&workload.consumers))?;
+            }
+        }
+        match self.earlier {
+            Some(Earlier::Crash(index)) => writeln!(f, "  earlier, {} has crashed", NAMES[index])?,
+            Some(Earlier::Drain(index)) => writeln!(f, "  earlier, {} was drained", NAMES[index])?,
+            None => {}
+        }
+        match self.loss {
+            Loss::Host(host) => write!(f, "  the loss: the host {host}")?,
+            Loss::Site(site) => write!(f, "  the loss: the site {site}")?,
+            Loss::ControlNodes => write!(f, "  the loss: the control nodes")?,
+        }
+        write!(f, ", with the nodes {:?}", names(&self.victims()))
+    }
+}
