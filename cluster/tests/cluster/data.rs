@@ -4,5 +4,6 @@ mod bench;
 mod moves;
 mod promotions;
 mod property;
+mod reasons;
 mod restore;
 mod rules;

@@ -1,49 +1,39 @@
 //! The leader's part in taking an original over and in giving it back. Only the original's own node is believed about
 //! it, and no wait ends by itself: a silent node's original may well run, and has no keeper.
 
-use postroad_core::time::MonotonicTime;
-
-use super::Planner;
+use super::{answer::Answer, facts::Facts, reason::Reason};
 use crate::{
-    id::Name,
+    id::NodeId,
     workload::{
-        change::AdoptionStep,
-        container::original::{Adoption, AdoptionState, OriginalState},
-        record::WorkloadRecord,
+        change::{AdoptionStep, Change},
+        container::original::{AdoptionState, OriginalState},
     },
 };
 
-impl Planner {
-    pub(super) fn adoption_step(
-        &self,
-        now: MonotonicTime,
-        name: &Name,
-        record: &WorkloadRecord,
-        adoption: &Adoption,
-    ) -> Option<AdoptionStep> {
-        match (adoption.state, self.original_state(name, record)) {
-            (AdoptionState::Adopting, Some(OriginalState::Running | OriginalState::Stopped | OriginalState::Lost)) => {
-                Some(AdoptionStep::TakenOver)
-            }
-            (AdoptionState::Closing, _) if !record.has_lease() => {
-                let mut others = record.placements.keys().filter(|other| **other != adoption.original.node);
-                others.all(|other| self.is_empty(now, name, record, *other)).then_some(AdoptionStep::Closed)
-            }
-            (AdoptionState::Closing, _) => {
-                let node = adoption.original.node;
-                let mut others = record.lease.candidates.iter().filter(|other| **other != node);
-                let is_closed = !others.any(|other| self.runs_on(now, name, *other))
-                    && self.majorities(name, record, |vote| vote.left.is_zero() || vote.holder == Some(node));
-                is_closed.then_some(AdoptionStep::Closed)
-            }
-            (AdoptionState::GivingBack, Some(OriginalState::GivenBack)) => Some(AdoptionStep::GivenBack),
-            _ => None,
-        }
+/// Nothing else changes until the original is taken over or given back (AV-62).
+pub(super) fn continue_adoption(facts: Facts<'_>) -> Answer {
+    let Some(adoption) = &facts.record.adoption else { return Answer::Nothing };
+    let node = adoption.original.node;
+    let original = facts.original_state();
+    let is_taken_over = matches!(original, Some(OriginalState::Running | OriginalState::Stopped | OriginalState::Lost));
+    let propose = |step| Answer::Change(Change::Adoption(step));
+    match adoption.state {
+        AdoptionState::Adopting if is_taken_over => propose(AdoptionStep::TakenOver),
+        AdoptionState::Adopting => Answer::Wait(Reason::OriginalNotTakenOver { node }),
+        AdoptionState::Adopted => Answer::Nothing,
+        AdoptionState::Closing if have_others_stopped(facts, node) => propose(AdoptionStep::Closed),
+        AdoptionState::Closing => Answer::Wait(Reason::OriginalHasRivals { node }),
+        AdoptionState::GivingBack if original == Some(OriginalState::GivenBack) => propose(AdoptionStep::GivenBack),
+        AdoptionState::GivingBack => Answer::Wait(Reason::OriginalNotGivenBack { node }),
     }
+}
 
-    /// What the original's node has said of it last.
-    pub(super) fn original_state(&self, name: &Name, record: &WorkloadRecord) -> Option<OriginalState> {
-        let heard = self.reports.get(&record.adoption.as_ref()?.original.node)?;
-        Some(heard.report.original(name, record)?.state)
+/// Whether it is proved that no node but this one runs a replica, or could start one.
+fn have_others_stopped(facts: Facts<'_>, node: NodeId) -> bool {
+    let record = facts.record;
+    if !record.has_lease() {
+        return record.placements.keys().all(|other| *other == node || facts.is_proved_empty(*other));
     }
+    let runs_elsewhere = record.lease.candidates.iter().any(|other| *other != node && facts.runs_on(*other));
+    !runs_elsewhere && facts.do_majorities_show(|vote| vote.left.is_zero() || vote.holder == Some(node))
 }

@@ -1,113 +1,153 @@
-//! Which nodes may run the only replica of a workload. One that is taken from them stops its replica, and gives its
-//! promises back once that is proved, so that the next one starts at once.
+//! Which nodes may run the only replica of a workload with a lease. A node that is taken from them stops its replica,
+//! and gives its promises back once that is proved, so that the next one starts at once.
 
-use postroad_core::time::MonotonicTime;
-
-use super::Planner;
+use super::{answer::Answer, facts::Facts, node_choice::count_first_candidacies, reason::Reason};
 use crate::{
-    id::{Name, NodeId},
+    id::NodeId,
     workload::{
         change::Change,
-        limits::{CANDIDATES_INTERVAL, CANDIDATES_MAX},
-        record::WorkloadRecord,
+        lease::Wanted,
+        limits::{CANDIDATES_MAX, ONLY_NODE_WAITS, PREPARATION_WAIT},
     },
 };
 
-impl Planner {
-    /// Whether the replicas of a node are to go to others.
-    #[must_use]
-    pub fn is_drained(&self, node: NodeId) -> bool {
-        self.agreed.nodes.get(&node).is_some_and(|facts| facts.is_drained)
+/// After a start or a move, only the chosen node may take the lease. The others may again once it runs the replica, or
+/// has had its time.
+pub(super) fn await_chosen_node(facts: Facts<'_>) -> Answer {
+    let record = facts.record;
+    let Wanted::OnlyOn(node) = record.lease.wanted else { return Answer::Nothing };
+    if !facts.keeps_lease() {
+        return Answer::Nothing;
+    }
+    let is_pulling = facts.images(record.history.active()).are_coming_to(node);
+    let allowed = if is_pulling { PREPARATION_WAIT } else { record.lease.terms.duration + ONLY_NODE_WAITS };
+    let is_silent = !facts.is_heard(node) && facts.could_all_report();
+    if facts.runs_on(node) || facts.is_policy_as_old_as(allowed) || is_silent {
+        Answer::Change(Change::AnyNode)
+    } else {
+        Answer::NotYet(Reason::ChosenNodeNotStarted { node })
+    }
+}
+
+/// A holder that hears no control node cannot learn of a change, and its replica stops if other relays vote then. So
+/// the lease stays as it is while the holder is unreachable.
+pub(super) fn await_holder(facts: Facts<'_>) -> Answer {
+    if !facts.is_lease_open() {
+        return Answer::Nothing;
+    }
+    if let Some(holder) = facts.silent_holder() {
+        return Answer::Wait(Reason::HolderSilent { holder });
+    }
+    let may_run = !facts.is_owner_in_question() && !facts.record.starts_after_command();
+    if may_run && facts.runner().is_none() { Answer::NotYet(Reason::NoHolder) } else { Answer::Nothing }
+}
+
+pub(super) fn choose_candidates(facts: Facts<'_>) -> Answer {
+    if !facts.is_lease_open() || !may_change_candidates(facts) {
+        return Answer::Nothing;
+    }
+    let Facts { planner, record, .. } = facts;
+    let present = &record.lease.candidates;
+    let order = record.spec.order();
+    let mut wanted = if order.is_empty() { rank_by_room(facts) } else { order.to_vec() };
+    wanted.retain(|node| !planner.is_drained(*node));
+    // A drained node keeps its replica until another one could run it.
+    let has_successor = wanted.iter().any(|node| facts.is_live_host(*node));
+    if !has_successor && let Some(&node) = present.iter().find(|node| planner.is_drained(**node)) {
+        return Answer::NotYet(Reason::DrainHasNoSuccessor { node });
+    }
+    if record.needs_preparation() {
+        add_nodes_for_handover(facts, &mut wanted);
+    }
+    if wanted.is_empty() || wanted == *present { Answer::Nothing } else { Answer::Change(Change::Candidates(wanted)) }
+}
+
+/// Changes that nobody has asked for are rate-limited, so that a node that keeps turning workloads on and off does not
+/// change every policy each time. The only candidate of a workload with data is the owner.
+fn may_change_candidates(facts: Facts<'_>) -> bool {
+    let record = facts.record;
+    if record.ownership.is_some() {
+        return false;
+    }
+    let present = &record.lease.candidates;
+    let has_drained_node = present.iter().any(|node| facts.planner.is_drained(*node));
+    let is_asked_for = !record.spec.on.is_empty() || record.moves_to.is_some() || has_drained_node;
+    is_asked_for || present.len() < 2 || facts.has_rested()
+}
+
+/// The candidates of a workload whose nodes have no order. They ask for the lease in turn, also without a leader, so
+/// the room for a takeover is chosen here. The present ranks stay while the first successor has room, or no node has.
+fn rank_by_room(facts: Facts<'_>) -> Vec<NodeId> {
+    let Facts { planner, name, record, .. } = facts;
+    let runner = facts.runner();
+    let could_take_over = |node: NodeId| Some(node) != runner && facts.is_live_host(node);
+    let has_room = |node: NodeId| planner.ledger.has_room(name, node, runner);
+    let take_best = |nodes: &mut Vec<NodeId>| {
+        let rank = |node| !could_take_over(node);
+        planner.ledger.take_best(name, nodes, runner, rank, |node| count_first_candidacies(planner, node))
+    };
+
+    let mut allowed = allowed_nodes(facts);
+    let mut ranked: Vec<NodeId> =
+        record.lease.candidates.iter().copied().filter(|node| allowed.contains(node)).collect();
+    let first_successor = ranked.iter().copied().find(|node| could_take_over(*node));
+    if let Some(runner) = runner
+        && facts.has_rested()
+        && first_successor.is_some_and(|node| !has_room(node))
+        && allowed.iter().any(|node| could_take_over(*node) && has_room(*node))
+        && let Some(best) = take_best(&mut allowed)
+    {
+        ranked.retain(|node| *node != best && *node != runner);
+        ranked.insert(0, best);
+        if allowed.contains(&runner) {
+            ranked.insert(0, runner);
+        }
     }
 
-    /// Changes are rate-limited, so that a node that keeps turning workloads on and off does not change every policy
-    /// each time. The only candidate of a workload with data is the owner.
-    pub(super) fn may_change_candidates(&self, now: MonotonicTime, name: &Name, record: &WorkloadRecord) -> bool {
-        if record.ownership.is_some() {
-            return false;
-        }
-        let present = &record.lease.candidates;
-        let is_asked_for = !record.spec.on.is_empty()
-            || record.moves_to.is_some()
-            || present.iter().any(|node| self.is_drained(*node));
-        is_asked_for || present.len() < 2 || self.has_rested(now, name)
+    allowed.retain(|node| !ranked.contains(node));
+    ranked.truncate(CANDIDATES_MAX);
+    while ranked.len() < CANDIDATES_MAX {
+        let Some(next) = take_best(&mut allowed) else { break };
+        ranked.push(next);
     }
+    ranked
+}
 
-    /// Whether the workload's last change is old enough for one that nobody has asked for.
-    pub(super) fn has_rested(&self, now: MonotonicTime, name: &Name) -> bool {
-        self.progress.get(name).is_some_and(|known| now.duration_since(known.since) >= CANDIDATES_INTERVAL)
+/// The nodes that the workload lists, or else all that could run it. None of them is drained.
+fn allowed_nodes(facts: Facts<'_>) -> Vec<NodeId> {
+    let Facts { planner, record, .. } = facts;
+    let mut nodes = record.spec.on.clone();
+    if nodes.is_empty() {
+        for (&node, known) in &planner.agreed.nodes {
+            // A node that has not reported to this leader stays what it is.
+            let is_host = facts.is_host(node).unwrap_or_else(|| record.lease.candidates.contains(&node));
+            if known.may_run && !facts.is_gone(node) && is_host {
+                nodes.push(node);
+            }
+        }
     }
+    nodes.retain(|node| !planner.is_drained(*node));
+    nodes
+}
 
-    /// The nodes that may run the workload, if they have to change.
-    pub(super) fn candidates(&self, now: MonotonicTime, name: &Name, record: &WorkloadRecord) -> Option<Change> {
-        let present = &record.lease.candidates;
-        let is_host = |node: &NodeId| self.is_host_for(record, *node);
-        let order = record.spec.order();
-        let mut wanted = if order.is_empty() { self.ranked_by_room(now, name, record) } else { order.to_vec() };
-        wanted.retain(|node| !self.is_drained(*node));
-        // A drained node keeps its replica until another one could run it.
-        let has_successor = wanted.iter().any(|node| self.is_heard(now, *node) && is_host(node) == Some(true));
-        if !has_successor && present.iter().any(|node| self.is_drained(*node)) {
-            return None;
+/// Adds the node to which containers are to move, and keeps the node that runs them until another has the images.
+fn add_nodes_for_handover(facts: Facts<'_>, wanted: &mut Vec<NodeId>) {
+    let record = facts.record;
+    let present = &record.lease.candidates;
+    let images = facts.images(record.history.active());
+    let runner = facts.runner().filter(|runner| present.contains(runner));
+    let has_successor = wanted.iter().any(|node| present.contains(node) && images.are_on(*node));
+    let kept_runner = if has_successor { None } else { runner };
+    for node in record.moves_to.into_iter().chain(kept_runner) {
+        if wanted.contains(&node) {
+            continue;
         }
-        if record.needs_preparation() {
-            self.add_for_handover(now, name, record, &mut wanted);
-        }
-        (!wanted.is_empty() && wanted != *present).then_some(Change::Candidates(wanted))
-    }
-
-    /// The candidates of a workload whose nodes have no order. They ask for the lease in turn, also without a leader, so
-    /// the room for a takeover is chosen here. The present ranks stay while the first spare has room, or no node has.
-    fn ranked_by_room(&self, now: MonotonicTime, name: &Name, record: &WorkloadRecord) -> Vec<NodeId> {
-        let (present, runner) = (&record.lease.candidates, self.runner(now, name, record));
-        let mut others = record.spec.on.clone();
-        if others.is_empty() {
-            let may = self.agreed.nodes.iter().filter(|(node, facts)| facts.may_run && !self.is_gone(now, **node));
-            let is_host = |node: &NodeId| self.is_host_for(record, *node).unwrap_or_else(|| present.contains(node));
-            others.extend(may.map(|(node, _)| *node).filter(is_host));
-        }
-        others.retain(|node| !self.is_drained(*node));
-        let mut wanted: Vec<NodeId> = present.iter().copied().filter(|node| others.contains(node)).collect();
-        let is_spare =
-            |node| Some(node) != runner && self.is_heard(now, node) && self.is_host_for(record, node) == Some(true);
-        let has_room = |node| !self.ledger.lacks_room(name, node, runner);
-        let take_best = |nodes: &mut Vec<NodeId>| {
-            self.ledger.take_best(name, nodes, runner, |node| !is_spare(node), |node| self.preferred_by(node))
-        };
-        if runner.is_some()
-            && self.has_rested(now, name)
-            && let Some(first) = wanted.iter().position(|node| is_spare(*node))
-            && !has_room(wanted[first])
-            && others.iter().any(|node| is_spare(*node) && has_room(*node))
-            && let Some(best) = take_best(&mut others)
+        let last_unneeded = wanted.iter().rposition(|other| Some(*other) != runner && Some(*other) != record.moves_to);
+        if wanted.len() >= CANDIDATES_MAX
+            && let Some(position) = last_unneeded
         {
-            wanted.retain(|node| *node != best && Some(*node) != runner);
-            wanted.splice(..0, runner.filter(|runner| others.contains(runner)).into_iter().chain([best]));
+            wanted.remove(position);
         }
-        others.retain(|node| !wanted.contains(node));
-        wanted.truncate(CANDIDATES_MAX);
-        wanted.extend(core::iter::from_fn(|| take_best(&mut others)).take(CANDIDATES_MAX - wanted.len()));
-        wanted
-    }
-
-    /// Adds the node to which containers are to move, and keeps the node that runs them until another has the images.
-    fn add_for_handover(&self, now: MonotonicTime, name: &Name, record: &WorkloadRecord, wanted: &mut Vec<NodeId>) {
-        let (images, present) = (self.images(now, name, record, record.history.active()), &record.lease.candidates);
-        let runner = self.runner(now, name, record).filter(|runner| present.contains(runner));
-        let has_successor = wanted.iter().any(|node| present.contains(node) && images.are_on(*node));
-        for node in record.moves_to.into_iter().chain(runner.filter(|_| !has_successor)) {
-            if wanted.contains(&node) {
-                continue;
-            }
-            let spare = wanted.iter().rposition(|other| ![runner, record.moves_to].contains(&Some(*other)));
-            if let Some(spare) = spare.filter(|_| wanted.len() >= CANDIDATES_MAX) {
-                wanted.remove(spare);
-            }
-            wanted.push(node);
-        }
-    }
-
-    pub(super) fn preferred_by(&self, node: NodeId) -> usize {
-        self.agreed.workloads.values().filter(|record| record.lease.candidates.first() == Some(&node)).count()
+        wanted.push(node);
     }
 }

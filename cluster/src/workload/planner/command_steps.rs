@@ -1,91 +1,89 @@
 //! Where and when the command before a rollout runs, and what the leader makes of its end.
 
-use postroad_core::time::{MonotonicTime, WallTime};
+use postroad_core::time::WallTime;
 
-use super::{Planner, placements::may_stay};
+use super::{answer::Answer, facts::Facts, reason::Reason};
 use crate::{
-    id::{Name, NodeId},
+    id::NodeId,
     workload::{
-        before_rollout::{CommandOutcome, CommandRun},
-        change::RolloutStep,
-        limits::{REPORT_LASTS, STEADY_RUNNER, UNSTARTABLE_FAILURES},
-        record::WorkloadRecord,
+        before_rollout::CommandOutcome,
+        change::{Change, RolloutStep},
+        limits::{STEADY_RUNNER, UNSTARTABLE_FAILURES},
     },
 };
 
-impl Planner {
-    /// Ends a run whose node has reported its outcome, or is lost.
-    pub(super) fn command_end(
-        &self,
-        now: MonotonicTime,
-        name: &Name,
-        record: &WorkloadRecord,
-        run: &CommandRun,
-    ) -> Option<RolloutStep> {
-        let report = self.reports.get(&run.node).and_then(|heard| heard.report.commands.get(name));
-        let outcome = report.filter(|report| report.id == run.id).and_then(|report| report.outcome.clone());
-        let outcome = match outcome {
-            Some(CommandOutcome::Failed(failure)) => CommandOutcome::Failed(Box::new(failure.bounded())),
-            Some(succeeded) => succeeded,
-            None if self.is_lost(now, record, run.node) => CommandOutcome::failed(
-                WallTime::default(),
-                "has an unknown outcome, since its node became unreachable. Look whether it still runs there",
-            ),
-            None => return None,
-        };
-        Some(RolloutStep::CommandEnded { id: run.id, outcome })
+/// Waits for the end of a command that runs. The rollout begins it, by [`begin_run`].
+pub(super) fn await_command(facts: Facts<'_>) -> Answer {
+    let Some(run) = facts.record.history.command.run else { return Answer::Nothing };
+    if let Some(end) = end_of_run(facts) {
+        return Answer::Change(Change::Rollout(end));
     }
+    let reason = Reason::CommandRunning { node: run.node };
+    // A workload has not stopped while its command runs.
+    if facts.record.is_wanted() { Answer::NotYet(reason) } else { Answer::Wait(reason) }
+}
 
-    /// The next step toward a run, in place of `prepared`, which is what the images alone would allow.
-    pub(super) fn command_step(
-        &self,
-        now: MonotonicTime,
-        name: &Name,
-        record: &WorkloadRecord,
-        prepared: Option<RolloutStep>,
-    ) -> Option<RolloutStep> {
-        if !record.is_command_due() || matches!(prepared, Some(RolloutStep::Unprepared { .. })) {
-            return prepared;
-        }
-        let is_held = record.history.held.is_some();
-        let lacks_images = is_held && record.needs_preparation() && prepared.is_none();
-        if lacks_images || !record.may_run_command() || record.history.command.run.is_some() {
-            return None;
-        }
-        let images = self.images(now, name, record, record.history.current);
-        let can_run = |node: &NodeId| {
-            self.is_heard(now, *node) && self.is_host_for(record, *node) == Some(true) && images.are_on(*node)
-        };
-        let placed = record.placements.iter().filter(|(_, placement)| !placement.is_leaving).map(|(node, _)| *node);
-        let node = if !record.has_lease() {
-            let runs = |node: &NodeId| self.runs_on(now, name, *node);
-            let able = placed.filter(can_run).filter(|node| runs(node) || !record.command_needs_replica());
-            able.min_by_key(|node| (!may_stay(self, record, *node), !runs(node)))
-        } else if record.command_needs_replica() {
-            let runner = self.runners.get(name).filter(|(_, since)| now.duration_since(*since) >= STEADY_RUNNER);
-            runner.map(|(node, _)| *node).filter(can_run)
-        } else {
-            // Without a lease of its own, the command begins only when nobody holds one.
-            self.stop_proved(now, name, record).and_then(|_| record.lease.candidates.iter().copied().find(can_run))
-        };
-        match node {
-            Some(node) => Some(RolloutStep::CommandBegun { node, started: self.reports.get(&node)?.report.started }),
-            // An update that mends a broken workload must not wait for a replica of it.
-            None => (is_held && self.is_down_for_good(now, name, record)).then_some(RolloutStep::Prepared),
-        }
-    }
+/// Ends a run whose node has reported its outcome, or is lost.
+pub(super) fn end_of_run(facts: Facts<'_>) -> Option<RolloutStep> {
+    let run = facts.record.history.command.run?;
+    let report = facts.planner.last_report(run.node).and_then(|report| report.commands.get(facts.name));
+    let reported = report.filter(|report| report.id == run.id).and_then(|report| report.outcome.clone());
+    let outcome = match reported {
+        Some(CommandOutcome::Succeeded) => CommandOutcome::Succeeded,
+        Some(CommandOutcome::Failed(failure)) => CommandOutcome::Failed(Box::new(failure.bounded())),
+        None if facts.is_lost(run.node) => CommandOutcome::failed(
+            WallTime::default(),
+            "has an unknown outcome, since its node became unreachable. Look whether it still runs there",
+        ),
+        None => return None,
+    };
+    Some(RolloutStep::CommandEnded { id: run.id, outcome })
+}
 
-    /// Whether no replica of the revision that is held runs, and none is likely to.
-    fn is_down_for_good(&self, now: MonotonicTime, name: &Name, record: &WorkloadRecord) -> bool {
-        let images = self.images(now, name, record, record.history.active());
-        let fails = |node: NodeId| {
-            let failure = self.reports.get(&node).and_then(|it| it.report.conditions.get(name)?.failure.as_ref());
-            failure.is_some_and(|failure| failure.count >= UNSTARTABLE_FAILURES)
-        };
-        record.command_needs_replica()
-            && now.duration_since(self.since) >= REPORT_LASTS
-            && !self.is_holder_silent(now, name, record)
-            && !record.targets().any(|node| self.runs_on(now, name, node))
-            && (record.targets().any(fails) || !record.targets().any(|node| images.are_on(node)))
+/// Gives the command to a node, unless it runs already or has failed.
+pub(super) fn begin_run(facts: Facts<'_>) -> Option<RolloutStep> {
+    let record = facts.record;
+    if !record.may_run_command() || record.history.command.run.is_some() {
+        return None;
     }
+    if let Some(node) = choose_node(facts) {
+        let started = facts.planner.last_report(node)?.started;
+        return Some(RolloutStep::CommandBegun { node, started });
+    }
+    // An update that mends a broken workload must not wait for a replica of it.
+    (record.history.held.is_some() && is_down_for_good(facts)).then_some(RolloutStep::Prepared)
+}
+
+fn choose_node(facts: Facts<'_>) -> Option<NodeId> {
+    let record = facts.record;
+    let images = facts.images(record.history.current);
+    let can_run = |node: NodeId| facts.is_live_host(node) && images.are_on(node);
+    let needs_replica = record.command_needs_replica();
+    if !record.has_lease() {
+        let able = facts.staying().filter(|node| can_run(*node) && (!needs_replica || facts.runs_on(*node)));
+        return able.min_by_key(|node| (!facts.may_stay(*node), !facts.runs_on(*node)));
+    }
+    if needs_replica {
+        let &(runner, since) = facts.planner.runners.get(facts.name)?;
+        return (facts.time_since(since) >= STEADY_RUNNER && can_run(runner)).then_some(runner);
+    }
+    // The command has no lease of its own, so it begins only when nobody holds one.
+    if !facts.is_lease_vacant() {
+        return None;
+    }
+    record.lease.candidates.iter().copied().find(|node| can_run(*node))
+}
+
+/// Whether no replica of the revision that is held runs, and none is likely to.
+fn is_down_for_good(facts: Facts<'_>) -> bool {
+    let record = facts.record;
+    let images = facts.images(record.history.active());
+    let has_failed_often = |node: NodeId| {
+        let condition = facts.planner.last_report(node).and_then(|report| report.conditions.get(facts.name));
+        let failure = condition.and_then(|condition| condition.failure.as_ref());
+        failure.is_some_and(|failure| failure.count >= UNSTARTABLE_FAILURES)
+    };
+    let may_run = facts.silent_holder().is_some() || record.targets().any(|node| facts.runs_on(node));
+    let cannot_start = record.targets().any(has_failed_often) || !record.targets().any(|node| images.are_on(node));
+    record.command_needs_replica() && facts.could_all_report() && !may_run && cannot_start
 }

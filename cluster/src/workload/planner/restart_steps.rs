@@ -2,75 +2,73 @@
 
 use core::time::Duration;
 
-use postroad_core::time::MonotonicTime;
-
 use super::{
-    Planner,
-    rollout_steps::{is_healthy, running, staying},
+    answer::Answer,
+    conditions::{Conditions, failure_by_answers},
+    facts::Facts,
+    reason::Reason,
 };
 use crate::{
-    id::{Name, NodeId},
+    id::NodeId,
     workload::{
-        change::RolloutStep,
+        change::{Change, RolloutStep},
         health::report::{ReplicaFailure, ReplicaHealth},
         limits::RESTART_PROVE_AFTER_SECONDS,
-        record::WorkloadRecord,
         rollout::{Failure, FailureKind, RestartState},
     },
 };
 
-impl Planner {
-    pub(super) fn restart_step(&self, now: MonotonicTime, name: &Name, record: &WorkloadRecord) -> Option<RolloutStep> {
-        let state = record.restart_state()?;
-        let conditions = self.conditions(now, name, record);
-        if !matches!(state, RestartState::Halted(_)) {
-            let failures = conditions.iter().filter_map(|(node, it)| Some((*node, it.failure.clone()?)));
-            let own = failures.filter(|(_, failure)| failure.version >= record.restarted());
-            let first = own.min_by_key(|(_, failure)| failure.at);
-            if let Some((node, failure)) = first.or_else(|| self.failed_by_answers(now, name, record)) {
-                let ReplicaFailure { at, reason, .. } = failure.bounded();
-                let failure = Failure { kind: FailureKind::Replica, node: Some(node), at, reason };
-                return Some(RolloutStep::Restart(Some(RestartState::Halted(failure))));
-            }
-        }
-        let is_well = |node: NodeId, is: fn(&ReplicaHealth) -> bool| {
-            !record.is_outdated(node)
-                && is_healthy(record, &conditions, node)
-                && running(record, &conditions, node).is_some_and(is)
-        };
-        let mut present = staying(record).filter(|node| !self.is_lost(now, record, *node));
-        match state {
-            RestartState::Proving => {
-                let seconds = record.spec.prove_after_seconds.unwrap_or(RESTART_PROVE_AFTER_SECONDS);
-                let is_proven = self.tried_for(now, name)? >= Duration::from_secs(seconds.into())
-                    && present.any(|node| is_well(node, |health| health.failed_check.is_none()));
-                is_proven.then_some(Some(RestartState::Replacing))
-            }
-            RestartState::Replacing => present.all(|node| is_well(node, |_| true)).then_some(None),
-            // It ends by itself only when no replica is left to spare, and the failure has passed.
-            RestartState::Halted(_) => present.all(|node| is_well(node, |health| health.has_proved)).then_some(None),
-        }
-        .map(RolloutStep::Restart)
+pub(super) fn judge_restart(facts: Facts<'_>) -> Answer {
+    let Some(state) = facts.record.restart_state() else { return Answer::Nothing };
+    let conditions = Conditions::new(facts);
+    let enter = |next: Option<RestartState>| Answer::Change(Change::Rollout(RolloutStep::Restart(next)));
+    if !matches!(state, RestartState::Halted(_))
+        && let Some(failure) = first_failure(facts, &conditions)
+    {
+        return enter(Some(RestartState::Halted(failure)));
+    }
+
+    // One entry for each replica that is not lost: its health, if it has restarted and is healthy.
+    let mut restarted: Vec<Option<&ReplicaHealth>> = Vec::new();
+    for node in facts.staying().filter(|node| !facts.is_lost(*node)) {
+        restarted.push(health_after_restart(facts, &conditions, node));
+    }
+    let passes_checks = restarted.iter().flatten().any(|health| health.failed_check.is_none());
+    let all_are_healthy = restarted.iter().all(Option::is_some);
+    let all_have_proved = all_are_healthy && restarted.iter().flatten().all(|health| health.has_proved);
+    match state {
+        RestartState::Proving if passes_checks && is_trial_over(facts) => enter(Some(RestartState::Replacing)),
+        RestartState::Proving => Answer::NotYet(Reason::RestartOnTrial),
+        RestartState::Replacing if all_are_healthy => enter(None),
+        RestartState::Replacing => Answer::NotYet(Reason::RestartSpreading),
+        // It ends by itself only when no replica is left to spare, and the failure has passed.
+        RestartState::Halted(_) if all_have_proved => enter(None),
+        RestartState::Halted(_) => Answer::NotYet(Reason::RestartHalted),
     }
 }
 
-/// How many more replicas the restart may take now.
-pub(super) fn restart_room(record: &WorkloadRecord) -> usize {
-    match record.restart_state() {
-        None | Some(RestartState::Replacing) => usize::MAX,
-        Some(RestartState::Proving) => usize::from(staying(record).all(|node| record.is_outdated(node))),
-        Some(RestartState::Halted(_)) => 0,
+/// The first failure of a restarted replica.
+fn first_failure(facts: Facts<'_>, conditions: &Conditions<'_>) -> Option<Failure> {
+    let mut failures = conditions.failures();
+    failures.retain(|(_, failure)| failure.version >= facts.record.restarted());
+    let (node, failure) = match failures.into_iter().min_by_key(|(_, failure)| failure.at) {
+        Some((node, failure)) => (node, failure.clone()),
+        None => failure_by_answers(facts)?,
+    };
+    let ReplicaFailure { at, reason, .. } = failure.bounded();
+    Some(Failure { kind: FailureKind::Replica, node: Some(node), at, reason })
+}
+
+fn health_after_restart<'a>(facts: Facts<'_>, conditions: &Conditions<'a>, node: NodeId) -> Option<&'a ReplicaHealth> {
+    if facts.record.is_outdated(node) || !conditions.is_healthy(node) {
+        return None;
     }
+    conditions.running(node)
 }
 
-/// Whether the restart has halted because the replica on this node failed.
-pub(super) fn has_halted_restart(record: &WorkloadRecord, node: NodeId) -> bool {
-    matches!(record.restart_state(), Some(RestartState::Halted(failure)) if failure.node == Some(node))
-}
-
-/// Whether a restarted replica must not take the place of one that still waits for its restart.
-pub(super) fn is_unproven_restart(record: &WorkloadRecord, node: NodeId) -> bool {
-    (record.restart_state() == Some(&RestartState::Proving) || has_halted_restart(record, node))
-        && !record.is_outdated(node)
-        && staying(record).any(|other| record.awaits_restart(other))
+/// Whether the first replica has been healthy for long enough.
+fn is_trial_over(facts: Facts<'_>) -> bool {
+    let seconds = facts.record.spec.prove_after_seconds.unwrap_or(RESTART_PROVE_AFTER_SECONDS);
+    let trial = facts.planner.trials.get(facts.name);
+    trial.is_some_and(|&(_, healthy_since)| facts.time_since(healthy_since) >= Duration::from_secs(seconds.into()))
 }

@@ -7,163 +7,152 @@ use std::collections::BTreeSet;
 
 use postroad_core::{collect::Collect, time::MonotonicTime};
 
-use super::{Planner, rollout_steps::staying};
+use super::{answer::Answer, facts::Facts, knowledge::Planner, node_choice, reason::Reason};
 use crate::{
-    id::{Name, NodeId},
+    id::NodeId,
     workload::{
         change::Change,
         limits::{REPORT_LASTS, STANDBYS, VOTERS_MIN},
-        record::WorkloadRecord,
         spare::{SpareRecord, SpareStep, voter::SpareVotes},
         voters,
     },
 };
 
-impl Planner {
-    /// The next change of a workload. `voters` are the best relays to vote on spares.
-    pub(super) fn next_with_spares(
-        &self,
-        now: MonotonicTime,
-        name: &Name,
-        record: &WorkloadRecord,
-        voters: &BTreeSet<NodeId>,
-    ) -> Option<Change> {
-        if let Some(step) = self.settle_spares(now, name, record) {
-            return Some(Change::Spares(step));
-        }
-        if record.may_have_spares() {
-            let name_spares = || self.name_spares(now, name, record, voters).map(Change::Spares);
-            return self.next_with_rollout(now, name, record).or_else(name_spares);
-        }
-        if let Some(node) = record.unconfirmed() {
-            return self.next_unconfirmed(now, name, record, node);
-        }
-        // The proofs for a stop and for a lease look only at placements.
-        if record.spares.nodes.is_empty() { self.next_with_rollout(now, name, record) } else { None }
+/// Forgets the spares that have left, and places one that runs a replica or may do so.
+pub(super) fn settle_spares(facts: Facts<'_>) -> Answer {
+    let record = facts.record;
+    let spares = &record.spares.nodes;
+    let dismissed = spares.iter().filter(|spare| !record.may_step_in(spare)).map(|spare| spare.node);
+    let empty: Vec<NodeId> =
+        dismissed.filter(|node| facts.is_proved_empty(*node) || was_never_elected(facts, *node)).collect();
+    if !empty.is_empty() {
+        return Answer::Change(Change::Spares(SpareStep::Forgotten(empty)));
     }
+    if let Some(spare) = spares.iter().find(|spare| may_run_replica(facts, spare)) {
+        return Answer::Change(Change::Spares(SpareStep::Placed(spare.node)));
+    }
+    // The proofs for a stop and for a lease look only at placements, so they have to wait until no spare is left.
+    match spares.first() {
+        Some(spare) if !record.may_have_spares() => Answer::Wait(Reason::SpareMayRun { node: spare.node }),
+        _ => Answer::Nothing,
+    }
+}
 
-    /// The best relays to vote on spares; none if there are too few.
-    pub(super) fn spare_voters(&self, now: MonotonicTime) -> BTreeSet<NodeId> {
-        let relays = self.relays_in_service(|relay| !self.is_gone(now, relay));
-        if !self.agreed.allows_strict_placement || relays.len() < VOTERS_MIN {
-            return BTreeSet::new();
+/// Whether a spare has to count as a replica, because it runs one or has not proved the opposite in time.
+fn may_run_replica(facts: Facts<'_>, spare: &SpareRecord) -> bool {
+    let Facts { planner, now, name, record } = facts;
+    let node = spare.node;
+    let revision = record.lease.revision;
+    if record.may_step_in(spare) {
+        if let Some(report) = planner.current_report(now, node) {
+            return report.stand_ins.contains(name);
         }
-        voters::choose(&relays).iter().map(|relay| relay.id).collect_set()
+        return facts.silence(node) >= REPORT_LASTS && do_most_voters_show(facts, |votes| votes.voted.contains(&node));
     }
+    // Voters that return can still prove that a silent spare runs nothing. Once it is a placement, nobody could.
+    let awaits_voters = planner.is_member(node)
+        && !facts.is_heard(node)
+        && !do_most_voters_show(facts, |votes| votes.revision >= revision);
+    let is_late = !awaits_voters && facts.is_policy_as_old_as(REPORT_LASTS);
+    is_late || facts.placement_report(node).is_some_and(|report| report.revision >= revision)
+}
 
-    /// Whether the present voters are as good as the `best`. Where too few relays are fit, they stay while they exist.
-    fn keeps_voters(&self, now: MonotonicTime, present: &BTreeSet<NodeId>, best: &BTreeSet<NodeId>) -> bool {
-        if best.is_empty() {
-            return present.iter().all(|voter| self.agreed.nodes.contains_key(voter));
-        }
-        let fit = self.relays_in_service(|relay| present.contains(&relay) && !self.is_gone(now, relay));
-        let best = self.relays_in_service(|relay| best.contains(&relay));
-        fit.len() == present.len() && voters::are_as_good(&fit, &best)
+fn do_most_voters_show(facts: Facts<'_>, condition: impl Fn(&SpareVotes) -> bool) -> bool {
+    let voters = &facts.record.spares.voters;
+    let reports = voters.iter().filter_map(|voter| facts.planner.last_report(*voter)?.spare_votes.get(facts.name));
+    reports.filter(|votes| condition(votes)).count() > voters.len() / 2
+}
+
+/// Whether a majority of the voters knows the present policy, and has never voted for this spare.
+fn was_never_elected(facts: Facts<'_>, node: NodeId) -> bool {
+    do_most_voters_show(facts, |votes| votes.revision >= facts.record.lease.revision && !votes.voted.contains(&node))
+}
+
+/// Names the spares, if they or their revision have to change. Other voters come once all spares have left.
+pub(super) fn name_spares(facts: Facts<'_>) -> Answer {
+    let Facts { planner, record, .. } = facts;
+    if !record.may_have_spares() || facts.staying().next().is_none() {
+        return Answer::Nothing;
     }
-
-    fn most_voters(&self, name: &Name, record: &WorkloadRecord, say: impl Fn(&SpareVotes) -> bool) -> bool {
-        let voters = &record.spares.voters;
-        let reports = voters.iter().filter_map(|voter| self.reports.get(voter)?.report.spare_votes.get(name));
-        reports.filter(|votes| say(votes)).count() > voters.len() / 2
-    }
-
-    /// Whether a majority of the voters knows the present policy, and has never voted for this spare.
-    fn is_unvoted(&self, name: &Name, record: &WorkloadRecord, node: NodeId) -> bool {
-        self.most_voters(name, record, |votes| votes.revision >= record.lease.revision && !votes.voted.contains(&node))
-    }
-
-    /// Forgets the spares that have left, and places one that runs a replica or may do so.
-    fn settle_spares(&self, now: MonotonicTime, name: &Name, record: &WorkloadRecord) -> Option<SpareStep> {
-        let spares = &record.spares.nodes;
-        let left = spares.iter().filter(|spare| !record.may_step_in(spare)).map(|spare| spare.node);
-        let empty: Vec<NodeId> = left
-            .filter(|node| self.is_empty(now, name, record, *node) || self.is_unvoted(name, record, *node))
-            .collect();
-        if !empty.is_empty() {
-            return Some(SpareStep::Forgotten(empty));
-        }
-        let may_run = |spare: &&SpareRecord| {
-            let node = spare.node;
-            if !record.may_step_in(spare) {
-                // Voters that return can still prove that a silent spare runs nothing. Of a placement nobody could.
-                let awaits_voters = self.agreed.nodes.contains_key(&node)
-                    && !self.is_heard(now, node)
-                    && !self.most_voters(name, record, |it| it.revision >= record.lease.revision);
-                let is_late = !awaits_voters
-                    && self.progress.get(name).is_some_and(|it| now.duration_since(it.since) >= REPORT_LASTS);
-                return is_late || self.placement(name, node).is_some_and(|it| it.revision >= record.lease.revision);
-            }
-            if self.is_heard(now, node) {
-                return self.reports[&node].report.stand_ins.contains(name);
-            }
-            self.silence(now, node) >= REPORT_LASTS && self.most_voters(name, record, |it| it.voted.contains(&node))
-        };
-        spares.iter().find(may_run).map(|spare| SpareStep::Placed(spare.node))
-    }
-
-    /// The spares, if they or their revision have to change. Other voters come once all spares have left.
-    fn name_spares(
-        &self,
-        now: MonotonicTime,
-        name: &Name,
-        record: &WorkloadRecord,
-        best: &BTreeSet<NodeId>,
-    ) -> Option<SpareStep> {
-        let (spares, keeps_voters) = (&record.spares, self.keeps_voters(now, &record.spares.voters, best));
-        let present: Vec<NodeId> = spares.nodes.iter().filter(|it| record.may_step_in(it)).map(|it| it.node).collect();
-        let silent = || present.iter().copied().filter(|node| !self.is_heard(now, *node));
+    let spares = &record.spares;
+    let active: Vec<&SpareRecord> = spares.nodes.iter().filter(|spare| record.may_step_in(spare)).collect();
+    let present: Vec<NodeId> = active.iter().map(|spare| spare.node).collect();
+    let mut doubtful = Vec::new();
+    for node in present.iter().copied().filter(|node| !facts.is_heard(*node)) {
         // A new leader may not have heard a stand-in yet.
-        if staying(record).next().is_none() || silent().any(|node| self.silence(now, node) < REPORT_LASTS) {
-            return None;
+        if facts.silence(node) < REPORT_LASTS {
+            return Answer::NotYet(Reason::NoReport { node });
         }
-        let voters = if keeps_voters || !spares.nodes.is_empty() { &spares.voters } else { best };
-        // One that may be serving connections keeps its links until more is known.
-        let is_doubtful = |node: &NodeId| {
-            self.agreed.nodes.contains_key(node) && !self.is_gone(now, *node) && !self.is_unvoted(name, record, *node)
-        };
-        let doubtful: Vec<NodeId> = silent().filter(is_doubtful).collect();
-        let has_voters = !voters.is_empty() && (keeps_voters || spares.nodes.is_empty());
-        let count = if has_voters { STANDBYS.saturating_sub(doubtful.len()) } else { 0 };
-        let mut nodes = self.best_spares(now, name, record, &present, count);
-        nodes.extend(doubtful);
-        let is_outdated = spares.nodes.iter().any(|it| record.may_step_in(it) && record.is_spare_outdated(it));
-        (nodes != present || is_outdated).then(|| SpareStep::Named { nodes, voters: voters.clone() })
+        // A spare that may be serving connections keeps its links until more is known.
+        if planner.is_member(node) && !facts.is_gone(node) && !was_never_elected(facts, node) {
+            doubtful.push(node);
+        }
     }
 
-    /// The first free nodes of an ordered list. Otherwise the present spares stay, unless the first has filled up.
-    fn best_spares(
-        &self,
-        now: MonotonicTime,
-        name: &Name,
-        record: &WorkloadRecord,
-        present: &[NodeId],
-        count: usize,
-    ) -> Vec<NodeId> {
-        let (images, order) = (self.images(now, name, record, record.spare_revision()), record.spec.order());
-        let is_ready = |node: NodeId| {
-            self.may_get_replica(name, record, node)
-                && self.is_heard(now, node)
-                && self.is_host_for(record, node) == Some(true)
-                && images.are_on(node)
-                && (!record.needs_preparation() || record.standbys.contains(&node))
-                && record.spare(node).is_none_or(|spare| !spare.is_leaving)
-        };
-        let known = if order.is_empty() { present } else { order };
-        let mut nodes: Vec<NodeId> = known.iter().copied().filter(|node| is_ready(*node)).take(count).collect();
-        if order.is_empty() {
-            let mut taken: Vec<NodeId> = staying(record).collect();
-            // The first spare steps in first, so it needs room beside the others that would come from the same host.
-            let lost = taken.first().copied();
-            let has_room = |node: NodeId| is_ready(node) && !self.ledger.lacks_room(name, node, lost);
-            if nodes.first().is_none_or(|first| !has_room(*first) && self.has_rested(now, name)) {
-                let first = self.best_nodes(now, name, record, &taken, 1, has_room);
-                nodes.retain(|node| !first.contains(node));
-                nodes.splice(..0, first);
-                nodes.truncate(count);
-            }
-            taken.extend(&nodes);
-            nodes.extend(self.best_nodes(now, name, record, &taken, count - nodes.len(), is_ready));
-        }
-        nodes
+    let keeps_voters = are_voters_good_enough(facts);
+    let takes_new_voters = !keeps_voters && spares.nodes.is_empty();
+    let voters = if takes_new_voters { &planner.spare_voters } else { &spares.voters };
+    let has_voters = !voters.is_empty() && (keeps_voters || takes_new_voters);
+    let count = if has_voters { STANDBYS.saturating_sub(doubtful.len()) } else { 0 };
+    let mut nodes = best_spares(facts, &present, count);
+    nodes.extend(doubtful);
+    let is_outdated = active.iter().any(|spare| record.is_spare_outdated(spare));
+    if nodes == present && !is_outdated {
+        return Answer::Nothing;
     }
+    Answer::Change(Change::Spares(SpareStep::Named { nodes, voters: voters.clone() }))
+}
+
+/// The best relays to vote on spares; none if there are too few.
+pub(super) fn best_voters(planner: &Planner, now: MonotonicTime) -> BTreeSet<NodeId> {
+    let relays = planner.relays_in_service(|relay| !planner.is_gone(now, relay));
+    if !planner.agreed.allows_strict_placement || relays.len() < VOTERS_MIN {
+        return BTreeSet::new();
+    }
+    voters::choose(&relays).iter().map(|relay| relay.id).collect_set()
+}
+
+/// Whether the present voters are as good as the best. Where too few relays are fit, they stay while they exist.
+fn are_voters_good_enough(facts: Facts<'_>) -> bool {
+    let planner = facts.planner;
+    let present = &facts.record.spares.voters;
+    if planner.spare_voters.is_empty() {
+        return present.iter().all(|voter| planner.is_member(*voter));
+    }
+    let fit = planner.relays_in_service(|relay| present.contains(&relay) && !facts.is_gone(relay));
+    let best = planner.relays_in_service(|relay| planner.spare_voters.contains(&relay));
+    fit.len() == present.len() && voters::are_as_good(&fit, &best)
+}
+
+/// The first free nodes of an ordered list. Without an order the present spares stay, unless the first has filled up.
+fn best_spares(facts: Facts<'_>, present: &[NodeId], count: usize) -> Vec<NodeId> {
+    let Facts { planner, name, record, .. } = facts;
+    let images = facts.images(record.spare_revision());
+    let is_ready = |node: NodeId| {
+        node_choice::may_get_replica(facts, node)
+            && facts.is_live_host(node)
+            && images.are_on(node)
+            && (!record.needs_preparation() || record.standbys.contains(&node))
+            && record.spare(node).is_none_or(|spare| !spare.is_leaving)
+    };
+    let order = record.spec.order();
+    if !order.is_empty() {
+        return order.iter().copied().filter(|node| is_ready(*node)).take(count).collect();
+    }
+
+    let mut nodes: Vec<NodeId> = present.iter().copied().filter(|node| is_ready(*node)).take(count).collect();
+    let mut taken: Vec<NodeId> = facts.staying().collect();
+    // The first spare steps in first, so it needs room beside the others that would come from the same host.
+    let lost = taken.first().copied();
+    let has_room = |node: NodeId| is_ready(node) && planner.ledger.has_room(name, node, lost);
+    let needs_new_first = nodes.first().is_none_or(|first| !has_room(*first) && facts.has_rested());
+    if needs_new_first && let Some(first) = node_choice::best_nodes(facts, &taken, 1, has_room).pop() {
+        nodes.retain(|node| *node != first);
+        nodes.insert(0, first);
+        nodes.truncate(count);
+    }
+    taken.extend(&nodes);
+    let more = node_choice::best_nodes(facts, &taken, count - nodes.len(), is_ready);
+    nodes.extend(more);
+    nodes
 }

@@ -1,19 +1,25 @@
 //! The planning as a table: what nodes report, and what the cluster is to change.
 
-use postroad_core::{behavior::Turn, time::WallTime};
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use postroad_core::time::WallTime;
 
 use super::*;
 use crate::{
+    failure_domain::FailureDomain,
     id::Version,
     workload::{
-        lease::{Epoch, LeasePolicy},
+        change::Change,
+        lease::{Epoch, LeasePolicy, VoterId, Wanted},
         record::{FailoverSpeed, WorkloadSpec},
         revision::History,
-        view::{ReplicaReport, RunningReport},
+        view::{ReplicaReport, RunningReport, VoteReport},
     },
 };
 
 mod placements;
+mod precedence;
 mod rollout;
 mod room;
 mod voter_moves;

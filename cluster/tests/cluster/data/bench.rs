@@ -184,6 +184,16 @@ impl Bench {
         Planner::of_reports(Agreed::of(&self.state.workloads, &self.state), self.reports())
     }
 
+    /// What the leader has found, as concerns and sentences. The one that decides is the first.
+    pub(super) fn explain(&self) -> Vec<(&'static str, String)> {
+        let name_of = |node: NodeId| self.state.nodes[&node].name.to_string();
+        let mut sentences = Vec::new();
+        for finding in self.planner.explain(MonotonicTime(self.now * 1_000_000_000), &shop()).unwrap() {
+            sentences.push((finding.concern, finding.display(&name_of).to_string()));
+        }
+        sentences
+    }
+
     /// Checks an order as the API does, and proposes it.
     pub(super) fn data(&mut self, order: DataOrder) -> Result<(), Code> {
         self.asked().check_data_order(&shop(), order, &|node| node.to_string()).map_err(|refusal| refusal.code)?;

@@ -1,120 +1,147 @@
 //! A move of the data with its workload, which loses nothing.
 
-use core::time::Duration;
-
-use postroad_core::time::MonotonicTime;
-
-use super::{super::Planner, Owned, given_up};
+use super::owned::Owned;
 use crate::{
-    id::{Name, NodeId, Version},
+    id::NodeId,
     workload::{
         change::DataStep,
-        data::{ChangeCause, ChangeStep, CopyReport, Origin, OwnerChange, SendingReport},
-        limits::{CLOSED_STALLS_AFTER, MOVE_STALLS_AFTER, REPORT_LASTS, STOP_TIMEOUT_SECONDS},
+        data::{ChangeCause, ChangeStep, CopyReport, Origin, OwnerChange},
+        limits::{CLOSED_STALLS_AFTER, MOVE_STALLS_AFTER, REPORT_LASTS},
+        planner::{answer::Answer, facts::Facts, reason::Reason},
     },
 };
 
-impl Planner {
-    /// Why the data of a drained owner cannot move now, by the reports of [`Planner::of_reports`].
-    #[doc(hidden)]
-    #[must_use]
-    pub fn drain_obstacle(&self, name: &Name, name_of: &dyn Fn(NodeId) -> String) -> Option<String> {
-        let owned = self.owned(MonotonicTime::ZERO, name)?;
-        let (ownership, owner) = (owned.ownership, name_of(owned.ownership.owner));
-        if !self.is_drained(ownership.owner) || ownership.change.is_some() {
-            return None;
-        }
-        let failed = ownership.outcome.as_ref().filter(|outcome| outcome.change.cause == ChangeCause::Drain);
-        Some(if ownership.is_doubted {
-            "the hosts have not shown yet who owns the data after the restore".to_owned()
-        } else if !owned.is_owner_sound() {
-            format!("{owner} does not answer or has lost the data; go on from a copy: postroad workload promote {name}")
-        } else if owned.successors().next().is_none() {
-            format!("no other listed node can take the data; name one: postroad workload set {name} --on NODE")
-        } else {
-            format!("the last move has failed, and is tried again later: {}", failed?.failure.as_ref()?)
-        })
+/// Begins to move the data off an owner that is drained.
+pub(in crate::workload::planner) fn begin_drain(facts: Facts<'_>) -> Answer {
+    let Some(owned) = Owned::at_rest(facts) else { return Answer::Nothing };
+    if !facts.planner.is_drained(owned.ownership.owner) || !owned.is_owner_sound() {
+        return Answer::Nothing;
+    }
+    // A new leader may not have heard the standby yet, which has most of the data.
+    if let Some(node) = owned.ownership.receivers().find(|node| owned.is_unknown(*node)) {
+        return Answer::NotYet(Reason::NoReport { node });
+    }
+    match owned.successor() {
+        Some(to) => owned.begin_change(to, ChangeCause::Drain),
+        None => Answer::NotYet(Reason::NoNodeForData),
     }
 }
 
-impl Owned<'_> {
-    pub(super) fn drain(self) -> Option<DataStep> {
-        let is_due = self.planner.is_drained(self.ownership.owner) && self.is_owner_sound();
-        // A new leader may not have heard the standby yet, which has most of the data.
-        let is_known = |node| self.is_silent(node) || self.planner.is_heard(self.now, node);
-        if !is_due || !self.ownership.receivers().all(is_known) {
-            return None;
-        }
-        Some(DataStep::Begun { to: self.successors().next()?, cause: ChangeCause::Drain })
+/// Takes a move to its next step, or gives it up.
+pub(in crate::workload::planner) fn continue_move(facts: Facts<'_>) -> Answer {
+    let Some(owned) = Owned::new(facts) else { return Answer::Nothing };
+    let Some(change) = owned.ownership.change else { return Answer::Nothing };
+    if !matches!(change.cause, ChangeCause::Move | ChangeCause::Drain) {
+        return Answer::Nothing;
+    }
+    if let Some(copy) = last_copy(owned, change) {
+        return owned.propose(DataStep::Committed { origin: Origin::Moved(copy.generation), age_seconds: 0 });
+    }
+    if let Some((node, reason)) = find_failure(owned, change) {
+        return owned.give_up(node, &reason);
     }
 
-    /// How far the owner has come with the copy for a move.
-    pub(super) fn sending(self, id: Version) -> Option<SendingReport> {
-        self.report(self.ownership.owner)?.sending.filter(|sending| sending.for_move == Some(id))
-    }
+    let owner = owned.ownership.owner;
+    let to = change.to;
+    let is_copying = change.step == ChangeStep::Copying;
+    let is_nearly_sent =
+        is_copying && owned.sending(change.id).is_some_and(|sending| sending.awaits_stop && sending.to == to);
+    let waits_for = if !is_copying {
+        Reason::MoveAwaitsLastCopy { owner, to }
+    } else if !is_nearly_sent {
+        Reason::MoveCopying { owner, to }
+    } else if !facts.is_heard(to) {
+        Reason::NoReport { node: to }
+    } else if facts.record.is_wanted() && !owned.can_start(to) {
+        Reason::NoImages { node: to }
+    } else if owned.is_updating() {
+        Reason::MoveAwaitsUpdate { to }
+    } else {
+        return owned.propose(DataStep::Stopping);
+    };
 
-    /// Whether an update or its command is under way, which a move must not interrupt.
-    pub(super) fn is_updating(self) -> bool {
-        let history = &self.record.history;
-        let is_open = history.is_updating() && history.rollout().is_some_and(|it| it.state.is_under_way());
-        history.command.run.is_some() || is_open && self.record.is_wanted()
+    let allowed = if is_copying { MOVE_STALLS_AFTER } else { CLOSED_STALLS_AFTER + owned.time_to_stop() };
+    if owned.stalled_for() < allowed {
+        return Answer::NotYet(waits_for);
     }
+    if is_nearly_sent {
+        let why = facts.images(facts.record.history.active()).trouble(to).unwrap_or("its images have not arrived");
+        return owned.give_up(to, &format!("cannot start the workload: {why}"));
+    }
+    owned.give_up(owner, &format!("has come no further for {} min", allowed.as_secs() / 60))
+}
 
-    pub(super) fn move_step(self, change: OwnerChange) -> Option<DataStep> {
-        let (owner, to) = (self.ownership.owner, change.to);
-        if let Some(copy) = self.last_copy(change) {
-            return Some(DataStep::Committed { origin: Origin::Moved(copy.generation), age_seconds: 0 });
-        }
-        for node in [owner, to] {
-            let trouble = self.report(node).and_then(|report| report.trouble.as_ref());
-            if let Some(trouble) = trouble.filter(|trouble| trouble.of_move == Some(change.id)) {
-                return Some(given_up(node, &format!("says: {}", trouble.reason)));
-            }
-            if self.is_silent(node) {
-                return Some(given_up(node, "does not answer"));
-            }
-        }
-        if let Some(loss) = self.loss() {
-            return Some(given_up(owner, &format!("cannot send the data: {loss}")));
-        }
-        let (record, is_copying) = (self.record, change.step == ChangeStep::Copying);
-        let images = self.planner.images(self.now, self.name, record, record.history.active());
-        let obstacle = self.planner.reports.get(&to).and_then(|heard| heard.report.obstacle(&record.spec.program));
-        // The node tries again when it hears of the move, and its operator may have mended the cause.
-        let has_tried = record.is_wanted() && self.stalled_for() >= REPORT_LASTS;
-        if let Some(why) = obstacle.or_else(|| images.failure(to).filter(|_| has_tried)) {
-            return Some(given_up(to, &format!("cannot start the workload: {why}")));
-        }
-        let is_sent = is_copying && self.sending(change.id).is_some_and(|it| it.awaits_stop && it.to == to);
-        let is_ready = self.planner.is_heard(self.now, to) && (!record.is_wanted() || self.can_start(to));
-        if is_sent && is_ready && !self.is_updating() {
-            return Some(DataStep::Stopping);
-        }
-        let allowed = if is_copying { MOVE_STALLS_AFTER } else { CLOSED_STALLS_AFTER + self.time_to_stop() };
-        (self.stalled_for() >= allowed).then(|| match images.trouble(to) {
-            why if is_sent => {
-                given_up(to, &format!("cannot start the workload: {}", why.unwrap_or("its images have not arrived")))
-            }
-            _ => given_up(owner, &format!("has come no further for {} min", allowed.as_secs() / 60)),
-        })
+/// The copy that has every write, once no replica is left.
+///
+/// The owner sends it only after its stop, so the word of both nodes proves that stop. The voters would tell the leader
+/// seconds later, and the lease keeps the next replica waiting in any case.
+fn last_copy(owned: Owned<'_>, change: OwnerChange) -> Option<CopyReport> {
+    if change.step != ChangeStep::Stopping {
+        return None;
     }
+    let owner = owned.ownership.owner;
+    let received = owned.copy(change.to)?;
+    let sent = owned.report(owner)?.copy?;
+    let both_end_the_move = received.ends_move == Some(change.id) && sent.ends_move == Some(change.id);
+    let has_stopped = if owned.facts.record.has_lease() { !owned.facts.runs_on(owner) } else { owned.is_stop_proved() };
+    (both_end_the_move && sent.generation == received.generation && has_stopped).then_some(received)
+}
 
-    /// The copy that has every write, once no replica is left.
-    ///
-    /// The owner sends it only after its stop, so the word of both nodes proves that. The voters would tell the leader
-    /// seconds later, and the lease keeps the next replica waiting in any case.
-    fn last_copy(self, change: OwnerChange) -> Option<CopyReport> {
-        let is_last = |copy: &CopyReport| copy.ends_move == Some(change.id) && change.step == ChangeStep::Stopping;
-        let (copy, owner) = (self.copy(change.to).filter(is_last)?, self.ownership.owner);
-        let sent = self.report(owner).and_then(|report| report.copy).filter(is_last)?;
-        let has_stopped =
-            if self.record.has_lease() { !self.planner.runs_on(self.now, self.name, owner) } else { self.has_ended() };
-        (sent.generation == copy.generation && has_stopped).then_some(copy)
+/// The node because of which the move cannot succeed, and the reason.
+fn find_failure(owned: Owned<'_>, change: OwnerChange) -> Option<(NodeId, String)> {
+    let Facts { planner, record, .. } = owned.facts;
+    let owner = owned.ownership.owner;
+    let to = change.to;
+    for node in [owner, to] {
+        if let Some(trouble) = owned.report(node).and_then(|report| report.trouble.as_ref())
+            && trouble.of_move == Some(change.id)
+        {
+            return Some((node, format!("says: {}", trouble.reason)));
+        }
+        if owned.is_silent(node) {
+            return Some((node, "does not answer".to_owned()));
+        }
     }
+    if let Some(loss) = owned.loss() {
+        return Some((owner, format!("cannot send the data: {loss}")));
+    }
+    if let Some(why) = planner.last_report(to).and_then(|report| report.obstacle(&record.spec.program)) {
+        return Some((to, format!("cannot start the workload: {why}")));
+    }
+    // The node tries to get the images again when it hears of the move, and its operator may have mended the cause.
+    let has_tried_again = record.is_wanted() && owned.stalled_for() >= REPORT_LASTS;
+    if has_tried_again && let Some(why) = owned.facts.images(record.history.active()).failure(to) {
+        return Some((to, format!("cannot start the workload: {why}")));
+    }
+    None
+}
 
-    /// How long the replica may take for a planned stop.
-    pub(super) fn time_to_stop(self) -> Duration {
-        let timeout = self.record.template_on(self.ownership.owner).stop_timeout_seconds;
-        Duration::from_secs((self.record.spec.policy.drain_seconds + timeout.unwrap_or(STOP_TIMEOUT_SECONDS)).into())
+/// Why the data of a drained owner cannot move now, for the status of the workload.
+pub(in crate::workload::planner) fn drain_obstacle(
+    facts: Facts<'_>,
+    name_of: &dyn Fn(NodeId) -> String,
+) -> Option<String> {
+    let owned = Owned::new(facts)?;
+    let ownership = owned.ownership;
+    let name = facts.name;
+    if !facts.planner.is_drained(ownership.owner) || ownership.change.is_some() {
+        return None;
     }
+    if ownership.is_doubted {
+        return Some("the hosts have not shown yet who owns the data after the restore".to_owned());
+    }
+    if !owned.is_owner_sound() {
+        let owner = name_of(ownership.owner);
+        return Some(format!(
+            "{owner} does not answer or has lost the data; go on from a copy: postroad workload promote {name}"
+        ));
+    }
+    if owned.successor().is_none() {
+        return Some(format!(
+            "no other listed node can take the data; name one: postroad workload set {name} --on NODE"
+        ));
+    }
+    let last_drain = ownership.outcome.as_ref().filter(|outcome| outcome.change.cause == ChangeCause::Drain)?;
+    let failure = last_drain.failure.as_ref()?;
+    Some(format!("the last move has failed, and is tried again later: {failure}"))
 }

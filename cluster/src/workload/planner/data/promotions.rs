@@ -2,17 +2,14 @@
 
 use core::time::Duration;
 
-use postroad_core::time::MonotonicTime;
-
-use super::{super::Planner, Owned, given_up};
+use super::owned::Owned;
 use crate::{
-    id::{Name, NodeId},
-    printable::shortened,
-    refusal::{Refusal, code},
+    id::NodeId,
     workload::{
         change::DataStep,
-        data::{ChangeCause, ChangeStep, CopyReport, DataOrder, DataRole, Origin, OwnerChange},
-        limits::{CLOSED_STALLS_AFTER, END_BYTES_MAX, OUTLIVES_REMOVAL},
+        data::{ChangeCause, ChangeStep, CopyReport, DataReport, DataRole, Origin, OwnerChange},
+        limits::{CLOSED_STALLS_AFTER, OUTLIVES_REMOVAL},
+        planner::{answer::Answer, facts::Facts, reason::Reason},
     },
 };
 
@@ -21,176 +18,171 @@ const REPORT_TRAVELS: Duration = Duration::from_secs(1);
 
 /// What the reports have against a promotion.
 #[derive(Clone, Copy)]
-enum Objection {
+pub(super) enum Objection {
     OwnerAnswers,
+    /// The node to promote has not reported on the data.
     Silent,
     NoCopy,
     /// After a restore, this node has owned the data in a later term.
     LaterOwner(NodeId),
 }
 
-impl Planner {
-    /// Refuses an order against which the reports of [`Planner::of_reports`] speak. The log's rules refuse the rest.
-    ///
-    /// # Errors
-    /// `DATA_OWNER_ANSWERS`, `DATA_NO_COPY` or `DATA_OWNER_UNCERTAIN`.
-    #[doc(hidden)]
-    pub fn check_data_order(
-        &self,
-        name: &Name,
-        order: DataOrder,
-        name_of: &dyn Fn(NodeId) -> String,
-    ) -> Result<(), Refusal> {
-        let Some(owned) = self.owned(MonotonicTime::ZERO, name).filter(|it| it.ownership.change.is_none()) else {
-            return Ok(());
-        };
-        let (ownership, look) = (owned.ownership, format!("See what each node has: postroad workload data {name}"));
-        let owner = name_of(ownership.owner);
-        let node = match order {
-            DataOrder::Promote(node) => node,
-            DataOrder::Discard(node) if node != ownership.owner && !ownership.is_doubted && !owned.is_owner_sound() => {
-                let found = format!(
-                    "{owner} does not answer or has lost the data of {name}, so {} may have all that is left",
-                    name_of(node)
-                );
-                return Err(Refusal::new(code::DATA_OWNER_UNCERTAIN, found, look));
-            }
-            DataOrder::Discard(_) | DataOrder::Cancel => return Ok(()),
-        };
-        let (Some(objection), to) = (owned.objection(node), name_of(node)) else { return Ok(()) };
-        let (code, found, hint) = match objection {
-            Objection::OwnerAnswers if node == ownership.owner => {
-                (code::DATA_OWNER_ANSWERS, format!("{owner} owns the data of {name} already, and it is sound"), look)
-            }
-            Objection::OwnerAnswers => (
-                code::DATA_OWNER_ANSWERS,
-                format!("{owner} answers and has the data of {name}, so a promotion would lose writes for nothing"),
-                format!("Move it, which loses nothing: postroad workload move {name} {to}"),
-            ),
-            Objection::Silent => (code::DATA_NO_COPY, format!("{to} does not answer for the data of {name}"), look),
-            Objection::NoCopy => {
-                let trouble = owned.report(node).and_then(|report| report.trouble.as_ref());
-                let why = trouble.map(|it| format!(": {}", shortened(&it.reason, END_BYTES_MAX))).unwrap_or_default();
-                (code::DATA_NO_COPY, format!("{to} has no whole copy of the data of {name}{why}"), look)
-            }
-            Objection::LaterOwner(later) => (
-                code::DATA_OWNER_ANSWERS,
-                format!("{} has owned the data of {name} later than {to}", name_of(later)),
-                format!("Go on with that one: postroad workload promote {name} {}", name_of(later)),
-            ),
-        };
-        Err(Refusal::new(code, found, hint))
+/// Promotes the node with the latest copy, where `--promote-after` and `--max-loss` allow that.
+pub(in crate::workload::planner) fn begin_automatic_promotion(facts: Facts<'_>) -> Answer {
+    let Some(owned) = Owned::at_rest(facts) else { return Answer::Nothing };
+    if !facts.record.is_wanted() {
+        return Answer::Nothing;
+    }
+    let owner = owned.ownership.owner;
+    match choose_node_to_promote(owned) {
+        Ok(to) => owned.begin_change(to, ChangeCause::AutomaticPromotion),
+        Err(reason) if owned.is_silent(owner) => Answer::NotYet(reason),
+        // An owner that answers never counts as silent, so only an operator can replace it.
+        Err(_) if owned.loss().is_some() => Answer::NotYet(Reason::OwnerUnavailable { owner }),
+        Err(_) => Answer::Nothing,
     }
 }
 
-impl Owned<'_> {
-    fn objection(self, node: NodeId) -> Option<Objection> {
-        let ownership = self.ownership;
-        // Only the operator can know whether a former owner has the better data.
-        let was_owner = ownership.replaced.contains_key(&node);
-        // Files that were restored by hand need not look lost for as long as their acceptance takes.
-        let is_accepted = was_owner || node == ownership.owner && ownership.change.is_some();
-        if !ownership.is_doubted && !is_accepted && self.is_owner_sound() {
-            return Some(Objection::OwnerAnswers);
-        }
-        let Some(report) = self.report(node) else { return Some(Objection::Silent) };
-        let later = self.latest_owner().filter(|(other, since)| *other != node && self.is_later(*since, node));
-        if let Some((later, _)) = later.filter(|_| ownership.is_doubted) {
-            return Some(Objection::LaterOwner(later));
-        }
-        let has_files = match report.role {
-            Some(DataRole::Standby) if ownership.is_doubted || was_owner => report.copy.is_some(),
-            Some(DataRole::Owner { .. } | DataRole::Replaced) if ownership.is_doubted => true,
-            _ => node == ownership.owner || was_owner || self.copy(node).is_some(),
-        };
-        (!has_files).then_some(Objection::NoCopy)
+fn choose_node_to_promote(owned: Owned<'_>) -> Result<NodeId, Reason> {
+    if owned.facts.record.spec.data.promote_after_seconds.is_none() {
+        return Err(Reason::OwnerUnavailable { owner: owned.ownership.owner });
     }
+    let able = owned.ownership.receivers().filter(|node| owned.is_fit(*node) && owned.can_start(*node));
+    let copies = able.filter_map(|node| Some((node, owned.copy(node)?)));
+    let (to, copy) = copies.max_by_key(|(_, copy)| copy.generation).ok_or(Reason::NoWholeCopy)?;
+    check_limits(owned, to, copy)?;
+    Ok(to)
+}
 
-    /// Whether an owner that has begun in this term came after all that a node has.
-    fn is_later(self, since: u64, node: NodeId) -> bool {
-        self.report(node).is_none_or(|report| match report.role {
-            Some(DataRole::Owner { since: own }) => since > own,
-            _ => since >= report.term,
-        })
+/// Checks that the owner has been silent for long enough, and that this copy would lose little enough.
+fn check_limits(owned: Owned<'_>, to: NodeId, copy: CopyReport) -> Result<(), Reason> {
+    let Owned { facts, ownership } = owned;
+    let owner = ownership.owner;
+    let limits = &facts.record.spec.data;
+    let promote_after = limits.promote_after_seconds.ok_or(Reason::OwnerUnavailable { owner })?;
+    let max_loss = limits.max_loss_seconds.ok_or(Reason::OwnerUnavailable { owner })?;
+    let seen = owned.seen().ok_or(Reason::NoReport { node: owner })?;
+    let reported = facts.planner.reports.get(&to).ok_or(Reason::NoReport { node: to })?.last;
+
+    // The copy lacks the writes from its own moment until the last one that the owner may have made.
+    let age_when_reported = Duration::from_secs(copy.age_seconds).saturating_add(REPORT_TRAVELS);
+    let loss = if seen.wrote >= reported {
+        age_when_reported.saturating_add(seen.wrote.duration_since(reported))
+    } else {
+        age_when_reported.saturating_sub(reported.duration_since(seen.wrote))
+    };
+    let is_of_owner = copy.generation.term >= ownership.since || ownership.origin == Origin::Moved(copy.generation);
+    let is_good_enough = is_of_owner && loss <= Duration::from_secs(max_loss.into());
+
+    let silence_left = Duration::from_secs(promote_after.into()).saturating_sub(facts.time_since(seen.alive));
+    let left = silence_left.max(seen.wrote.duration_since(facts.now));
+    if is_good_enough && left.is_zero() {
+        Ok(())
+    } else if seen.alive >= facts.now {
+        Err(Reason::OwnerMayBeAlive { owner })
+    } else if is_good_enough {
+        Err(Reason::OwnerSilentTooBriefly { owner, to, left })
+    } else {
+        Err(Reason::CopyTooOld { node: to })
     }
+}
 
-    /// Whether it is proved that no replica runs, and that none will under the present revision.
-    pub(super) fn has_ended(self) -> bool {
-        let Self { planner, now, name, record, .. } = self;
-        if record.has_lease() {
-            return record.unconfirmed().is_none() && planner.stop_proved(now, name, record).is_some();
+/// Takes a promotion to its next step, or gives it up.
+pub(in crate::workload::planner) fn continue_promotion(facts: Facts<'_>) -> Answer {
+    let Some(owned) = Owned::new(facts) else { return Answer::Nothing };
+    let Some(change) = owned.ownership.change else { return Answer::Nothing };
+    if !matches!(change.cause, ChangeCause::Promotion | ChangeCause::AutomaticPromotion) {
+        return Answer::Nothing;
+    }
+    let owner = owned.ownership.owner;
+    let to = change.to;
+    // An operator may know of the owner's end before its last report has expired. So only a later report counts.
+    let has_owner_reported_since = facts.silence(owner) < owned.stalled_for();
+    match find_objection(owned, to) {
+        Some(Objection::OwnerAnswers) if has_owner_reported_since => {
+            owned.give_up(owner, "answers, and its data is sound")
         }
-        let mut nodes = record.targets();
-        record.stopped.is_some() || nodes.all(|node| planner.is_empty(now, name, record, node))
+        Some(Objection::OwnerAnswers) => wait_or_give_up(owned, change, Reason::OwnerReportedLately { owner }),
+        Some(Objection::Silent) if owned.is_silent(to) => owned.give_up(to, "does not answer"),
+        Some(Objection::Silent) => wait_or_give_up(owned, change, Reason::NoReport { node: to }),
+        Some(Objection::NoCopy) => owned.give_up(to, "has no whole copy"),
+        Some(Objection::LaterOwner(later)) => owned.give_up(later, "has owned the data in a later term"),
+        None => take_next_step(owned, change),
     }
+}
 
-    /// Whether the owner has been silent for long enough, and this copy would lose little enough.
-    fn is_within_limits(self, node: NodeId, copy: CopyReport) -> bool {
-        let (data, ownership) = (&self.record.spec.data, self.ownership);
-        let (Some(after), Some(max_loss), Some(seen), Some(heard)) =
-            (data.promote_after_seconds, data.max_loss_seconds, self.seen(), self.planner.reports.get(&node))
-        else {
-            return false;
-        };
-        let age = Duration::from_secs(copy.age_seconds).saturating_add(REPORT_TRAVELS);
-        let loss = age.saturating_add(seen.wrote.duration_since(heard.last));
-        let loss = loss.saturating_sub(heard.last.duration_since(seen.wrote));
-        let is_of_owner = copy.generation.term >= ownership.since || ownership.origin == Origin::Moved(copy.generation);
-        is_of_owner
-            && seen.wrote <= self.now
-            && self.now.duration_since(seen.alive) >= Duration::from_secs(after.into())
-            && loss <= Duration::from_secs(max_loss.into())
+fn take_next_step(owned: Owned<'_>, change: OwnerChange) -> Answer {
+    let ownership = owned.ownership;
+    let to = change.to;
+    // A new leader first hears what all nodes have to say.
+    if let Some(node) = owned.facts.record.data_nodes().into_iter().find(|node| owned.is_unknown(*node)) {
+        return wait_or_give_up(owned, change, Reason::NoReport { node });
     }
-
-    pub(super) fn automatic_promotion(self) -> Option<DataStep> {
-        if !self.record.is_wanted() || self.record.spec.data.promote_after_seconds.is_none() {
-            return None;
+    if change.step == ChangeStep::Closing {
+        if !owned.is_stop_proved() {
+            return wait_or_give_up(owned, change, Reason::OwnerMayStillRun { owner: ownership.owner });
         }
-        let able = self.ownership.receivers().filter(|node| self.is_fit(*node) && self.can_start(*node));
-        let copies = able.filter_map(|node| Some((node, self.copy(node)?)));
-        let (to, copy) = copies.max_by_key(|(_, copy)| copy.generation)?;
-        self.is_within_limits(to, copy).then_some(DataStep::Begun { to, cause: ChangeCause::AutomaticPromotion })
-    }
-
-    pub(super) fn promotion_step(self, change: OwnerChange) -> Option<DataStep> {
-        let (ownership, owner, to) = (self.ownership, self.ownership.owner, change.to);
-        // A new leader first hears what all nodes have to say.
-        let is_known = |node| self.is_silent(node) || self.planner.is_heard(self.now, node);
-        let is_informed = self.record.data_nodes().into_iter().all(is_known);
-        // An operator may know of the owner's end before its last report has expired.
-        let has_answered = self.planner.silence(self.now, owner) < self.stalled_for();
-        match self.objection(to) {
-            Some(Objection::OwnerAnswers) if has_answered => {
-                return Some(given_up(owner, "answers, and its data is sound"));
-            }
-            Some(Objection::LaterOwner(later)) => return Some(given_up(later, "has owned the data in a later term")),
-            Some(Objection::NoCopy) => return Some(given_up(to, "has no whole copy")),
-            Some(Objection::Silent) if self.is_silent(to) => return Some(given_up(to, "does not answer")),
-            None if !is_informed || change.step == ChangeStep::Closing && !self.has_ended() => {}
-            None if change.step == ChangeStep::Closing && ownership.accepts_files_of(to) => {
-                return Some(DataStep::Committed { origin: Origin::Own, age_seconds: 0 });
-            }
-            None if change.step == ChangeStep::Closing => return Some(DataStep::Fencing),
-            // From this report on, the standby takes nothing more from the old owner.
-            None if self.report(to).is_some_and(|report| report.term == ownership.term) => {
-                let copy = self.copy(to)?;
-                if change.cause == ChangeCause::AutomaticPromotion && !self.is_within_limits(to, copy) {
-                    return Some(given_up(to, "may no longer be promoted within --promote-after and --max-loss"));
-                }
-                let (origin, age_seconds) = (Origin::Promoted(copy.generation), copy.age_seconds);
-                return Some(DataStep::Committed { origin, age_seconds });
-            }
-            Some(Objection::Silent | Objection::OwnerAnswers) | None => {}
+        if ownership.accepts_files_of(to) {
+            return owned.propose(DataStep::Committed { origin: Origin::Own, age_seconds: 0 });
         }
-        let is_closing = change.step == ChangeStep::Closing && self.report(to).is_some();
-        let may_outlast = is_closing && (!self.record.has_lease() || self.record.unconfirmed().is_some());
-        let longest = if may_outlast { OUTLIVES_REMOVAL } else { self.record.lease.terms.duration };
-        (self.stalled_for() >= CLOSED_STALLS_AFTER + longest + self.time_to_stop()).then(|| {
-            if is_closing {
-                given_up(owner, "may still run a replica: a majority of the lease's voters has not shown its end")
-            } else {
-                given_up(to, "has not recorded the new term")
-            }
-        })
+        return owned.propose(DataStep::Fencing);
+    }
+    // Once the standby reports the new term, it takes nothing more from the old owner.
+    if owned.report(to).is_none_or(|report| report.term != ownership.term) {
+        return wait_or_give_up(owned, change, Reason::PromotionUnrecorded { to });
+    }
+    let Some(copy) = owned.copy(to) else { return Answer::NotYet(Reason::NoWholeCopy) };
+    if change.cause == ChangeCause::AutomaticPromotion && check_limits(owned, to, copy).is_err() {
+        return owned.give_up(to, "may no longer be promoted within --promote-after and --max-loss");
+    }
+    owned.propose(DataStep::Committed { origin: Origin::Promoted(copy.generation), age_seconds: copy.age_seconds })
+}
+
+/// Waits for as long as the old owner's replica can last, and a little longer.
+fn wait_or_give_up(owned: Owned<'_>, change: OwnerChange, reason: Reason) -> Answer {
+    let record = owned.facts.record;
+    let is_closing = change.step == ChangeStep::Closing && owned.report(change.to).is_some();
+    let may_outlast_lease = is_closing && (!record.has_lease() || record.unconfirmed().is_some());
+    let replica_lasts = if may_outlast_lease { OUTLIVES_REMOVAL } else { record.lease.terms.duration };
+    if owned.stalled_for() < CLOSED_STALLS_AFTER + replica_lasts + owned.time_to_stop() {
+        Answer::NotYet(reason)
+    } else if is_closing {
+        let owner = owned.ownership.owner;
+        owned.give_up(owner, "may still run a replica: a majority of the lease's voters has not shown its end")
+    } else {
+        owned.give_up(change.to, "has not recorded the new term")
+    }
+}
+
+pub(super) fn find_objection(owned: Owned<'_>, node: NodeId) -> Option<Objection> {
+    let ownership = owned.ownership;
+    // Only the operator can know whether a former owner has the better data.
+    let was_owner = ownership.replaced.contains_key(&node);
+    // Files that were restored by hand need not look lost for as long as their acceptance takes.
+    let is_accepting_own_files = node == ownership.owner && ownership.change.is_some();
+    if !ownership.is_doubted && !was_owner && !is_accepting_own_files && owned.is_owner_sound() {
+        return Some(Objection::OwnerAnswers);
+    }
+    let Some(report) = owned.report(node) else { return Some(Objection::Silent) };
+    if ownership.is_doubted
+        && let Some((latest, since)) = owned.latest_owner()
+        && latest != node
+        && is_later_than(since, report)
+    {
+        return Some(Objection::LaterOwner(latest));
+    }
+    let has_files = match report.role {
+        Some(DataRole::Standby) if ownership.is_doubted || was_owner => report.copy.is_some(),
+        Some(DataRole::Owner { .. } | DataRole::Replaced) if ownership.is_doubted => true,
+        _ => node == ownership.owner || was_owner || owned.copy(node).is_some(),
+    };
+    if has_files { None } else { Some(Objection::NoCopy) }
+}
+
+/// Whether an owner that has begun in this term came after all that the reporting node has.
+const fn is_later_than(term: u64, report: &DataReport) -> bool {
+    match report.role {
+        Some(DataRole::Owner { since }) => term > since,
+        _ => term >= report.term,
     }
 }

@@ -6,7 +6,8 @@ use postroad_core::level::Level;
 
 use super::*;
 use crate::{
-    capability::{Capability as _, Entry},
+    capability::{Capability as _, ClusterInfo, Entry},
+    id::Role,
     refusal::{Refusal, code},
     setting::SettingInfo,
     workload::{
@@ -14,7 +15,7 @@ use crate::{
         change::ReplicaOrder,
         health::report::{ReplicaCondition, ReplicaFailure, ReplicaHealth},
         limits::{HISTORY_BYTES_OF_ALL_MAX, HISTORY_MAX},
-        record::ProgramSpec,
+        record::{ProgramSpec, WorkloadRecords},
         rollout::{FailureKind, Rollout, RolloutState},
         routing::{answers::TrialReport, links},
         spec::policy::Policy,

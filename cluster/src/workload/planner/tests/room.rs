@@ -3,6 +3,7 @@
 use super::*;
 use crate::workload::{
     container::{ContainerSpec, EngineReport},
+    planner::room::new_ledger,
     record::PlacementRecord,
     spec::policy::Policy,
     view::{Amount, Capacity, ReplicaUsage},
@@ -90,7 +91,7 @@ fn another_replica_counts_once_by_its_limit_or_its_use() {
         let mut fleet = fleet(&[(10, host_uses, 0)], placed(Some(2), &[]));
         fleet.planner.agreed.workloads.insert(other(), placed(limit, &[1]));
         fleet.uses(other(), 1, uses);
-        let ledger = fleet.planner.new_ledger(MonotonicTime::ZERO);
+        let ledger = new_ledger(&fleet.planner, MonotonicTime::ZERO);
         assert_eq!(ledger.host(&api(), NodeId(1)).unwrap().0.taken, amount(taken, 0), "{what}");
     }
 }
@@ -109,7 +110,7 @@ fn a_further_replica_needs_what_its_sibling_uses_and_keeps_apart_from_it() {
     let mut fleet = fleet(&[(8, 8, 4), (4, 0, 0), (16, 8, 4)], placed(None, &[1]));
     fleet.uses(api(), 1, 6);
     fleet.uses(api(), 3, 8);
-    assert_eq!(fleet.planner.new_ledger(MonotonicTime::ZERO).need(&api()), amount(6, 0), "node 3 runs none");
+    assert_eq!(new_ledger(&fleet.planner, MonotonicTime::ZERO).need(&api()), amount(6, 0), "node 3 runs none");
     assert_eq!(fleet.plan(), None, "nothing moves away from a full host");
     fleet.record().spec.policy = Policy { replicas: 2, ..Policy::STRICT };
     assert_eq!(fleet.plan(), Some(Change::Placed(nodes(&[3]))));

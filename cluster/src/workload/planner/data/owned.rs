@@ -1,0 +1,178 @@
+//! The facts about a workload whose data has an owner. A node is believed only about its own data.
+
+use core::time::Duration;
+
+use crate::{
+    id::{NodeId, Version},
+    printable::shortened,
+    workload::{
+        change::{Change, DataStep},
+        data::{ChangeCause, CopyReport, DataReport, DataRole, Ownership, SendingReport, TroubleKind},
+        limits::{DATA_REASON_BYTES_MAX, DATA_RETRY_AFTER, DATA_RETRY_AFTER_MAX, REPORT_LASTS, STOP_TIMEOUT_SECONDS},
+        planner::{answer::Answer, facts::Facts, knowledge::SeenData, reason::Reason},
+    },
+};
+
+#[derive(Clone, Copy)]
+pub(super) struct Owned<'a> {
+    pub(super) facts: Facts<'a>,
+    pub(super) ownership: &'a Ownership,
+}
+
+impl<'a> Owned<'a> {
+    /// `None` if the workload's data has no owner.
+    pub(super) fn new(facts: Facts<'a>) -> Option<Self> {
+        Some(Self { facts, ownership: facts.record.ownership.as_deref()? })
+    }
+
+    /// `None` also while the owner is changing or in doubt.
+    pub(super) fn at_rest(facts: Facts<'a>) -> Option<Self> {
+        Self::new(facts).filter(|owned| owned.ownership.change.is_none() && !owned.ownership.is_doubted)
+    }
+
+    pub(super) fn seen(self) -> Option<&'a SeenData> {
+        self.facts.planner.data.get(self.facts.name)
+    }
+
+    /// What a node that answers says of its own data.
+    pub(super) fn report(self, node: NodeId) -> Option<&'a DataReport> {
+        let Facts { planner, now, name, record } = self.facts;
+        planner.current_report(now, node)?.data.get(name).filter(|report| report.added == record.added)
+    }
+
+    /// The whole copy that a standby has.
+    pub(super) fn copy(self, node: NodeId) -> Option<CopyReport> {
+        let report = self.report(node)?;
+        let trouble = report.trouble.as_ref().map(|trouble| trouble.kind);
+        let is_spoiled = matches!(trouble, Some(TroubleKind::Lost | TroubleKind::Occupied));
+        if is_spoiled || report.role != Some(DataRole::Standby) {
+            return None;
+        }
+        report.copy.filter(|copy| copy.generation.term <= self.ownership.term)
+    }
+
+    /// Why the owner can neither run nor send its data, although it has reported.
+    pub(super) fn loss(self) -> Option<&'a str> {
+        let owner = self.ownership.owner;
+        if let Some(trouble) = self.report(owner).and_then(|report| report.trouble.as_ref())
+            && matches!(trouble.kind, TroubleKind::Lost | TroubleKind::Superseded)
+        {
+            return Some(&trouble.reason);
+        }
+        let runs_none = self.facts.planner.last_report(owner).is_some_and(|report| !report.is_host);
+        runs_none.then_some("its host runs no workloads")
+    }
+
+    /// Whether the owner answers, and could send its data.
+    pub(super) fn is_owner_sound(self) -> bool {
+        self.facts.is_heard(self.ownership.owner) && self.loss().is_none()
+    }
+
+    /// Whether a node was removed, or has had time to report and has not.
+    pub(super) fn is_silent(self, node: NodeId) -> bool {
+        !self.facts.planner.is_member(node) || self.facts.silence(node) >= REPORT_LASTS
+    }
+
+    /// Whether this leader is too new to tell if a node answers.
+    pub(super) fn is_unknown(self, node: NodeId) -> bool {
+        !self.is_silent(node) && !self.facts.is_heard(node)
+    }
+
+    pub(super) fn can_start(self, node: NodeId) -> bool {
+        self.facts.images(self.facts.record.history.active()).are_on(node)
+    }
+
+    /// Whether a node may be the standby for long.
+    pub(super) fn is_fit(self, node: NodeId) -> bool {
+        let facts = self.facts;
+        facts.record.may_get_copies(node)
+            && !facts.planner.is_drained(node)
+            && !facts.is_gone(node)
+            && facts.may_be_host(node)
+    }
+
+    /// The first fit node that answers. Those that get copies already come before the others.
+    pub(super) fn successor(self) -> Option<NodeId> {
+        let mut nodes = self.ownership.receivers().chain(self.facts.record.spec.on.iter().copied());
+        nodes.find(|node| self.is_fit(*node) && self.facts.is_heard(*node))
+    }
+
+    /// Of the nodes that answer and take themselves for the owner, the latest one, with the term in which it began.
+    pub(super) fn latest_owner(self) -> Option<(NodeId, u64)> {
+        let mut owners = Vec::new();
+        for node in self.facts.record.data_nodes() {
+            if let Some(DataRole::Owner { since }) = self.report(node).and_then(|report| report.role) {
+                owners.push((node, since));
+            }
+        }
+        owners.into_iter().max_by_key(|(_, since)| *since)
+    }
+
+    /// How far the owner has come with the copy for a move.
+    pub(super) fn sending(self, move_id: Version) -> Option<SendingReport> {
+        self.report(self.ownership.owner)?.sending.filter(|sending| sending.for_move == Some(move_id))
+    }
+
+    /// Whether an update or its command is under way, which a move must not interrupt.
+    pub(super) fn is_updating(self) -> bool {
+        let record = self.facts.record;
+        let history = &record.history;
+        let is_open = history.is_updating() && history.rollout().is_some_and(|rollout| rollout.state.is_under_way());
+        history.command.run.is_some() || is_open && record.is_wanted()
+    }
+
+    /// Whether it is proved that no replica runs, and that none will under the present revision.
+    pub(super) fn is_stop_proved(self) -> bool {
+        let record = self.facts.record;
+        if record.has_lease() {
+            return record.unconfirmed().is_none() && self.facts.is_lease_vacant();
+        }
+        record.stopped.is_some() || record.targets().all(|node| self.facts.is_proved_empty(node))
+    }
+
+    /// How long the replica may take for a planned stop.
+    pub(super) fn time_to_stop(self) -> Duration {
+        let record = self.facts.record;
+        let timeout = record.template_on(self.ownership.owner).stop_timeout_seconds.unwrap_or(STOP_TIMEOUT_SECONDS);
+        Duration::from_secs((record.spec.policy.drain_seconds + timeout).into())
+    }
+
+    /// For how long the change of the owner has come no further.
+    pub(super) fn stalled_for(self) -> Duration {
+        self.seen().map_or(Duration::ZERO, |seen| self.facts.time_since(seen.progressed))
+    }
+
+    pub(super) const fn propose(self, step: DataStep) -> Answer {
+        Answer::Change(Change::Data { revision: self.ownership.revision, step })
+    }
+
+    /// Ends the change of the owner because of a node. `reason` continues a sentence that begins with the node's name.
+    pub(super) fn give_up(self, node: NodeId, reason: &str) -> Answer {
+        self.propose(DataStep::GivenUp { node, reason: shortened(reason, DATA_REASON_BYTES_MAX) })
+    }
+
+    /// Begins a change of the owner that nobody has ordered, unless an adoption or an earlier failure is in the way.
+    pub(super) fn begin_change(self, to: NodeId, cause: ChangeCause) -> Answer {
+        if self.facts.record.adoption_under_way().is_some() {
+            return Answer::Nothing;
+        }
+        let left = self.time_until_retry(cause);
+        if left.is_zero() {
+            self.propose(DataStep::Begun { to, cause })
+        } else {
+            Answer::NotYet(Reason::RetryDelayed { left })
+        }
+    }
+
+    /// The leader waits only after a failure of the same kind. Neither an operator's cancel nor a drain that finds no
+    /// room may hold up a promotion.
+    fn time_until_retry(self, cause: ChangeCause) -> Duration {
+        let last_cause = self.ownership.outcome.as_ref().map(|outcome| outcome.change.cause);
+        if last_cause != Some(cause) {
+            return Duration::ZERO;
+        }
+        let Some(&SeenData { failed: Some((_, failed_at)), failures, .. }) = self.seen() else { return Duration::ZERO };
+        let wait = DATA_RETRY_AFTER.saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1)));
+        wait.min(DATA_RETRY_AFTER_MAX).saturating_sub(self.facts.time_since(failed_at))
+    }
+}

@@ -1,0 +1,245 @@
+//! What every concern is given: one workload and the leader's knowledge, at one moment.
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+
+use postroad_core::time::MonotonicTime;
+
+use super::{images::Images, knowledge::Planner};
+use crate::{
+    id::{Name, NodeId, Version},
+    workload::{
+        container::original::OriginalState,
+        lease::{VoterId, Wanted},
+        limits::{CANDIDATES_INTERVAL, OUTLIVES_REMOVAL, PREPARATION_WAIT, REPORT_LASTS, UNSTARTABLE_FAILURES},
+        record::WorkloadRecord,
+        view::{PlacementReport, VoteReport},
+    },
+};
+
+#[derive(Clone, Copy)]
+pub(super) struct Facts<'a> {
+    pub(super) planner: &'a Planner,
+    pub(super) now: MonotonicTime,
+    pub(super) name: &'a Name,
+    pub(super) record: &'a WorkloadRecord,
+}
+
+// Times and nodes.
+impl<'a> Facts<'a> {
+    pub(super) fn find(planner: &'a Planner, now: MonotonicTime, name: &'a Name) -> Option<Self> {
+        let record = planner.agreed.workloads.get(name)?;
+        Some(Self { planner, now, name, record })
+    }
+
+    pub(super) const fn time_since(self, earlier: MonotonicTime) -> Duration {
+        self.now.duration_since(earlier)
+    }
+
+    /// Whether this leader has known the workload's present policy for so long.
+    pub(super) fn is_policy_as_old_as(self, age: Duration) -> bool {
+        self.planner.progress.get(self.name).is_some_and(|progress| self.time_since(progress.since) >= age)
+    }
+
+    /// Whether the workload's last change is old enough for one that nobody has asked for.
+    pub(super) fn has_rested(self) -> bool {
+        self.is_policy_as_old_as(CANDIDATES_INTERVAL)
+    }
+
+    /// Whether the workload's present change still waits for the images of nodes that it could do without.
+    pub(super) fn is_patient(self) -> bool {
+        let rollout = self.planner.rollouts.get(self.name).map(|seen| seen.since);
+        let policy = self.planner.progress.get(self.name).map(|progress| progress.since);
+        rollout.or(policy).is_some_and(|since| self.time_since(since) < PREPARATION_WAIT)
+    }
+
+    /// Whether every node has had time to report to this leader.
+    pub(super) fn could_all_report(self) -> bool {
+        self.time_since(self.planner.since) >= REPORT_LASTS
+    }
+
+    pub(super) fn is_heard(self, node: NodeId) -> bool {
+        self.planner.is_heard(self.now, node)
+    }
+
+    pub(super) fn silence(self, node: NodeId) -> Duration {
+        self.planner.silence(self.now, node)
+    }
+
+    pub(super) fn is_gone(self, node: NodeId) -> bool {
+        self.planner.is_gone(self.now, node)
+    }
+
+    /// Whether a node was removed, or has been unreachable for so long that its replica is replaced.
+    pub(super) fn is_lost(self, node: NodeId) -> bool {
+        let replace_after = Duration::from_secs(self.record.spec.policy.replace_after_seconds.into());
+        !self.planner.is_member(node) || self.silence(node) >= replace_after
+    }
+
+    /// Whether a node was removed so long ago that none of its replicas can be left.
+    pub(super) fn is_long_removed(self, node: NodeId) -> bool {
+        self.planner.removed.get(&node).is_some_and(|since| self.time_since(*since) >= OUTLIVES_REMOVAL)
+    }
+
+    /// Whether a node's host can run the workload at all; `None` if the node has not reported.
+    pub(super) fn is_host(self, node: NodeId) -> Option<bool> {
+        let history = &self.record.history;
+        let active = history.revision(history.active());
+        let program = active.map_or(&self.record.spec.program, |revision| &revision.template.program);
+        Some(self.planner.last_report(node)?.obstacle(program).is_none())
+    }
+
+    /// Whether a node answers, and its host can run the workload.
+    pub(super) fn is_live_host(self, node: NodeId) -> bool {
+        self.is_heard(node) && self.is_host(node) == Some(true)
+    }
+
+    /// Whether a node's host can run the workload, or has not reported yet.
+    pub(super) fn may_be_host(self, node: NodeId) -> bool {
+        self.is_host(node) != Some(false)
+    }
+
+    pub(super) const fn images(self, revision: u32) -> Images<'a> {
+        Images { planner: self.planner, now: self.now, name: self.name, record: self.record, revision }
+    }
+
+    /// What the node of the workload's original has said of it last.
+    pub(super) fn original_state(self) -> Option<OriginalState> {
+        let report = self.planner.last_report(self.record.adoption.as_ref()?.original.node)?;
+        Some(report.original(self.name, self.record)?.state)
+    }
+
+    /// Whether the owner of the data is about to change, or is unknown after a restore.
+    pub(super) fn is_owner_in_question(self) -> bool {
+        self.record.ownership.as_ref().is_some_and(|ownership| ownership.is_closed() || ownership.is_doubted)
+    }
+}
+
+// The lease.
+impl<'a> Facts<'a> {
+    /// Whether the workload has a lease, and its mode asks for one.
+    pub(super) fn keeps_lease(self) -> bool {
+        self.record.has_lease() && !self.record.is_switching_scheduling()
+    }
+
+    /// Whether the workload keeps its lease, and any candidate may take it.
+    pub(super) fn is_lease_open(self) -> bool {
+        self.keeps_lease() && self.record.lease.wanted == Wanted::Running
+    }
+
+    pub(super) fn vote(self, voter: VoterId) -> Option<&'a VoteReport> {
+        self.planner.vote(self.name, voter)
+    }
+
+    pub(super) fn holder(self) -> Option<NodeId> {
+        self.planner.holder(self.name, self.record)
+    }
+
+    /// Whether a node answers, and says that it runs a replica.
+    pub(super) fn runs_on(self, node: NodeId) -> bool {
+        let replica = self.planner.current_report(self.now, node).and_then(|report| report.replicas.get(self.name));
+        replica.is_some_and(|replica| replica.running.is_some())
+    }
+
+    /// The node that runs the only replica, according to the voters. A candidate's own claim is not trusted.
+    pub(super) fn runner(self) -> Option<NodeId> {
+        self.holder().filter(|node| self.runs_on(*node))
+    }
+
+    /// The node that still has a voter's promise, and that the leader does not hear.
+    pub(super) fn silent_holder(self) -> Option<NodeId> {
+        let has_promised = |voter: &VoterId| self.vote(*voter).is_some_and(|vote| !vote.left.is_zero());
+        if !self.record.lease.voters.iter().any(has_promised) {
+            return None;
+        }
+        self.holder().filter(|holder| !self.is_heard(*holder))
+    }
+
+    /// Whether a majority of the voters has stored the current policy and meets a condition. The same must hold for the
+    /// former voters, which may have made promises that the others do not know.
+    pub(super) fn do_majorities_show(self, condition: impl Fn(&VoteReport) -> bool) -> bool {
+        let lease = &self.record.lease;
+        let counts =
+            |voter: VoterId| self.vote(voter).is_some_and(|vote| vote.revision >= lease.revision && condition(vote));
+        let has_majority =
+            |voters: &BTreeSet<VoterId>| voters.iter().filter(|voter| counts(**voter)).count() > voters.len() / 2;
+        has_majority(&lease.voters) && has_majority(&self.record.former_voters)
+    }
+
+    /// Whether no candidate runs a replica, and a majority of the voters has no promise left. That proves a stop: a
+    /// replica starts only with new promises, and a voter that knows of the stop gives none.
+    pub(super) fn is_lease_vacant(self) -> bool {
+        let runs = self.record.lease.candidates.iter().any(|node| self.runs_on(*node));
+        !runs && self.do_majorities_show(|vote| vote.left.is_zero())
+    }
+}
+
+// Placements.
+impl<'a> Facts<'a> {
+    pub(super) const fn wanted_replicas(self) -> usize {
+        self.record.spec.policy.replicas as usize
+    }
+
+    /// Whether the workload has no lease, and may have two replicas at a time.
+    pub(super) fn may_overlap(self) -> bool {
+        !self.record.has_lease() && !self.record.spec.policy.mode().needs_lease()
+    }
+
+    /// The nodes that are to keep their replicas.
+    pub(super) fn staying(self) -> impl Iterator<Item = NodeId> + use<'a> {
+        self.record.placements.iter().filter(|(_, placement)| !placement.is_leaving).map(|(node, _)| *node)
+    }
+
+    /// The nodes that are to stop their replicas.
+    pub(super) fn leaving(self) -> impl Iterator<Item = NodeId> + use<'a> {
+        self.record.placements.iter().filter(|(_, placement)| placement.is_leaving).map(|(node, _)| *node)
+    }
+
+    pub(super) fn may_stay(self, node: NodeId) -> bool {
+        self.planner.may_stay(self.record, node)
+    }
+
+    /// What a node has said last of its placement.
+    pub(super) fn placement_report(self, node: NodeId) -> Option<&'a PlacementReport> {
+        self.planner.last_report(node)?.placements.get(self.name)
+    }
+
+    /// Whether it is proved that a node runs no replica, and will not.
+    pub(super) fn is_proved_empty(self, node: NodeId) -> bool {
+        if self.is_long_removed(node) {
+            return true;
+        }
+        let Some(report) = self.planner.last_report(node) else { return false };
+        let placement = report.placements.get(self.name);
+        let has_left = placement.is_some_and(|placed| placed.is_empty && placed.revision >= self.record.lease.revision);
+        // A node that runs no workloads is not told about them, and stops any replica that it finds.
+        let runs_none =
+            !report.is_host && report.replicas.get(self.name).is_none_or(|replica| replica.running.is_none());
+        has_left || runs_none
+    }
+
+    /// Whether a node's replica gets connections, and runs what it is to run by now.
+    pub(super) fn serves(self, node: NodeId) -> bool {
+        let oldest = self.record.placements.get(&node).map_or(Version(0), |placement| placement.replica_version);
+        self.is_heard(node)
+            && self.placement_report(node).is_some_and(|report| report.serves && report.version >= oldest)
+    }
+
+    /// Whether a node's replicas have failed again and again, and none runs now.
+    pub(super) fn keeps_failing(self, node: NodeId) -> bool {
+        let condition = self.planner.last_report(node).and_then(|report| report.conditions.get(self.name));
+        let Some(condition) = condition else { return false };
+        condition.running.is_none()
+            && condition.failure.as_ref().is_some_and(|failure| failure.count >= UNSTARTABLE_FAILURES)
+    }
+
+    /// Whether the present program has lately failed to come up on a node.
+    pub(super) fn has_failed_on(self, node: NodeId) -> bool {
+        self.planner.replicas.get(self.name).is_some_and(|seen| seen.failed.contains_key(&node))
+    }
+
+    /// Whether replicas of other revisions wait for the proof of the current one.
+    pub(super) fn is_held_back(self) -> bool {
+        self.record.history.awaits_proof() && self.staying().any(|node| !self.record.has_current(node))
+    }
+}

@@ -1,0 +1,133 @@
+//! A workload gets a lease, or gives it up, because its mode, its nodes or the relays have changed. Where it can, the
+//! replica keeps running meanwhile.
+
+use super::{answer::Answer, facts::Facts, node_choice, only_node, reason::Reason};
+use crate::{
+    id::NodeId,
+    workload::{
+        change::Change,
+        limits::{ONLY_NODE_WAITS, VOTERS_MIN},
+    },
+};
+
+/// Gives a lease to a strict workload, once at most one replica of it can be running.
+pub(super) fn begin_lease(facts: Facts<'_>) -> Answer {
+    let record = facts.record;
+    if record.has_lease() || !record.spec.policy.mode().needs_lease() || only_node::chosen_node(facts).is_some() {
+        return Answer::Nothing;
+    }
+    if !facts.planner.has_relays_for_lease() {
+        return Answer::NotYet(Reason::TooFewRelays);
+    }
+    // The later concerns stop the surplus replicas first.
+    if record.placements.len() > 1 {
+        return Answer::Nothing;
+    }
+    match record.placements.first_key_value() {
+        None => Answer::Change(Change::Leased(None)),
+        Some((&node, placement)) if placement.is_leaving => lease_after_stop(facts, node),
+        Some((&node, _)) if record.unleased == Some(node) && facts.may_stay(node) => lease_in_place(facts, node),
+        Some((&node, _)) => stop_last_replica(facts, node),
+    }
+}
+
+fn lease_after_stop(facts: Facts<'_>, node: NodeId) -> Answer {
+    if facts.is_proved_empty(node) {
+        Answer::Change(Change::Leased(Some(node)))
+    } else if facts.is_heard(node) {
+        Answer::Wait(Reason::ReplicaMayStillRun { node })
+    } else {
+        // The proof may take long, so the workload is planned as if it had several replicas.
+        Answer::NotYet(Reason::ReplicaMayStillRun { node })
+    }
+}
+
+/// The replica goes on serving under the lease, for which it needs its voters at once.
+fn lease_in_place(facts: Facts<'_>, node: NodeId) -> Answer {
+    let record = facts.record;
+    let is_at_rest =
+        !record.history.is_updating() && !record.is_outdated(node) && record.adoption_under_way().is_none();
+    let voters = facts.planner.possible_voters().filter(|relay| facts.is_heard(*relay)).count();
+    if is_at_rest && facts.is_heard(node) && voters >= VOTERS_MIN {
+        Answer::Change(Change::LeasedInPlace)
+    } else {
+        Answer::NotYet(Reason::ReplicaNotReadyForLease { node })
+    }
+}
+
+fn stop_last_replica(facts: Facts<'_>, node: NodeId) -> Answer {
+    if !facts.is_heard(node) && !facts.is_proved_empty(node) {
+        Answer::NotYet(Reason::NoReport { node })
+    } else if awaits_successor(facts) {
+        Answer::NotYet(Reason::NoSuccessorWithImages { node })
+    } else {
+        Answer::Change(Change::Leaving(node))
+    }
+}
+
+/// Whether the last replica of a workload that is getting a lease has to stay for now. Containers leave a node that is
+/// no longer listed only when another node has their images.
+pub(super) fn awaits_successor(facts: Facts<'_>) -> bool {
+    let record = facts.record;
+    let Some(node) = facts.staying().next() else { return false };
+    let is_listed = record.spec.on.is_empty() || record.spec.on.contains(&node);
+    record.placements.len() == 1
+        && record.needs_preparation()
+        && !is_listed
+        && facts.serves(node)
+        && only_node::is_due_for_lease(facts)
+        && node_choice::ready_nodes(facts, &[], 1).is_empty()
+}
+
+/// A replica that has got its lease while it ran may outlast that lease, until its node confirms the opposite.
+pub(super) fn confirm_new_lease(facts: Facts<'_>) -> Answer {
+    let Some(node) = facts.record.unconfirmed() else { return Answer::Nothing };
+    let confirmed = facts.planner.last_report(node).and_then(|report| report.confirmed.get(facts.name));
+    if confirmed == Some(&facts.record.lease.revision) || facts.is_long_removed(node) {
+        Answer::Change(Change::LeaseConfirmed)
+    } else if facts.is_heard(node) {
+        Answer::NotYet(Reason::LeaseUnconfirmed { node })
+    } else {
+        Answer::Wait(Reason::UnconfirmedNodeSilent { node })
+    }
+}
+
+/// Ends the lease of a workload that names one node. A voter that knows the policy promises nothing to a node that is
+/// no candidate, but it renews the promise of one that is stopping. So an expired promise proves nothing, and a new one
+/// does.
+pub(super) fn end_lease_on_only_node(facts: Facts<'_>) -> Answer {
+    let Facts { planner, record, .. } = facts;
+    if !record.has_lease() || !record.is_wanted() {
+        return Answer::Nothing;
+    }
+    let Some(only) = only_node::settled_node(planner, record) else { return Answer::Nothing };
+    let is_own_replica = |holder: NodeId| holder == only && facts.runs_on(only);
+    let is_closed_to_others = record.lease.candidates == [only]
+        && record.lease.admits(only)
+        && facts.do_majorities_show(|vote| vote.holder.is_none_or(is_own_replica));
+    // A node that hears no control node would lose its voters, and not learn that it needs none.
+    if facts.is_live_host(only) && is_closed_to_others {
+        Answer::Change(Change::Placed(vec![only]))
+    } else {
+        Answer::NotYet(Reason::LeaseStillNeeded { node: only })
+    }
+}
+
+/// The only replica becomes one of several, on its node and without a pause (AV-10).
+pub(super) fn end_lease_for_placements(facts: Facts<'_>) -> Answer {
+    let record = facts.record;
+    if !record.has_lease() || facts.keeps_lease() {
+        return Answer::Nothing;
+    }
+    let runner = facts.runner();
+    // A workload that has run nowhere for a whole lease can start directly with several replicas.
+    if runner.is_none() && !facts.is_policy_as_old_as(record.lease.terms.duration + ONLY_NODE_WAITS) {
+        return Answer::NotYet(Reason::NoNodeForPlacements);
+    }
+    // A replica on a node that is no longer allowed keeps running until another replica serves.
+    let mut nodes: Vec<NodeId> = runner.into_iter().collect();
+    let missing = facts.wanted_replicas().saturating_sub(nodes.len());
+    let others = node_choice::ready_nodes(facts, &nodes, missing);
+    nodes.extend(others);
+    if nodes.is_empty() { Answer::NotYet(Reason::NoNodeForPlacements) } else { Answer::Change(Change::Placed(nodes)) }
+}

@@ -1,0 +1,102 @@
+//! What the leader does first with a workload: its concerns, in their order of precedence.
+//!
+//! The first concern that answers with a change or with a wait decides, and the later ones are not asked. A concern
+//! that has nothing to do, or nothing yet, lets the next one answer. [`veto`] may turn the change into a wait.
+
+use super::{
+    adoption,
+    answer::{Answer, Decision},
+    candidates, command_steps,
+    data::{self, doubt, moves, promotions},
+    facts::Facts,
+    failback, lease_changes, lost_voters, only_node, placements, preparation,
+    reason::Reason,
+    renewal, restart_steps, rollout_steps, spares, stop, voter_changes,
+};
+use crate::workload::change::{Change, RolloutStep};
+
+type Concern = fn(Facts<'_>) -> Answer;
+
+/// Each concern, with the name under which `postroad explain` shows it.
+const CONCERNS: &[(&str, Concern)] = &[
+    // Who owns the data. A change of the owner is carried through before another one begins.
+    ("data-owner", data::record_owner),
+    ("data-move", moves::continue_move),
+    ("data-promotion", promotions::continue_promotion),
+    ("data-restore", doubt::resolve_owner),
+    ("data-discard", data::confirm_discard),
+    ("data-drain", moves::begin_drain),
+    ("data-failover", promotions::begin_automatic_promotion),
+    ("data-standby", data::choose_standby),
+    ("data-blockers", data::clear_way_for_owner),
+    // Replicas that may run although the log does not say so.
+    ("stand-ins", spares::settle_spares),
+    ("new-lease", lease_changes::confirm_new_lease),
+    ("adoption", adoption::continue_adoption),
+    // Whether a revision or a restart has succeeded. Its replicas are replaced further down.
+    ("before-rollout", command_steps::await_command),
+    ("restart", restart_steps::judge_restart),
+    ("rollout", rollout_steps::judge_rollout),
+    ("lost-voters", lost_voters::replace_lost_voters),
+    ("move", preparation::begin_move),
+    ("lease-end", lease_changes::end_lease_on_only_node),
+    ("stop", stop::prove_stop),
+    // With a lease: which nodes may ask for it.
+    ("mode-change", lease_changes::end_lease_for_placements),
+    ("chosen-node", candidates::await_chosen_node),
+    ("holder", candidates::await_holder),
+    ("candidates", candidates::choose_candidates),
+    // Without a lease: which nodes run a replica.
+    ("lease-start", lease_changes::begin_lease),
+    ("leaving-replicas", placements::forget_stopped_replica),
+    ("only-node", only_node::keep_on_only_node),
+    ("surplus-replicas", placements::stop_surplus_replica),
+    ("missing-replicas", placements::place_missing_replicas),
+    ("images", preparation::choose_image_nodes),
+    ("outdated-replicas", renewal::replace_outdated_replica),
+    // What can wait until nothing else is left to do.
+    ("failback", failback::return_to_preferred_node),
+    ("voters", voter_changes::improve_voters),
+    ("rollout-end", rollout_steps::finish_rollout),
+    ("spares", spares::name_spares),
+];
+
+pub(super) fn decide(facts: Facts<'_>) -> Decision {
+    let mut decision = Decision::default();
+    for &(name, concern) in CONCERNS {
+        decision.add(name, concern(facts));
+        if decision.is_final() {
+            break;
+        }
+    }
+    if let Some(reason) = decision.change().and_then(|change| veto(facts, change)) {
+        decision.postpone(reason);
+    }
+    decision
+}
+
+/// Why a change may not be made now, whichever concern asks for it.
+fn veto(facts: Facts<'_>, change: &Change) -> Option<Reason> {
+    // While the owner of the data is in question, nothing is begun that would run a program.
+    let runs_no_program = matches!(
+        change,
+        Change::Data { .. }
+            | Change::Rollout(RolloutStep::CommandEnded { .. })
+            | Change::VotersReplaced(_)
+            | Change::Spares(_)
+            | Change::LeaseConfirmed
+            | Change::Adoption(_)
+            | Change::StopProved { .. }
+    );
+    if facts.is_owner_in_question() && !runs_no_program {
+        return Some(Reason::OwnerInQuestion);
+    }
+    // While a replica may outlast its new lease, expired promises do not prove that it has stopped.
+    let node = facts.record.unconfirmed()?;
+    let relies_on_its_stop = match change {
+        Change::StopProved { .. } => true,
+        Change::Placed(nodes) => !nodes.contains(&node),
+        _ => false,
+    };
+    relies_on_its_stop.then_some(Reason::LeaseUnconfirmed { node })
+}

@@ -1,0 +1,125 @@
+//! Replaces the replicas without a lease that an update or a restart has outdated (AV-15, AV-20).
+
+use core::cmp::Reverse;
+
+use super::{
+    answer::Answer, conditions::oldest_version, facts::Facts, lease_changes, node_choice, only_node, reason::Reason,
+    replicas::Replicas,
+};
+use crate::{
+    id::NodeId,
+    mutation::{self, RolloutFault},
+    workload::{change::Change, container::original::OriginalState, rollout::RestartState},
+};
+
+/// If the policy allows a surge, the new replica serves before the old one stops. Otherwise it is replaced in place.
+pub(super) fn replace_outdated_replica(facts: Facts<'_>) -> Answer {
+    let record = facts.record;
+    if record.history.held.is_some() || lease_changes::awaits_successor(facts) {
+        return Answer::Nothing;
+    }
+    let Some(outdated) = facts.staying().find(|node| record.is_outdated(*node)) else { return Answer::Nothing };
+    let not_yet = Answer::NotYet(Reason::ReplicaOutdated { node: outdated });
+    let replicas = Replicas::new(facts);
+    let due = count_due_replicas(facts);
+    let surge = record.spec.surge() as usize;
+    // A strict workload that is on its way to a lease is only renewed in place.
+    let may_surge = surge > 0 && (facts.may_overlap() || only_node::chosen_node(facts).is_some());
+    if may_surge && due > 0 {
+        let room = (facts.wanted_replicas() + surge).saturating_sub(replicas.staying.len());
+        let found = node_choice::ready_nodes(facts, &replicas.staying, room.min(due));
+        if !found.is_empty() {
+            return Answer::Change(Change::Placed(found));
+        }
+        if awaits_free_node(facts) || has_only_failed(facts, &replicas) {
+            return not_yet;
+        }
+    }
+    match choose_replica_to_renew(facts, &replicas) {
+        Some(node) => Answer::Change(Change::Renewed(node)),
+        None => not_yet,
+    }
+}
+
+/// How many replicas the rollout and the restart may replace now.
+fn count_due_replicas(facts: Facts<'_>) -> usize {
+    let record = facts.record;
+    if facts.is_held_back() {
+        return usize::from(!has_replica_on_trial(facts));
+    }
+    let of_other_revisions = facts.staying().filter(|node| !record.has_current(*node)).count();
+    let to_restart = facts.staying().filter(|node| record.awaits_restart(*node)).count();
+    of_other_revisions + to_restart.min(restart_room(facts))
+}
+
+/// How many more replicas the restart may take now.
+fn restart_room(facts: Facts<'_>) -> usize {
+    match facts.record.restart_state() {
+        None | Some(RestartState::Replacing) => usize::MAX,
+        Some(RestartState::Proving) => usize::from(facts.staying().all(|node| facts.record.is_outdated(node))),
+        Some(RestartState::Halted(_)) => 0,
+    }
+}
+
+/// Whether a node has been chosen to prove the current revision.
+fn has_replica_on_trial(facts: Facts<'_>) -> bool {
+    facts.staying().any(|node| facts.record.has_current(node))
+}
+
+/// Whether an update waits for another node rather than replace a replica in place.
+fn awaits_free_node(facts: Facts<'_>) -> bool {
+    let record = facts.record;
+    let is_node_becoming_free =
+        facts.leaving().any(|node| facts.is_heard(node)) || facts.staying().count() > facts.wanted_replicas();
+    let images = facts.images(record.history.current);
+    let is_node_pulling = facts.is_patient() && record.standbys.iter().any(|node| images.are_coming_to(*node));
+    // An original that is the only replica keeps running for as long as another node may come (AV-11).
+    let keeps_original = record.spec.policy.replicas == 1
+        && record.spec.on.len() != 1
+        && record.unleased.is_none()
+        && !has_replica_on_trial(facts)
+        && facts.original_state() == Some(OriginalState::Running);
+    is_node_becoming_free || is_node_pulling || keeps_original
+}
+
+/// Whether the new program has failed somewhere and come up nowhere. It must then not replace the working replicas.
+fn has_only_failed(facts: Facts<'_>, replicas: &Replicas) -> bool {
+    let record = facts.record;
+    let Some(seen) = facts.planner.replicas.get(facts.name) else { return false };
+    let has_failed = seen.failed.keys().any(|node| !record.is_outdated(*node));
+    has_failed && replicas.serving.iter().all(|node| record.is_outdated(*node))
+}
+
+/// An outdated replica that may be replaced in place now, because enough others serve meanwhile.
+fn choose_replica_to_renew(facts: Facts<'_>, replicas: &Replicas) -> Option<NodeId> {
+    let record = facts.record;
+    let serves = |node: NodeId| replicas.serving.contains(&node);
+    let is_abandoned = |node: NodeId| record.history.is_abandoned(record.revision_on(node));
+    let has_restarted =
+        |node: NodeId| facts.placement_report(node).is_some_and(|report| record.runs_current(node, report.version));
+    let max_unavailable = record.spec.policy.max_unavailable as usize;
+    let can_spare_one =
+        replicas.serving.len() + max_unavailable > facts.wanted_replicas() || mutation::has(RolloutFault::Hasty);
+    let awaits_proof = facts.is_held_back() && has_replica_on_trial(facts);
+    let may_restart = restart_room(facts) > 0;
+    let images = facts.images(record.history.current);
+
+    let mut renewable = Vec::new();
+    for &node in &replicas.staying {
+        // A node that has not reported, as after an election, may well serve.
+        if !record.is_outdated(node) || !facts.is_heard(node) || !images.are_on(node) {
+            continue;
+        }
+        let restart_allows = may_restart || !record.awaits_restart(node) || has_restarted(node);
+        let rollout_allows = !awaits_proof || record.has_current(node) || is_abandoned(node) && !serves(node);
+        let is_dispensable = can_spare_one || !serves(node) || has_restarted(node);
+        if restart_allows && rollout_allows && is_dispensable {
+            renewable.push(node);
+        }
+    }
+    renewable.into_iter().max_by_key(|&node| {
+        // A repeated restart begins with the replica that the last one has reached, and spares the others again.
+        let last_restart = if record.restart_state().is_some() { Some(oldest_version(record, node)) } else { None };
+        (has_restarted(node), is_abandoned(node), !serves(node), last_restart, Reverse(node))
+    })
+}

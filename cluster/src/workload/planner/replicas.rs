@@ -1,0 +1,48 @@
+//! The placed replicas of a workload: which of them serve, and which are worth keeping.
+
+use super::facts::Facts;
+use crate::{
+    id::NodeId,
+    workload::{limits::ENGINE_WAIT, record::WorkloadRecord, rollout::RestartState},
+};
+
+pub(super) struct Replicas {
+    /// The nodes that are to keep their replicas.
+    pub(super) staying: Vec<NodeId>,
+    /// Those whose replicas get connections.
+    pub(super) serving: Vec<NodeId>,
+    /// Those that are reachable and allowed, and whose replicas do not fail. The others are to be replaced.
+    pub(super) fit: Vec<NodeId>,
+}
+
+impl Replicas {
+    pub(super) fn new(facts: Facts<'_>) -> Self {
+        let staying: Vec<NodeId> = facts.staying().collect();
+        let serving: Vec<NodeId> = staying.iter().copied().filter(|node| facts.serves(*node)).collect();
+        let is_only = staying.len() == 1 && facts.wanted_replicas() == 1;
+        let has_surplus = staying.len() > facts.wanted_replicas();
+        let is_fit = |node: NodeId| {
+            // Where none serves, a replica that runs may only be slow. The only one then gets a rival, and both stay
+            // until one of them serves.
+            let fails = facts.has_failed_on(node) && (!serving.is_empty() || is_only || facts.keeps_failing(node));
+            let is_needless = has_surplus && has_halted_restart(facts.record, node);
+            facts.may_stay(node) && !facts.is_lost(node) && !is_stranded(facts, node) && !fails && !is_needless
+        };
+        let fit = staying.iter().copied().filter(|node| is_fit(*node)).collect();
+        Self { staying, serving, fit }
+    }
+}
+
+/// Whether a replica does not serve, and its node has been unable to start another for too long.
+fn is_stranded(facts: Facts<'_>, node: NodeId) -> bool {
+    let idle_since = facts.planner.replicas.get(facts.name).and_then(|seen| seen.idle.get(&node));
+    idle_since.is_some_and(|since| facts.time_since(*since) >= ENGINE_WAIT)
+        && facts.is_heard(node)
+        && !facts.images(facts.record.revision_on(node)).are_on(node)
+        && facts.placement_report(node).is_none_or(|report| !report.serves)
+}
+
+/// Whether the restart has halted because the replica on this node failed.
+pub(super) fn has_halted_restart(record: &WorkloadRecord, node: NodeId) -> bool {
+    matches!(record.restart_state(), Some(RestartState::Halted(failure)) if failure.node == Some(node))
+}

@@ -1,0 +1,48 @@
+//! A workload that is to be stopped: the proof that no replica runs, and the little that changes afterwards.
+
+use super::{answer::Answer, facts::Facts, only_node, reason::Reason, voter_changes};
+use crate::workload::{change::Change, spec::mode::Scheduling};
+
+/// Always decides for such a workload, so the later concerns only see workloads that are to run.
+pub(super) fn prove_stop(facts: Facts<'_>) -> Answer {
+    if facts.record.is_wanted() {
+        return Answer::Nothing;
+    }
+    match facts.record.scheduling() {
+        Scheduling::Lease => stop_with_lease(facts),
+        Scheduling::Placements => stop_without_lease(facts),
+    }
+}
+
+fn stop_with_lease(facts: Facts<'_>) -> Answer {
+    let record = facts.record;
+    if record.stopped.is_none() {
+        if facts.is_lease_vacant() {
+            return Answer::Change(Change::StopProved { last: facts.holder() });
+        }
+        return Answer::Wait(Reason::PromisesStillRun);
+    }
+    // A relay that is to become a plain node waits until it has lost its vote.
+    if record.lease.voters.iter().any(|voter| facts.planner.is_retiring(voter.relay())) {
+        return match voter_changes::change_one_voter(facts) {
+            Answer::Change(change) => Answer::Change(change),
+            Answer::Wait(reason) | Answer::NotYet(reason) => Answer::Wait(reason),
+            Answer::Nothing => Answer::Wait(Reason::Stopped),
+        };
+    }
+    Answer::Wait(Reason::Stopped)
+}
+
+fn stop_without_lease(facts: Facts<'_>) -> Answer {
+    let record = facts.record;
+    if record.stopped.is_none() {
+        return match record.placements.keys().copied().find(|node| !facts.is_proved_empty(*node)) {
+            Some(node) => Answer::Wait(Reason::ReplicaMayStillRun { node }),
+            None => Answer::Change(Change::StopProved { last: None }),
+        };
+    }
+    if only_node::is_due_for_lease(facts) {
+        return Answer::Change(Change::Leased(None));
+    }
+    Answer::Wait(Reason::Stopped)
+}

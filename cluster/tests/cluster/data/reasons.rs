@@ -1,0 +1,53 @@
+//! What the leader says it waits for, while an update, a move and the loss of the owner meet.
+
+use postroad_cluster::workload::{change::ReplicaOrder::MoveTo, data::DataOrder::Promote};
+
+use super::bench::{A, B, Bench, Fault, Reach, container, process};
+
+/// Checks the concerns that have work, and a part of what each of them says.
+#[track_caller]
+fn expect(bench: &Bench, expected: &[(&str, &str)]) {
+    let found = bench.explain();
+    assert_eq!(found.len(), expected.len(), "{found:#?}");
+    for ((concern, sentence), (expected_concern, words)) in found.iter().zip(expected) {
+        assert!(concern == expected_concern && sentence.contains(words), "{found:#?}");
+    }
+}
+
+#[test]
+fn a_move_waits_for_an_update_and_a_promotion_waits_for_neither() {
+    let mut bench = Bench::running(container(&[A, B], &["db"]));
+    expect(&bench, &[]);
+
+    bench.host(A).fault = Some(Fault::Pulling);
+    bench.order(MoveTo(B)).unwrap();
+    let mut spec = bench.record().spec.clone();
+    spec.program.command.push("2".to_owned());
+    bench.put(spec).unwrap();
+    bench.run(3);
+    expect(&bench, &[("data-move", "to b waits for the end of the update"), ("rollout", "until a has the images")]);
+
+    bench.host(A).reach = Reach::Down;
+    bench.run(20);
+    let holder = ("holder", "a holds the lease, and the leader does not hear it");
+    let rollout = ("rollout", "images");
+    expect(&bench, &[holder, ("data-failover", "a does not answer or has lost the data"), rollout]);
+
+    bench.data(Promote(B)).unwrap();
+    bench.run(3);
+    expect(&bench, &[holder, ("data-promotion", "the proof that a runs no replica"), rollout]);
+    bench.until(50, |bench| bench.ownership().owner == B);
+}
+
+#[test]
+fn an_automatic_promotion_comes_when_the_leader_has_said() {
+    let mut spec = process(&[A, B]);
+    spec.data.promote_after_seconds = Some(120);
+    spec.data.max_loss_seconds = Some(90);
+    let mut bench = Bench::running(spec);
+    bench.host(A).reach = Reach::Down;
+    bench.run(100);
+    let found = bench.explain();
+    assert!(found[0].0 == "data-failover" && found[0].1.starts_with("b can be promoted in 20 s"), "{found:#?}");
+    assert_eq!(bench.until(30, |bench| bench.step().is_some()), 20);
+}
