@@ -66,7 +66,7 @@ use postroad_cluster::{
         wire::{LeaseRequest, LeaseRequestKind, LeaseResponse},
     },
 };
-use postroad_core::{codec, collect::Collect, supervision::Restart};
+use postroad_core::{codec, collect::Collect, supervision::Restart, time::MonotonicTime};
 use postroad_raft::Consensus;
 use postroad_runtime::supervisor::ChildSpec;
 use tokio::sync::{Notify, Semaphore};
@@ -234,6 +234,12 @@ impl Workloads {
     #[doc(hidden)]
     pub fn start_command(&self, workload: &Name, request: CommandRequest) -> CommandFuture<StartedCommand> {
         self.replicas.start_command(workload, request)
+    }
+
+    /// The last state that this control node's planner has published, and when it did so.
+    #[doc(hidden)]
+    pub fn published_planner(&self) -> Option<(Arc<Planner>, MonotonicTime)> {
+        addresses::planner(&self.node.registry)?.published()
     }
 
     /// The container engine that this host's configuration names.

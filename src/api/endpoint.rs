@@ -15,6 +15,7 @@ use crate::{
         health::Mesh,
         node_stats::NodeStats,
         overview::Overview,
+        workload_plan::WorkloadPlan,
     },
     request::{Endpoint, Fixed, Named, Pattern},
     status::{
@@ -236,6 +237,8 @@ endpoints! {
     WORKLOAD_SHOW: Named, GET "console/workloads/{name}", () => Workload;
     WORKLOAD_OUTPUT: Named, GET "console/workloads/{name}/output", () => WorkloadOutput;
     WORKLOAD_LAST_OUTPUT: Named, GET "console/workloads/{name}/last-output", () => Vec<String>;
+    WORKLOAD_PLAN: Named, GET "console/workloads/{name}/plan", () => WorkloadPlan;
+    WORKLOAD_PLAN_OF_LEADER: Named, GET "leader/workloads/{name}/plan", () => WorkloadPlan;
     WORKLOAD_HISTORY: Named, GET "console/rollouts/{name}", () => WorkloadHistory;
     WORKLOAD_HISTORY_WITH_OUTPUT: Named, GET "console/rollouts/{name}/output", () => WorkloadHistory;
     WORKLOAD_ROLLBACK: Named, POST "workloads/{name}/rollback", WorkloadRollback => Workload;

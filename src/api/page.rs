@@ -4,3 +4,5 @@ pub mod explain;
 pub mod health;
 pub mod node_stats;
 pub mod overview;
+#[doc(hidden)]
+pub mod workload_plan;

@@ -38,7 +38,7 @@ use serde_json::json;
 pub use self::file::SCHEMA;
 pub(super) use self::follow::{Following, follow_all};
 use self::order::{move_to, order, remove};
-use super::{Context, options::Parsed};
+use super::{Context, explain::explain_workload, options::Parsed};
 
 /// Run programs and containers that restart on another node when their node fails
 #[derive(Debug, Args)]
@@ -375,7 +375,17 @@ fn show(context: &Context, name: &Name) -> Result<Output, Failure> {
 
 fn explain(context: &Context, name: &Name) -> Result<Output, Failure> {
     let (workload, _) = present::workload(&context.client()?, name)?;
-    Ok(explain::output(&workload, context.style))
+    let mut output = explain::output(&workload, context.style);
+    // The rest of the explanation needs no leader, so a failure here only adds a line.
+    let plan = match explain_workload(context, name.as_str()) {
+        Ok(plan) => plan,
+        Err(failure) => Output::new(json!(null), format!("The leader's plan is unknown: {}", failure.message)),
+    };
+    output.human = format!("{}\n{}", output.human, plan.human);
+    if let Some(fields) = output.data.as_object_mut() {
+        fields.insert("plan".to_owned(), plan.data);
+    }
+    Ok(output.warn(plan.warnings))
 }
 
 fn history(context: &Context, name: &Name) -> Result<Output, Failure> {

@@ -84,6 +84,7 @@ fn a_workload_runs_on_one_node_whatever_happens() {
     hosts.start(1);
     let explained = hosts.say(0, "workload explain api").done();
     assert!(explained["nodes"][0]["why"].as_str().unwrap().contains("fra-1 is preferred"), "{explained}");
+    assert_eq!(explained["plan"]["leader"], "ams-1", "{explained}");
     // A node without a vote knows it too.
     hosts.until(1, "workload list", |page| {
         page["workloads"][0]["copies"][0]["node"] == "par-1" && page["workloads"][0]["state"] == "running"
@@ -129,6 +130,12 @@ fn a_workload_runs_on_one_node_whatever_happens() {
     assert_eq!(node_of(&changed), "ams-1", "another program starts where the old one was");
     let hint = refused(hosts.say(0, "workload remove api --yes"), "AVAILABILITY_NOT_STOPPED");
     hosts.say(0, &advised(&hint, "workload stop")).done();
+    // A node that is no control node gives the leader's reason too.
+    for host in [0, 1] {
+        let plan = hosts
+            .until(host, "explain api", |plan| plan["reason"] == "The workload is stopped until somebody starts it.");
+        assert!(plan["leader"] == "ams-1" && plan["decision"] == "wait" && plan["concern"] == "stop", "{plan}");
+    }
     let beat = || fs::read_to_string(hosts.path("beat")).unwrap();
     let last = beat();
     std::thread::sleep(Duration::from_secs(1));

@@ -5,6 +5,7 @@ mod explain;
 mod survey;
 mod trace;
 mod traffic;
+mod workload_plan;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -34,7 +35,7 @@ use self::survey::{ASKED_MAX, FLEET_AGE, Survey};
 use super::{
     ApiResult, ApiState, compat,
     names::NodeNames,
-    request::{ApiRequest, Route, data, serve},
+    request::{ApiRequest, OpenTo, Route, data, serve},
     unknown,
 };
 use crate::model::{
@@ -62,6 +63,8 @@ pub(super) const ROUTES: &[Route] = &[
     serve(endpoint::CIRCUITS_PAGE.pattern, &ApiState::circuits_page),
     serve(endpoint::TRACE_PAGE.pattern, &ApiState::trace_page),
     serve(endpoint::STEPS_PAGE.pattern, &ApiState::steps_page),
+    serve(endpoint::WORKLOAD_PLAN.pattern, &ApiState::workload_plan_page),
+    serve(endpoint::WORKLOAD_PLAN_OF_LEADER.pattern, &ApiState::workload_plan_of_leader).open_to(OpenTo::ControlNodes),
 ];
 
 /// The greatest age of a status on a page.

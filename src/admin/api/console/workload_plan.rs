@@ -1,0 +1,123 @@
+//! The handlers that say what the leader does next with a workload. Only the leader's planner has the timers that
+//! decide this, so every other node asks the leader.
+
+use std::time::Duration;
+
+use postroad_api::{
+    compat::is_unknown_request,
+    endpoint,
+    page::workload_plan::{Decision, PendingConcern, WorkloadPlan},
+};
+use postroad_cluster::{
+    id::NodeId,
+    refusal::{Refusal, code},
+    workload::planner::{Answer, Finding},
+};
+use postroad_host::output::{errors::Failure, format};
+
+use crate::api::{ApiResult, ApiState, request::ApiRequest, workload::find};
+
+/// A leader's planner takes a turn every second. One that has taken none for this long is stuck.
+const PLANNER_STUCK_AFTER: Duration = Duration::from_secs(5);
+
+impl ApiState {
+    /// The page, from any node.
+    pub(super) async fn workload_plan_page(&self, call: &ApiRequest) -> ApiResult {
+        let Ok(consensus) = self.consensus() else { return self.plan_by_control_nodes(call).await };
+        if consensus.leader() == Some(self.context().me) {
+            return self.workload_plan_of_leader(call).await;
+        }
+        let path = endpoint::WORKLOAD_PLAN_OF_LEADER.pattern.path_with(&call.parameter);
+        let failure = match self.get_from_leader(&path).await {
+            Some(Err(failure)) if is_unknown_request(&failure) => too_old("the leader"),
+            Some(answer) => return answer,
+            None => no_leader(),
+        };
+        // A mistyped name is the more useful answer, and needs no leader.
+        find(&consensus.state(), &call.parameter)?;
+        Err(failure)
+    }
+
+    /// Asks one control node after another, since the first may be cut off from the leader.
+    async fn plan_by_control_nodes(&self, call: &ApiRequest) -> ApiResult {
+        if call.forwarded {
+            return Err(self.not_control());
+        }
+        let mut last_failure = no_leader();
+        for control in self.control().connections().into_keys() {
+            let Ok(answer) = self.get_page(control, &call.path).await else { continue };
+            match answer {
+                Err(failure) if is_unknown_request(&failure) => last_failure = too_old("a control node"),
+                Err(failure) if failure.code != "WORKLOAD_UNKNOWN" => last_failure = failure,
+                answer => return answer,
+            }
+        }
+        Err(last_failure)
+    }
+
+    /// The page of this node's own planner, if it leads.
+    pub(super) async fn workload_plan_of_leader(&self, call: &ApiRequest) -> ApiResult {
+        let state = self.consensus()?.state();
+        let (name, _) = find(&state, &call.parameter)?;
+        let leader = &self.context().name;
+        let now = self.context().now();
+        let (planner, published) = self.node.components().workload.published_planner().ok_or_else(no_leader)?;
+        let Some(findings) = planner.explain(now, name) else {
+            let message =
+                format!("{leader} does not plan for {name} at the moment, since the leader or the workload is new");
+            return Err(Refusal::new(code::NO_LEADER, message, "Try again in a few seconds").into());
+        };
+        let name_of =
+            |node: NodeId| state.nodes.get(&node).map_or_else(|| node.to_string(), |known| known.name.to_string());
+        let page = plan_page(name.to_string(), leader.to_string(), &findings, &name_of);
+        let mut output = endpoint::WORKLOAD_PLAN_OF_LEADER.answer(&page);
+        let age = now.duration_since(published);
+        if age >= PLANNER_STUCK_AFTER {
+            output.warnings.push(format!("the planner of {leader} has done nothing for {}", format::duration(age)));
+        }
+        Ok(output)
+    }
+}
+
+/// The first of the `findings` is the one that decides.
+fn plan_page(
+    workload: String,
+    leader: String,
+    findings: &[Finding],
+    name_of: &dyn Fn(NodeId) -> String,
+) -> WorkloadPlan {
+    let Some((deciding, others)) = findings.split_first() else {
+        let reason = "The leader has nothing to do.".to_owned();
+        return WorkloadPlan {
+            workload,
+            leader,
+            decision: Decision::Nothing,
+            concern: None,
+            reason,
+            pending: Vec::new(),
+        };
+    };
+    let describe_pending = |finding: &Finding| PendingConcern {
+        concern: finding.concern.to_owned(),
+        reason: finding.display(name_of).to_string(),
+    };
+    WorkloadPlan {
+        workload,
+        leader,
+        decision: if matches!(deciding.answer, Answer::Change(_)) { Decision::Change } else { Decision::Wait },
+        concern: Some(deciding.concern.to_owned()),
+        reason: deciding.display(name_of).to_string(),
+        pending: others.iter().map(describe_pending).collect(),
+    }
+}
+
+fn no_leader() -> Failure {
+    let message = "no leader answers, and only the leader plans for workloads";
+    Refusal::new(code::NO_LEADER, message, "Running replicas are not affected. See what is wrong: postroad status")
+        .into()
+}
+
+fn too_old(who: &str) -> Failure {
+    Failure::refused("NODE_TOO_OLD", format!("{who} runs an earlier release, which does not say what it plans"))
+        .hint("See the release of each node: postroad node list")
+}
