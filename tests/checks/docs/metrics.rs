@@ -273,7 +273,9 @@ fn the_reference_of_metrics_is_current() {
 fn the_example_node_has_every_metric_with_its_labels() {
     let families = families();
     let mut missing: Vec<&str> = families.iter().filter(|it| !it.has_series).map(|it| it.name.as_str()).collect();
-    let lines = sources().iter().filter(|it| it.is_rust() && it.path.starts_with("src/")).flat_map(|it| &it.lines);
+    let names_metrics = |path: &str| path.starts_with("src/") || path.starts_with("cluster/api/");
+    let files = sources().iter().filter(|file| file.is_rust() && names_metrics(&file.path));
+    let lines = files.flat_map(|file| &file.lines);
     let texts = lines.filter(|line| !line.test).flat_map(|line| line.raw.split('"').skip(1).step_by(2));
     let names = texts.filter(|text| text.starts_with("postroad_") && text.chars().all(source::in_word));
     missing.extend(names.filter(|name| !families.iter().any(|family| family.name == *name)));

@@ -317,6 +317,11 @@ pub(crate) const ORDER: &[Order] = &[
         why: "packets and streams know nothing of the endpoints that use them",
     },
     Order {
+        source: "cluster/api/src/",
+        layers: &["format", "failure output query spelling status", "compat envelope page request types", "endpoint"],
+        why: "an endpoint names the types that it carries",
+    },
+    Order {
         source: "actors/runtime/src/",
         layers: &[
             "clock_offset locks mailbox",
@@ -363,11 +368,6 @@ pub(crate) const ORDER: &[Order] = &[
             "deprecated",
         ],
         why: "a world knows nothing of what is done to it and checked in it",
-    },
-    Order {
-        source: "src/api/",
-        layers: &["format", "failure output query spelling status", "compat envelope page request types", "endpoint"],
-        why: "an endpoint names the types that it carries",
     },
     Order {
         source: "src/client/",
@@ -446,7 +446,7 @@ pub(crate) struct Ban {
 }
 
 /// Every crate that the simulation links.
-const SIMULATED: &[&str] = &["cluster/", "actors/", "src/api/", "simulations/"];
+const SIMULATED: &[&str] = &["cluster/", "actors/", "simulations/"];
 /// The crates of the behaviors.
 const BEHAVIORS: &[&str] = &["cluster/core/src/", "cluster/src/"];
 const NOWHERE: &[&str] = &[];
@@ -578,7 +578,7 @@ pub(crate) const BANS: &[Ban] = &[
     },
     Ban {
         word: "debug_assert!",
-        within: &["cluster/src/", "actors/src/", "src/api/", "simulations/"],
+        within: &["cluster/src/", "cluster/api/", "actors/src/", "simulations/"],
         except: NOWHERE,
         why: "no profile builds these crates with debug assertions",
         instead: "use `assert!`",
