@@ -12,9 +12,9 @@
 //!
 //! [`fleet`] has the processes ([`child`] one of them, [`ports`] their ports, `delay_proxy` delayed packets), and
 //! [`status`] what they report. [`traffic`] and [`target`] are the applications at both ends of the link ([`test_data`]
-//! their data, [`stall_meter`] their stalls). `story` prints the lines, `patience` and `deadline` bound the waits,
-//! `configuration` changes a node's file, [`report`] has the results, and [`interactive`] the time afterwards. [`media`] is
-//! also a demonstration of its own; `lifetime` begins and ends both.
+//! their data, [`stall_meter`] their stalls). `story` prints the lines, and `waits` waits while traffic runs.
+//! `patience` and `deadline` bound the waits, `configuration` changes a node's file, [`report`] has the results, and
+//! [`interactive`] the time afterwards. [`media`] is also a demonstration of its own; `lifetime` begins and ends both.
 
 mod bad_deploy;
 mod block;
@@ -44,6 +44,7 @@ pub mod takeover;
 pub mod target;
 pub mod test_data;
 pub mod traffic;
+mod waits;
 
 use std::{
     net::Ipv4Addr,

@@ -25,15 +25,17 @@ use tokio::{
     time::sleep,
 };
 
-use super::{deadline::Deadline, fleet::Fleet, patience::PATIENCE, setup::FIRST, story};
+use super::{
+    deadline::Deadline,
+    fleet::Fleet,
+    member::{BLOCKED_SOURCE, BLOCKED_ZONE, OPEN_ZONE},
+    patience::PATIENCE,
+    setup::FIRST,
+    story,
+};
 
 /// The server, and the route that it serves.
 const SERVER: &str = "shop";
-/// The zone that is cut off from it, and the address that its nodes dial from.
-pub(super) const BLOCKED_ZONE: &str = "south";
-pub(super) const BLOCKED_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
-/// The zone of the other nodes.
-pub(super) const OPEN_ZONE: &str = "north";
 /// The least time between two probes that the cluster allows.
 const PROBE_SECONDS: &str = "10";
 /// The part of a request that is read; a probe has less.

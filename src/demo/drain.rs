@@ -8,11 +8,11 @@ use super::{
     fleet::Fleet,
     patience::PATIENCE,
     report::{Drained, milliseconds},
-    scenario::{next_relay, watch},
     setup::CONSUMER,
     status::NodeStatus,
     story,
     traffic::Traffic,
+    waits::{next_relay, watch},
 };
 
 /// The control node that gets the commands.

@@ -15,6 +15,7 @@ use postroad_host::output::errors::Failure;
 use serde_json::Value;
 use tokio::time::sleep;
 
+pub use super::member::Role;
 use super::{
     child::{self, Child},
     delay_proxy::DelayProxy,
@@ -32,28 +33,6 @@ const STOP_WITHIN: Duration = Duration::from_secs(10);
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Lines of a log that a failure shows.
 const LOG_LINES: usize = 12;
-
-/// The role of a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
-    /// A control node, with its local relay.
-    Control,
-    /// A remote relay.
-    Relay,
-    /// A plain node.
-    Node,
-}
-
-impl Role {
-    /// Its name in commands.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Control => "control",
-            Self::Relay => "relay",
-            Self::Node => "node",
-        }
-    }
-}
 
 /// A planned node: its name, its role and, for those with a relay, its declared failure domain.
 pub type Planned = (&'static str, Role, &'static str);

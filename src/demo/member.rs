@@ -8,7 +8,35 @@ use std::{
 
 use postroad_host::output::errors::Failure;
 
-use super::{block, child::Child, delay_proxy::DelayProxy, fleet::Role};
+use super::{child::Child, delay_proxy::DelayProxy};
+
+/// The zone that is cut off from a server in one step, and the address that its nodes dial from.
+pub(super) const BLOCKED_ZONE: &str = "south";
+pub(super) const BLOCKED_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
+/// The zone of the other nodes.
+pub(super) const OPEN_ZONE: &str = "north";
+
+/// The role of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// A control node, with its local relay.
+    Control,
+    /// A remote relay.
+    Relay,
+    /// A plain node.
+    Node,
+}
+
+impl Role {
+    /// Its name in commands.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Control => "control",
+            Self::Relay => "relay",
+            Self::Node => "node",
+        }
+    }
+}
 
 /// One node.
 #[derive(Debug)]
@@ -61,8 +89,8 @@ impl Member {
             return format!("{node}\n[listen]\noutbound = \"127.0.0.1:0\"\n{console}");
         }
         let (zone, source, runs) = match self.role {
-            Role::Relay => (block::BLOCKED_ZONE, block::BLOCKED_SOURCE, "on"),
-            Role::Control | Role::Node => (block::OPEN_ZONE, Ipv4Addr::LOCALHOST, "off"),
+            Role::Relay => (BLOCKED_ZONE, BLOCKED_SOURCE, "on"),
+            Role::Control | Role::Node => (OPEN_ZONE, Ipv4Addr::LOCALHOST, "off"),
         };
         format!(
             "{node}\n[listen]\nrelay = \"{address}\"\noutbound = \"{source}:0\"\n\n\

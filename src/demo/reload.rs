@@ -8,11 +8,11 @@ use super::{
     fleet::Fleet,
     patience::PATIENCE,
     report::{Reloaded, milliseconds},
-    scenario::watch,
     setup::{CONSUMER, TARGET},
     status::NodeStatus,
     story,
     traffic::Traffic,
+    waits::watch,
 };
 
 /// Traffic after the reload, so that a late stall counts too.

@@ -24,14 +24,13 @@ use super::{
     status::NodeStatus,
     story, target,
     traffic::{self, Flows, Traffic},
+    waits::{CHECK_INTERVAL, next_relay, watch},
 };
 
 /// Traffic before the first death and between two, for comparison.
 const QUIET: Duration = Duration::from_secs(2);
 /// How long a killed relay stays down: too long for the flows to have waited for it.
 const AWAY: Duration = Duration::from_secs(2);
-/// The time between two checks of the traffic.
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The running traffic; it ends when this is dropped.
 #[derive(Debug)]
@@ -173,23 +172,6 @@ fn report(traffic: &Traffic, events: Vec<Event>, transfer_took: Duration) -> Rep
     }
 }
 
-/// Waits while traffic runs; fails at once when a flow breaks or a node ends.
-pub(super) async fn watch(fleet: &mut Fleet, traffic: &Traffic, time: Duration) -> Result<(), Failure> {
-    let until = Instant::now() + time;
-    loop {
-        fleet.check_alive()?;
-        if let Some(fault) = traffic.faults().first() {
-            let code =
-                if matches!(fault, traffic::Fault::Bytes(_)) { "DEMO_BYTES_WRONG" } else { "DEMO_ENDINGS_WRONG" };
-            return Err(fleet.with_log(Failure::failed(code, fault.message().to_owned()), CONSUMER));
-        }
-        if Instant::now() >= until {
-            return Ok(());
-        }
-        sleep(CHECK_INTERVAL).await;
-    }
-}
-
 /// Kills the relay in use and restarts it.
 async fn death(fleet: &mut Fleet, progress: &ProgressOutput, traffic: &Traffic) -> Result<Event, Failure> {
     let what = "a relay carries the flows, and another one could";
@@ -217,13 +199,6 @@ async fn death(fleet: &mut Fleet, progress: &ProgressOutput, traffic: &Traffic) 
         &format!("{moved_to} carries them now: longest stall {stall_ms} ms, nothing lost; {relay} is back"),
     );
     Ok(Event { relay, pid, flows, moved_to: Some(moved_to), stall, back_after })
-}
-
-/// Waits until another relay than `former` carries the flows, and returns its name.
-pub(super) async fn next_relay(fleet: &mut Fleet, former: &str) -> Result<String, Failure> {
-    let has_moved = |seen: &NodeStatus| seen.in_use().is_some_and(|relay| relay != former);
-    let seen = fleet.wait_until(CONSUMER, "another relay carries the flows", PATIENCE, has_moved).await?;
-    Ok(seen.in_use().unwrap_or_default().to_owned())
 }
 
 /// Waits until a restarted relay is usable: both ends have a session with it, and the circuit has a spare.

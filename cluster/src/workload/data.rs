@@ -7,35 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use postroad_core::time::WallTime;
 use serde::{Deserialize, Serialize};
 
+pub use super::spec::data::DataSpec;
 use super::{container::original::Original, spec::ProgramSpec};
 use crate::id::{NodeId, Version};
 
 pub mod custodian;
-
-/// What an operator specifies of a workload's data. A change restarts no replica.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct DataSpec {
-    /// The absolute paths at which a process keeps data. Containers have mounts instead.
-    pub directories: Vec<String>,
-    pub copy_every_seconds: Option<u32>,
-    pub max_pause_ms: Option<u32>,
-    /// Both of these, or neither: they allow an automatic promotion.
-    pub promote_after_seconds: Option<u32>,
-    pub max_loss_seconds: Option<u32>,
-}
-
-impl DataSpec {
-    #[must_use]
-    pub fn copy_every(&self) -> Duration {
-        Duration::from_secs(self.copy_every_seconds.unwrap_or(super::limits::COPY_EVERY_SECONDS).into())
-    }
-
-    #[must_use]
-    pub fn max_pause(&self) -> Duration {
-        Duration::from_millis(self.max_pause_ms.unwrap_or(super::limits::MAX_PAUSE_MS).into())
-    }
-}
 
 /// Where a host keeps one part of the data.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -16,6 +16,8 @@ use super::{
 };
 use crate::id::{Name, NodeId, Version};
 
+mod revisions;
+
 /// The agreed state of all workloads.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]

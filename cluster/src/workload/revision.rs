@@ -1,22 +1,19 @@
 //! The revisions of a workload: what its replicas have run, and which of that is proven.
 
-use std::borrow::Cow;
-
-use postroad_core::{codec::Since, collect::Collect, time::WallTime};
+use postroad_core::{codec::Since, time::WallTime};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    before_rollout::{CommandOrder, CommandState, CommandView},
+    before_rollout::CommandState,
     health::{
         check_plan::{CheckPlan, CheckSpec},
         http_probe::{CheckOrigin, HealthCheck},
         restart::RestartBackoff,
     },
-    record::{ProgramSpec, WorkloadRecord, WorkloadSpec},
-    rollout::{FailureKind, RestartState, Rollout, RolloutState},
-    routing::answers::TrialView,
+    rollout::{RestartState, Rollout, RolloutState},
+    spec::{ProgramSpec, WorkloadSpec},
 };
-use crate::id::{NodeId, Version};
+use crate::id::Version;
 
 /// The part of a specification that a replica runs and is judged by.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -106,7 +103,7 @@ impl Revision {
 }
 
 /// The latest revisions and rollouts of a workload. It is empty in a record of format level 1 until the workload's first
-/// update: read it through [`WorkloadRecord::history`].
+/// update: read it through [`history`](super::record::WorkloadRecord::history).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct History {
     /// Oldest first.
@@ -125,7 +122,7 @@ pub struct History {
     /// rollout has succeeded.
     #[serde(default)]
     pub held: Option<u32>,
-    /// How far the last restart has come, until it has ended. Read it through [`WorkloadRecord::restart_state`].
+    /// How far the last restart has come, until it has ended. Read it through `WorkloadRecord::restart_state`.
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
     pub restart: Option<RestartState>,
@@ -201,179 +198,5 @@ impl History {
         number != self.current
             && !self.is_proven(number)
             && (self.last_proven().is_some() || self.rollouts.iter().any(has_failed))
-    }
-}
-
-impl WorkloadRecord {
-    /// Its revisions and rollouts. What a record of format level 1 runs counts as its first revision, and as proven.
-    #[must_use]
-    pub fn history(&self) -> Cow<'_, History> {
-        if !self.history.revisions.is_empty() {
-            return Cow::Borrowed(&self.history);
-        }
-        let (made, template) = (self.made, Template::of(&self.spec));
-        let first = Revision {
-            number: 1,
-            made,
-            template,
-            previous: None,
-            proven: Some(made),
-            check_origin: CheckOrigin::Released,
-        };
-        Cow::Owned(History {
-            revisions: vec![first],
-            current: 1,
-            newest: 1,
-            restarted: self.replica_version,
-            ..History::default()
-        })
-    }
-
-    /// The number of the revision with which a replica starts on a node.
-    #[must_use]
-    pub fn revision_on(&self, node: NodeId) -> u32 {
-        self.placement_on(node).map_or(self.history.active(), |placement| placement.revision).max(1)
-    }
-
-    /// The revision that a new placement gets. While another replica is proving the current one, or its images are on
-    /// their way, that is the last proven one.
-    #[must_use]
-    pub fn revision_to_place(&self) -> u32 {
-        let history = &self.history;
-        if let Some(held) = history.held {
-            return history.last_proven().filter(|_| !history.is_proven(held)).unwrap_or(held);
-        }
-        let has_first = self.placements.values().any(|it| !it.is_leaving && it.revision == history.current);
-        history.last_proven().filter(|_| has_first).unwrap_or(history.current)
-    }
-
-    /// What a replica on a node runs when it starts.
-    #[must_use]
-    pub fn template_on(&self, node: NodeId) -> Cow<'_, Template> {
-        let revision = self.history.revision(self.revision_on(node));
-        revision.map_or_else(|| Cow::Owned(Template::of(&self.spec)), |revision| Cow::Borrowed(&revision.template))
-    }
-
-    /// The port at which connections reach the replica on a node.
-    #[must_use]
-    pub fn port_on(&self, node: NodeId) -> Option<u16> {
-        let revision = self.history.revision(self.revision_on(node));
-        revision.and_then(|revision| revision.template.port).or(self.spec.port)
-    }
-
-    /// Whether a replica on a node starts with the current revision.
-    #[must_use]
-    pub fn has_current(&self, node: NodeId) -> bool {
-        self.revision_on(node) == self.history.current.max(1)
-    }
-
-    /// The lowest version of a replica that has the current revision and needs no restart.
-    pub(super) const fn restarted(&self) -> Version {
-        if self.history.revisions.is_empty() { self.replica_version } else { self.history.restarted }
-    }
-
-    /// Whether a node's placement still has to be replaced, for another revision or for a restart.
-    #[must_use]
-    pub fn is_outdated(&self, node: NodeId) -> bool {
-        let placement = self.placements.get(&node);
-        placement.is_some_and(|placement| !self.has_current(node) || placement.replica_version < self.restarted())
-    }
-
-    /// Whether a node's placement has the current revision, and still has to be restarted.
-    pub(super) fn awaits_restart(&self, node: NodeId) -> bool {
-        self.has_current(node) && self.is_outdated(node)
-    }
-
-    /// The state of a restart that has begun and not ended, where a failure could still spare a replica.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn restart_state(&self) -> Option<&RestartState> {
-        let has_begun = !self.history.is_restart_queued && !self.spec.policy.mode().needs_lease();
-        self.history.restart.as_ref().filter(|_| has_begun)
-    }
-
-    /// Whether the command before the rollout has yet to succeed for the current revision. What has run before needs
-    /// none: the target of a rollback, and an original.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_command_due(&self) -> bool {
-        let history = &self.history;
-        history.command.is_due && history.awaits_proof() && self.adoption_under_way().is_none()
-    }
-
-    /// Whether that command runs or is about to. After a failure it waits for a person.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn may_run_command(&self) -> bool {
-        let failures = self.history.rollout().map_or(&[][..], |rollout| &rollout.failures);
-        self.is_command_due() && self.is_wanted() && failures.iter().all(|it| it.kind != FailureKind::BeforeRollout)
-    }
-
-    /// Whether nothing serves before that command has succeeded, because there is no earlier revision to go on.
-    pub(super) fn serves_after_command(&self) -> bool {
-        self.is_command_due() && self.history.held.is_none()
-    }
-
-    /// Whether no replica may run until then. A project starts without its main service, since its command needs the
-    /// others.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn starts_after_command(&self) -> bool {
-        self.serves_after_command() && !self.spec.program.workload_kind().has_services()
-    }
-
-    pub(super) fn command_needs_replica(&self) -> bool {
-        self.spec.program.workload_kind().has_services() || self.has_lease() && !self.starts_after_command()
-    }
-
-    /// The run of that command, if it is on this node.
-    pub(super) fn command_on(&self, node: NodeId) -> Option<CommandView> {
-        let run = self.history.command.run.filter(|run| run.node == node)?;
-        let order = (!run.is_cancelled && self.may_run_command()).then(|| CommandOrder {
-            words: self.spec.before_rollout.clone(),
-            program: self.spec.program.clone(),
-            links: self.spec.links.iter().filter_map(|(name, port)| Some((name.clone(), (*port)?))).collect_map(),
-            needs_replica: self.command_needs_replica(),
-        });
-        Some(CommandView { id: run.id, started: run.started, order })
-    }
-
-    /// The replicas that are on trial in place of proven ones: the first of an update, or of a restart.
-    pub(super) fn trial(&self) -> Option<TrialView> {
-        let is_tried = |it: &&Rollout| it.state == RolloutState::Proving && it.fallback.is_some();
-        let (entry, is_restart) = match self.history.rollout().filter(is_tried) {
-            _ if !self.is_wanted() || self.history.held.is_some() => return None,
-            Some(rollout) => (rollout.entry, false),
-            None if self.restart_state() == Some(&RestartState::Proving) => (self.restarted(), true),
-            None => return None,
-        };
-        let is_new = |node: &NodeId| self.has_current(*node) && !(is_restart && self.is_outdated(*node));
-        let nodes = self.targets().filter(|node| self.spare(*node).is_none());
-        Some(TrialView { entry, nodes: nodes.filter(is_new).collect_set() })
-    }
-
-    /// Whether a replica of this version, as its node reports it, is what the workload is to run now.
-    #[must_use]
-    pub fn runs_current(&self, node: NodeId, version: Version) -> bool {
-        match self.placements.get(&node) {
-            Some(placement) => self.has_current(node) && version >= placement.replica_version.max(self.restarted()),
-            None => self.history.held.is_none() && version >= self.replica_version,
-        }
-    }
-
-    /// The revisions that must be kept: the current one, those of the placements and spares, and the target of an
-    /// automatic rollback. A number may come more than once.
-    pub fn revisions_in_use(&self) -> impl Iterator<Item = u32> {
-        let staying = self.placements.iter().filter(|(_, placement)| !placement.is_leaving);
-        let under_way = self.history.rollout().filter(|rollout| rollout.state.is_under_way());
-        let fallback = under_way.and_then(|rollout| rollout.fallback);
-        let earlier =
-            fallback.into_iter().chain(self.history.held).chain(self.history.held.map(|_| self.revision_to_place()));
-        let spares = self.spares.nodes.iter().filter(|spare| !spare.is_leaving).map(|spare| spare.revision);
-        staying
-            .map(|(node, _)| self.revision_on(*node))
-            .chain(spares)
-            .chain(earlier)
-            .chain([self.history.current.max(1)])
     }
 }

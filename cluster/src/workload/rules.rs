@@ -169,6 +169,18 @@ fn first_lease(
     })
 }
 
+/// Orders all replicas to stop, and gives up a restart or a move that is under way.
+fn order_stop(known: &mut WorkloadRecord) {
+    known.lease.wanted = Wanted::Stopped;
+    known.moves_to = None;
+    known.history.is_restart_queued = false;
+    known.history.restart = None;
+    // No replica is left to wait for the images of the listed nodes.
+    if known.needs_preparation() && known.has_lease() && !known.is_switching_scheduling() && !known.spec.on.is_empty() {
+        known.lease.candidates = listed_candidates(&known.spec, &known.lease.candidates);
+    }
+}
+
 /// The candidates for a list of nodes. Those of an unordered list keep their ranks, and the leader adds the others.
 fn listed_candidates(spec: &WorkloadSpec, present: &[NodeId]) -> Vec<NodeId> {
     let nodes = if spec.is_unordered { present } else { &spec.on };

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use postroad_core::codec::Since;
 use serde::{Deserialize, Serialize};
 
-use self::{kind::WorkloadKind, mode::Mode, policy::Policy, settings::ProcessSettings};
+use self::{data::DataSpec, kind::WorkloadKind, mode::Mode, policy::Policy, settings::ProcessSettings};
 use super::{
     container::{ContainerKind, ContainerSpec},
     health::{check_plan::CheckSpec, http_probe::HealthCheck, restart::RestartBackoff},
@@ -17,6 +17,7 @@ use super::{
 };
 use crate::id::{Name, NodeId, Version};
 
+pub(super) mod data;
 pub(super) mod kind;
 pub(super) mod mode;
 pub mod policy;
@@ -74,7 +75,7 @@ pub struct WorkloadSpec {
     /// Where a process keeps data, and how data is copied.
     #[doc(hidden)]
     #[serde(default, with = "Since::<3>")]
-    pub data: super::data::DataSpec,
+    pub data: DataSpec,
 }
 
 impl WorkloadSpec {

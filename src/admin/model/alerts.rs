@@ -4,9 +4,8 @@
 use std::collections::{BTreeMap, btree_map::Entry};
 
 use postroad_actors::problem::{Problem, Severity};
+use postroad_api::page::{node_stats::NodeStats, overview::NodeCard};
 use postroad_cluster::{id::NodeId, printable::some};
-
-use super::{node_stats::NodeStats, overview::NodeCard};
 
 /// The problem that the checks of the whole fleet report for every node.
 const SAID_OF_ALL: &str = "POLICY_LEASE_ENDING";

@@ -7,11 +7,10 @@ use postroad_actors::{
     problem::{Problem, Severity},
     relays::status::Relays,
 };
+use postroad_api::page::overview::NodeCard;
 use postroad_cluster::{failure_domain::Independence, id::NodeId, limits::CERTIFICATE_LEFT_MIN, printable::some};
 use postroad_core::time::WallTime;
 use postroad_host::output::format;
-
-use super::overview::NodeCard;
 
 /// Clocks that are further apart than this make ages and leases hard to read.
 const SKEW_MAX_MS: u64 = 1_000;

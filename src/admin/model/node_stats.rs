@@ -4,12 +4,10 @@ use postroad_actors::{
     relays::status::{Circuit, Session},
     status::Status,
 };
-use postroad_api::page::node_stats::{ALERTS_MAX, SHOWN_MAX, TURNS_MAX};
+use postroad_api::page::node_stats::{ALERTS_MAX, MemberStatus, SHOWN_MAX, TURNS_MAX};
 pub use postroad_api::page::node_stats::{CircuitStats, NodeStats, SessionStats, TopActor};
 use postroad_core::time::WallTime;
 use postroad_runtime::inspect::{self, ActorRow, ROWS_SECONDS};
-
-use super::control::MemberStatus;
 
 /// The longest that a turn may take before the actor counts as stuck, in milliseconds: turns are computations.
 pub const STUCK_MS: u64 = 1_000;

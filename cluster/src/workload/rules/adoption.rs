@@ -3,8 +3,7 @@
 use postroad_core::level::Level;
 
 use super::{
-    add, data, deploy,
-    order::stop,
+    add, data, deploy, order_stop,
     refusals::{drained, name_of, unknown},
 };
 use crate::{
@@ -161,7 +160,7 @@ pub(super) fn advance(known: &mut WorkloadRecord, entry: Entry, step: AdoptionSt
             adoption.state = AdoptionState::Adopted;
             let news = format!("has taken {} over", adoption.original.name);
             if core::mem::take(&mut adoption.is_stop_queued) {
-                stop(known);
+                order_stop(known);
             }
             // The original has served before, so an update that follows at once has a way back (AV-12).
             deploy::prove(known, entry, known.history.current);

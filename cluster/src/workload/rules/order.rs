@@ -1,7 +1,7 @@
 //! What operators order of a workload's replicas: to start, stop, move, restart or reload.
 
 use super::{
-    adoption, container, data, deploy, only_node,
+    adoption, container, data, deploy, only_node, order_stop,
     refusals::{check_at_rest, drained, name_of, not_listed, unknown},
     voters_version,
 };
@@ -46,7 +46,7 @@ pub(crate) fn apply(
         }
         ReplicaOrder::Stop if !known.is_wanted() => return Ok(Applied::Unchanged),
         ReplicaOrder::Stop => {
-            stop(known);
+            order_stop(known);
             format!("workload {name} is to stop")
         }
         ReplicaOrder::MoveTo(node) if known.ownership.is_some() => {
@@ -119,15 +119,6 @@ pub(crate) fn apply(
     };
     known.lease.revision = entry.version.0;
     Ok(Applied::audited(what))
-}
-
-pub(super) fn stop(known: &mut WorkloadRecord) {
-    (known.lease.wanted, known.history.is_restart_queued, known.moves_to) = (Wanted::Stopped, false, None);
-    known.history.restart = None;
-    // No replica is left to wait for the images of the listed nodes.
-    if known.needs_preparation() && known.has_lease() && !known.is_switching_scheduling() && !known.spec.on.is_empty() {
-        known.lease.candidates = super::listed_candidates(&known.spec, &known.lease.candidates);
-    }
 }
 
 pub(super) fn begin_move(known: &mut WorkloadRecord, entry: Entry, node: NodeId) {

@@ -21,10 +21,10 @@ use crate::workload::docker::{
     mounts::described,
     names::ONE_OFF,
     obstacles::{
-        COMPOSE_INVALID, COMPOSE_UNSUPPORTED, Findings as _, NETWORK, STOP_SECONDS_DEFAULT, TOO_LARGE, keys,
+        COMPOSE_INVALID, COMPOSE_UNSUPPORTED, Findings as _, NETWORK, STOP_SECONDS_DEFAULT, TOO_LARGE,
+        keys::{self, is_among, is_plain},
         lines::Lines,
-        service::{self, KEPT, is_among},
-        stored::is_plain,
+        service::{self, KEPT},
     },
 };
 

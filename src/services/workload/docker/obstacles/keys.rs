@@ -4,9 +4,9 @@
 use postroad_actors::ports::original::Description;
 use serde_json::Value;
 
-use super::{COMPOSE_UNSUPPORTED, Findings as _, SETTING_DROPPED, service::is_among, stored::is_plain};
+use super::{COMPOSE_UNSUPPORTED, Findings as _, SETTING_DROPPED};
 use crate::workload::docker::{
-    definition::contents::{is_set, members},
+    definition::contents::{Object, is_set, members},
     inspect::text,
 };
 
@@ -46,6 +46,18 @@ pub(crate) fn judge(found: &mut Description, model: &Value) {
             found.warn(SETTING_DROPPED, message, format!("Create {} on each host first", text(&network["name"])));
         }
     }
+}
+
+/// Whether `key` is one of `keys`, which spaces separate.
+pub(crate) fn is_among(keys: &str, key: &str) -> bool {
+    keys.split(' ').any(|known| known == key)
+}
+
+/// Whether a network in Compose's canonical form is a bridge of which a host can have several.
+pub(crate) fn is_plain(network: &Object) -> bool {
+    network.iter().filter(|(_, value)| is_set(value)).all(|(key, value)| {
+        is_among("attachable enable_ipv4 enable_ipv6 internal labels", key) || key == "driver" && *value == "bridge"
+    })
 }
 
 /// The keys of an object that are set, and are neither among these nor extensions.

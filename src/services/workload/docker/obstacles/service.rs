@@ -7,7 +7,8 @@ use postroad_cluster::printable::some;
 use serde_json::Value;
 
 use super::{
-    COMPOSE_UNSUPPORTED, Findings as _, HAS_MOUNTS, HOST_PORTS, NEEDS_CONTAINER, SETTING_DROPPED, advice, keys::others,
+    COMPOSE_UNSUPPORTED, Findings as _, HAS_MOUNTS, HOST_PORTS, NEEDS_CONTAINER, SETTING_DROPPED, advice,
+    keys::{is_among, others},
     lines::Lines,
 };
 use crate::workload::docker::{
@@ -31,10 +32,6 @@ const REPLACED: &str = "attach build configs container_name develop env_file ext
 
 /// The keys of `deploy` that only Swarm follows.
 const OF_SWARM: &str = "endpoint_mode labels mode placement rollback_config update_config";
-
-pub(crate) fn is_among(keys: &str, key: &str) -> bool {
-    keys.split(' ').any(|known| known == key)
-}
 
 pub(crate) fn judge(found: &mut Description, lines: &Lines, name: &str, service: &Object) {
     for (key, value) in service.iter().filter(|(_, value)| is_set(value)) {

@@ -14,8 +14,9 @@ use serde_json::Value;
 use super::{
     SENTENCE_CHARS_MAX,
     container::MODES,
+    keys::{is_among, is_plain},
     lines::Lines,
-    service::{self, KEPT, is_among},
+    service::{self, KEPT},
 };
 use crate::workload::docker::{
     definition::contents::{Cloned, Contents, Object, Project, is_set, member, members},
@@ -161,13 +162,6 @@ pub(crate) fn host_uses(contents: &Contents) -> BTreeSet<HostUse> {
             project.services.values().flat_map(|it| of(it, "devices device_cgroup_rules gpus", "pid")).collect_set()
         }
     }
-}
-
-/// Whether a network in Compose's canonical form is a bridge of which a host can have several.
-pub(crate) fn is_plain(network: &Object) -> bool {
-    network.iter().filter(|(_, value)| is_set(value)).all(|(key, value)| {
-        is_among("attachable enable_ipv4 enable_ipv6 internal labels", key) || key == "driver" && *value == "bridge"
-    })
 }
 
 fn privileges(subject: &str, settings: &Object, keys: &[&str]) -> Vec<String> {

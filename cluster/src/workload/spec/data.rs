@@ -1,0 +1,32 @@
+//! Where a workload keeps data, and how often that is copied to a standby.
+
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::workload::limits::{COPY_EVERY_SECONDS, MAX_PAUSE_MS};
+
+/// What an operator specifies of a workload's data. A change restarts no replica.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DataSpec {
+    /// The absolute paths at which a process keeps data. Containers have mounts instead.
+    pub directories: Vec<String>,
+    pub copy_every_seconds: Option<u32>,
+    pub max_pause_ms: Option<u32>,
+    /// Both of these, or neither: they allow an automatic promotion.
+    pub promote_after_seconds: Option<u32>,
+    pub max_loss_seconds: Option<u32>,
+}
+
+impl DataSpec {
+    #[must_use]
+    pub fn copy_every(&self) -> Duration {
+        Duration::from_secs(self.copy_every_seconds.unwrap_or(COPY_EVERY_SECONDS).into())
+    }
+
+    #[must_use]
+    pub fn max_pause(&self) -> Duration {
+        Duration::from_millis(self.max_pause_ms.unwrap_or(MAX_PAUSE_MS).into())
+    }
+}

@@ -1,0 +1,41 @@
+//! What the steps of the demonstration wait for while traffic runs through the link.
+
+use std::time::{Duration, Instant};
+
+use postroad_host::output::errors::Failure;
+use tokio::time::sleep;
+
+use super::{
+    fleet::Fleet,
+    patience::PATIENCE,
+    setup::CONSUMER,
+    status::NodeStatus,
+    traffic::{self, Traffic},
+};
+
+/// The time between two checks of the traffic.
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Waits while traffic runs; fails at once when a flow breaks or a node ends.
+pub(super) async fn watch(fleet: &mut Fleet, traffic: &Traffic, time: Duration) -> Result<(), Failure> {
+    let until = Instant::now() + time;
+    loop {
+        fleet.check_alive()?;
+        if let Some(fault) = traffic.faults().first() {
+            let code =
+                if matches!(fault, traffic::Fault::Bytes(_)) { "DEMO_BYTES_WRONG" } else { "DEMO_ENDINGS_WRONG" };
+            return Err(fleet.with_log(Failure::failed(code, fault.message().to_owned()), CONSUMER));
+        }
+        if Instant::now() >= until {
+            return Ok(());
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Waits until another relay than `former` carries the flows, and returns its name.
+pub(super) async fn next_relay(fleet: &mut Fleet, former: &str) -> Result<String, Failure> {
+    let has_moved = |seen: &NodeStatus| seen.in_use().is_some_and(|relay| relay != former);
+    let seen = fleet.wait_until(CONSUMER, "another relay carries the flows", PATIENCE, has_moved).await?;
+    Ok(seen.in_use().unwrap_or_default().to_owned())
+}
