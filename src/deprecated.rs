@@ -1,5 +1,12 @@
-//! The names that release 0.1.0 had for items of this crate. Each module `in_PATH` is exported at that path.
+//! The names that earlier releases had for items of this crate. Each module `in_PATH` is exported at that path.
 //! `docs/reference/compatibility.md` lists the names that cannot have their old meaning.
+
+pub(crate) mod in_root {
+    #[deprecated(note = "use `ingress`")]
+    pub mod http {
+        pub use postroad_services::ingress::*;
+    }
+}
 
 pub(crate) mod in_cli {
     #[deprecated(note = "use `cli::media`")]

@@ -23,4 +23,6 @@ pub mod version;
 // Programs that use this crate as a library know these modules by these paths.
 pub use postroad_admin::{api, console, model};
 pub use postroad_host::{config, output, system};
-pub use postroad_services::{alert, balancer, health, ingress as http, media, workload};
+pub use postroad_services::{alert, balancer, health, ingress, media, workload};
+
+pub use self::deprecated::in_root::*;

@@ -57,11 +57,11 @@ use postroad_cluster::{
     report::FleetReport,
     snapshot::ActiveSnapshot,
     workload::{
-        condition::ReplicaCondition,
         lease::keeper::Order,
         limits::STOP_GRACE,
         planner::{Event as PlannerEvent, Planner},
         preparer::{Event as PreparerEvent, Preparer},
+        report::ReplicaCondition,
         view::{ClosedIngress, PlacementReport, PlacementView, ReplicaReport, ReplicaUsage, VoteReport, WorkloadItem},
         wire::{LeaseRequest, LeaseRequestKind, LeaseResponse},
     },

@@ -1,4 +1,4 @@
-//! The names that release 0.1.0 had for items of this crate. Each module `in_PATH` is exported at that path.
+//! The names that earlier releases had for items of this crate. Each module `in_PATH` is exported at that path.
 //! `docs/reference/compatibility.md` lists the names that cannot have their old meaning.
 
 use postroad_core::time::MonotonicTime;
@@ -112,11 +112,26 @@ pub(crate) mod in_vote {
 }
 
 pub(crate) mod in_workload {
+    #[deprecated(note = "use `workload::check_plan`")]
+    pub mod check {
+        pub use crate::workload::check_plan::*;
+    }
+
+    #[deprecated(note = "use `workload::report`")]
+    pub mod condition {
+        pub use crate::workload::report::*;
+    }
+
     #[deprecated(note = "use `workload::ingress`")]
     pub mod entrance {
         pub use crate::workload::ingress::HttpAddress;
         #[deprecated(note = "use `workload::ingress::Ingress`")]
         pub type Entrance = crate::workload::ingress::Ingress;
+    }
+
+    #[deprecated(note = "use `workload::http_probe`")]
+    pub mod readiness {
+        pub use crate::workload::http_probe::*;
     }
 }
 

@@ -18,8 +18,8 @@
 //! | what nodes and relays tell each other about leases | [`wire`] |
 //! | a node runs one of several replicas | [`placement`] |
 //! | a spare replaces a lost one while no leader could | `spare` |
-//! | how a replica is checked | `health/`: [`check`] in `check_plan.rs`, [`readiness`] in `http_probe.rs` |
-//! | whether it is healthy, and what its node reports | `health/`: [`checker`], [`condition`] in `report.rs` |
+//! | how a replica is checked | `health/`: [`check_plan`], [`http_probe`] |
+//! | whether it is healthy, and what its node reports | `health/`: [`checker`], [`report`] |
 //! | when a failed replica restarts | `health/`: [`restart`] |
 //! | where a node accepts connections and HTTP requests for a workload | `routing/`: [`ingress`] |
 //! | when the ingress opens its ports and reads its certificates | `routing/listeners.rs` |
@@ -86,7 +86,7 @@ pub use self::{
 };
 // The folders are private, so these are the only public paths of their modules.
 pub use self::{
-    health::{check_plan as check, checker, http_probe as readiness, report as condition, restart},
+    health::{check_plan, checker, http_probe, report, restart},
     routing::{choice, ingress, links, request, request_starts},
     spec::{policy, settings},
 };

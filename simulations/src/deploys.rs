@@ -9,7 +9,7 @@ use postroad_cluster::{
     refusal::Refusal,
     workload::{
         WorkloadAction,
-        check::CheckSpec,
+        check_plan::CheckSpec,
         container::{ContainerKind, original::Original},
         policy::Policy,
         record::{Limits, ProgramSpec, WorkloadRecord, WorkloadSpec},

@@ -1,4 +1,4 @@
-//! The names that release 0.1.0 had for items of this crate. The module `in_root` is exported at its root.
+//! The names that earlier releases had for items of this crate. The module `in_root` is exported at its root.
 //! `docs/reference/compatibility.md` lists the names that cannot have their old meaning.
 
 use postroad_actors::ports::alert::OutgoingAlert;

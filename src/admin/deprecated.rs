@@ -1,4 +1,4 @@
-//! The names that release 0.1.0 had for items of this crate. Each module `in_PATH` is exported at that path.
+//! The names that earlier releases had for items of this crate. Each module `in_PATH` is exported at that path.
 //! `docs/reference/compatibility.md` lists the names that cannot have their old meaning.
 
 use crate::model::tree::ActorCondition;

@@ -229,12 +229,42 @@ fn included_files(source: &Source) -> Vec<Breach> {
     found
 }
 
+/// Modules and functions that a `pub use` passes on under another name. Only a released name may be kept that way.
+fn renamed_exports(source: &Source) -> Vec<Breach> {
+    let mut found = Vec::new();
+    if source.path.ends_with("/deprecated.rs") {
+        return found;
+    }
+    let mut is_export = false;
+    for line in &source.lines {
+        let code = line.code.trim_start();
+        if code.starts_with("pub use ") || (code.starts_with("pub(") && code.contains(") use ")) {
+            is_export = true;
+        }
+        let words: Vec<&str> = code.split(|letter| !in_word(letter)).filter(|word| !word.is_empty()).collect();
+        for window in words.windows(3) {
+            let &[name, "as", alias] = window else { continue };
+            // A crate of ours may be passed on under the name of its folder.
+            let is_folder = name.strip_prefix("postroad_") == Some(alias);
+            if is_export && alias.starts_with(char::is_lowercase) && !is_folder {
+                let what = format!("`{name}` is exported as `{alias}`");
+                let instead = "use its own name, and keep a released one in deprecated.rs";
+                found.push(breach(source, line.number, what, "a path must lead to its file", instead));
+            }
+        }
+        if code.contains(';') {
+            is_export = false;
+        }
+    }
+    found
+}
+
 /// Everything that is wrong with a file.
 fn check(source: &Source) -> Vec<Breach> {
     let mut found = left_over(source);
     found.extend(old_words(source));
     if source.is_rust() {
-        let rules = [imports, bans, shape, contexts, selects, included_files, unsafety];
+        let rules = [imports, bans, shape, contexts, selects, included_files, renamed_exports, unsafety];
         found.extend(rules.iter().flat_map(|rule| rule(source)));
     }
     if source.path.ends_with("Cargo.toml") {
@@ -288,6 +318,7 @@ fn each_rule_catches_its_fault() {
         ("src/a.rs", "//! A.\n#[serde(rename = \"alarms\")] alarms: u8,\n", "`alarm`"),
         ("README.md", "The Control group votes.\n", "`control group`"),
         ("src/a.rs", "fn a() {}\n", "no first sentence"),
+        ("src/a.rs", "//! A.\npub use self::{\n    b::{c as d, e},\n};\n", "`c` is exported as `d`"),
         ("src/a/mod.rs", "//! A.\n", "a mod.rs"),
         ("src/a.rs", &long, "at most 500"),
         ("actors/src/a.rs", "//! A.\ntokio::select! {\n    x = y => {}\n}\n", "`select!`"),
@@ -353,6 +384,8 @@ fn what_is_allowed_passes() {
             "src/a.rs",
             "//! A.\n#[serde(rename = \"knocks\")]\n#[arg(alias = \"knock\")]\nf(\"postroad_knocks_total\");\n",
         ),
+        ("src/a.rs", "//! A.\npub use postroad_core as core;\nfn a() { b as usize; }\n"),
+        ("src/deprecated.rs", "//! A.\npub use crate::a as b;\n"),
         ("cluster/raft/Cargo.toml", "[dev-dependencies]\nredb.workspace = true\n"),
     ];
     for (path, text) in fine {

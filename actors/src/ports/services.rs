@@ -2,9 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, future::Future, pin::Pin, sync::Arc, time::Duration};
 
-use postroad_cluster::workload::{
-    condition::ServiceReport, lease::Epoch, record::ProgramSpec, restart::RestartBackoff,
-};
+use postroad_cluster::workload::{lease::Epoch, record::ProgramSpec, report::ServiceReport, restart::RestartBackoff};
 
 use super::engine::{Container, ContainerPlan, ContainerState, EngineError, EngineFuture, Gate, WakeFuture};
 

@@ -14,9 +14,9 @@ use postroad_cluster::{
     id::{Name, Version},
     workload::{
         before_rollout::{CommandOrder, CommandOutcome, CommandReport, CommandView},
-        condition::OUTPUT_LINES_MAX,
         lease::keeper::Order,
         limits::BEFORE_ROLLOUT_TIMEOUT,
+        report::OUTPUT_LINES_MAX,
         view::WorkloadView,
     },
 };

@@ -6,7 +6,7 @@ use postroad_cluster::{
     id::{Name, Version},
     printable::shortened,
     workload::{
-        check::Probe,
+        check_plan::Probe,
         checker::{Checker, Effect, Event, Remedy},
         lease::Epoch,
         limits::END_BYTES_MAX,

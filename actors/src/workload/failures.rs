@@ -5,8 +5,8 @@ use std::{cmp::Reverse, collections::BTreeMap, sync::Mutex};
 use postroad_cluster::{
     id::{Name, Version},
     workload::{
-        condition::{OUTPUT_LINES_MAX, ReplicaFailure},
         record::ProgramSpec,
+        report::{OUTPUT_LINES_MAX, ReplicaFailure},
         view::WorkloadView,
     },
 };

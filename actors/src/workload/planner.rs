@@ -7,9 +7,9 @@ use postroad_cluster::{
     workload::{
         WorkloadAction,
         change::{Change, RolloutStep, Step},
-        condition::ReplicaFailure,
         limits::FAILURES_PROPOSED_MAX,
         planner::{Agreed, Effect, Event, Planner},
+        report::ReplicaFailure,
     },
 };
 use postroad_core::level::Level;

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use postroad_cluster::workload::readiness::HealthCheck;
+use postroad_cluster::workload::http_probe::HealthCheck;
 use postroad_transport::network::TcpStream;
 
 use super::replicas::RunningReplica;

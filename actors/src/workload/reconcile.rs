@@ -9,8 +9,8 @@ use std::{
 use postroad_cluster::{
     id::Name,
     workload::{
-        lease::{LeasePolicy, VoterId, claimant as claim, keeper::Order, voter as vote},
-        placement as placing,
+        lease::{LeasePolicy, VoterId, claimant::Event as ClaimantEvent, keeper::Order, voter::Event as VoterEvent},
+        placement::Event as PlacementEvent,
         preparer::{Duties, Event as PreparerEvent},
         spare::voter::Event as SpareEvent,
         view::{PlacementView, WorkloadItem, WorkloadView},
@@ -230,7 +230,7 @@ impl Workloads {
 
     fn claim(self: &Arc<Self>, workload: &Name, policy: &LeasePolicy) {
         if let Some(claimant) = addresses::claimant(&self.node.registry, workload) {
-            let _ = claimant.send(claim::Event::PolicyChanged { policy: Box::new(policy.clone()) });
+            let _ = claimant.send(ClaimantEvent::PolicyChanged { policy: Box::new(policy.clone()) });
             return self.replicas.inform_starter(workload);
         }
         let (workloads, name, first) = (Arc::clone(self), workload.clone(), policy.clone());
@@ -243,7 +243,7 @@ impl Workloads {
 
     fn place(self: &Arc<Self>, workload: &Name, view: &PlacementView) {
         if let Some(placement) = addresses::placement(&self.node.registry, workload) {
-            let _ = placement.send(placing::Event::Changed { view: Box::new(view.clone()) });
+            let _ = placement.send(PlacementEvent::Changed { view: Box::new(view.clone()) });
             return self.replicas.inform_starter(workload);
         }
         let (workloads, name, first) = (Arc::clone(self), workload.clone(), view.clone());
@@ -256,7 +256,7 @@ impl Workloads {
 
     fn vote(self: &Arc<Self>, workload: &Name, policy: &LeasePolicy) {
         if let Some(voter) = addresses::voter(&self.node.registry, workload) {
-            let _ = voter.send(vote::Event::PolicyChanged { policy: Box::new(policy.clone()) });
+            let _ = voter.send(VoterEvent::PolicyChanged { policy: Box::new(policy.clone()) });
             return;
         }
         let (node, name, first) = (Arc::clone(&self.node), workload.clone(), policy.clone());
@@ -292,9 +292,9 @@ impl Workloads {
             return self.remove(CLAIMANTS, workload);
         }
         if let Some(item) = item {
-            let _ = claimant.send(claim::Event::PolicyChanged { policy: Box::new(item.lease.clone()) });
+            let _ = claimant.send(ClaimantEvent::PolicyChanged { policy: Box::new(item.lease.clone()) });
         }
-        let _ = claimant.send(claim::Event::Withdrawn { version });
+        let _ = claimant.send(ClaimantEvent::Withdrawn { version });
     }
 
     /// Stops a replica that the cluster has forgotten, and then the actor.
@@ -305,7 +305,7 @@ impl Workloads {
         }
         if let Some((state, _)) = placement.published() {
             let view = PlacementView { is_wanted: false, spare: None, ..state.view.clone() };
-            let _ = placement.send(placing::Event::Changed { view: Box::new(view) });
+            let _ = placement.send(PlacementEvent::Changed { view: Box::new(view) });
         }
     }
 

@@ -24,12 +24,12 @@ use postroad_cluster::{
     limits::REASON_BYTES_MAX,
     printable::shortened,
     workload::{
-        check::Probe,
+        check_plan::Probe,
         checker::{Event as CheckerEvent, Remedy, Watched},
-        condition::ReplicaHealth,
         lease::{Epoch, keeper::Order},
         limits::{END_BYTES_MAX, KILL_REPORTED_FOR},
         preparer::Findings,
+        report::ReplicaHealth,
         view::{ReplicaReport, ReplicaUsage, ReplicaView, RunningReport, WorkloadView},
     },
 };

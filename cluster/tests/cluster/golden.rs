@@ -78,7 +78,6 @@ use postroad_cluster::{
     workload::{
         WorkloadAction,
         change::{AdoptionStep, Change, ReplicaOrder, RolloutStep, Step},
-        condition::ReplicaFailure,
         container::{
             ContainerKind, ContainerSpec, EngineReport, PinnedImage,
             original::{
@@ -95,6 +94,7 @@ use postroad_cluster::{
         record::{
             FailoverSpeed, Limits, PlacementRecord, ProgramSpec, Stopped, WorkloadRecord, WorkloadRecords, WorkloadSpec,
         },
+        report::ReplicaFailure,
         request::ReplicaProtocol,
         revision::History,
         rollout::{Failure, FailureKind, Rollout, RolloutState},

@@ -3,8 +3,8 @@
 use std::{future::poll_fn, io::IoSlice, net::SocketAddr, sync::atomic::Ordering};
 
 use postroad_cluster::workload::{
-    WorkloadAction, change::ReplicaOrder, check::CheckSpec, condition::ReplicaCondition, planner::Planner,
-    policy::Policy, record::WorkloadSpec, restart::RestartBackoff, settings::ProcessSignal,
+    WorkloadAction, change::ReplicaOrder, check_plan::CheckSpec, planner::Planner, policy::Policy,
+    record::WorkloadSpec, report::ReplicaCondition, restart::RestartBackoff, settings::ProcessSignal,
 };
 use postroad_simulations::{
     replicas::{Defect, SimProgram},

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use postroad_api::{status::workload::ReplicaStatus, types::Workload};
 use postroad_cluster::workload::{
-    check::START_PERIOD_SECONDS,
-    condition::{STRANGER, ServiceReport},
+    check_plan::START_PERIOD_SECONDS,
+    report::{STRANGER, ServiceReport},
 };
 
 /// How long a command waits for the services of a project, before its start period. The node gives their order of

@@ -9,7 +9,7 @@ use std::{
     sync::Mutex,
 };
 
-use postroad_cluster::workload::condition::STRANGER;
+use postroad_cluster::workload::report::STRANGER;
 use postroad_runtime::locks::lock;
 
 use super::process;

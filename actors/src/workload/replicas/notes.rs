@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use postroad_cluster::{
     id::{Name, Version},
     workload::{
-        check::CheckPlan,
+        check_plan::CheckPlan,
         checker::{Progress, Remedy, Stage},
         lease::{Epoch, keeper::Order},
         record::ProgramSpec,

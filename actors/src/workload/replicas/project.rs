@@ -5,8 +5,8 @@ use std::sync::Arc;
 use postroad_cluster::{
     id::Name,
     workload::{
-        condition::ReplicaHealth,
         lease::Epoch,
+        report::ReplicaHealth,
         view::{PlacementView, ReplicaView, WorkloadView},
     },
 };

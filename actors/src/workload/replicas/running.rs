@@ -5,13 +5,13 @@ use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc, time::Duration};
 use postroad_cluster::{
     id::{Name, NodeId, Version},
     workload::{
-        check::CheckPlan,
+        check_plan::CheckPlan,
         checker::{Progress, Remedy, Watched},
-        condition::ReplicaHealth,
         lease::Epoch,
         limits::OUTLIVES_NODE,
         preparer::Findings,
         record::ProgramSpec,
+        report::ReplicaHealth,
         view::{ReplicaView, WorkloadView},
     },
 };

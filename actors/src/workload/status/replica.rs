@@ -6,9 +6,9 @@ use postroad_cluster::{
     id::{Name, NodeId, Version},
     printable::cleaned,
     workload::{
-        condition::{ReplicaCondition, STRANGER, ServiceReport},
         limits::{END_BYTES_MAX, SERVICES_MAX},
         record::WorkloadRecord,
+        report::{ReplicaCondition, STRANGER, ServiceReport},
         view::RunningReport,
     },
 };

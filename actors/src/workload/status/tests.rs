@@ -13,9 +13,9 @@ use postroad_cluster::{
     report::FleetReport,
     state::{ClusterState, NodeRecord},
     workload::{
-        condition::{ReplicaCondition, ReplicaHealth},
         lease::{Epoch, LeasePolicy, Terms},
         record::{PlacementRecord, WorkloadSpec},
+        report::{ReplicaCondition, ReplicaHealth},
         revision::History,
         view::{Amount, Capacity, PlacementReport, RunningReport, WorkloadReport},
     },

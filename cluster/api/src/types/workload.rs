@@ -8,7 +8,7 @@ use std::{
 use postroad_cluster::{
     id::Name,
     workload::{
-        check::CheckSpec,
+        check_plan::CheckSpec,
         container::{ContainerKind, ContainerSpec, original::Original},
         data::DataSpec,
         limits::{PROVE_AFTER_SECONDS, STOP_TIMEOUT_SECONDS},

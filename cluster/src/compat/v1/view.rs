@@ -9,7 +9,7 @@ use super::Part;
 use crate::{
     id::Name,
     workload::{
-        readiness::HealthCheck,
+        http_probe::HealthCheck,
         view::{
             ClosedIngress, PlacementReport, PlacementView, ReplicaReport, ReplicaUsage, TargetsView, VoteReport,
             WorkloadItem, WorkloadReport, WorkloadView,

@@ -6,8 +6,8 @@ use crate::{
     workload::{
         Workload,
         change::{self, RolloutStep, Step},
-        condition::ReplicaFailure,
         record::WorkloadRecord,
+        report::ReplicaFailure,
         rollout::FailureKind,
         secret::{
             Ciphertext, Sealed, SecretAction, SecretTarget, SecretUse,

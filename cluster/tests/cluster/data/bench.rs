@@ -13,7 +13,6 @@ use postroad_cluster::{
     workload::{
         Workload, WorkloadAction,
         change::ReplicaOrder,
-        condition::{ReplicaCondition, ReplicaHealth},
         container::{
             ContainerSpec, EngineReport, PinnedImage,
             mount::Mount,
@@ -27,6 +26,7 @@ use postroad_cluster::{
         lease::{Epoch, Wanted},
         planner::{Agreed, Effect, Event, Planner},
         record::{FailoverSpeed, WorkloadRecord, WorkloadSpec},
+        report::{ReplicaCondition, ReplicaHealth},
         view::{PlacementReport, ReplicaReport, RunningReport, VoteReport, WorkloadReport, WorkloadView},
     },
 };

@@ -7,7 +7,7 @@ use postroad_cluster::{
     id::Name,
     workload::{
         WorkloadKind,
-        check::CheckSpec,
+        check_plan::CheckSpec,
         container::{ContainerKind, ContainerSpec},
         policy::Policy,
     },

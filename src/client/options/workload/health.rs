@@ -2,7 +2,7 @@
 
 use postroad_api::types::WorkloadSpec;
 use postroad_cluster::workload::{
-    check::{CheckSpec, PERIOD_SECONDS_MAX, Probe, THRESHOLD_MAX, TIMEOUT_SECONDS_MAX},
+    check_plan::{CheckSpec, PERIOD_SECONDS_MAX, Probe, THRESHOLD_MAX, TIMEOUT_SECONDS_MAX},
     limits::{PROVE_AFTER_SECONDS, PROVE_AFTER_SECONDS_MAX},
 };
 

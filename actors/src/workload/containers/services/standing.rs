@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use postroad_cluster::{
     printable::shortened,
-    workload::{condition::ServiceReport, limits::SERVICE_STATE_BYTES_MAX},
+    workload::{limits::SERVICE_STATE_BYTES_MAX, report::ServiceReport},
 };
 use postroad_core::time::MonotonicTime;
 

@@ -3,8 +3,8 @@
 use std::{fmt, time::Duration};
 
 use postroad_cluster::workload::{
-    condition::ServiceReport,
     lease::keeper::Phase,
+    report::ServiceReport,
     view::{KillReason, ReplicaUsage},
 };
 use postroad_core::time::{MonotonicTime, WallTime};
