@@ -66,12 +66,10 @@ use self::{
     connections::Connections, frontend::Frontend, memory::MemoryStore, probe::DatabaseProbes, prober::ProberHandler,
     status::BalancerStatus,
 };
+pub use crate::deprecated::in_balancer::*;
 use crate::{
     intake::Intake,
-    ports::{
-        handover::{Handover, NoSuccessor},
-        sleep,
-    },
+    ports::{handover::Handover, sleep},
 };
 
 /// The kind of a standalone balancer's parcels. On a node, the balancer's name follows it.
@@ -226,14 +224,6 @@ impl fmt::Display for StartError {
 }
 
 impl std::error::Error for StartError {}
-
-/// Starts a standalone balancer.
-///
-/// # Errors
-/// See [`StartError`].
-pub async fn start(options: Options) -> Result<BalancerHandle, StartError> {
-    start_after(options, &NoSuccessor).await
-}
 
 /// Starts a standalone balancer with the connections that the last worker has left at `handover`.
 ///

@@ -1,11 +1,37 @@
 //! The names that earlier releases had for items of this crate. Each module `in_PATH` is exported at that path.
 //! `docs/reference/compatibility.md` lists the names that cannot have their old meaning.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
-use postroad_cluster::health::prober::Prober;
+use postroad_cluster::{
+    health::prober::Prober,
+    id::{LinkId, NodeId},
+    refusal::Refusal,
+};
 
-use crate::{health::Health, workload::Workloads};
+use crate::{
+    control::{remote::RemoteResponse, service::ControlService},
+    health::Health,
+    workload::{
+        Workloads,
+        routing::{
+            Routing,
+            stream::{ReplicaStream, Tried},
+        },
+    },
+};
+
+pub(crate) mod in_balancer {
+    use crate::{
+        balancer::{BalancerHandle, Options, StartError, start_after},
+        ports::handover::NoSuccessor,
+    };
+
+    #[deprecated(note = "use `start_after` and `NoSuccessor`")]
+    pub async fn start(options: Options) -> Result<BalancerHandle, StartError> {
+        start_after(options, &NoSuccessor).await
+    }
+}
 
 pub(crate) mod in_ports {
     #[deprecated(note = "use `ports::replica`")]
@@ -71,11 +97,25 @@ pub(crate) mod in_workload_status {
     pub const DRAINED: &str = "it is drained";
 }
 
+impl ControlService {
+    #[deprecated(note = "use `act_with_body` and an empty body")]
+    pub async fn act(&self, node: NodeId, path: String) -> Result<RemoteResponse, Refusal> {
+        self.act_with_body(node, path, Vec::new()).await
+    }
+}
+
 impl Health {
     #[deprecated(note = "use `probes`")]
     #[must_use]
     pub fn knocks(&self) -> Option<Arc<Prober>> {
         self.probes()
+    }
+}
+
+impl Routing {
+    #[deprecated(note = "use `connect_to_next_replica`")]
+    pub async fn connect_to_replica(&self, own: LinkId) -> Result<ReplicaStream, Refusal> {
+        self.connect_to_next_replica(own, Tried::Last(&BTreeSet::new())).await
     }
 }
 

@@ -13,7 +13,10 @@ use std::{
     time::Duration,
 };
 
-use postroad_actors::balancer::{self, BalancerConfig, BalancerHandle, Options};
+use postroad_actors::{
+    balancer::{self, BalancerConfig, BalancerHandle, Options},
+    ports::handover::NoSuccessor,
+};
 use postroad_cluster::balancer::{
     database::settings::{Language, Protocol, Settings},
     proxy_header::TrustedSources,
@@ -156,16 +159,15 @@ async fn start(
     let rate_ppm = if number == 0 { 0 } else { 200 };
     let skew = Skew { boot_offset_ns: (1 + number as u64) * 1_000_000_000, wall_offset_ms: 0, rate_ppm };
     let probes = SimProbes { balancer: number, cluster: cluster.clone(), check: check.clone() };
-    balancer::start(Options {
+    let options = Options {
         clock: Arc::new(SimClock::new(Instant::now(), skew)),
         entropy: Arc::new(SimEntropy::new(seed.wrapping_add(number as u64))),
         network: Arc::new(fabric.boot(host)),
         config: setup(host, probes, settings),
         nodes: databases::listed(NODES),
         store: None,
-    })
-    .await
-    .map_err(|error| error.to_string())
+    };
+    balancer::start_after(options, &NoSuccessor).await.map_err(|error| error.to_string())
 }
 
 /// A balancer with its ports on `host`.

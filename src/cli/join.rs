@@ -87,7 +87,7 @@ impl Command {
         }
         let advice = Advice::new(context.global.config.as_ref(), context.global.data.as_ref(), &config);
         if let Some(plan) = plan {
-            logging::start(&config.log)?;
+            logging::start_in(&config.log, None)?;
             owner::run_as(&config.node.data)?;
             let (kept, _) = context.block_on(async { self.enrol(&config, invitation, &Handle::current()).await })?;
             tracing::info!(cluster = %kept.cluster, node = %kept.name, id = %kept.node, "joined");

@@ -18,6 +18,7 @@ compile_error!(
 
 pub mod api;
 pub mod config;
+mod deprecated;
 pub mod input;
 pub mod output;
 pub mod system;

@@ -44,6 +44,7 @@ use self::{
     config::{Config, NodeSource, PASSWORD_VARIABLE},
     probe::SystemProbes,
 };
+pub use crate::deprecated::in_balancer::*;
 use crate::handover::SystemHandover;
 
 pub use admin::exposition;
@@ -61,15 +62,8 @@ fn password() -> Option<String> {
     std::env::var(PASSWORD_VARIABLE).ok().filter(|password| !password.is_empty())
 }
 
-/// Reads the configuration at `path` of a balancer without a cluster, with the password from the environment.
-///
-/// # Errors
-/// When it cannot be read or is wrong.
-pub fn load(path: &Path) -> Result<Config, Failure> {
-    load_with(path, NodeSource::Own)
-}
-
-/// Reads the configuration at `path` of a balancer with or without a list of nodes.
+/// Reads the configuration at `path` of a balancer with or without a list of nodes, with the password from the
+/// environment.
 ///
 /// # Errors
 /// When it cannot be read or is wrong.
@@ -134,7 +128,7 @@ fn setup(config: Config, probes: SystemProbes, capacity: usize) -> BalancerConfi
 /// # Errors
 /// What kept it from starting, or why it ended by itself.
 pub fn run(path: &Path, log: Option<&PathBuf>) -> Result<(), Failure> {
-    let config = load(path)?;
+    let config = load_with(path, NodeSource::Own)?;
     let file = log.or(config.log_file.as_ref());
     logging::start_in(&Log { format: LogFormat::Human, level: "info".to_owned() }, file.map(PathBuf::as_path))?;
     for warning in &config.warnings {
@@ -252,7 +246,7 @@ impl Refresh for StartedFile<'_> {
     type Read = Config;
 
     fn read(&self) -> Result<(Config, Vec<String>), Failure> {
-        let config = load(self.path)?;
+        let config = load_with(self.path, NodeSource::Own)?;
         let mut keys = self.started.changed_keys(&config);
         keys.retain(|key| !key.starts_with("monitor.password"));
         Ok((config, keys))

@@ -1,9 +1,33 @@
 //! The names that earlier releases had for items of this crate. Each module `in_PATH` is exported at that path.
 //! `docs/reference/compatibility.md` lists the names that cannot have their old meaning.
 
-use std::{io, path::Path};
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
 
-use crate::{balancer::probe::settings::Password, workload::message::ContainmentKind};
+use postroad_actors::ports::original::{Description, Origin};
+
+use crate::{
+    balancer::probe::settings::Password,
+    workload::{docker::compose::Tool, message::ContainmentKind},
+};
+
+pub(crate) mod in_balancer {
+    use std::path::Path;
+
+    use postroad_host::output::errors::Failure;
+
+    use crate::balancer::{
+        config::{Config, NodeSource},
+        load_with,
+    };
+
+    #[deprecated(note = "use `load_with` and `NodeSource::Own`")]
+    pub fn load(path: &Path) -> Result<Config, Failure> {
+        load_with(path, NodeSource::Own)
+    }
+}
 
 pub(crate) mod in_health {
     #[deprecated(note = "use `health::probe`")]
@@ -40,6 +64,20 @@ pub(crate) mod in_workload_message {
     pub type CopySpec = crate::workload::message::ReplicaSpec;
 }
 
+pub(crate) mod in_workload_output_log {
+    use std::{io, path::Path};
+
+    use postroad_actors::ports::replica::{OutputPart, OutputPlace};
+
+    use crate::workload::output_log::read_timed;
+
+    /// Reads what was written after a position, or the newest part.
+    pub fn read(path: &Path, after: Option<u64>) -> io::Result<OutputPart> {
+        let place = after.map_or(OutputPlace::Newest, OutputPlace::After);
+        Ok(read_timed(path, &place)?.part)
+    }
+}
+
 pub(crate) mod in_workload_runner {
     #[deprecated(note = "use `workload::runner::SystemReplicaRunner`")]
     pub type SystemCopyRunner = crate::workload::runner::SystemReplicaRunner;
@@ -58,5 +96,13 @@ impl Password {
     #[deprecated(note = "use `postroad_host::input::read_secret`")]
     pub fn read_file(path: &Path) -> io::Result<String> {
         postroad_host::input::read_secret(path)
+    }
+}
+
+impl Tool {
+    /// Describes the project of these files, as `docker compose` would read them in this process's shell.
+    pub async fn read_files(&self, files: &[PathBuf]) -> Description {
+        let (description, _) = self.read_project(files, &Origin::default()).await;
+        description
     }
 }

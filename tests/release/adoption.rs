@@ -9,7 +9,7 @@ use std::{
 
 use postroad_actors::ports::{
     engine::{ContainerPlan, EngineError, Gate, Obstacle, ReplicaId},
-    original::{Description, OriginalQuery},
+    original::{Description, Origin, OriginalQuery},
 };
 use postroad_cluster::workload::{
     container::{ContainerKind, ContainerSpec},
@@ -219,7 +219,7 @@ fn a_running_project_is_compared_with_its_files() {
     engine.run("cd shop; docker-compose up --detach --pull never");
     let (file, found) = (engine.path("shop/compose.yaml"), look(engine, "shop").unwrap());
     assert_eq!(found.containers.iter().map(|it| it.service.as_str()).collect::<Vec<_>>(), ["cache", "web"]);
-    let from_files = block(tool(engine).read_files(std::slice::from_ref(&file)));
+    let (from_files, _) = block(tool(engine).read_project(std::slice::from_ref(&file), &Origin::default()));
     assert_eq!(from_files.definition, found.definition, "applying the unchanged files begins no rollout");
 
     for _ in 0..2 {

@@ -89,17 +89,10 @@ impl ControlService {
     }
 
     /// Has any node do what a path of its API does. The node may get the request once from each control node.
+    /// `body` is empty or JSON, which needs format level 2.
     ///
     /// # Errors
     /// Why it did not, for people. Without an answer the outcome is unknown.
-    pub async fn act(&self, node: NodeId, path: String) -> Result<RemoteResponse, Refusal> {
-        self.act_with_body(node, path, Vec::new()).await
-    }
-
-    /// The same with a JSON body, which needs format level 2.
-    ///
-    /// # Errors
-    /// As for [`Self::act`].
     pub async fn act_with_body(&self, node: NodeId, path: String, body: Vec<u8>) -> Result<RemoteResponse, Refusal> {
         remote::call_from_control(&self.context, &self.inbound, node, RemoteCall::Act { path, body }, false).await
     }

@@ -117,7 +117,7 @@ impl ClusterInfo for ClusterState {
     }
 
     fn check_listener(&self, node: NodeId, address: SocketAddr) -> Result<(), Refusal> {
-        Self::check_listener(self, node, address)
+        self.check_address_free(None, node, address)
     }
 
     fn link_port(&self, link: &Name) -> Option<u16> {

@@ -149,18 +149,13 @@ impl ClusterState {
             return ingress::http_free(&self.name_or_number(consumer), &addresses.parse()?, taken.into_iter());
         }
         for address in listen_addresses(listen)? {
-            self.check_listener_except(link, consumer, address)?;
+            self.check_address_free(link, consumer, address)?;
         }
         Ok(())
     }
 
-    /// Refuses an address at which a node accepts connections already.
-    pub(super) fn check_listener(&self, node: NodeId, address: SocketAddr) -> Result<(), Refusal> {
-        self.check_listener_except(None, node, address)
-    }
-
-    /// Like [`Self::check_listener`], but ignores the node's listener for the link `excluded`.
-    fn check_listener_except(
+    /// Refuses an address at which a node accepts connections already, except for the link `excluded`.
+    pub(super) fn check_address_free(
         &self,
         excluded: Option<LinkId>,
         node: NodeId,

@@ -293,7 +293,8 @@ fn a_protected_relay_carries_and_votes_and_refuses_what_touches_its_host() {
         assert!(tokio::time::timeout(seconds(15), from_inside).await.is_err() && is_untouched(&world));
         assert!(fra.applications.tcp_connect(SocketAddr::new(host(FRA).ip(), NEAR_PORT)).await.is_err());
         let service = world.control().unwrap().service().unwrap();
-        let refusal = service.act(fra.id.unwrap(), "/api/restart/node/relay".to_owned()).await.unwrap_err();
+        let refusal =
+            service.act_with_body(fra.id.unwrap(), "/api/restart/node/relay".to_owned(), Vec::new()).await.unwrap_err();
         assert_eq!(refusal.code, code::RELAY_PROTECTED);
 
         assert_eq!(place(&world), Some(host(WEB)));

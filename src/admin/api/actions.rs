@@ -151,7 +151,7 @@ impl ApiState {
 
     /// Has another node run the action at a path of its API.
     async fn act_on(&self, node: NodeId, path: String) -> ApiResult {
-        let (status, body) = self.service()?.act(node, path).await?;
+        let (status, body) = self.service()?.act_with_body(node, path, Vec::new()).await?;
         exchange::parse(status, &body)
     }
 

@@ -139,7 +139,7 @@ impl ApiState {
             return self.renew_here(call).await;
         }
         let (id, _, warnings) = self.connected_relay(name, "renew-certificate").await?;
-        let (status, body) = self.service()?.act(id, renewal::PATH.to_owned()).await?;
+        let (status, body) = self.service()?.act_with_body(id, renewal::PATH.to_owned(), Vec::new()).await?;
         Ok(exchange::parse(status, &body)?.warn(warnings))
     }
 

@@ -46,7 +46,7 @@ fn loopback(text: &str) -> Result<SocketAddr, String> {
 
 impl Media {
     pub(super) fn run(&self) -> Result<Output, Failure> {
-        logging::start(&Log { format: LogFormat::Human, level: self.log_level.clone() })?;
+        logging::start_in(&Log { format: LogFormat::Human, level: self.log_level.clone() }, None)?;
         let certificate = certificate_files(&self.certificate, &self.key);
         standalone::run(Options { table: self.table.clone(), listen: self.listen, certificate, admin: self.admin })?;
         Ok(Output::new(json!({ "stopped": true }), ""))

@@ -30,7 +30,7 @@ pub(super) fn run(context: &Context) -> Result<(), Failure> {
 fn become_supervisor(context: &Context) -> Result<(), Failure> {
     let plan = Plan::new()?;
     let config = context.locate_node()?;
-    logging::start(&config.log)?;
+    logging::start_in(&config.log, None)?;
     owner::run_as(&config.node.data)?;
     plan.supervise(Some(config.node.data)).map(drop)
 }
@@ -39,7 +39,7 @@ fn become_supervisor(context: &Context) -> Result<(), Failure> {
 fn run_worker(context: &Context, launch: &Launch) -> Result<(), Failure> {
     supervisor::enter_worker(launch)?;
     let loaded = context.load_config()?;
-    logging::start(&loaded.config.log)?;
+    logging::start_in(&loaded.config.log, None)?;
     if launch.is_candidate {
         check_candidate(&loaded, launch)?;
     }

@@ -18,7 +18,7 @@ use super::{
     flags::Sending,
     follow::{Follower, Following},
     give_back, images, mounts, text, urls,
-    wait::wait_within,
+    wait::wait,
 };
 use crate::cli::{Context, certificate, confirm, options::Parsed, passphrase, read};
 
@@ -44,7 +44,7 @@ fn await_addition(context: &Context, draft: Draft, answer: Output, following: &F
         return Ok(done.add_to(at_once(answer, Outcome::Detached)?).warn(warnings));
     }
     let has_https = !read::<Workload>(&answer)?.certificates.is_empty();
-    let output = waited(wait_within(context, &name, None, Goal::Added, following.timeout)?);
+    let output = waited(wait(context, &name, None, Goal::Added, following.timeout)?);
     if original.is_some() && output.exit.is_some() {
         return Err(give_back::undo_adoption(context, &read(&output)?));
     }
@@ -145,7 +145,7 @@ fn await_change(
         (None, _) if following.detach => at_once(answer, Outcome::Detached)?,
         (None, None) => at_once(answer, Outcome::Done)?,
         (None, Some(_)) if wanted_status.is_none() => at_once(answer, Outcome::Deferred)?,
-        (None, Some(goal)) => waited(wait_within(context, name, wanted_status, goal, following.timeout)?),
+        (None, Some(goal)) => waited(wait(context, name, wanted_status, goal, following.timeout)?),
     };
     // After a rollback this names only the changes that have stayed.
     let after: Workload = read(&with_exact_spec(output.clone()))?;
@@ -232,6 +232,6 @@ pub(super) fn await_rollout(context: &Context, name: &Name, timeout: Option<u32>
     let following = Following { detach: false, timeout };
     match Follower::new(context, &following).follow(answer, Subject::latest(workload.as_of))? {
         Some(output) => Ok(output),
-        None => Ok(waited(wait_within(context, name, None, Goal::Moved, timeout)?)),
+        None => Ok(waited(wait(context, name, None, Goal::Moved, timeout)?)),
     }
 }

@@ -57,7 +57,7 @@ fn await_move(context: &Context, before: &Workload, survivor: &str, changed: Out
         return Ok(changed);
     }
     ProgressOutput::new(context.style, context.global.json).line(format!("workload {name} moves to {survivor}"));
-    let mut output = waited(wait(context, name, after.status.as_ref(), Goal::ServedOnlyBy(survivor))?);
+    let mut output = waited(wait(context, name, after.status.as_ref(), Goal::ServedOnlyBy(survivor), None)?);
     if output.exit.is_some() {
         output.human = format!("it has not moved to {survivor} yet; {}", output.human);
     }

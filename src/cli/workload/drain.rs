@@ -22,7 +22,7 @@ pub(in crate::cli) fn begin(context: &Context, node: &str) -> Result<Output, Fai
                 let next = data.outcome.as_ref().map_or(0, |ended| ended.id + 1);
                 follow(context, first, Some(before), Aim::Off(next, node))?
             }
-            None => wait(context, &before.name, Some(before), Goal::Off(node))?,
+            None => wait(context, &before.name, Some(before), Goal::Off(node), None)?,
         };
         progress.line(&output.human);
         if output.exit.is_some() {

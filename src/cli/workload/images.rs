@@ -50,7 +50,7 @@ pub(super) fn resolve(
         jobs::engines(&client)?;
         let tool = Tool::new(context.load_config()?.config.workload.compose).afar(is_afar(&client));
         let mut description;
-        (description, built) = context.block_on(async { Ok(tool.read_with_builds(&files, &kept).await) })?;
+        (description, built) = context.block_on(async { Ok(tool.read_project(&files, &kept).await) })?;
         mounts::store_configs(context, &mut description, draft, before, None)?;
         draft.define(&description, flags, service_with_port)?;
         if flags.has("build") && !built.is_empty() {
@@ -69,7 +69,7 @@ pub(super) fn resolve(
         supply.pushed = Some((pushed, &mut send));
     }
     draft
-        .supply_images(&client, flags, project, containers, supply, &mut |progress| print(context, progress))
+        .resolve_images(&client, flags, project, containers, supply, &mut |progress| print(context, progress))
         .map_err(|failure| push::advise(failure, flags, &built))?;
     push.report(draft);
     if let Some(choice) = &choice {

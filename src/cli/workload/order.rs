@@ -41,7 +41,7 @@ pub(super) fn order(context: &Context, name: &Name, order: &WorkloadOrder) -> Re
         _ => None,
     };
     let before = queued.as_ref().or(before.status.as_ref());
-    let mut output = wait(context, name, before, Goal::of_order(order, accepted.entry.unwrap_or_default()))?;
+    let mut output = wait(context, name, before, Goal::of_order(order, accepted.entry.unwrap_or_default()), None)?;
     match (order, output.exit) {
         (WorkloadOrder::Move { to }, Some(_)) => {
             output.human = format!("{}\n{}", output.human, text::why_not(&read(&output)?, to));
@@ -106,5 +106,5 @@ fn stop_first(context: &Context, name: &Name) -> Result<Vec<String>, Failure> {
         return Ok(Vec::new());
     }
     context.send(endpoint::WORKLOAD_ORDER.with(name, &WorkloadOrder::Stop))?;
-    Ok(wait(context, name, before.status.as_ref(), Goal::StoppedWhereReached)?.warnings)
+    Ok(wait(context, name, before.status.as_ref(), Goal::StoppedWhereReached, None)?.warnings)
 }

@@ -25,23 +25,13 @@ pub(super) fn wait(
     name: &Name,
     before: Option<&WorkloadStatus>,
     goal: Goal<'_>,
-) -> Result<Output, Failure> {
-    wait_within(context, name, before, goal, None)
-}
-
-/// Like [`wait`], for a command that has `--timeout`.
-pub(super) fn wait_within(
-    context: &Context,
-    name: &Name,
-    before: Option<&WorkloadStatus>,
-    goal: Goal<'_>,
     timeout_seconds: Option<u32>,
 ) -> Result<Output, Failure> {
     let deadline = timeout_seconds.map(|seconds| Instant::now() + Duration::from_secs(seconds.into()));
     let printer = ProgressOutput::new(context.style, context.global.json);
     let mut report = |progress: Progress<'_>| printer.line(describe(progress));
     let Waited { is_reached, workload, answer: mut output } =
-        plan::wait::wait_until(&context.client()?, name, before, goal, deadline, &mut report)?;
+        plan::wait::wait(&context.client()?, name, before, goal, deadline, &mut report)?;
     let Some(status) = &workload.status else { return Ok(output) };
     output.human = text::state(&workload);
     output.warnings.extend(kills(&workload, before, status));

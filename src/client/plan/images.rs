@@ -53,21 +53,9 @@ pub struct Supply<'a> {
 
 impl Draft {
     /// Pins the image that the flags name, or those of a `project` that [`Draft::define`] has taken. `before` holds the
-    /// containers that the workload has now.
+    /// containers that the workload has now. The images of a push, in `supply`, take the place of those that hosts and
+    /// registries have.
     pub fn resolve_images(
-        &mut self,
-        client: &Client,
-        flags: &Flags,
-        project: Option<Description>,
-        before: Option<&ContainerSpec>,
-        report: &mut dyn FnMut(Progress<'_>),
-    ) -> Result<(), Failure> {
-        self.supply_images(client, flags, project, before, Supply::default(), report)
-    }
-
-    /// The same, with the images of a push in the place of those that hosts and registries have.
-    #[doc(hidden)]
-    pub fn supply_images(
         &mut self,
         client: &Client,
         flags: &Flags,

@@ -69,19 +69,8 @@ struct Counts {
 }
 
 /// Waits until the workload has reached the goal, or makes no more progress. `before` is its status before the change.
+/// The wait ends at the `deadline` of `--timeout`, if there is one.
 pub fn wait(
-    client: &Client,
-    name: &Name,
-    before: Option<&WorkloadStatus>,
-    goal: Goal<'_>,
-    report: &mut dyn FnMut(Progress<'_>),
-) -> Result<Waited, Failure> {
-    wait_until(client, name, before, goal, None, report)
-}
-
-/// Like [`wait`], but no longer than to the deadline of `--timeout`.
-#[doc(hidden)]
-pub fn wait_until(
     client: &Client,
     name: &Name,
     before: Option<&WorkloadStatus>,

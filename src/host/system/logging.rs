@@ -21,6 +21,7 @@ use super::handover::{
     link::link,
     message::{LogSettings, Note},
 };
+pub use crate::deprecated::in_system_logging::*;
 use crate::{
     config::{Log, LogFormat},
     output::errors::Failure,
@@ -31,15 +32,7 @@ static FILTER: OnceLock<(reload::Handle<EnvFilter, Registry>, LogSettings)> = On
 
 static OUTPUT: OnceLock<Output> = OnceLock::new();
 
-/// Starts logging as configured. Once per process.
-///
-/// # Errors
-/// When it was started before.
-pub fn start(log: &Log) -> Result<(), Failure> {
-    start_in(log, None)
-}
-
-/// The same, appended to a file instead of standard error.
+/// Starts logging as configured, once per process. The log is appended to `file`, or else goes to standard error.
 ///
 /// # Errors
 /// When it was started before, or the file cannot be opened.

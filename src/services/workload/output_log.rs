@@ -19,6 +19,7 @@ use rustix::{
 };
 
 use super::output_times::{self, Times, identity};
+pub use crate::deprecated::in_workload_output_log::*;
 
 /// The longest file, in bytes. With the one before, that is some hundred thousand lines: enough for what led to a crash,
 /// and a hundred workloads fit on any disk.
@@ -150,15 +151,7 @@ pub(super) fn write_to(path: &Path, mut output: PipeReader) -> io::Result<Receiv
 /// How much is read at once: some thousand lines, which fit into a page for another node.
 const PART_BYTES_MAX: u64 = 256 << 10;
 
-/// Reads what was written after a position, or the newest part. A line that is not complete yet is left for later.
-///
-/// # Errors
-/// When there is no such file, or the system does not let it be read.
-pub fn read(path: &Path, after: Option<u64>) -> io::Result<OutputPart> {
-    read_timed(path, &after.map_or(OutputPlace::Newest, OutputPlace::After)).map(|timed| timed.part)
-}
-
-/// The same for any part, with the times of its lines.
+/// Reads one part of the output, with the times of its lines. A line that is not complete yet is left for later.
 #[doc(hidden)]
 pub fn read_timed(path: &Path, place: &OutputPlace) -> io::Result<TimedOutput> {
     let (name, mut file, before) = match place {

@@ -385,7 +385,7 @@ pub(crate) const ORDER: &[Order] = &[
     },
     Order {
         source: "src/host/",
-        layers: &["output", "input", "config", "system", "api"],
+        layers: &["output", "input", "config", "system", "api", "deprecated"],
         why: "what commands print and read is the bottom",
     },
     Order {

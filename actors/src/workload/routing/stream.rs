@@ -74,15 +74,7 @@ fn absent(what: &str) -> Refusal {
 
 impl Routing {
     /// Connects to the replica of a workload, or to one of several, as soon as one accepts. `own` is this node's link
-    /// with itself.
-    ///
-    /// # Errors
-    /// When none does for as long as flows wait, or too many are open.
-    pub async fn connect_to_replica(&self, own: LinkId) -> Result<ReplicaStream, Refusal> {
-        self.connect_to_next_replica(own, Tried::Last(&BTreeSet::new())).await
-    }
-
-    /// The same for a request that other replicas may have had before.
+    /// with itself, and `tried` names the replicas that have had the request before.
     ///
     /// # Errors
     /// When no replica accepts for as long as flows wait, or too many flows are open.

@@ -1,10 +1,10 @@
 //! Flows to a workload's replica: those of applications, and those whose application is the consumer's own process.
 
-use std::{future::poll_fn, sync::Arc};
+use std::{collections::BTreeSet, future::poll_fn, sync::Arc};
 
 use postroad_actors::{
     ports::handover::{Detached, Stragglers},
-    workload::routing::stream::ReplicaStream,
+    workload::routing::stream::{ReplicaStream, Tried},
 };
 use postroad_cluster::workload::{WorkloadAction, record::WorkloadSpec};
 use postroad_simulations::world::World;
@@ -52,7 +52,9 @@ async fn own_stream(world: &World) -> ReplicaStream {
     let node = world.hosts[DB].node.as_ref().unwrap();
     let links = node.context().snapshot().unwrap().content.links.clone();
     let own = links.into_iter().find(|(_, view)| view.listen.is_some()).unwrap().0;
-    within("a replica accepts", seconds(2), node.components().workload.routing.connect_to_replica(own)).await.unwrap()
+    let nobody = BTreeSet::new();
+    let connecting = node.components().workload.routing.connect_to_next_replica(own, Tried::Last(&nobody));
+    within("a replica accepts", seconds(2), connecting).await.unwrap()
 }
 
 #[test]

@@ -69,7 +69,8 @@ impl ApiState {
         if node == self.context().me {
             return self.load_from_here(relay).await;
         }
-        let (status, body) = self.service()?.act(node, format!("/api/load/{}", relay.0)).await?;
+        let path = format!("/api/load/{}", relay.0);
+        let (status, body) = self.service()?.act_with_body(node, path, Vec::new()).await?;
         let bits = exchange::parse(status, &body)?.data["bits_per_second"].as_u64();
         bits.ok_or_else(|| Failure::failed("ANSWER_MALFORMED", "the node's answer has no measurement"))
     }

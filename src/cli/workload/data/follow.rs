@@ -63,7 +63,7 @@ pub(in crate::cli::workload) fn cancel(context: &Context, name: &Name) -> Result
     };
     let mut output = Output { human: format!("{said}, and {} owns the data", data.owner), ..answer };
     if after.status.as_ref().is_some_and(WorkloadStatus::is_wanted) && !data.is_unreachable(&data.owner) {
-        let waited = wait(context, name, None, Goal::On(&data.owner))?;
+        let waited = wait(context, name, None, Goal::On(&data.owner), None)?;
         output = Output { human: format!("{}\n{}", output.human, waited.human), ..waited };
     }
     Ok(super::super::change::waited(output))
@@ -123,7 +123,7 @@ fn conclude(context: &Context, followed: Followed, before: Option<&WorkloadStatu
     let mut lines: Vec<String> =
         ended.iter().filter(|_| outcome == Outcome::Failed).map(OutcomeStatus::summary).collect();
     let mut output = if can_run {
-        wait(context, name, before, Goal::On(&data.owner))?
+        wait(context, name, before, Goal::On(&data.owner), None)?
     } else {
         Output { human: super::super::text::state(&view.workload), ..view.answer.clone() }
     };

@@ -28,7 +28,7 @@ use super::super::{
     Following, change, images, mounts, order,
     place::{Choice, is_afar},
     urls,
-    wait::wait_within,
+    wait::wait,
 };
 use crate::cli::{Context, options::file::Source, passphrase};
 
@@ -104,7 +104,7 @@ fn define(
     let client = context.client()?;
     let origin = update::origin(&client, before)?;
     let tool = Tool::new(context.load_config()?.config.workload.compose).afar(is_afar(&client));
-    let mut description = context.block_on(async { Ok(tool.read_update(&flags.compose(), &origin).await) })?;
+    let (mut description, _) = context.block_on(async { Ok(tool.read_project(&flags.compose(), &origin).await) })?;
     mounts::store_configs(context, &mut description, draft, Some(before), None)?;
     draft.define(&description, flags, service_with_port)?;
     Ok((description, origin))
@@ -226,7 +226,7 @@ pub(in crate::cli) fn link(
     if before.rollouts.len() > 1 {
         change::await_rollout(context, name, following.timeout)
     } else {
-        wait_within(context, name, None, Goal::Added, following.timeout).map(change::waited)
+        wait(context, name, None, Goal::Added, following.timeout).map(change::waited)
     }
 }
 

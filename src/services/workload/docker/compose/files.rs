@@ -32,21 +32,13 @@ pub(super) struct Source<'a> {
 }
 
 impl Tool {
-    /// Describes the project of these files, as `docker compose` would read them in this process's shell. No engine is
-    /// asked. A missing tool and a wrong file are obstacles.
-    pub async fn read_files(&self, files: &[PathBuf]) -> Description {
-        self.read_update(files, &Origin::default()).await
-    }
-
-    /// The same for a workload that was made from `before`. Its profiles stay on, unless the shell names others.
+    /// Describes the project of these files, as `docker compose` would read them in this process's shell, and names the
+    /// services whose images it builds. No engine is asked. A missing tool and a wrong file are obstacles.
+    ///
+    /// `before` is what the workload was made from, or the default for a new one. Its profiles stay on, unless the
+    /// shell names others.
     #[doc(hidden)]
-    pub async fn read_update(&self, files: &[PathBuf], before: &Origin) -> Description {
-        self.read_with_builds(files, before).await.0
-    }
-
-    /// The same, and the services whose images the project builds.
-    #[doc(hidden)]
-    pub async fn read_with_builds(&self, files: &[PathBuf], before: &Origin) -> (Description, BTreeSet<String>) {
+    pub async fn read_project(&self, files: &[PathBuf], before: &Origin) -> (Description, BTreeSet<String>) {
         let source = Source { tool: self, files: files.to_vec(), running: None, env_files: Vec::new() };
         let mut found = Description { is_project: true, ..Description::default() };
         let lines = Lines::read(files);

@@ -5,7 +5,7 @@ use std::{fs, os::unix::fs::PermissionsExt as _};
 use data_encoding::BASE64;
 use postroad_actors::ports::{
     engine::{Container, ContainerHealth, ContainerState, Gate},
-    original::Description,
+    original::{Description, Origin},
 };
 use postroad_cluster::workload::container::ContainerKind;
 use serde_json::{Value, json};
@@ -220,7 +220,8 @@ fn a_service_starts_once_and_after_its_dependencies() {
 async fn a_missing_tool_is_an_obstacle() {
     let directory = TempDir::new().unwrap();
     let tool = Tool::new(Some(directory.path().join("docker-compose")));
-    let said = lines(&tool.read_files(&[directory.path().join("compose.yaml")]).await.obstacles);
+    let (found, _) = tool.read_project(&[directory.path().join("compose.yaml")], &Origin::default()).await;
+    let said = lines(&found.obstacles);
     assert!(said.starts_with("COMPOSE_MISSING: could not run") && said.contains("Install"), "{said}");
 }
 
