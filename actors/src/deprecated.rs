@@ -33,6 +33,18 @@ pub(crate) mod in_balancer {
     }
 }
 
+pub(crate) mod in_balancer_status {
+    use postroad_cluster::balancer::database::settings::Protocol;
+
+    #[deprecated(note = "no message uses these names")]
+    pub const fn protocol_name(protocol: Protocol) -> &'static str {
+        match protocol {
+            Protocol::Mysql => "MySQL",
+            Protocol::Postgres => "PostgreSQL",
+        }
+    }
+}
+
 pub(crate) mod in_ports {
     #[deprecated(note = "use `ports::replica`")]
     pub mod copy {

@@ -12,6 +12,7 @@ use crate::{
     vote::Probe,
     workload::{
         WorkloadAction,
+        ingress::{HttpAddresses, Ingress},
         lease::{LeasePolicy, Terms},
         record::{FailoverSpeed, WorkloadSpec},
         view::{ReplicaView, WorkloadView},
@@ -99,6 +100,13 @@ pub(crate) mod in_health_view {
     pub type KnockStep = crate::health::view::ProbeStep;
 }
 
+pub(crate) mod in_limits {
+    #[deprecated(note = "the wait between two moves is `limits::REBALANCE_AFTER`")]
+    pub const MOVE_COOLDOWN: core::time::Duration = core::time::Duration::from_secs(10);
+    #[deprecated(note = "a channel needs only `limits::PATH_PROBE_PAIRS` rounds")]
+    pub const PATH_PROBE_ROUNDS_KEPT: usize = 16;
+}
+
 pub(crate) mod in_setting {
     #[deprecated(note = "use `setting::HEALTH_PROBE_SECONDS`")]
     pub const HEALTH_KNOCK_SECONDS: crate::setting::SettingInfo = crate::setting::HEALTH_PROBE_SECONDS;
@@ -181,6 +189,20 @@ impl FailoverSpeed {
     #[deprecated(note = "use `Slow`")]
     #[allow(non_upper_case_globals, reason = "it stands for a variant")]
     pub const Calm: Self = Self::Slow;
+}
+
+impl Ingress {
+    #[deprecated(note = "it only says whether a text fits format level 1")]
+    #[must_use]
+    pub fn has_wildcard(text: &str) -> bool {
+        HttpAddresses::new(text).is_some_and(HttpAddresses::have_wildcard)
+    }
+
+    #[deprecated(note = "it only says whether a text fits format level 1")]
+    #[must_use]
+    pub fn has_many(text: &str) -> bool {
+        HttpAddresses::new(text).is_some_and(HttpAddresses::are_too_many_for_level_1)
+    }
 }
 
 impl Judge {

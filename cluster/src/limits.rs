@@ -45,3 +45,4 @@ pub use self::{
 };
 #[doc(hidden)]
 pub use self::{credit::*, overload::*};
+pub use crate::deprecated::in_limits::*;

@@ -1,12 +1,10 @@
 //! The status of a balancer: its decisions, open connections and counters (DB-41, DB-46).
 
 pub use postroad_api::status::balancer::{BalancerStatus, NodeStatus, PortStatus};
-use postroad_cluster::balancer::database::{
-    report::Report,
-    settings::{Port, Protocol},
-};
+use postroad_cluster::balancer::database::{report::Report, settings::Port};
 
 use super::Shared;
+pub use crate::deprecated::in_balancer_status::*;
 
 pub(super) fn collect(shared: &Shared, report: Report) -> BalancerStatus {
     let (rw, ro) = shared.connections.totals();
@@ -34,13 +32,5 @@ pub(super) fn collect(shared: &Shared, report: Report) -> BalancerStatus {
         connections_max: shared.connections.capacity() as u64,
         ports: ports.collect(),
         nodes: nodes.collect(),
-    }
-}
-
-/// The name of a protocol in messages.
-pub const fn protocol_name(protocol: Protocol) -> &'static str {
-    match protocol {
-        Protocol::Mysql => "MySQL",
-        Protocol::Postgres => "PostgreSQL",
     }
 }

@@ -68,10 +68,6 @@ pub const SELECTIVE_DROP_PENALTY_MIN: Duration = Duration::from_mins(1);
 /// The longest time that a relay is a last resort for that: an hour does no harm where there are others.
 pub const SELECTIVE_DROP_PENALTY_MAX: Duration = Duration::from_hours(1);
 
-/// A lower bound of the time between two moves of a busy circuit by choice. It is kept for programs that name it; the
-/// wait itself is [`super::REBALANCE_AFTER`].
-pub const MOVE_COOLDOWN: Duration = Duration::from_secs(10);
-
 /// The longest wait that lets packets of a slower path arrive before those of a faster one: half the difference of
 /// round trips around the earth.
 pub const REORDER_DELAY_MAX: Duration = Duration::from_millis(250);
@@ -126,10 +122,6 @@ pub const PATH_PROBE_TIMEOUT_UNKNOWN: Duration = Duration::from_secs(1);
 
 /// A probe counts as lost after this at the latest, and a later answer is ignored: three rounds.
 pub const PATH_PROBE_TIMEOUT_MAX: Duration = Duration::from_secs(3);
-
-/// An upper bound of the rounds of probes that a channel remembers. It is kept for programs that name it; a channel
-/// needs only [`PATH_PROBE_PAIRS`].
-pub const PATH_PROBE_ROUNDS_KEPT: usize = 16;
 
 /// Answered rounds of probes whose median is a relay's usual round trip.
 pub const PATH_PROBE_PAIRS: usize = 7;

@@ -133,14 +133,3 @@ impl Draft {
         }
     }
 }
-
-/// Refuses a new workload whose flags name no node, for a caller that does not choose nodes as the commands do.
-pub fn require_nodes(name: &Name, flags: &Flags) -> Result<(), Failure> {
-    if !flags.has("on") {
-        return Err(Failure::usage(format!("{name} has no node that may run it")).hint(
-            "Name the nodes in order of preference: --on NODE --on NODE; or allow every node that runs workloads: \
-             --on any",
-        ));
-    }
-    Ok(())
-}

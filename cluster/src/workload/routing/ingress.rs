@@ -177,18 +177,6 @@ impl Ingress {
         HttpAddresses::new(text).is_some()
     }
 
-    /// Whether a text has an HTTP address with a wildcard name, valid or not.
-    #[must_use]
-    pub fn has_wildcard(text: &str) -> bool {
-        HttpAddresses::new(text).is_some_and(HttpAddresses::have_wildcard)
-    }
-
-    /// Whether a text has more HTTP addresses than format level 1 allows, valid or not.
-    #[must_use]
-    pub fn has_many(text: &str) -> bool {
-        HttpAddresses::new(text).is_some_and(HttpAddresses::are_too_many_for_level_1)
-    }
-
     /// Reads `ip:port`, or addresses such as `https://example.org/shop` with spaces between them.
     ///
     /// # Errors
