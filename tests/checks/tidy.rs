@@ -305,7 +305,7 @@ fn each_rule_catches_its_fault() {
         ("simulations/Cargo.toml", "[dependencies]\npostroad = { path = \"..\" }\n", "depends on postroad:"),
         ("cluster/src/a.rs", "//! A.\nuse std::collections::{BTreeMap, HashMap};\n", "`HashMap`"),
         ("cluster/trust/src/a.rs", "//! A.\nlet now = SystemTime::now();\n", "`SystemTime::now`"),
-        ("actors/src/a.rs", "//! A.\nlet x = Verified::vouch(y);\n", "`Verified::vouch`"),
+        ("actors/src/a.rs", "//! A.\nlet x = Verified::new_unchecked(y);\n", "`Verified::new_unchecked`"),
         ("src/a.rs", "//! A.\nlet x = y.unwrap();\n", "`.unwrap()`"),
         ("src/a.rs", "//! A.\n// TODO later\n", "`TODO`"),
         ("tests/a.rs", "//! A.\n#[ignore = \"slow\"]\n", "`#[ignore`"),

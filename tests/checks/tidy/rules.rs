@@ -563,7 +563,7 @@ pub(crate) const BANS: &[Ban] = &[
         instead: "use tracing",
     },
     Ban {
-        word: "Verified::vouch",
+        word: "Verified::new_unchecked",
         within: &["cluster/", "actors/", "simulations/", "src/"],
         except: &["cluster/trust/"],
         why: "whoever vouches without checking opens the cluster",
