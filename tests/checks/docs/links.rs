@@ -10,8 +10,8 @@ use super::{
 /// A code span that begins so names something in the repository.
 const DIRECTORIES: [&str; 7] = [".ci/", "actors/", "cluster/", "docs/", "simulations/", "src/", "tests/"];
 
-/// What the guides for developers tell them to create: an example of a capability, and the next format level.
-const FUTURE: [&str; 2] = ["/queue", "/compat/v3"];
+/// What the guides for developers tell them to create: an example of a capability.
+const FUTURE: [&str; 1] = ["/queue"];
 
 /// The file and the anchor that a link on `page` leads to; `None` for another site.
 fn resolve<'a>(page: &str, target: &'a str) -> Option<(String, &'a str)> {
