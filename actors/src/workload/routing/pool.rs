@@ -90,7 +90,7 @@ impl<C: Reusable> ReplicaPool<C> {
 
     /// Keeps a connection whose request and answer are both complete. Closes it if it can take no further request.
     pub fn put(self: &Arc<Self>, mut connection: C) {
-        let Some(key) = connection.stream().rest() else { return };
+        let Some(key) = connection.stream().make_idle() else { return };
         let node = &self.routing.node;
         let mut state = lock(&self.state);
         let idle = state.idle.entry(key).or_default();

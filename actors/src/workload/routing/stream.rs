@@ -238,7 +238,7 @@ impl ReplicaStream {
     }
 
     /// Stops counting it as load. Returns where it leads, unless it can take no further request.
-    pub(super) fn rest(&mut self) -> Option<(LinkId, NodeId)> {
+    pub(super) fn make_idle(&mut self) -> Option<(LinkId, NodeId)> {
         self.counted = None;
         self.leads_to(self.epoch).then_some((self.own, self.node))
     }

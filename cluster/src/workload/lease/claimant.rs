@@ -123,7 +123,7 @@ impl Claimant {
         if !self.is_reloading {
             return None;
         }
-        let round = self.promises.counted(&self.policy, RELOAD_LEASE)?;
+        let round = self.promises.majority_round(&self.policy, RELOAD_LEASE)?;
         let terms = Terms { duration: RELOAD_LEASE, ..self.terms };
         Some(round.sent.saturating_add(terms.usable()))
     }
@@ -194,7 +194,7 @@ impl Claimant {
         if self.epoch() != Some(answer.epoch) || !self.policy.voters.contains(&from) {
             return;
         }
-        let is_known_round = self.promises.hear(from, answer);
+        let is_known_round = self.promises.note_answer(from, answer);
         if !is_known_round {
             return;
         }
@@ -209,7 +209,7 @@ impl Claimant {
     /// deadline.
     fn update_deadline(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
         self.adopt_terms_if_promised(now);
-        let Some(round) = self.promises.counted(&self.policy, self.terms.duration).cloned() else { return };
+        let Some(round) = self.promises.majority_round(&self.policy, self.terms.duration).cloned() else { return };
         self.promises.cover(&round);
         // The lease is counted from when the node asked, because no voter can have promised earlier than that.
         let mut until = round.sent.saturating_add(self.terms.usable());
@@ -236,7 +236,7 @@ impl Claimant {
     /// that the new terms do not make the replica stop at once.
     fn adopt_terms_if_promised(&mut self, now: MonotonicTime) {
         let terms = self.policy.terms;
-        let Some(round) = self.promises.counted(&self.policy, terms.duration) else { return };
+        let Some(round) = self.promises.majority_round(&self.policy, terms.duration) else { return };
         let until = round.sent.saturating_add(terms.usable());
         if until > now.saturating_add(terms.ending()) {
             self.terms = terms;
@@ -278,7 +278,7 @@ impl Claimant {
     fn adopt_policy(&mut self, now: MonotonicTime, policy: LeasePolicy, effects: &mut Vec<Effect>) {
         let starts_workload = self.policy.wanted == Wanted::Stopped && policy.wanted == Wanted::Running;
         self.policy = policy;
-        self.promises.follow(&self.policy);
+        self.promises.retain_voters(&self.policy);
         match self.phase {
             Phase::Holding { epoch } if self.policy.admits(self.me) => self.renew(now, epoch, effects),
             Phase::Holding { epoch } => self.stop_unwanted_replica(epoch, effects),
@@ -345,7 +345,7 @@ impl Behavior for Claimant {
             Event::Timer { number } if number == self.timer => self.on_timer(turn, effects),
             Event::Written { epoch } => self.on_epoch_written(now, epoch, effects),
             Event::Viewed { from, view } if self.policy.voters.contains(&from) => {
-                self.promises.see(from, &view, self.me, now);
+                self.promises.note_view(from, &view, self.me, now);
             }
             Event::Answered { from, answer } => self.on_answer(turn, from, &answer, effects),
             Event::PolicyChanged { policy } if policy.revision > self.policy.revision => {

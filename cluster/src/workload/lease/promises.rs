@@ -85,7 +85,7 @@ impl Promises {
     }
 
     /// Notes what a voter has shown to this node.
-    pub(super) fn see(&mut self, from: VoterId, view: &VoterView, me: NodeId, now: MonotonicTime) {
+    pub(super) fn note_view(&mut self, from: VoterId, view: &VoterView, me: NodeId, now: MonotonicTime) {
         let known = self.voters.entry(from).or_default();
         // A promise to this node itself does not block it.
         let left = if view.holder == Some(me) { Duration::ZERO } else { view.left };
@@ -151,7 +151,7 @@ impl Promises {
     }
 
     /// Notes a voter's answer to a request. Returns false, and notes nothing, if the answer belongs to no known round.
-    pub(super) fn hear(&mut self, from: VoterId, answer: &Answer) -> bool {
+    pub(super) fn note_answer(&mut self, from: VoterId, answer: &Answer) -> bool {
         if !self.rounds.iter().any(|round| round.number == answer.round) {
             return false;
         }
@@ -184,7 +184,7 @@ impl Promises {
 
     /// The round from which the lease is counted. It is the newest round such that a majority has promised at least
     /// `span`, in that round or in a later one.
-    pub(super) fn counted(&self, policy: &LeasePolicy, span: Duration) -> Option<&Round> {
+    pub(super) fn majority_round(&self, policy: &LeasePolicy, span: Duration) -> Option<&Round> {
         let mut rounds: Vec<&Round> = Vec::new();
         for voter in &policy.voters {
             if let Some(round) = self.last_promised_round(*voter)
@@ -222,7 +222,7 @@ impl Promises {
     }
 
     /// Forgets the voters that a new policy does not have.
-    pub(super) fn follow(&mut self, policy: &LeasePolicy) {
+    pub(super) fn retain_voters(&mut self, policy: &LeasePolicy) {
         self.voters.retain(|voter, _| policy.voters.contains(voter));
     }
 }
