@@ -51,7 +51,7 @@ fn stop_keeper(hosts: &Hosts, host: usize) {
 }
 
 #[test]
-fn a9_two_replicas_never_write() {
+fn two_replicas_never_write() {
     let Some(hosts) = Hosts::apart(NAMES.len()) else { return };
     let networks = hosts.networks();
     let cuts = std::env::var("POSTROAD_CUTS").map_or(3, |text| text.parse().expect("a number of cuts"));

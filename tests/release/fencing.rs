@@ -54,7 +54,7 @@ fn watch(script: String) -> Arc<Mutex<Vec<Sighting>>> {
 // Hosts are cut off at random. `POSTROAD_CUTS=100` has the same accidents again and again.
 // AV-51
 #[test]
-fn a9_two_containers_never_run_while_engines_hang() {
+fn two_containers_never_run_while_engines_hang() {
     let Some(mut bed) = EngineBed::fleet() else { return };
     let cuts = std::env::var("POSTROAD_CUTS").map_or(3, |text| text.parse().expect("a number of cuts"));
     // It ignores its stop signal. The comment tells it from the containers of other tests.

@@ -126,7 +126,7 @@ fn no_prober_takes_a_voice_from_another() {
 }
 
 // MH-16, with `only_a_quorum_of_independent_probers_hides_a_server`, `a_run_of_failures_is_a_claim_and_less_is_none`
-// and `m3_no_wall_clock_counts`.
+// and `no_wall_clock_counts`.
 #[test]
 fn the_last_two_probers_decide_if_they_reach_each_other() {
     type Case = (&'static str, fn(&mut Mesh), bool);

@@ -17,7 +17,7 @@ use crate::support::{AMS, End, Fleet, NEAR_PORT, ended, ms, run, seconds, send, 
 // the existing link open, also when only a relay is there that started without control plane, by its stored policy.
 // Nobody joins meanwhile, and the joiner learns why.
 #[test]
-fn r9_flows_old_and_new_need_no_control_plane() {
+fn flows_old_and_new_need_no_control_plane() {
     run(|| async {
         let mut fleet = Fleet::new(9, PathCondition::default(), 2).await;
         let token = fleet.world.token(Role::Node, Duration::from_hours(1)).await.unwrap();
@@ -178,7 +178,7 @@ pub(crate) async fn is_refused(fleet: &Fleet) {
 // back, and nothing needs a restart.
 // RP-25, with `settings_stay_in_bounds_and_defaults_are_not_kept`.
 #[test]
-fn r18_a_lease_holds_for_72_hours_and_not_longer() {
+fn a_lease_holds_for_72_hours_and_not_longer() {
     run(|| async {
         let mut fleet = Fleet::new(18, PathCondition::default(), 1).await;
         let fra = fleet.relays[1];

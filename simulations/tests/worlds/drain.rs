@@ -74,7 +74,7 @@ async fn bulk(flow: &mut Flow, for_: Duration) -> Duration {
 
 // A drain of nothing is over within 2 s.
 #[test]
-fn r15_a_drain_with_nothing_to_drain_is_over_at_once() {
+fn a_drain_with_nothing_to_drain_is_over_at_once() {
     run(|| async {
         let (fleet, remote) = fleet(15, 2).await;
         assert_eq!(fleet.relay(remote).state, RelayState::Ready);
@@ -114,7 +114,7 @@ fn no_node_off_the_control_nodes_drains_resumes_or_disconnects_a_relay() {
 // RP-40, with `the_limit_of_ten_minutes_cuts_what_could_not_move`, `what_cannot_move_is_disconnected_in_the_end` and
 // `only_an_administrator_drains_resumes_or_disconnects_a_relay`.
 #[test]
-fn r15_idle_flows_move_and_nothing_new_comes() {
+fn idle_flows_move_and_nothing_new_comes() {
     run(|| async {
         let (mut fleet, remote) = fleet(16, 2).await;
         let mut flows = Vec::new();
@@ -152,7 +152,7 @@ fn r15_idle_flows_move_and_nothing_new_comes() {
 
 // A bulk flow moves to a far relay and back with no gap over 200 ms, and so do chatty ones.
 #[test]
-fn r15_a_bulk_flow_moves_without_a_gap() {
+fn a_bulk_flow_moves_without_a_gap() {
     run(|| async {
         let (mut fleet, remote) = fleet(17, 1).await;
         let (mut one, mut other) = (fleet.open().await, fleet.open().await);
@@ -179,7 +179,7 @@ fn r15_a_bulk_flow_moves_without_a_gap() {
 
 // A half-close that begins before a drain ends one direction only, whoever closes first.
 #[test]
-fn r3_a_half_close_survives_a_drain() {
+fn a_half_close_survives_a_drain() {
     run(|| async {
         let (mut fleet, remote) = fleet(3, 1).await;
         for near_first in [true, false] {
@@ -205,7 +205,7 @@ fn r3_a_half_close_survives_a_drain() {
 // The drain state of a relay after its restart is the cluster's, be it begun before or while the relay was away.
 // RP-41, with `from_nothing_to_bytes_through_a_link`.
 #[test]
-fn r15_a_restarted_relay_drains_on() {
+fn a_restarted_relay_drains_on() {
     run(|| async {
         let (mut fleet, remote) = fleet(18, 1).await;
         let mut flow = fleet.open().await;

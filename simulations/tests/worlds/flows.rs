@@ -18,7 +18,7 @@ const BULK: usize = 64 << 20;
 // Bulk data over 100 ms and 10 Mbit/s arrives whole. A receiver that reads nothing for a minute blocks the
 // sender; the flow is not closed, and what it holds is bounded.
 #[test]
-fn r1_a_slow_path_carries_everything_and_an_idle_reader_blocks_the_sender() {
+fn a_slow_path_carries_everything_and_an_idle_reader_blocks_the_sender() {
     run(|| async {
         let slow =
             PathCondition { delay: ms(25), jitter: ms(0), bytes_per_second: 1_250_000, ..PathCondition::default() };
@@ -50,7 +50,7 @@ fn r1_a_slow_path_carries_everything_and_an_idle_reader_blocks_the_sender() {
 
 // Both directions are full when the relay dies; when both ends read, everything comes, and in order.
 #[test]
-fn r2_full_windows_in_both_directions_survive_the_relay() {
+fn full_windows_in_both_directions_survive_the_relay() {
     run(|| async {
         let mut fleet = Fleet::new(2, PathCondition::default(), 1).await;
         let mut flow = fleet.open().await;
@@ -80,7 +80,7 @@ fn r2_full_windows_in_both_directions_survive_the_relay() {
 
 // Whoever closes first, the other direction stays whole; so it does when the relay dies between the two ends.
 #[test]
-fn r3_a_half_close_ends_one_direction_only() {
+fn a_half_close_ends_one_direction_only() {
     run(|| async {
         let mut fleet = Fleet::new(3, PathCondition::default(), 1).await;
         for near_first in [true, false] {
@@ -124,8 +124,8 @@ fn a_refused_target_resets_the_application() {
 
 // With no relay to be reached flows wait, 60 s and no less, and then both sockets are reset, which no
 // application mistakes for a regular end.
-// RP-1, with `r7_a_dead_relay_is_not_chosen_until_it_has_proven_itself`,
-// `r2_full_windows_in_both_directions_survive_the_relay`, `connections_to_a_lost_node_wait_and_are_then_reset` and
+// RP-1, with `a_dead_relay_is_not_chosen_until_it_has_proven_itself`,
+// `full_windows_in_both_directions_survive_the_relay`, `connections_to_a_lost_node_wait_and_are_then_reset` and
 // `connections_turn_to_other_replicas_when_the_relays_drop_a_node`.
 #[test]
 fn without_a_relay_flows_wait_a_minute_and_are_then_reset() {
@@ -177,7 +177,7 @@ fn a_relay_that_comes_back_in_time_carries_the_flows_on() {
 // Short flows, of which a tenth vanish without an end of file (a host that is gone: the system's keepalive resets
 // the connection a minute later), leave no flow and no task behind.
 #[test]
-fn r4_short_flows_leave_nothing_behind() {
+fn short_flows_leave_nothing_behind() {
     run(|| async {
         let mut fleet = Fleet::new(44, PathCondition::default(), 1).await;
         let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();

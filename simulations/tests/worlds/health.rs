@@ -197,7 +197,7 @@ impl Mesh {
 // One of two sites of five dies. All its servers leave the routes at once, although each survivor
 // misses half of its neighbors, and come back by themselves.
 #[test]
-fn m1_a_site_that_dies_leaves_the_routes_at_once_and_returns() {
+fn a_site_that_dies_leaves_the_routes_at_once_and_returns() {
     run(|| async {
         let zones = ["de", "de", "de", "de", "de", "us", "us", "us", "us", "us"];
         let mut mesh = Mesh::new(102, &zones, |_| {}).await;
@@ -222,7 +222,7 @@ fn m1_a_site_that_dies_leaves_the_routes_at_once_and_returns() {
 // Three servers behind one uplink that loses its way to another server are one voice, and hide nobody. When it
 // goes down, the two others hide them.
 #[test]
-fn m2_servers_behind_one_uplink_have_one_voice() {
+fn servers_behind_one_uplink_have_one_voice() {
     run(|| async {
         let behind = [2, 3, 4];
         let share = move |world: &mut World| {
@@ -247,7 +247,7 @@ fn m2_servers_behind_one_uplink_have_one_voice() {
 
 // Wall clocks that are 3 min slow, 10 min fast, or jump, change no verdict.
 #[test]
-fn m3_no_wall_clock_counts() {
+fn no_wall_clock_counts() {
     run(|| async {
         let clocks = |world: &mut World| {
             for (index, wall_offset_ms) in [(1, -180_000), (2, 600_000)] {
@@ -266,7 +266,7 @@ fn m3_no_wall_clock_counts() {
 
 // Two servers do not reach each other. Both are marked, each with the other's name, and none is hidden.
 #[test]
-fn m4_a_broken_pair_is_marked_and_hides_nobody() {
+fn a_broken_pair_is_marked_and_hides_nobody() {
     run(|| async {
         let mesh = Mesh::new(104, &["de", "de", "de", "us", "us"], |_| {}).await;
         mesh.cut(1, 3, true);
@@ -281,7 +281,7 @@ fn m4_a_broken_pair_is_marked_and_hides_nobody() {
 
 // A server is hidden; then no report arrives any more, for ten minutes. Nobody leaves the routes, nobody returns.
 #[test]
-fn m5_silence_changes_nothing() {
+fn silence_changes_nothing() {
     run(|| async {
         let mut mesh = Mesh::new(105, &["de"; 6], |_| {}).await;
         mesh.world.crash(5);

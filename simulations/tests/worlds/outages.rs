@@ -165,7 +165,7 @@ fn without_a_minority_of_the_control_nodes_everything_goes_on() {
 
 // All control nodes, or their majority. There is no new link, route, revocation, enrolment, management or
 // grant.
-// RP-28, with `r9_flows_old_and_new_need_no_control_plane`.
+// RP-28, with `flows_old_and_new_need_no_control_plane`.
 #[test]
 fn without_a_majority_of_the_control_nodes_links_work_until_the_lease_ends_and_nothing_changes() {
     run(|| async {

@@ -360,7 +360,7 @@ fn a_change_leaves_enough_replicas() {
 
 // A node is drained in the middle of an update. Both finish, and a replica answers all the while.
 #[test]
-fn a8_a_drain_during_an_update_leaves_enough_replicas() {
+fn a_drain_during_an_update_leaves_enough_replicas() {
     run(|| async {
         let world = running(87, &[WEB, DB, PAR], TWO).await;
         order(&world, ReplicaOrder::Restart).await;

@@ -61,7 +61,7 @@ async fn served_by(world: &World, from: usize) -> Option<usize> {
 // AV-30 takes four tests: no connection before the check passes (here); which check that is; a container's own check; a
 // slot whose application hangs.
 #[test]
-fn a5_a_replica_keeps_its_lease_while_it_gets_ready() {
+fn a_replica_keeps_its_lease_while_it_gets_ready() {
     run(|| async {
         let world = world_with(90, &[WEB, DB]).await;
         let is_healthy = program(&world, WEB);

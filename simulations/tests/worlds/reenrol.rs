@@ -185,7 +185,7 @@ fn a_relay_without_its_identity_is_another_one_and_an_old_flow_hides_a_refusal()
 
 // The old identity is refused within 90 s, although its host still runs. The new host has the links.
 #[test]
-fn r12_the_old_certificate_is_refused_after_a_reenrolment() {
+fn the_old_certificate_is_refused_after_a_reenrolment() {
     run(|| async {
         let mut fleet = Fleet::new(713, PathCondition::default(), 1).await;
         let (old, mut flow) = (fleet.db, fleet.open().await);

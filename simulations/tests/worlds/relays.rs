@@ -39,7 +39,7 @@ async fn swallow(fleet: &mut Fleet, to_relay: bool) {
 // Packets between node and relay are dropped in one direction, after the handshake: both ends notice within 5
 // s, `status` does not say "up", and the flow goes on elsewhere.
 #[test]
-fn r6_r16_a_one_way_path_is_no_path() {
+fn a_one_way_path_is_no_path() {
     run(|| async {
         let mut fleet = Fleet::new(16, PathCondition::default(), 1).await;
         swallow(&mut fleet, true).await;
@@ -75,7 +75,7 @@ async fn stall(fleet: &mut Fleet, killed: bool) -> Duration {
 // With three relays the nearest is killed, then black-holed: open flows stall under 150 and 300 ms, and a new flow
 // opens within 2 s.
 #[test]
-fn r10_a_relay_that_vanishes_is_hardly_felt() {
+fn a_relay_that_vanishes_is_hardly_felt() {
     run(|| async {
         let mut fleet = Fleet::new(10, PathCondition::default(), 2).await;
         for round in 0..4 {
@@ -151,7 +151,7 @@ fn loss_and_jitter_move_nothing() {
 
 // Relay 1 of 3 is killed under 200 flows. All go on; nothing new goes to it until it has proven itself.
 #[test]
-fn r7_a_dead_relay_is_not_chosen_until_it_has_proven_itself() {
+fn a_dead_relay_is_not_chosen_until_it_has_proven_itself() {
     run(|| async {
         let mut fleet = Fleet::new(7, PathCondition::default(), 2).await;
         let mut flows = Vec::new();
@@ -183,7 +183,7 @@ fn r7_a_dead_relay_is_not_chosen_until_it_has_proven_itself() {
 
 // A relay that was away for a second resets the sessions of its former life, so that its nodes are
 // back within a fraction of a second, registrations and channels included.
-// RP-2, with `r7_a_dead_relay_is_not_chosen_until_it_has_proven_itself` and
+// RP-2, with `a_dead_relay_is_not_chosen_until_it_has_proven_itself` and
 // `the_links_of_a_workload_are_on_every_relay_at_once_and_a_standby_gets_no_traffic`.
 #[test]
 fn nodes_of_a_restarted_relay_are_back_at_once() {
@@ -217,7 +217,7 @@ fn nodes_of_a_restarted_relay_are_back_at_once() {
 // The path between a relay and the control nodes is cut for ten minutes: no flow moves or ends, new ones are
 // admitted there.
 #[test]
-fn r8_a_relay_without_control_nodes_goes_on() {
+fn a_relay_without_control_nodes_goes_on() {
     run(|| async {
         let mut fleet = Fleet::new(8, PathCondition::default(), 1).await;
         let fra = fleet.relays[1];

@@ -117,7 +117,7 @@ fn what_was_admitted_ahead_opens_no_revoked_route() {
 // A flow ends at once when its route is revoked, the relay be it connected, just restarted, or cut off for
 // 89 and 91 s; then revoked, granted and revoked again within a minute.
 #[test]
-fn r11_a_revoked_route_ends_its_flows_and_nothing_else() {
+fn a_revoked_route_ends_its_flows_and_nothing_else() {
     run(|| async {
         let mut case = Revoked::new(11).await;
         let fra = case.fleet.relays[1];
@@ -290,7 +290,7 @@ fn pending_and_stale_revocations_are_counted() {
 
 // After 90 s a relay that does not apply a revocation is asked for nothing of that link any more; other links go
 // on through it. Here every relay ignores the revocation; both ends end the flows even so.
-// RP-35, with `r11_a_revoked_route_ends_its_flows_and_nothing_else` and `pending_and_stale_revocations_are_counted`.
+// RP-35, with `a_revoked_route_ends_its_flows_and_nothing_else` and `pending_and_stale_revocations_are_counted`.
 #[test]
 fn a_stale_relay_is_no_candidate_for_the_revoked_routes() {
     run(|| async {

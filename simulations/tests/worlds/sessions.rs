@@ -26,7 +26,7 @@ async fn another(fleet: &Fleet, node: usize, relay: usize) -> Connection {
 // A session freezes, the node registers again with a newer one, then the old one's goodbye arrives, at once and 30
 // s late: the newer registration serves all along. An older session is not welcome at all.
 #[test]
-fn r5_a_late_goodbye_ends_nothing() {
+fn a_late_goodbye_ends_nothing() {
     run(|| async {
         let mut fleet = Fleet::new(55, PathCondition::default(), 1).await;
         let (fra, db) = (fleet.relays[1], fleet.db);
@@ -62,7 +62,7 @@ fn r5_a_late_goodbye_ends_nothing() {
 
 // A node is killed and started 100 times in 60 s: it is admitted each time within 2 s and uses one slot.
 #[test]
-fn r17_a_node_that_dies_100_times_uses_one_slot() {
+fn a_node_that_dies_100_times_uses_one_slot() {
     run(|| async {
         let mut fleet = Fleet::new(17, PathCondition::default(), 1).await;
         let (web, fra) = (fleet.web, fleet.relays[1]);

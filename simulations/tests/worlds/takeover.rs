@@ -30,7 +30,7 @@ fn runs_on(world: &World, index: usize) -> bool {
 // A workload is to fail over sooner, and its host is cut off while the voters learn of that one after the other. What they
 // have promised for longer still holds.
 #[test]
-fn a3_promises_outlive_a_change_of_their_terms() {
+fn promises_outlive_a_change_of_their_terms() {
     run(|| async {
         for (seed, after) in [(80, 0), (81, 300), (82, 1_500), (83, 6_000)] {
             let world = world_with(seed, &[WEB, DB]).await;
@@ -51,7 +51,7 @@ fn a3_promises_outlive_a_change_of_their_terms() {
 // The leader of the control nodes dies with the only replica, which costs its clients no more than the replica
 // alone.
 #[test]
-fn a4_the_leader_dies_with_the_replica() {
+fn the_leader_dies_with_the_replica() {
     run(|| async {
         let mut took = Vec::new();
         for with_leader in [false, true] {
@@ -72,7 +72,7 @@ fn a4_the_leader_dies_with_the_replica() {
 // The only node that can run the only replica is cut off, and starts it again once it has dialled the relays.
 // After a minute it does that as seldom as it ever will.
 #[test]
-fn a7_the_only_node_starts_its_replica_when_it_is_back() {
+fn the_only_node_starts_its_replica_when_it_is_back() {
     run(|| async {
         let world = world_with(86, &[WEB]).await;
         add(&world, spec(&world, &[WEB, DB], "one")).await;
@@ -87,7 +87,7 @@ fn a7_the_only_node_starts_its_replica_when_it_is_back() {
 // A preferred node that fails every 50 s gets its workload back only once it has been healthy for a minute,
 // and until then nothing moves.
 #[test]
-fn a11_nothing_returns_to_a_node_that_comes_and_goes() {
+fn nothing_returns_to_a_node_that_comes_and_goes() {
     run(|| async {
         let mut world = world_with(85, &[WEB, DB]).await;
         let policy = Policy { failback_delay_seconds: Some(60), ..Policy::STRICT };

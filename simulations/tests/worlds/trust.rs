@@ -28,7 +28,7 @@ fn code(result: Result<NodeId, SetupError>) -> &'static str {
 // A token admits one host. Used, too old by a second, used by two at once, or unknown: exactly one success, and
 // the others learn why. A host that was refused may come again with another token.
 #[test]
-fn r12_a_token_admits_exactly_one_host() {
+fn a_token_admits_exactly_one_host() {
     run(|| async {
         let mut fleet = Fleet::new(12, PathCondition::default(), 0).await;
         let hosts: Vec<usize> = ["one", "two", "three", "four"]

@@ -178,7 +178,7 @@ fn av51_a_cut_off_node_stops_its_replica_first() {
 // Requests arrive, and only the voters' answers are lost. They go on to prolong their promises, and it stops
 // all the same.
 #[test]
-fn a2_a_node_that_hears_no_answer_ends_its_replica() {
+fn a_node_that_hears_no_answer_ends_its_replica() {
     run(|| async {
         let world = running(54).await;
         for relay in [AMS, FRA, PAR] {
@@ -195,7 +195,7 @@ fn a2_a_node_that_hears_no_answer_ends_its_replica() {
 // A drained node stops its replica and says so, and the next one starts at once. While no other node is there,
 // it keeps it.
 #[test]
-fn a8_a_drained_node_hands_its_replica_over() {
+fn a_drained_node_hands_its_replica_over() {
     run(|| async {
         let mut world = running(56).await;
         drain(&world, WEB, true).await;
@@ -222,7 +222,7 @@ fn a8_a_drained_node_hands_its_replica_over() {
 
 // Without any relay the only replica stops on time, and returns by itself with the relays.
 #[test]
-fn a10_a_replica_returns_with_the_relays() {
+fn a_replica_returns_with_the_relays() {
     run(|| async {
         let mut world = running(55).await;
         for relay in [AMS, FRA, PAR] {

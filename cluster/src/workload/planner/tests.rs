@@ -252,7 +252,7 @@ fn a_stop_is_proved_by_voters_and_a_start_waits_for_one_node_alone() {
 // However often the preferred node fails, its workload moves four times an hour at most.
 // AV-23, with `a_failed_return_is_retried` and `a_workload_returns_to_the_node_that_is_preferred`.
 #[test]
-fn a11_moves_are_few_whatever_the_period_of_a_fault() {
+fn moves_are_few_whatever_the_period_of_a_fault() {
     for period in [30, 50, 130, 600, 1_000] {
         let mut fleet = Fleet::new(3, 3, workload(1..=3));
         fleet.record().spec.policy.failback_delay_seconds = Some(0);

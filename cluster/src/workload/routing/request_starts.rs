@@ -169,7 +169,7 @@ mod tests {
 
     // A body may look like a request, and only a real one may be refused.
     // AV-41, with `no_request_on_a_reused_connection_reaches_a_replica_without_its_lease` and
-    // `a5_a_replica_keeps_its_lease_while_it_gets_ready`.
+    // `a_replica_keeps_its_lease_while_it_gets_ready`.
     #[test]
     fn later_requests_are_found_at_their_first_byte() {
         let get = &b"GET / HTTP/1.1\r\nhost: a\r\n\r\n"[..];
