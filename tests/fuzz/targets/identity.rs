@@ -2,7 +2,7 @@
 
 use postroad_core::codec;
 
-use super::node_identity::NodeIdentity;
+use super::actors::identity::NodeIdentity;
 
 /// The data as a stored identity. Neither its text nor an error shows a key.
 pub fn run(data: &[u8]) {

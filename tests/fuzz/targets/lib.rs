@@ -29,9 +29,11 @@ pub mod wire;
 mod decode;
 
 // These files are compiled here since their crates, the actors and the services, take minutes to build with coverage.
-#[path = "../../../actors/src/identity.rs"]
-#[allow(dead_code, reason = "the node needs the rest")]
-pub mod node_identity;
+#[path = "../../../actors/src"]
+pub mod actors {
+    #[allow(dead_code, reason = "the node needs the rest")]
+    pub mod identity;
+}
 #[path = "../../../src/services"]
 pub mod services {
     pub mod health {
