@@ -78,11 +78,10 @@ impl Command {
     }
 
     fn api(&self, context: &Context) -> Result<(OwnedFd, Value), Failure> {
-        let stream = api(context)?;
+        let key =
+            self.key.clone().map(|name| DeployKey { name, workloads: self.workload.iter().cloned().collect_set() });
+        let stream = api(context, key.as_ref())?;
         let contact = contact(context)?;
-        if let Some(name) = self.key.clone() {
-            deploy_key::limit(&stream, &DeployKey { name, workloads: self.workload.iter().cloned().collect_set() })?;
-        }
         Ok((stream.into(), json!({ "contact": contact })))
     }
 }
@@ -112,11 +111,15 @@ fn copy(from: &mut impl Read, to: &mut impl Write) -> io::Result<()> {
     }
 }
 
-/// One connection to the API's socket.
-fn api(context: &Context) -> Result<UnixStream, Failure> {
+/// One connection to the API's socket. With a key, the node limits the connection to what that key may do.
+fn api(context: &Context, key: Option<&DeployKey>) -> Result<UnixStream, Failure> {
     let client = context.client()?;
     context.block_on(async {
-        let stream = client.open().await?.into_std().and_then(|stream| stream.set_nonblocking(false).map(|()| stream));
+        let mut stream = client.open().await?;
+        if let Some(key) = key {
+            deploy_key::limit(&mut stream, key).await?;
+        }
+        let stream = stream.into_std().and_then(|stream| stream.set_nonblocking(false).map(|()| stream));
         stream.map_err(|error| Failure::unreachable(format!("could not use {}: {error}", client.socket().display())))
     })
 }
@@ -130,7 +133,7 @@ fn console(context: &Context) -> Result<(OwnedFd, Value), Failure> {
 /// A connection to the console of this host's node, and `http` or `https`.
 pub(super) fn own_console(context: &Context) -> Result<(TcpStream, &'static str), Failure> {
     // While the node is down, another program may have the port.
-    api(context)?;
+    api(context, None)?;
     let console = context.locate_node()?.console;
     let off = |why: String| {
         Failure::refused("CONSOLE_OFF", format!("the node serves no console: {why}"))

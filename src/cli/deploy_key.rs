@@ -1,25 +1,27 @@
 //! `postroad deploy-key`: the line of `authorized_keys` with which an ssh key can only deploy.
 
-use std::{
-    io::{self, BufRead as _, BufReader, Read as _, Write as _},
-    os::unix::net::UnixStream,
-    path::PathBuf,
-};
+use std::{fmt::Display, path::PathBuf};
 
+use axum::http::Method;
 use clap::Args;
 use data_encoding::BASE64;
 use postroad_api::{endpoint, envelope, request::TIMEOUT, types::deploy_key::DeployKey};
 use postroad_cluster::id::Name;
 use postroad_host::{
+    api::exchange,
     input,
     output::{errors::Failure, result::Output},
 };
 use serde_json::json;
+use tokio::{net::UnixStream, time::timeout};
 
 use super::Context;
 
-/// More than the longest public key, and than the node's answer to a key.
-const BYTES_MAX: u64 = 64 << 10;
+/// More than the longest public key.
+const FILE_BYTES_MAX: u64 = 64 << 10;
+
+/// More than the node's answer to a key.
+const ANSWER_BYTES_MAX: usize = 64 << 10;
 
 /// Print a line for ssh's list of authorized keys, with which a key can only deploy
 #[derive(Debug, Args)]
@@ -46,11 +48,11 @@ impl Command {
     /// # Errors
     /// When the file has no public key.
     pub fn run(&self, _: &Context) -> Result<Output, Failure> {
-        let invalid = |why: &dyn std::fmt::Display| {
+        let invalid = |why: &dyn Display| {
             Failure::usage(format!("{} is not the public half of an ssh key: {why}", self.file.display()))
                 .hint("Make a key with ssh-keygen -t ed25519 -N '' -f ci, and name ci.pub")
         };
-        let text = input::read_text(&self.file, BYTES_MAX).map_err(|error| invalid(&error))?;
+        let text = input::read_text(&self.file, FILE_BYTES_MAX).map_err(|error| invalid(&error))?;
         let key = public_key(&text).map_err(|why| invalid(&why))?;
         let (name, workloads) = (&self.name, self.workload.iter().map(Name::as_str).collect::<Vec<_>>());
         let flags = workloads.join(" --workload ");
@@ -80,26 +82,17 @@ fn public_key(text: &str) -> Result<String, &'static str> {
 }
 
 /// Has the node hold this connection to a key. No byte of the key's holder may be sent before this has succeeded.
-pub(super) fn limit(mut stream: &UnixStream, key: &DeployKey) -> Result<(), Failure> {
-    let (address, body) = (endpoint::CONNECTION_LIMIT.with(key).call.address(), json!(key).to_string());
-    let mut ask = || -> io::Result<(u16, Vec<u8>)> {
-        stream.set_read_timeout(Some(TIMEOUT))?;
-        let head = format!("POST {address} HTTP/1.1\r\nhost: postroad\r\ncontent-length: {}\r\n\r\n", body.len());
-        stream.write_all((head + &body).as_bytes())?;
-        // The node sends nothing after its answer, so the buffer takes no byte of a later one.
-        let mut answer = BufReader::new(stream.take(BYTES_MAX));
-        let head = answer.by_ref().lines().take_while(|line| !line.as_ref().is_ok_and(String::is_empty));
-        let head = head.collect::<io::Result<Vec<String>>>()?;
-        let status = head.first().and_then(|line| line.split(' ').nth(1)?.parse().ok());
-        let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse::<u64>().ok());
-        let (status, length) = status.zip(length).ok_or(io::ErrorKind::InvalidData)?;
-        let mut body = Vec::new();
-        answer.take(length).read_to_end(&mut body)?;
-        stream.set_read_timeout(None)?;
-        Ok((status, body))
+pub(super) async fn limit(stream: &mut UnixStream, key: &DeployKey) -> Result<(), Failure> {
+    let address = endpoint::CONNECTION_LIMIT.with(key).call.address();
+    let request = exchange::request(Method::POST, &address, Some(&json!(key)), "")?;
+    let unanswered = |why: &dyn Display| Failure::unreachable(format!("the node did not answer: {why}"));
+    // The node sends nothing after its answer, so this reads no byte of a later one.
+    let response = match timeout(TIMEOUT, postroad_http::exchange(stream, request, ANSWER_BYTES_MAX)).await {
+        Ok(Ok(response)) => response,
+        Ok(Err(error)) => return Err(unanswered(&error)),
+        Err(elapsed) => return Err(unanswered(&elapsed)),
     };
-    let (status, body) = ask().map_err(|error| Failure::unreachable(format!("the node did not answer: {error}")))?;
-    envelope::parse(status, &body).map(drop).map_err(|failure| {
+    envelope::parse(response.status().as_u16(), response.body()).map(drop).map_err(|failure| {
         Failure::refused("NODE_TOO_OLD", format!("the node does not take deploy keys: {}", failure.message))
             .hint("Upgrade the node")
     })

@@ -1,22 +1,20 @@
 //! One HTTP request to a node, and its answer.
 
-use std::{error::Error, fmt::Display, time::Duration};
+use std::{fmt::Display, time::Duration};
 
-use http_body_util::{BodyExt as _, Full, Limited};
+use http_body_util::Full;
 use hyper::{
-    Request, Response, StatusCode,
+    Request, StatusCode,
     body::Bytes,
-    client::conn::http1,
     header::{self, HeaderName},
-    upgrade::Upgraded,
 };
-use hyper_util::rt::TokioIo;
 use postroad_api::{
     Failure, Output, envelope,
     request::{self, Call},
 };
+use postroad_http::Upgraded;
 use serde_json::Value;
-use tokio::{net::UnixStream, task::JoinSet, time::timeout};
+use tokio::{net::UnixStream, time::timeout};
 
 use crate::{
     connect::Connector,
@@ -40,7 +38,8 @@ pub(crate) async fn exchange(
     let mut repeats = connector.remote().filter(|_| method == "GET").map_or(0, |remote| remote.targets().len());
     let response = loop {
         let (mut stream, login) = connector.connect().await?;
-        let sent = timeout(TIMEOUT, send(&mut stream, request(method, address, body, &known)?)).await;
+        let built = request(method, address, body, &known)?;
+        let sent = timeout(TIMEOUT, postroad_http::exchange(&mut stream, built, envelope::BYTES_MAX)).await;
         let place = connector.place(login.as_ref());
         let remote = connector.remote().zip(login);
         let failure = match sent {
@@ -78,7 +77,7 @@ pub(crate) async fn exchange(
 }
 
 /// Sends a request whose success turns its connection into a stream of another protocol.
-pub(crate) async fn upgrade(connector: &Connector, call: &Call, protocol: &str) -> Result<TokioIo<Upgraded>, Failure> {
+pub(crate) async fn upgrade(connector: &Connector, call: &Call, protocol: &str) -> Result<Upgraded, Failure> {
     let user = user(connector);
     let headers =
         [(header::CONNECTION, "upgrade"), (header::UPGRADE, protocol), (HeaderName::from_static(USER_HEADER), &user)];
@@ -92,18 +91,13 @@ pub(crate) async fn upgrade(connector: &Connector, call: &Call, protocol: &str) 
     Ok(upgraded)
 }
 
-async fn switch(stream: UnixStream, request: Request<Full<Bytes>>, place: &str) -> Result<TokioIo<Upgraded>, Failure> {
-    let broken = |error: hyper::Error| silent(place, &error);
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-    let mut task = JoinSet::new();
-    task.spawn(connection.with_upgrades());
-    let response = sender.send_request(request).await.map_err(broken)?;
-    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        return hyper::upgrade::on(response).await.map(TokioIo::new).map_err(broken);
+async fn switch(stream: UnixStream, request: Request<Full<Bytes>>, place: &str) -> Result<Upgraded, Failure> {
+    let answer = postroad_http::send(stream, request).await.map_err(|error| silent(place, &error))?;
+    if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
+        return answer.upgrade().await.map_err(|error| silent(place, &error));
     }
-    let (head, body) = response.into_parts();
-    let body = Limited::new(body, envelope::BYTES_MAX).collect().await;
-    envelope::parse(head.status.as_u16(), &body.map_err(|error| silent(place, &error))?.to_bytes())?;
+    let response = answer.read(envelope::BYTES_MAX).await.map_err(|error| silent(place, &error))?;
+    envelope::parse(response.status().as_u16(), response.body())?;
     Err(Failure::failed("ANSWER_MALFORMED", "the node has answered without a stream"))
 }
 
@@ -140,25 +134,4 @@ fn silent(place: &str, error: &dyn Display) -> Failure {
 fn late() -> Failure {
     Failure::timed_out(format!("the node did not answer within {} s", TIMEOUT.as_secs()))
         .hint("The request may have succeeded: check before you try again")
-}
-
-/// Leaves the stream open for another request.
-async fn send(
-    stream: &mut UnixStream,
-    request: Request<Full<Bytes>>,
-) -> Result<Response<Bytes>, Box<dyn Error + Send + Sync>> {
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    let answer = async {
-        let (head, body) = sender.send_request(request).await?.into_parts();
-        let body = Limited::new(body, envelope::BYTES_MAX).collect().await?.to_bytes();
-        Ok::<_, Box<dyn Error + Send + Sync>>(Response::from_parts(head, body))
-    };
-    tokio::pin!(answer);
-    tokio::select! {
-        biased;
-        answer = &mut answer => return answer,
-        // The answer has what a connection that ends has read, or else its error.
-        _ = connection => {}
-    }
-    answer.await
 }

@@ -4,7 +4,7 @@
 //! - [`certificate`]: what this host shows to clients over TLS
 //! - [`dial`]: connections to servers outside of the cluster
 //! - [`handover`]: a worker's side of its supervisor
-//! - [`http`]: the HTTP client
+//! - [`http`]: what Postroad says about itself in HTTP requests
 //! - `limiter`: how many clients and requests there may be
 //! - [`logging`]: lines for people or JSON on standard error
 //! - [`owner`]: root in the data directory of a service's user

@@ -4,12 +4,10 @@ use axum::http::{Method, Request, Response, StatusCode, header};
 use bytes::Bytes;
 use http_body_util::Full;
 pub use postroad_api::envelope::parse;
+use postroad_http::Stream;
 use serde_json::Value;
 
-use crate::{
-    output::errors::Failure,
-    system::http::{self, Stream},
-};
+use crate::output::errors::Failure;
 
 /// A request; `known` is the tag of an answer that need not come again.
 pub fn request(method: Method, path: &str, body: Option<&Value>, known: &str) -> Result<Request<Full<Bytes>>, Failure> {
@@ -29,7 +27,7 @@ pub async fn exchange(
     stream: impl Stream,
     request: Request<Full<Bytes>>,
 ) -> Result<Response<Bytes>, Box<dyn std::error::Error + Send + Sync>> {
-    http::send(stream, request).await?.read(postroad_api::envelope::BYTES_MAX).await
+    postroad_http::send(stream, request).await?.read(postroad_api::envelope::BYTES_MAX).await
 }
 
 /// The HTTP status of a failure.

@@ -110,6 +110,7 @@ pub(crate) const IMPORTS: &[Import] = &[
         allowed: &["src/admin/", "src/client/", "src/cli", "src/demo", "src/boot", "tests/", "Cargo.toml"],
         why: "a change of an option must not rebuild the services",
     },
+    Import { library: "postroad-http", allowed: PRODUCT, why: "HTTP is the product's" },
     Import { library: "postroad-host", allowed: PRODUCT, why: "the simulation has ports of its own" },
     Import { library: "postroad-services", allowed: TOP, why: "services and the console build side by side" },
     Import { library: "postroad-admin", allowed: TOP, why: "services and the console build side by side" },
@@ -369,6 +370,7 @@ pub(crate) const ORDER: &[Order] = &[
         ],
         why: "a world knows nothing of what is done to it and checked in it",
     },
+    Order { source: "src/http/", layers: &[], why: "it is one file" },
     Order {
         source: "src/client/",
         layers: &["answer options ssh", "remote", "connect", "exchange", "client", "plan"],

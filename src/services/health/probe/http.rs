@@ -6,7 +6,8 @@ use flate2::read::{DeflateDecoder, MultiGzDecoder, ZlibDecoder};
 use http_body_util::Full;
 use hyper::{Request, StatusCode, header};
 use postroad_cluster::health::server::ProbeSpec;
-use postroad_host::system::http::{self, Answer, Stream};
+use postroad_host::system::http::USER_AGENT;
+use postroad_http::{Answer, Stream};
 
 /// As much of an answer is read, and as much is inflated, to find the expected text: more than the largest pages have, and
 /// each prober fetches it twice a minute.
@@ -26,13 +27,13 @@ pub(super) async fn get(stream: impl Stream, host: &str, expected: &ProbeSpec) -
     let path = expected.path.as_deref().unwrap_or("/");
     let request = Request::get(path)
         .header(header::HOST, host)
-        .header(header::USER_AGENT, http::USER_AGENT)
+        .header(header::USER_AGENT, USER_AGENT)
         .header(header::ACCEPT, "*/*")
         .header(header::ACCEPT_ENCODING, "identity")
         .header(header::CONNECTION, "close")
         .body(Full::default())
         .map_err(|error| format!("{path:?} cannot be requested: {error}"))?;
-    let answer = http::send(stream, request).await.map_err(|error| format!("no answer over HTTP: {error}"))?;
+    let answer = postroad_http::send(stream, request).await.map_err(|error| format!("no answer over HTTP: {error}"))?;
     let status = answer.status();
     if expected.status.map_or(status.as_u16() >= 400, |wanted| status != wanted) {
         return Err(unexpected(status, expected.status));

@@ -17,9 +17,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::{Method, Response, StatusCode, body::Incoming, client::conn::http1, header, upgrade::Upgraded};
-use hyper_util::rt::TokioIo;
+use http_body_util::Full;
+use hyper::{Method, Response, StatusCode, body::Incoming, header, upgrade::Upgraded};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use postroad_actors::ports::engine::{CgroupDriver, EngineError, EngineErrorKind, EngineInfo};
 use postroad_runtime::locks::lock;
@@ -312,17 +311,14 @@ impl Client {
         let built = builder.body(Full::new(request.body.clone()));
         let built = built.map_err(|error| EngineError::refused(format!("{path} is not a valid request: {error}")))?;
         let socket = UnixStream::connect(&self.socket).await.map_err(|error| self.unreachable(&error))?;
-        let (mut sender, connection) =
-            http1::handshake(TokioIo::new(socket)).await.map_err(|error| self.broken(&error))?;
-        // It ends when the response has been read or dropped.
-        tokio::spawn(connection.with_upgrades());
-        sender.send_request(built).await.map_err(|error| self.broken(&error))
+        let answer = postroad_http::send(socket, built).await.map_err(|error| self.broken(&error))?;
+        Ok(answer.into_response())
     }
 
     async fn read(&self, response: Response<Incoming>) -> Result<Answer, EngineError> {
         let status = response.status();
-        let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
-        let bytes = body.map_err(|error| self.broken(&error))?.to_bytes();
+        let whole = postroad_http::read_whole(response, ANSWER_BYTES_MAX).await;
+        let bytes = whole.map_err(|error| self.broken(&error))?.into_body();
         let text = || Value::String(String::from_utf8_lossy(&bytes).into_owned());
         let body =
             if bytes.is_empty() { Value::Null } else { serde_json::from_slice(&bytes).unwrap_or_else(|_| text()) };
