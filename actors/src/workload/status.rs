@@ -51,6 +51,17 @@ pub(super) fn workloads(input: &StatusInput<'_>) -> Vec<WorkloadStatus> {
     statuses
 }
 
+/// What a workload cannot do until its new lease is confirmed. Only the replica's node knows when that will be, so the
+/// sentence gives the longest wait.
+fn describe_unconfirmed_lease(status: &WorkloadStatus) -> String {
+    let limitation = match &status.data {
+        Some(data) => format!("{} cannot be promoted", data.standby.as_deref().unwrap_or("a standby")),
+        None => "it cannot fail over".to_owned(),
+    };
+    let minutes = OUTLIVES_NODE.as_secs() / 60;
+    format!("{limitation} for up to {minutes} min; to end that wait: postroad workload restart {}", status.name)
+}
+
 /// What the nodes report, and what the leader would make of it.
 struct View<'a> {
     input: &'a StatusInput<'a>,
@@ -122,13 +133,8 @@ impl View<'_> {
             let obstacle = self.planner.drain_obstacle(name, &|node| self.input.name(node))?;
             Some(format!("its data has not left its drained node: {obstacle}"))
         });
-        if let Some(node) = record.unconfirmed().filter(|_| status.reason.is_none() && record.is_wanted()) {
-            let (node, minutes) = (self.input.name(node), OUTLIVES_NODE.as_secs() / 60);
-            let what = if status.data.is_some() { "a standby can be promoted" } else { "it can fail over" };
-            status.reason = Some(format!(
-                "it has got its lease without a restart, so {what} only once {node} has held that for \
-                 {minutes} min; to have that now: postroad workload restart {name}"
-            ));
+        if status.reason.is_none() && record.is_wanted() && record.unconfirmed().is_some() {
+            status.reason = Some(describe_unconfirmed_lease(&status));
         }
         if let Some(silent) = self.silent_host(record).filter(|_| status.state == WorkloadState::Down) {
             status.state = WorkloadState::Unknown;
@@ -265,7 +271,7 @@ impl View<'_> {
             Some(false) => Some("it runs no workloads: set run = \"on\" in [workload] of its postroad.toml"),
             Some(true) => is_drained.then_some("it is drained"),
         };
-        // A node that is not among the standbys gets the images once it is chosen.
+        // A node that is not among the spares gets the images once it is chosen.
         let prepares = |report: &&WorkloadReport| {
             record.hosts().any(|host| host == node) || report.obstacle(&record.spec.program).is_some()
         };

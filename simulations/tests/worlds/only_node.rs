@@ -147,7 +147,9 @@ fn a_cluster_of_one_host_grows_to_three_and_its_workload_gains_failover_without_
         alone_until(&world, "it has a lease", 30, || record(&world).has_lease()).await;
         sleep(seconds(20)).await;
         let status = shown(&world, &ProblemAges::default()).workloads.remove(0);
-        assert!(status.next.is_none() && status.reason.is_some_and(|why| why.contains("can fail over only once")));
+        assert!(
+            status.next.is_none() && status.reason.is_some_and(|why| why.contains("cannot fail over for up to 10 min"))
+        );
         confirmed(&world, OUTLIVES_NODE).await;
         stays(&world, &[host(AMS)], 30).await;
         assert_eq!(world.replicas.started(), 1);
