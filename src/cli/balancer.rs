@@ -242,7 +242,7 @@ fn text(status: &BalancerStatus, style: Style) -> String {
     let uptime = format::duration(std::time::Duration::from_millis(status.uptime_ms));
     let primary = match (&status.primary, &status.no_primary) {
         (Some(primary), _) => {
-            format!("writes go to {primary}, epoch {}", status.epoch.unwrap_or_default())
+            format!("writes go to {primary}, database epoch {}", status.epoch.unwrap_or_default())
         }
         (None, Some(why)) => style.bad(format_args!("writes are refused: {why}")),
         (None, None) => style.bad("writes are refused"),

@@ -213,7 +213,7 @@ fn show(context: &Context, name: &str) -> Result<Output, Failure> {
         None => "not known on this node".to_owned(),
     };
     let heading = context.style.heading(&link.name);
-    let mut lines = vec![format!("{heading} ({}, route generation {})", link.id, link.generation)];
+    let mut lines = vec![format!("{heading} ({}, generation {})", link.id, link.generation)];
     // A line without a label is a whole sentence, and is printed below the labelled lines.
     let mut sentences = Vec::new();
     for (label, text) in options::lines(FIELDS, &LinkOptions::from(&link)) {

@@ -67,7 +67,7 @@ pub(super) async fn show(fleet: &mut Fleet, progress: &ProgressOutput) -> Result
     new.promote(OLD_PRIMARY);
     story::accident(
         progress,
-        &format!("{OLD_PRIMARY} stops, and {NEW_PRIMARY} is promoted, as your database's failover would do"),
+        &format!("{OLD_PRIMARY} stops, and {NEW_PRIMARY} becomes the primary, as in your database's failover"),
     );
     let failed_writes = write_until_it_arrives(fleet, write_address, &new).await?;
     let took = began.elapsed();

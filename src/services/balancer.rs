@@ -165,7 +165,7 @@ fn open_store(path: &Path, config: &Config) -> Result<Option<(DataDirectory, Nod
     match opened {
         Ok(opened) => Ok(Some(opened)),
         Err(failure) if named.is_none() => {
-            tracing::warn!("a restart will forget the nodes' epochs, set proxy.data: {failure}");
+            tracing::warn!("a restart will forget the database epochs, set proxy.data: {failure}");
             Ok(None)
         }
         Err(failure) => Err(failure),

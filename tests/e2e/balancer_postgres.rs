@@ -150,11 +150,14 @@ fn statuses(balancer: &Balancer) {
     assert!(status["uptime_ms"].as_u64() > Some(0) && status["generation"] == 1, "{status}");
     assert!(status["ports"][0]["passed"].as_u64().unwrap() >= 2 && status["ports"][1]["passed"].as_u64().unwrap() >= 2);
     let text = String::from_utf8(balancer.ask(&[]).stdout).unwrap();
-    assert!(text.contains("writes go to db-1, epoch 1") && text.contains("[routing] primary_in_ro is false"), "{text}");
+    assert!(
+        text.contains("writes go to db-1, database epoch 1") && text.contains("[routing] primary_in_ro is false"),
+        "{text}"
+    );
     let metrics = http(balancer.admin, "/metrics");
     assert!(metrics.contains("postroad_database_node_reads{node=\"db-3\"} 1"), "{metrics}");
     let log = balancer.log();
-    assert!(log.contains("writes go to db-1, epoch 1 (generation 1)"), "{log}");
+    assert!(log.contains("writes go to db-1, database epoch 1 (generation 1)"), "{log}");
     assert!(log.contains("database balancer started"), "{log}");
     asked(balancer.rw, "SELECT 1");
     asked(balancer.ro, "SELECT 1");
@@ -329,7 +332,7 @@ fn failovers_are_followed_and_with_two_primaries_writes_are_refused() {
     assert_eq!(status["ambiguous"], serde_json::json!(["db-2", "db-3"]));
     assert!(reached(balancer.rw).unwrap_err().contains("no node available for RW connections"));
     let text = String::from_utf8(balancer.ask(&[]).stdout).unwrap();
-    assert!(text.contains("db-2 and db-3 are all primaries of the same epoch"), "{text}");
+    assert!(text.contains("db-2 and db-3 are all primaries of the same database epoch"), "{text}");
     cluster.stop(2);
     until("db-2 serves again", || (balancer.primary().as_deref() == Some("db-2")).then_some(()));
     assert_eq!(reached(balancer.rw).as_deref(), Ok("db-2"));
@@ -344,13 +347,13 @@ fn failovers_are_followed_and_with_two_primaries_writes_are_refused() {
     until("a refusal", || reached(balancer.rw).err());
     until("why", || {
         let why = balancer.status()["no_primary"].as_str().unwrap_or_default().to_owned();
-        why.contains("db-1 has an older epoch than 2").then_some(())
+        why.contains("db-1 has an older database epoch than 2").then_some(())
     });
     // Also after a restart, when nobody can say that there was a newer one.
     balancer.restart();
     until("the same reason", || {
         let why = balancer.status()["no_primary"].as_str().unwrap_or_default().to_owned();
-        why.contains("db-1 has an older epoch than 2").then_some(())
+        why.contains("db-1 has an older database epoch than 2").then_some(())
     });
     assert!(reached(balancer.rw).is_err());
     // The operator removes the lost nodes; no restart, and no open connection is dropped.

@@ -71,7 +71,7 @@ fn group(collector: &mut ProblemCollector<'_>, control: &ControlView, input: &St
         let voters: Vec<&str> = control.voters().map(|member| member.name.as_str()).collect();
         let message = format!(
             "no control node leads: nothing can be changed and no node can join, but links keep working; the \
-             voters are {}",
+             voting control nodes are {}",
             some(&voters)
         );
         let others = control.voters().filter(|member| member.id != input.me);

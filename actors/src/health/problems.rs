@@ -112,7 +112,7 @@ fn advice(name: &Name, record: &ServerRecord, newest: Option<&ProbeError>) -> St
         (_, Some(Verdict::Blocked)) => "Replace its address",
         _ if is_of_zones => {
             let address = record.spec.address.as_deref().unwrap_or(name.as_str());
-            return format!("Check firewalls and routes between {} and {address}", zones.join(", "));
+            return format!("Check firewalls and network routes between {} and {address}", zones.join(", "));
         }
         _ if says("connection refused") => "Check that its service runs and listens on that address and port",
         _ => "Check its host, port and uplink",
@@ -136,7 +136,7 @@ fn server(name: &Name, record: &ServerRecord, input: &StatusInput<'_>, collector
     } else if let Some(mark) = record.mark.as_ref().filter(|mark| !mark.unreached && !mark.bad_addresses.is_empty()) {
         let bad = some(mark.bad_addresses.keys().map(ToString::to_string));
         let message = format!("server {name} is not reached at its address {bad}, so DNS gives out only its others");
-        let hint = format!("Check firewalls and routes to {bad}, or take it out of the name's records");
+        let hint = format!("Check firewalls and network routes to {bad}, or take it out of the name's records");
         collector.add(
             at_once(Severity::Degraded, "SERVER_MARKED").since(mark.since),
             format!("server {name}"),

@@ -78,13 +78,14 @@ fn revocations(collector: &mut ProblemCollector<'_>, relay: &Relay) {
     if found.stale > 0 {
         let message = format!(
             "relay {name} is stale for {}: it has not applied their revocation within 90 s, so no connections of \
-             these routes are admitted through it",
-            plural(found.stale, "route", "routes")
+             these links are admitted through it",
+            plural(found.stale, "link route", "link routes")
         );
         collector.add(at_once(Severity::Degraded, "RELAY_STALE"), subject.clone(), message, hint.clone());
     }
     if found.pending > 0 {
-        let message = format!("revocation of {} pending at relay {name}", plural(found.pending, "route", "routes"));
+        let message =
+            format!("revocation of {} pending at relay {name}", plural(found.pending, "link route", "link routes"));
         collector.add(lasting(Severity::AtRisk, "RELAY_REVOCATION_PENDING"), subject, message, hint);
     }
 }

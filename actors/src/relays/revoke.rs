@@ -33,7 +33,7 @@ fn end_flows(context: &RelaysContext, news: Option<&Verified<Revocations>>) {
     for (link, revocation) in news.iter().flat_map(|revocations| &revocations.get().routes) {
         let ended = context.flows.revoke(*link, Some(revocation.below_generation));
         if ended > 0 {
-            tracing::info!(%link, ended, "route revoked: closing its flows");
+            tracing::info!(%link, ended, "link route revoked: closing its flows");
         }
     }
 }

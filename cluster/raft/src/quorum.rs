@@ -74,7 +74,7 @@ impl MembershipView {
             let found = if self.live.contains(&node) { format!("is {lag} entries behind") } else { "is silent".into() };
             return Err(Refusal::new(
                 code::CONTROL_LEARNER_BEHIND,
-                format!("{node} {found}; as a voter it would hold up every decision"),
+                format!("{node} {found}; with a vote it would hold up every decision"),
                 "Wait until `postroad control list` shows that it has caught up",
             ));
         }

@@ -82,7 +82,7 @@ impl fmt::Display for RecordError {
                 write!(f, "expected a {what} of at most {RAFT_NUMBER_MAX}, found {found}")
             }
             Self::Membership => {
-                write!(f, "expected a membership of one or two sets of voters, each with an address; found another")
+                write!(f, "expected one or two sets of voting control nodes, each with an address; found others")
             }
             Self::Order { index } => write!(f, "entry {index} does not follow the one before it"),
         }

@@ -107,7 +107,7 @@ codes! {
     SETTING_OUT_OF_BOUNDS: Refused,
     /// A limit on the number of objects or requests has been reached.
     TOO_MANY: Refused,
-    /// The grant does not match the request, or the relay's policy has no such route (RP-62).
+    /// The grant does not match the request, or the relay's policy has no such link route (RP-62).
     POLICY_MISMATCH: Refused,
     /// The grant, which permits a node to use a link, has expired.
     GRANT_EXPIRED: Refused,
@@ -137,7 +137,7 @@ codes! {
     CHANNEL_CLOSED: Refused,
     /// The target node has announced its restart (RP-34, RP-62); consumers hold their connections for a while.
     ENDPOINT_RESTARTING: Refused,
-    /// The relay has not applied a revocation of this link's routes in time (RP-35).
+    /// The relay has not applied the revocation of a link route in time (RP-35).
     RELAY_STALE: Refused,
     /// The relay is being drained, so it accepts no new connections.
     RELAY_DRAINING: Refused,
@@ -243,7 +243,7 @@ codes! {
     TUNNEL_WITHDRAWN: Refused,
     /// The target did not accept the connection.
     TARGET_REFUSED: Refused,
-    /// The link was deleted or changed, so its route was revoked (RP-35).
+    /// The link route was revoked, because the link was deleted or changed (RP-35).
     ROUTE_REVOKED: Refused,
     /// The node is stopping.
     NODE_STOPPING: Refused,
@@ -293,7 +293,7 @@ codes! {
     CONTROL_TOO_MANY_VOTERS: Refused,
     /// The cluster has the maximum number of control nodes.
     CONTROL_TOO_MANY_MEMBERS: Refused,
-    /// The control node has not caught up with the log, so as a voter it would delay every decision.
+    /// The control node has not caught up with the log, so with a vote it would delay every decision.
     CONTROL_LEARNER_BEHIND: Refused,
     /// No other control node can take over as leader.
     CONTROL_NO_SUCCESSOR: Refused,

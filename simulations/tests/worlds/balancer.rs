@@ -223,7 +223,7 @@ fn a_balancer_knows_the_epochs_that_another_one_has_seen() {
             let balancer = places.world.hosts[LATER].node.as_ref().unwrap().components().balancer.get(&orders())?;
             balancer.published()?.no_primary
         };
-        let refuses = || status().is_some_and(|why| why.contains("db-0 has an older epoch than 2"));
+        let refuses = || status().is_some_and(|why| why.contains("db-0 has an older database epoch than 2"));
         until("it refuses writes to the old primary", seconds(20), refuses).await;
     });
 }

@@ -279,10 +279,10 @@ fn pending_and_stale_revocations_are_counted() {
         };
         case.fleet.fleet_status();
         tokio::time::sleep(seconds(11)).await;
-        assert_eq!(message(&case, "RELAY_REVOCATION_PENDING"), "revocation of 1 route pending at relay fra");
+        assert_eq!(message(&case, "RELAY_REVOCATION_PENDING"), "revocation of 1 link route pending at relay fra");
         tokio::time::sleep(seconds(69)).await;
         assert_eq!(counted(&case), (0, 1));
-        assert!(message(&case, "RELAY_STALE").starts_with("relay fra is stale for 1 route:"));
+        assert!(message(&case, "RELAY_STALE").starts_with("relay fra is stale for 1 link route:"));
         case.fleet.start(fra).await;
         crate::support::until("it has applied everything", seconds(20), || counted(&case) == (0, 0)).await;
     });

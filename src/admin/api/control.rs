@@ -127,7 +127,7 @@ impl ApiState {
         }
         let shown: String = wanted.chars().take(80).collect();
         let message = format!(
-            "{shown} must be promoted on its own host, and this is {}: a node's keys never leave its host",
+            "control node {shown} must be promoted on its own host, and this is {}: its keys never leave its host",
             me.name
         );
         Err(Failure::refused("CONTROL_OTHER_HOST", message)

@@ -461,8 +461,8 @@ fn give_votes(plan: &mut Plan, controls: usize) {
     let note = match controls {
         0 | 1 => "One host is a single point of failure. Three can lose one: postroad node add TARGET TARGET",
         2 if voters == 1 => {
-            "Only the first of two control nodes votes, since two voters would stop when either fails. A third host \
-             gives all three a vote: postroad node add TARGET"
+            "Only the first of two control nodes votes, since with two votes the cluster would stop when either \
+             fails. A third host gives all three a vote: postroad node add TARGET"
         }
         2 => "With two control nodes, the cluster stops when either fails. Add a third: postroad node add TARGET",
         _ => "Fewer than three control nodes vote, since the host of one was not reached. Add its target here",

@@ -117,7 +117,7 @@ pub const KEYS: &[Key] = &[
         kind: Kind::Name,
         default: None,
         example: "uplink-1",
-        summary: "The network of this node's host: its uplink, firewall and route.",
+        summary: "The network of this node's host: its uplink, firewall and router.",
         reason: "two relays behind one uplink are cut off together",
     },
     Key {
@@ -261,7 +261,7 @@ pub const KEYS: &[Key] = &[
         example: "fleet.example.com",
         summary: "The DNS zone that this node answers for. ROUTE.ZONE and SERVER.ZONE have address records, and \
                   _ROUTE._tcp.ZONE has SRV records.",
-        reason: "resolvers send a node only the queries for the zone that is delegated to it",
+        reason: "resolvers send a node only the queries for the DNS zone that is delegated to it",
     },
     Key {
         section: "health",
@@ -269,9 +269,9 @@ pub const KEYS: &[Key] = &[
         kind: Kind::Text,
         default: None,
         example: "ns1.example.com, ns2.example.com",
-        summary: "The names in the zone's NS records, separated by commas, as in the parent zone. If unset, the zone \
-                  names only this node.",
-        reason: "resolvers prefer the zone's own NS records to its parent's, and would forget the other nodes",
+        summary: "The names in the DNS zone's NS records, separated by commas, as in its parent. If unset, the DNS \
+                  zone names only this node.",
+        reason: "resolvers prefer the DNS zone's own NS records to its parent's, and would forget the other nodes",
     },
     workload::RUN,
     workload::USERS,

@@ -52,7 +52,7 @@ pub fn exposition(status: &BalancerStatus) -> String {
     let nodes: [(&str, &str, &str, OfNode); 9] = [
         ("node_healthy", "gauge", "1 if the node is healthy.", |node| Some(f64::from(node.report.healthy))),
         ("node_reads", "gauge", "1 if the node gets reads.", |node| Some(f64::from(node.report.reads))),
-        ("node_epoch", "gauge", "The node's epoch.", |node| Some(node.report.epoch as f64)),
+        ("node_epoch", "gauge", "The node's database epoch.", |node| Some(node.report.epoch as f64)),
         ("node_connections", "gauge", "Open connections to the node, of all clients.", |node| {
             Some(node.report.connections as f64)
         }),

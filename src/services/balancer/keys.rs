@@ -70,7 +70,7 @@ const KEYS: &[Key] = &[
         Some("mariadb"),
         "postgres",
         "The type of database. With custom, the probe is defined under [custom].",
-        "each type reports its role, epoch (failover count) and lag differently",
+        "each type reports its role, database epoch (failover count) and lag differently",
     ),
     key(
         "proxy",
@@ -106,7 +106,7 @@ const KEYS: &[Key] = &[
         Kind::Path,
         None,
         "/var/lib/postroad-balancer",
-        "The directory in which the balancer stores the highest epoch of each database node. If unset, it is \
+        "The directory in which the balancer stores the highest database epoch of each node. If unset, it is \
          $STATE_DIRECTORY, else a directory next to this file with the extension .data. A balancer in a cluster uses \
          its node's data directory.",
         "after a restart, a former primary must get no writes while the current primary is down",
@@ -219,9 +219,9 @@ const KEYS: &[Key] = &[
         Kind::Text,
         None,
         "SELECT epoch FROM ops.failover",
-        "For MariaDB and MySQL: a query that returns the node's epoch, a number that increases with each failover. \
-         If unset, every node has epoch 0.",
-        "these databases do not count failovers, so your failover tool must; without an epoch, writes are refused \
+        "For MariaDB and MySQL: a query that returns the node's database epoch, a number that increases with each \
+         failover. If unset, it is 0 for every node.",
+        "these databases do not count failovers, so your failover tool must; without that count, writes are refused \
          while two nodes are writable",
     ),
     key(
@@ -379,8 +379,8 @@ const KEYS: &[Key] = &[
         Kind::Text,
         Some("epoch"),
         "term",
-        "The column with the node's epoch, a number that increases with each failover.",
-        "the primary with the highest epoch gets the writes",
+        "The column with the node's database epoch, a number that increases with each failover.",
+        "the primary with the highest database epoch gets the writes",
     ),
     key(
         "custom",

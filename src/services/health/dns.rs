@@ -77,7 +77,7 @@ pub fn check(config: &config::Health) -> Result<Option<(SocketAddr, Zone)>, Fail
         refused(format!("health.dns_zone is {name:?}, which is not a DNS name"), "Write it as fleet.example.com")
     })?;
     let zone = zone.served_by(config.dns_name_servers.as_deref().unwrap_or_default()).map_err(|why| {
-        let hint = "Use the names that the parent zone delegates to, as ns1.example.com, ns2.example.com";
+        let hint = "Use the names that the parent DNS zone delegates to, as ns1.example.com, ns2.example.com";
         refused(format!("health.dns_name_servers cannot be used: {why}"), hint)
     })?;
     Ok(Some((listen, zone)))

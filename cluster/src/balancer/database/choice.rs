@@ -153,15 +153,16 @@ impl fmt::Display for NoPrimary {
             }
             Self::Older { nodes, epoch, newest } => write!(
                 f,
-                "{} has an older epoch than {epoch}, which {} has had. If that was lost or rebuilt, forget its epoch: \
-                 postroad balancer set NAME{} (without a cluster, remove it from [nodes] and reload); then add it again",
+                "{} has an older database epoch than {epoch}, which {} has had. If that was lost or rebuilt, forget \
+                 it: postroad balancer set NAME{} (without a cluster, remove it from [nodes] and reload); then add it \
+                 again",
                 nodes.join(", "),
                 newest.join(", "),
                 newest.iter().flat_map(|node| [" --without ", node]).collect::<String>()
             ),
             Self::Ambiguous { nodes } => write!(
                 f,
-                "{} are all primaries of the same epoch, so none is chosen: stop or demote all but one",
+                "{} are all primaries of the same database epoch, so none is chosen: stop or demote all but one",
                 nodes.join(" and ")
             ),
             Self::Clusters { nodes } => {
@@ -170,8 +171,8 @@ impl fmt::Display for NoPrimary {
             }
             Self::Replicating { nodes } => write!(
                 f,
-                "{} accepts writes but replicates from another server: stop its replication to promote it; if two nodes \
-                 replicate from each other, set [monitor] circular_replication = true",
+                "{} accepts writes but replicates from another server: stop its replication to make it the primary; \
+                 if two nodes replicate from each other, set [monitor] circular_replication = true",
                 nodes.join(", ")
             ),
             Self::SourceLost { lost, nodes } => write!(

@@ -180,16 +180,16 @@ impl fmt::Display for LogEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Restored { node, role, epoch } => {
-                write!(f, "node {node} is healthy: {}, epoch {epoch}", role.as_str())
+                write!(f, "node {node} is healthy: {}, database epoch {epoch}", role.as_str())
             }
             Self::Aside { node, why } => write!(f, "node {node} excluded: {why}"),
             Self::Refuses { node, failure } => {
                 write!(f, "node {node} is alive and keeps its role, but cannot be watched: {failure}")
             }
             Self::Role { node, from, to } => write!(f, "node {node} was {} and is {}", from.as_str(), to.as_str()),
-            Self::Epoch { node, from, to } => write!(f, "node {node}: epoch changed from {from} to {to}"),
+            Self::Epoch { node, from, to } => write!(f, "node {node}: database epoch changed from {from} to {to}"),
             Self::Primary { target, generation } => {
-                write!(f, "writes go to {}, epoch {} (generation {generation})", target.node, target.epoch)
+                write!(f, "writes go to {}, database epoch {} (generation {generation})", target.node, target.epoch)
             }
             Self::NoPrimary { why, generation } => write!(f, "writes are refused: {why} (generation {generation})"),
             Self::Nodes { nodes } => write!(f, "the nodes are {}", nodes.join(", ")),

@@ -374,7 +374,10 @@ fn there_is_no_primary_before_every_node_was_probed() {
     probed(&mut balancer, 10, "b", failed(ProbeErrorKind::Refused));
     let effects = probed(&mut balancer, 20, "c", primary("c", 2));
     assert_eq!(write(&balancer), Ok("c"), "one that cannot be reached has been probed too");
-    assert_eq!(lines(&effects), ["node c is healthy: primary, epoch 2", "writes go to c, epoch 2 (generation 1)"]);
+    assert_eq!(
+        lines(&effects),
+        ["node c is healthy: primary, database epoch 2", "writes go to c, database epoch 2 (generation 1)"]
+    );
     on(&mut balancer, 30, Event::Nodes { nodes: list(&["a", "b", "c", "d"]) });
     assert_eq!(write(&balancer), Ok("c"), "a node that joins the list stops no writes");
 }
@@ -461,7 +464,10 @@ fn a_node_that_cannot_be_reached_is_excluded_at_the_third_failure() {
     assert!(said[0].starts_with("node a excluded: 3 probes in a row failed: TCP was refused"), "{said:?}");
     assert_eq!(said[1], "writes are refused: no healthy node reports that it is the primary (generation 2)");
     let effects = probed(&mut balancer, 40, "a", primary("a", 1));
-    assert_eq!(lines(&effects), ["node a is healthy: primary, epoch 1", "writes go to a, epoch 1 (generation 3)"]);
+    assert_eq!(
+        lines(&effects),
+        ["node a is healthy: primary, database epoch 1", "writes go to a, database epoch 1 (generation 3)"]
+    );
 }
 
 #[test]
@@ -577,7 +583,10 @@ fn two_primaries_of_one_epoch_refuse_writes_until_one_is_gone() {
     probed(&mut balancer, 10, "b", primary("b", 2));
     let effects = probed(&mut balancer, 20, "c", primary("c", 2));
     assert_eq!(closed(&effects), Some(None));
-    assert!(lines(&effects).iter().any(|line| line.contains("all primaries of the same epoch")), "{effects:?}");
+    assert!(
+        lines(&effects).iter().any(|line| line.contains("all primaries of the same database epoch")),
+        "{effects:?}"
+    );
     let report = balancer.report(at(20));
     assert_eq!((report.primary, report.ambiguous), (None, vec!["b".to_owned(), "c".to_owned()]));
     for ms in [30, 40, 50] {
@@ -699,7 +708,7 @@ fn the_lag_of_a_replica_that_refuses_the_monitoring_account_is_unknown() {
     assert_eq!(why, Some(ReadExclusion::LagUnknown.to_string()));
     assert!(lines(&probed(&mut balancer, 120_100, "b", failed(ProbeErrorKind::Timeout))).is_empty());
     let effects = probed(&mut balancer, 120_200, "b", Ok(ProbeAnswer { position, ..answer("b", Role::Secondary, 1) }));
-    assert_eq!(lines(&effects), ["node b is healthy: secondary, epoch 1"]);
+    assert_eq!(lines(&effects), ["node b is healthy: secondary, database epoch 1"]);
     assert_eq!(readers(&balancer), ["b"]);
 }
 

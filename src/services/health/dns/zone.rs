@@ -85,7 +85,7 @@ impl Zone {
             let mut name = name.ok_or_else(|| format!("{text:?} is not a DNS name"))?;
             name.set_fqdn(true);
             if self.name.zone_of(&name) {
-                return Err(format!("{text} is within the zone, which has no address for it"));
+                return Err(format!("{text} is within the DNS zone, which has no address for it"));
             }
             if !self.name_servers.contains(&name) {
                 self.name_servers.push(name);

@@ -136,7 +136,7 @@ impl WorkloadStatus {
             Reason::DataOnOneNode => format!("its data ties it to {place}; for a standby, add --on NODE"),
             Reason::NoOtherNode => "no other node can take over".to_owned(),
             Reason::NotReadyYet => "no other node can take over yet".to_owned(),
-            Reason::TooFewVoters { .. } => "no spare vote for a takeover".to_owned(),
+            Reason::TooFewVoters { .. } => format!("too few voters without {place}"),
             Reason::TooFewControlNodes { .. } => format!("too few control nodes without {place}"),
             Reason::NoIngress { .. } => format!("only {place} serves its URL"),
             Reason::NoRelay => format!("its clients need the relay on {place}"),
