@@ -1,4 +1,5 @@
-//! Text that is safe to display: other nodes' text without terminal control characters, and shortened lists of names.
+//! Text that is safe to display: other nodes' text without terminal control characters, shortened lists of names, and
+//! the words of commands that people copy into a shell.
 
 use std::borrow::Cow;
 
@@ -120,6 +121,28 @@ fn without_middle(text: &str, max: usize) -> String {
     let (before, tail) = text.split_at(text.ceil_char_boundary(text.len() - (room - head.len())));
     let tail = if before.ends_with(' ') { tail } else { tail.split_once(' ').map_or(tail, |(_, words)| words) };
     [head, GAP, tail].concat()
+}
+
+/// The text as one word of a shell, which expands nothing in it.
+#[doc(hidden)]
+#[must_use]
+pub fn shell_word(text: impl AsRef<[u8]>) -> String {
+    let bytes = text.as_ref();
+    // Brackets are patterns, also those of IPv6, and zsh looks up a word that begins with `=`.
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:=,@%+".contains(&byte);
+    match str::from_utf8(bytes) {
+        Ok(text) if !text.is_empty() && !text.starts_with('=') && text.bytes().all(is_plain) => text.to_owned(),
+        Ok(text) if text.split('\n').all(|line| printable(line) == line) => {
+            format!("'{}'", text.replace('\'', r"'\''"))
+        }
+        // A terminal would act on these bytes, or could not show them. No quote is left within, so that a shell without
+        // `$'…'` runs nothing either.
+        _ => {
+            let escaped =
+                |byte: &u8| if is_plain(*byte) { char::from(*byte).to_string() } else { format!("\\{byte:03o}") };
+            format!("$'{}'", bytes.iter().map(escaped).collect::<String>())
+        }
+    }
 }
 
 /// Some names of many: `a, b, c and 4 more`.

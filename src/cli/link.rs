@@ -19,6 +19,7 @@ use postroad_client::{
 use postroad_cluster::{id::Name, workload::ingress::Ingress};
 use postroad_host::output::{
     format::{self, now},
+    shell::quoted,
     table::Table,
 };
 
@@ -170,7 +171,7 @@ fn set(context: &Context, name: &str, given: &Given) -> Result<Output, Failure> 
     for change in link::changes(&before, &link) {
         effects.push_str(&change.effect);
         effects.push('\n');
-        undo.push_str(&change.undo.written(link::quoted));
+        undo.push_str(&change.undo.written());
     }
     let human = if undo.is_empty() {
         format!("link {} is unchanged", link.name)
@@ -235,8 +236,11 @@ fn retarget(context: &Context, name: &str, to: &str) -> Result<Output, Failure> 
     output.human = if changed {
         format!(
             "link {} now connects to {to} on {}; connections to {before} are closed\n\
-             To undo: postroad link retarget {} --to {before}",
-            link.name, link.to.node, link.name
+             To undo: postroad link retarget {} --to {}",
+            link.name,
+            link.to.node,
+            link.name,
+            quoted(&before)
         )
     } else {
         format!("the target of link {} was {to} already", link.name)

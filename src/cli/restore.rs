@@ -199,7 +199,7 @@ fn checked(mut output: Output, backup: &Backup, has_authority: bool) -> Output {
 fn how_nodes_follow(state: &ClusterState, advice: &Advice) -> String {
     let postroad = advice.postroad();
     let more_controls = advice.more_controls();
-    let address = state.controls().into_values().next().unwrap_or_default();
+    let address = quoted(state.controls().into_values().next().unwrap_or_default());
     let without_relay = if state.relays().values().all(|relay| relay.local) {
         "No relay is left that could tell the nodes a new address. Unless a lost control node had this one"
     } else {
@@ -284,19 +284,26 @@ fn describe_report(report: &RestoreReport) -> String {
 /// Each end of a new link shows only its own flag. The findings are sorted, so these are joined into one command.
 fn finding_lines<'a>(findings: impl Iterator<Item = &'a Finding>) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
+    // The link whose command is the last line.
+    let mut last_link = None;
     for finding in findings {
         let Finding { subject, what, .. } = finding;
         let Some(AddedLinkEnd { link, flag }) = finding.added_link_end() else {
             lines.push(format!("{subject} {what}"));
+            last_link = None;
             continue;
         };
-        let command = format!("{subject} was added: postroad link add {link} ");
-        let flag = flag.split(' ').map(quoted).collect::<Vec<_>>().join(" ");
-        if let Some(line) = lines.last_mut().filter(|line| line.starts_with(&command)) {
+        // A finding has quotes around URLs, and none around other addresses.
+        let words = shlex::split(flag).unwrap_or_else(|| vec![flag.to_owned()]);
+        let flag = words.iter().map(quoted).collect::<Vec<_>>().join(" ");
+        if last_link == Some(link)
+            && let Some(line) = lines.last_mut()
+        {
             let _ = write!(line, " {flag}");
         } else {
-            lines.push(format!("{command}{flag}"));
+            lines.push(format!("{subject} was added: postroad link add {link} {flag}"));
         }
+        last_link = Some(link);
     }
     lines
 }
@@ -306,6 +313,16 @@ mod tests {
     use postroad_core::time::WallTime;
 
     use super::*;
+
+    #[test]
+    fn the_command_for_a_new_link_quotes_each_address_once() {
+        let findings = ["was added: --from web='https://a https://b'", "was added: --to db=[::1]:2"]
+            .map(|what| Finding { is_kept: false, subject: "link late".into(), what: what.into() });
+        assert_eq!(
+            finding_lines(findings.iter()),
+            ["link late was added: postroad link add late --from 'web=https://a https://b' --to 'db=[::1]:2'"]
+        );
+    }
 
     #[test]
     fn a_report_gives_one_command_for_a_new_link_and_says_whether_it_is_accepted() {

@@ -9,7 +9,10 @@ pub mod workload;
 
 use std::path::{Path, PathBuf};
 
-use postroad_cluster::{id::Name, printable::printable};
+use postroad_cluster::{
+    id::Name,
+    printable::{printable, shell_word},
+};
 
 pub use self::field::{
     Adding, Check, Effect, Field, Get, Key, KeyKind, Kind, Line, Parameter, ParameterKind, Read, Removal, Rule,
@@ -75,15 +78,15 @@ impl Argument {
         self.value.as_deref().unwrap_or_default()
     }
 
-    /// As a shell reads it, after a space. `quote` makes one word of a value.
-    pub fn written(&self, quote: fn(&str) -> String) -> String {
+    /// As a shell reads it, after a space.
+    pub fn written(&self) -> String {
         let flag = self.flag;
         match self.value.as_deref() {
             None => format!(" --{flag}"),
             Some("") => format!(" --{flag}="),
             // As a word of its own, the value would be taken for the next flag.
-            Some(value) if value.starts_with('-') => format!(" --{flag}={}", quote(value)),
-            Some(value) => format!(" --{flag} {}", quote(value)),
+            Some(value) if value.starts_with('-') => format!(" --{flag}={}", shell_word(value)),
+            Some(value) => format!(" --{flag} {}", shell_word(value)),
         }
     }
 }

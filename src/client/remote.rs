@@ -13,6 +13,7 @@ use std::{
 };
 
 use postroad_api::{Failure, envelope, status::contact::Contact};
+use postroad_cluster::printable::shell_word;
 use serde_json::Value;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader},
@@ -317,7 +318,7 @@ async fn dial(target: &Target, words: &[&str], index: usize) -> Result<(UnixStre
             () = keep_end(&mut errors, &mut stderr) => greeted.await,
         }
     };
-    let check = format!("See what this prints: ssh -n {target} postroad connect");
+    let check = format!("See what this prints: ssh -n {} postroad connect", shell_word(target.as_str()));
     match greeted {
         Ok(Some(Ok(greeting))) => {
             login.greeting = greeting;

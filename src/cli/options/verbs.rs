@@ -8,7 +8,6 @@ use postroad_client::{
     options::{Adding, Argument, Field, Rule, server::trim_pasted},
     plan::{Present, Wanted, carry_out, plan},
 };
-use postroad_host::output::shell::quoted;
 
 use super::{Check, argument, removal};
 use crate::cli::{BadValue, Context, host_port};
@@ -79,5 +78,5 @@ fn named_address(check: Check) -> ValueParser {
 
 /// The arguments as a part of a command, each after a space. A value may have spaces, `$` or the brackets of IPv6.
 pub(in crate::cli) fn written(arguments: &[Argument]) -> String {
-    arguments.iter().map(|argument| argument.written(|value| quoted(value))).collect()
+    arguments.iter().map(Argument::written).collect()
 }

@@ -105,8 +105,8 @@ mod tests {
         let (name, spec) = parsed(text).unwrap();
         assert_eq!(
             command_line(&name, &spec),
-            "postroad workload add api --run '/srv/api --port 8080' --on web-1 --on web-2 --env 'GREETING=hello' --memory \
-             536870912 --port 8080 --from 'ams-1=127.0.0.1:9000' --replicas 2"
+            "postroad workload add api --run '/srv/api --port 8080' --on web-1 --on web-2 --env GREETING=hello --memory \
+             536870912 --port 8080 --from ams-1=127.0.0.1:9000 --replicas 2"
         );
     }
 
@@ -124,7 +124,7 @@ mod tests {
             "postroad workload add api --run /a --on any --health-tcp --health-command '/c 1' --health-interval 4 \
              --health-timeout 5 --health-threshold 6 --health-start-period 7 --user 33 --group www --workdir /srv \
              --env-file /a.env --stop-signal SIGQUIT --reload-signal SIGHUP --restart-delay 2 --restart-delay-max 3 \
-             --prove-after 0 --protocol h2c --reserved on --secret-file 'key=key.pem' --secret-env 'PASSWORD=db'"
+             --prove-after 0 --protocol h2c --reserved on --secret-file key=key.pem --secret-env PASSWORD=db"
         );
     }
 

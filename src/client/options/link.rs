@@ -329,15 +329,6 @@ fn describe_effect(field: &Field<LinkOptions>, link_name: &str, old: &str, new: 
     }
 }
 
-/// A value as a shell reads it. Only URLs need quotes.
-#[doc(hidden)]
-pub fn quoted(value: &str) -> String {
-    match shlex::try_quote(value) {
-        Ok(quoted) if Ingress::is_http(value) => quoted.into(),
-        _ => value.to_owned(),
-    }
-}
-
 /// The commands that add this link: `link add`, and then `link set` for the options that `add` does not take.
 pub fn command_line(link: &Link) -> String {
     let options = LinkOptions::from(link);
@@ -346,7 +337,7 @@ pub fn command_line(link: &Link) -> String {
     for field in FIELDS {
         let line = if matches!(field.adding, Adding::Never) { &mut set } else { &mut add };
         for argument in field.export(&options) {
-            line.push_str(&argument.written(quoted));
+            line.push_str(&argument.written());
         }
     }
     if set.is_empty() { add } else { format!("{add}; postroad link set {}{set}", link.name) }
@@ -393,7 +384,7 @@ mod tests {
         assert_eq!(found.len(), expected.len(), "{found:?}");
         for (change, (effect, undo)) in found.iter().zip(expected) {
             assert!(change.effect.starts_with(effect), "{change:?}");
-            assert_eq!(change.undo.written(str::to_owned), undo);
+            assert_eq!(change.undo.written(), undo);
         }
         let back = changes(&after, &before);
         assert!(back[4].effect.contains("over 2 relays,") && back[4].undo.text() == "1", "{back:?}");
@@ -410,10 +401,16 @@ mod tests {
             assert_eq!(add_listener(&mut options, text).is_ok(), is_taken, "{text}");
         }
         let [before, after] = ["https://b#hsts=5", "https://b"].map(|url| link(&[("a", url)], "db:1", 2, false));
-        let undo: String = changes(&before, &after).iter().map(|change| change.undo.written(quoted)).collect();
+        let undo: String = changes(&before, &after).iter().map(|change| change.undo.written()).collect();
         assert_eq!(undo, " --from 'a=https://b#hsts=5'");
         let line = command_line(&link(&[("a", &options.from[0].address)], "db:1", 2, false));
         assert_eq!(line, "postroad link add db --from 'a=https://*#redirect=https://b https://b' --to db-1=db:1");
+    }
+
+    #[test]
+    fn a_shell_takes_no_ipv6_address_of_a_printed_command_for_a_pattern() {
+        let line = command_line(&link(&[("a", "[::1]:5432")], "[::1]:1", 2, false));
+        assert_eq!(line, "postroad link add db --from 'a=[::1]:5432' --to 'db-1=[::1]:1'");
     }
 
     #[test]

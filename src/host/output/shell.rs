@@ -2,26 +2,11 @@
 
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _, path::Path};
 
-use postroad_cluster::printable::printable;
+use postroad_cluster::printable::shell_word;
 
 /// The text as one word of a shell, which expands nothing in it.
 pub fn quoted(text: impl AsRef<OsStr>) -> String {
-    let text = text.as_ref();
-    // Brackets are patterns, also those of IPv6, and zsh looks up a word that begins with `=`.
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:=,@%+".contains(&byte);
-    match text.to_str() {
-        Some(text) if !text.is_empty() && !text.starts_with('=') && text.bytes().all(is_plain) => text.to_owned(),
-        Some(text) if text.split('\n').all(|line| printable(line) == line) => {
-            format!("'{}'", text.replace('\'', r"'\''"))
-        }
-        // A terminal would act on these bytes, or could not show them. No quote is left within, so that a shell without
-        // `$'…'` runs nothing either.
-        _ => {
-            let escaped =
-                |byte: &u8| if is_plain(*byte) { char::from(*byte).to_string() } else { format!("\\{byte:03o}") };
-            format!("$'{}'", text.as_bytes().iter().map(escaped).collect::<String>())
-        }
-    }
+    shell_word(text.as_ref().as_bytes())
 }
 
 /// The same for a path, which no command takes for a flag then.

@@ -1,5 +1,6 @@
 //! What a workload may be: its program, its nodes, its ports and its policy.
 
+use core::net::SocketAddr;
 use std::collections::BTreeSet;
 
 use postroad_core::{collect::Collect, level::Level};
@@ -9,6 +10,7 @@ use crate::{
     address::listener_free,
     capability::ClusterInfo,
     id::{Name, NodeId, Role},
+    printable::shell_word,
     refusal::{Refusal, code},
     workload::{
         health::http_probe,
@@ -179,9 +181,10 @@ fn parse_consumers(name: &Name, spec: &WorkloadSpec, cluster: &dyn ClusterInfo) 
         };
         // Any node may become one that runs it, and the program could not listen there.
         if let Some(address) = ingress.port().filter(|address| Some(address.port()) == spec.host_port()) {
+            let other = SocketAddr::new(address.ip(), port.checked_add(1).unwrap_or(1_024));
             return invalid(
                 format!("{consumer} would take the port {port}, on which {name} itself has to listen if it runs there"),
-                format!("Choose another: --from {consumer}={}:{}", address.ip(), port.checked_add(1).unwrap_or(1_024)),
+                format!("Choose another: --from {}", shell_word(format!("{consumer}={other}"))),
             );
         }
         ingresses.push((*node, ingress));

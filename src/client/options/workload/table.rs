@@ -5,7 +5,7 @@
 use postroad_api::types::WorkloadSpec;
 use postroad_cluster::id::Name;
 
-use super::{Entry, addresses, containers, data, health, mounts, policy, process, program, secrets, traffic, values};
+use super::{Entry, addresses, containers, data, health, mounts, policy, process, program, secrets, traffic};
 use crate::options::{self, Argument, Line, arranged};
 
 const GROUPS: [&[Entry]; 10] = [
@@ -63,7 +63,7 @@ pub fn command_line(name: &Name, spec: &WorkloadSpec) -> String {
 
 /// Arguments as a shell reads them, each after a space.
 pub fn written(arguments: &[Argument]) -> String {
-    arguments.iter().map(|argument| argument.written(|value| values::quoted(&[value.to_owned()]))).collect()
+    arguments.iter().map(Argument::written).collect()
 }
 
 /// The lines of `workload show` that describe the definition.
