@@ -1,6 +1,6 @@
 //! A link is changed while it is in use, and its commands and `status` say what does not work.
 
-use std::net::{TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 
 use postroad_test_support::{
     advised,
@@ -37,6 +37,32 @@ fn until_warned(hosts: &Hosts, host: usize, line: &str, warning: &str) {
     });
 }
 
+/// Expects that the links `db` and `other` have the ids `link-1` and `link-2`.
+fn check_that_a_name_is_never_taken_for_an_id(hosts: &Hosts, target: SocketAddr) {
+    let add = |name: &str| {
+        hosts.say(AMS, &format!("link add {name} --from web-2={} --to db-1={target}", free_address())).done();
+    };
+    add("link-2");
+    assert_eq!(hosts.say(AMS, "link remove link-2").done()["name"], "link-2");
+    for line in [
+        "link remove link-2",
+        "link set link-2 --spread 1",
+        "link retarget link-2 --to 127.0.0.1:1",
+        "link show link-2",
+    ] {
+        let said = hosts.say(AMS, line).failed(3, "LINK_UNKNOWN");
+        assert!(said.contains("The link with that id is named other"), "{said}");
+    }
+
+    // While a link has a name like an id, a typing error must not reach another link.
+    add("link-7");
+    hosts.say(AMS, "link remove link-1").failed(3, "LINK_UNKNOWN");
+    hosts.say(AMS, "link remove link-7").done();
+
+    add("fifth");
+    assert_eq!(hosts.say(AMS, "link remove link-5").done()["name"], "fifth");
+}
+
 #[test]
 fn a_link_is_changed_in_place_and_a_failing_target_is_named_everywhere() {
     let mut hosts = Hosts::new(NAMES.len());
@@ -48,6 +74,7 @@ fn a_link_is_changed_in_place_and_a_failing_target_is_named_everywhere() {
     let [first, second, other, closed] = [(); 4].map(|()| free_address());
     hosts.say(AMS, &format!("link add db --from web-1={first} --to db-1={target}")).done();
     hosts.say(AMS, &format!("link add other --from web-2={other} --to db-1={target}")).done();
+    check_that_a_name_is_never_taken_for_an_id(&hosts, target);
     let stays = open(first);
 
     hosts.say(AMS, "link set db").failed(2, "USAGE");

@@ -20,7 +20,7 @@ pub use self::{
     output::Output,
     query::Query,
     request::{Request, segment},
-    spelling::closest_match,
+    spelling::{closest_match, pick},
 };
 
 pub mod compat;

@@ -1,4 +1,6 @@
-//! The name that was probably meant.
+//! What was meant by a name, an id or a misspelt word.
+
+use std::fmt::Display;
 
 /// The closest match of what was written in `known`, if any is close enough to have been meant.
 pub fn closest_match<'a>(written: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
@@ -14,4 +16,49 @@ pub fn closest_match<'a>(written: &str, known: impl IntoIterator<Item = &'a str>
     // One or two typing errors, not another word.
     let near = distance(&nearest) <= 1 + nearest.len() / 4;
     near.then_some(nearest)
+}
+
+/// The item that `text` names, of those with these ids and names.
+///
+/// Where any name has the form of an id, as `n2` has, a typing error would reach another item. There only names count.
+#[doc(hidden)]
+pub fn pick<'a, T>(text: &str, items: impl IntoIterator<Item = (impl Display, &'a str, T)>) -> Option<T> {
+    let prefix = text.trim_end_matches(|sign: char| sign.is_ascii_digit());
+    let is_like_text = |name: &str| name.strip_prefix(prefix).is_some_and(|number| number.parse::<u64>().is_ok());
+    let mut by_id = None;
+    let mut is_ambiguous = false;
+    for (id, name, item) in items {
+        if name == text {
+            return Some(item);
+        }
+        is_ambiguous |= is_like_text(name);
+        if id.to_string() == text {
+            by_id = Some(item);
+        }
+    }
+    if is_ambiguous { None } else { by_id }
+}
+
+#[cfg(test)]
+mod tests {
+    use postroad_cluster::id::NodeId;
+
+    use super::*;
+
+    #[test]
+    fn a_name_wins_and_an_id_counts_only_where_no_name_looks_like_one() {
+        for (names, text, expected) in [
+            (&["ams", "fra"][..], "fra", Some("fra")),
+            (&["ams", "fra"], "n2", Some("fra")),
+            (&["ams", "fra"], "n3", None),
+            (&["ams", "nyc-1"], "n1", Some("ams")),
+            (&["n0", "n1", "n2"], "n1", Some("n1")),
+            (&["n0", "n1", "n2"], "n3", None),
+            (&["n2", "n1"], "n1", Some("n1")),
+            (&["ams"], "", None),
+        ] {
+            let items = (1..).zip(names).map(|(id, name)| (NodeId(id), *name, *name));
+            assert_eq!(pick(text, items), expected, "{text} among {names:?}");
+        }
+    }
 }

@@ -1,4 +1,4 @@
-//! The audit: the share of its lines that each kind of author has, and the one line that is read again.
+//! The audit: the share of its lines that each kind of author has, and the lines that are read again.
 
 use core::fmt;
 
@@ -39,6 +39,17 @@ impl fmt::Display for RemovalLine<'_> {
 }
 
 impl ClusterState {
+    /// Whether the audit still mentions a link of this name. Nothing else keeps the names of removed links.
+    ///
+    /// Every release writes `link NAME` in each line about a link, however the link was removed.
+    #[doc(hidden)]
+    pub fn has_lately_had_link(&self, name: &str) -> bool {
+        self.audit.iter().any(|entry| {
+            let words: Vec<&str> = entry.what.split([' ', ',', ';']).collect();
+            words.windows(2).any(|pair| pair == ["link", name])
+        })
+    }
+
     pub(super) fn note(&self, by: NodeId, who: &Name, what: &str, reason: &str) -> Result<Change, Refusal> {
         for (text, name) in [(what, "what is done"), (reason, "the reason")] {
             if text.is_empty() || text.len() > REASON_BYTES_MAX || text.chars().any(char::is_control) {

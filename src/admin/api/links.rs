@@ -5,7 +5,7 @@ mod behind;
 use std::{collections::BTreeMap, time::Duration};
 
 use postroad_actors::relays::flow::link_test::{self, LinkTestError};
-use postroad_api::endpoint;
+use postroad_api::{endpoint, pick};
 use postroad_cluster::{
     address::localhost_port,
     command::{Action, LinkChange, LinkSpec, Outcome},
@@ -19,7 +19,7 @@ use serde_json::json;
 
 use super::{
     ApiResult, ApiState,
-    lookup::pick,
+    lookup::link_of,
     node_of,
     request::{ApiRequest, OpenTo, Route, data, serve},
     types, unknown,
@@ -75,6 +75,20 @@ impl ApiState {
         Ok((links, warnings))
     }
 
+    /// One of the links that this node knows, and warnings.
+    async fn find_link(&self, name: &str) -> Result<(types::Link, Vec<String>), Failure> {
+        if self.consensus().is_ok() {
+            let (state, warnings) = self.state().await?;
+            let (id, record) = link_of(&state, name)?;
+            return Ok((to_api_link(&state, id, record), warnings));
+        }
+        let (links, warnings) = self.links().await?;
+        match pick(name, links.iter().map(|link| (link.id, link.name.as_str(), link))) {
+            Some(link) => Ok((link.clone(), warnings)),
+            None => Err(unknown_link(name, links.iter().map(|link| link.name.as_str()))),
+        }
+    }
+
     /// The links in this node's snapshot, without those that the cluster makes for workloads.
     fn own_links(&self) -> Vec<types::Link> {
         let context = self.context();
@@ -116,13 +130,9 @@ impl ApiState {
 
     async fn link_show(&self, call: &ApiRequest) -> ApiResult {
         let name = call.parameter.as_str();
-        let (links, warnings) = self.links().await?;
-        let candidates = links.iter().map(|link| (link.id, link.name.as_str(), link));
-        let Some(link) = pick(name, candidates) else {
-            return Err(unknown_link(name, links.iter().map(|link| link.name.as_str())));
-        };
+        let (link, warnings) = self.find_link(name).await?;
         let problems = self.link_problems(call, &link.name).await;
-        Ok(endpoint::LINK_SHOW.answer(link).warn(warnings).warn(problems))
+        Ok(endpoint::LINK_SHOW.answer(&link).warn(warnings).warn(problems))
     }
 
     async fn link_add(&self, call: &ApiRequest) -> ApiResult {
@@ -158,7 +168,7 @@ impl ApiState {
         }
         let name = call.parameter.as_str();
         let (state, _) = self.state().await?;
-        let (link, record) = find_link(&state, name)?;
+        let (link, record) = link_of(&state, name)?;
         let (add, mut warnings) = resolve_consumers(&state, wanted.from)?;
         let target = match &wanted.to {
             Some(to) => Some(node_of(&state, to)?.0),
@@ -183,8 +193,7 @@ impl ApiState {
         self.propose(action_for(link, &record.spec, change)).await?;
 
         let (state, outdated) = self.state().await?;
-        let (_, record) = find_link(&state, name)?;
-        let result = types::LinkSetResult { link: to_api_link(&state, link, record), before: spread_before, previous };
+        let result = types::LinkSetResult { link: changed_link(&state, link, name)?, before: spread_before, previous };
         Ok(endpoint::LINK_SET.answer(&result).warn(warnings).warn(outdated))
     }
 
@@ -193,21 +202,20 @@ impl ApiState {
         let wanted = call.read(endpoint::LINK_RETARGET)?;
         let name = call.parameter.as_str();
         let (state, _) = self.state().await?;
-        let (link, record) = find_link(&state, name)?;
+        let (link, record) = link_of(&state, name)?;
         let before = record.spec.target_address.clone();
         let changed = before != wanted.address;
         let behind = self.nodes_behind(&state, &[&record.spec]).await;
         self.propose(Action::LinkRetarget { link, target_address: wanted.address }).await?;
 
         let (state, warnings) = self.state().await?;
-        let (_, record) = find_link(&state, name)?;
-        let result = types::LinkRetargetResult { link: to_api_link(&state, link, record), before, changed };
+        let result = types::LinkRetargetResult { link: changed_link(&state, link, name)?, before, changed };
         Ok(endpoint::LINK_RETARGET.answer(&result).warn(warnings).warn(behind))
     }
 
     async fn link_remove(&self, call: &ApiRequest) -> ApiResult {
         let (state, _) = self.state().await?;
-        let (link, record) = find_link(&state, &call.parameter)?;
+        let (link, record) = link_of(&state, &call.parameter)?;
         let removed = to_api_link(&state, link, record);
         self.propose(Action::LinkRemove { link }).await?;
         Ok(endpoint::LINK_REMOVE.answer(&removed))
@@ -259,20 +267,12 @@ fn action_for(link: LinkId, before: &LinkSpec, change: LinkChange) -> Action {
     }
 }
 
-/// Finds a link by its name, or else by its number, written as `link-3`.
-fn find_link<'a>(state: &'a ClusterState, name: &str) -> Result<(LinkId, &'a LinkRecord), Failure> {
-    if let Ok(parsed) = name.parse::<Name>()
-        && let Some(found) = state.link_by_name(&parsed)
-    {
-        return Ok(found);
+/// A link after its change. It is found by its id, because its name may belong to a new link by then.
+fn changed_link(state: &ClusterState, id: LinkId, name: &str) -> Result<types::Link, Failure> {
+    match state.links.get(&id) {
+        Some(record) => Ok(to_api_link(state, id, record)),
+        None => Err(unknown_link(name, [])),
     }
-    if let Some(digits) = name.strip_prefix("link-")
-        && let Ok(number) = digits.parse::<u64>()
-        && let Some(record) = state.links.get(&LinkId(number))
-    {
-        return Ok((LinkId(number), record));
-    }
-    Err(unknown_link(name, state.links.values().map(|record| record.name.as_str())))
 }
 
 impl ApiState {

@@ -1,73 +1,75 @@
-//! Looks up an item by its name, or by its id where an id cannot be mistaken for a name.
+//! Looks up a node or a link by its name, or by its id where an id cannot be mistaken for a name.
 
-use std::fmt::Display;
+use std::{collections::BTreeMap, fmt::Display};
 
+use postroad_api::pick;
 use postroad_cluster::{
-    id::NodeId,
-    state::{ClusterState, NodeRecord},
+    id::{LinkId, Name, NodeId},
+    state::{ClusterState, LinkRecord, NodeRecord},
 };
 use postroad_host::output::errors::Failure;
 
 use super::unknown;
 
-/// The item that `text` names, of those with these ids and names.
-///
-/// Where any name has the form of an id, as `n2` has, a typing error would reach another item. There only names count.
-pub(super) fn pick<'a, T>(text: &str, items: impl IntoIterator<Item = (impl Display, &'a str, T)>) -> Option<T> {
-    let prefix = text.trim_end_matches(|sign: char| sign.is_ascii_digit());
-    let is_like_text = |name: &str| name.strip_prefix(prefix).is_some_and(|number| number.parse::<u64>().is_ok());
-    let (mut by_id, mut is_ambiguous) = (None, false);
-    for (id, name, item) in items {
-        if name == text {
-            return Some(item);
-        }
-        is_ambiguous |= is_like_text(name);
-        if id.to_string() == text {
-            by_id = Some(item);
-        }
-    }
-    by_id.filter(|_| !is_ambiguous)
+/// What differs between the kinds of record that have both a name and an id.
+struct Kind<Record> {
+    /// The kind's name in messages, which is also its command.
+    noun: &'static str,
+    /// The code of the failure when nothing is found.
+    code: &'static str,
+    name: fn(&Record) -> &Name,
+    /// Whether the audit shows that a name was in use. It is asked only about names that no record has.
+    was_removed: fn(&ClusterState, &str) -> bool,
 }
+
+const NODE: Kind<NodeRecord> =
+    Kind { noun: "node", code: "NODE_UNKNOWN", name: |node| &node.name, was_removed: ClusterState::has_lately_removed };
+
+const LINK: Kind<LinkRecord> = Kind {
+    noun: "link",
+    code: "LINK_UNKNOWN",
+    name: |link| &link.name,
+    was_removed: ClusterState::has_lately_had_link,
+};
 
 /// The node of a name, or of an id such as `n3`.
 pub(super) fn node_of<'a>(state: &'a ClusterState, text: &str) -> Result<(NodeId, &'a NodeRecord), Failure> {
-    let found = pick(text, state.nodes.iter().map(|(id, record)| (id, record.name.as_str(), (*id, record))));
-    // A command that is repeated after it has removed the node named `n1` must not remove the node with that id.
-    found.filter(|(_, record)| record.name.as_str() == text || !state.has_lately_removed(text)).ok_or_else(|| {
-        if let Some((_, record)) = state.nodes.iter().find(|(id, _)| id.to_string() == text) {
-            let message =
-                format!("no node is named {text}; ids are not accepted here, because a present or removed node has a name like an id");
-            return Failure::not_found("NODE_UNKNOWN", message)
-                .hint(format!("The node with that id is named {}", record.name));
-        }
-        // A guess would invite the same command for another node.
-        if state.has_lately_removed(text) {
-            return Failure::not_found("NODE_UNKNOWN", format!("there is no node {text:?}, because it was removed"))
-                .hint("See when, and by whom: postroad audit");
-        }
-        let names = state.nodes.values().map(|record| record.name.as_str());
-        unknown("NODE_UNKNOWN", "node", text, names, "See them all: postroad node list")
-    })
+    find(&NODE, state, &state.nodes, text)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// The link of a name, or of an id such as `link-3`.
+pub(super) fn link_of<'a>(state: &'a ClusterState, text: &str) -> Result<(LinkId, &'a LinkRecord), Failure> {
+    find(&LINK, state, &state.links, text)
+}
 
-    #[test]
-    fn a_name_wins_and_an_id_counts_only_where_no_name_looks_like_one() {
-        for (names, text, expected) in [
-            (&["ams", "fra"][..], "fra", Some("fra")),
-            (&["ams", "fra"], "n2", Some("fra")),
-            (&["ams", "fra"], "n3", None),
-            (&["ams", "nyc-1"], "n1", Some("ams")),
-            (&["n0", "n1", "n2"], "n1", Some("n1")),
-            (&["n0", "n1", "n2"], "n3", None),
-            (&["n2", "n1"], "n1", Some("n1")),
-            (&["ams"], "", None),
-        ] {
-            let items = (1..).zip(names).map(|(id, name)| (NodeId(id), *name, *name));
-            assert_eq!(pick(text, items), expected, "{text} among {names:?}");
-        }
+fn find<'a, Id: Copy + Display, Record>(
+    kind: &Kind<Record>,
+    state: &ClusterState,
+    records: &'a BTreeMap<Id, Record>,
+    text: &str,
+) -> Result<(Id, &'a Record), Failure> {
+    let Kind { noun, code, name, was_removed } = *kind;
+    let candidates = records.iter().map(|(id, record)| (*id, name(record).as_str(), (*id, record)));
+    // A command that is repeated after it has removed the node named `n1` must not remove the node with that id.
+    if let Some((id, record)) = pick(text, candidates)
+        && (name(record).as_str() == text || !was_removed(state, text))
+    {
+        return Ok((id, record));
     }
+    if let Some((_, record)) = records.iter().find(|(id, _)| id.to_string() == text) {
+        let message = format!(
+            "no {noun} is named {text}; ids are not accepted here, because a present or removed {noun} has a name \
+             like an id"
+        );
+        return Err(
+            Failure::not_found(code, message).hint(format!("The {noun} with that id is named {}", name(record)))
+        );
+    }
+    // A guess would invite the same command for another record.
+    if was_removed(state, text) {
+        let message = format!("there is no {noun} {text:?}, because it was removed");
+        return Err(Failure::not_found(code, message).hint("See when, and by whom: postroad audit"));
+    }
+    let names = records.values().map(|record| name(record).as_str());
+    Err(unknown(code, noun, text, names, &format!("See them all: postroad {noun} list")))
 }

@@ -5,7 +5,7 @@ mod load;
 use std::time::Duration;
 
 use postroad_actors::{control::renewal, relays::status::Relay};
-use postroad_api::endpoint;
+use postroad_api::{endpoint, pick};
 use postroad_cluster::{
     command::Action,
     id::{NodeId, Role},
@@ -15,9 +15,7 @@ use postroad_host::{api::exchange, output::errors::Failure};
 use serde_json::json;
 
 use super::{
-    ApiResult, ApiState,
-    lookup::pick,
-    node_of,
+    ApiResult, ApiState, node_of,
     request::{ApiRequest, OpenTo, Route, data, serve},
     status::heard_reports,
     types, unknown,

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt as _, stream};
 use postroad_api::{
-    Failure, Output, endpoint, segment,
+    Failure, Output, endpoint, pick, segment,
     types::{EngineHost, EnginePage, Job, JobRequest, Task},
 };
 use postroad_cluster::{printable::some, refusal::code};
@@ -39,7 +39,7 @@ impl Hosts {
     /// The host that `--host` names, or else the nodes of `on` in their order. An empty `on` allows every node.
     pub fn choose(page: &EnginePage, host: Option<&str>, on: &[String]) -> Result<Self, Failure> {
         let names: Vec<&str> = host.map_or_else(|| on.iter().map(String::as_str).collect(), |host| vec![host]);
-        let named = |name: &&str| page.hosts.iter().find(|host| host.node == *name || host.id.to_string() == *name);
+        let named = |name: &&str| pick(name, page.hosts.iter().map(|host| (host.id, host.node.as_str(), host)));
         let all: Vec<&EngineHost> =
             if names.is_empty() { page.hosts.iter().collect() } else { names.iter().filter_map(named).collect() };
         let problem = |host: &&EngineHost| Some(format!("{}: {}", host.node, host.engine.problem.as_ref()?));
@@ -145,6 +145,12 @@ pub(super) mod tests {
             },
         };
         EnginePage { hosts: names.iter().zip(1..).map(host).collect(), relays: 3 }
+    }
+
+    #[test]
+    fn a_name_wins_over_the_id_of_another_host() {
+        let hosts = Hosts::choose(&page(&["ams", "n1"]), Some("n1"), &[]).unwrap();
+        assert_eq!(hosts.usable[0].node, "n1");
     }
 
     #[test]
