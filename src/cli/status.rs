@@ -137,11 +137,13 @@ impl Command {
         }
         for workload in shown {
             // The problem of a workload that is down gives the reason, once it has lasted.
-            let is_said = |reason: &&String| {
-                status.problems.iter().any(|it| it.severity == Severity::Failing && it.message.contains(*reason))
-            };
-            let reason = workload.reason.as_ref().filter(|reason| !is_said(reason));
-            lines.extend(reason.into_iter().flat_map(|reason| wrap(&format!("{}: ", workload.name), reason)));
+            let is_down =
+                |problem: &Problem| problem.code == "WORKLOAD_DOWN" && problem.name() == workload.name.as_str();
+            if let Some(reason) = &workload.reason
+                && !status.problems.iter().any(is_down)
+            {
+                lines.extend(wrap(&format!("{}: ", workload.name), reason));
+            }
         }
         lines
     }

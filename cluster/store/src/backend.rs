@@ -95,7 +95,8 @@ impl StorageBackend for Backend {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.run("sync", DiskFile::sync)
+        self.latch.check().map_err(io::Error::other)?;
+        self.file.sync().inspect_err(|error| drop(self.latch.close(StoreError::sync(self.latch.file(), "sync", error))))
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {

@@ -92,13 +92,14 @@ impl Database {
     ) -> Result<Self, StoreError> {
         let name = kind.file();
         let failed = |tried| move |error| StoreError::disk(name, tried, &error);
+        let not_synced = |error: std::io::Error| StoreError::sync(name, "sync the header", &error);
         file.set_len(SECTOR_BYTES as u64).map_err(failed("cut the new file"))?;
         file.write(0, &header(kind, Header::Begun)).map_err(failed("write the header"))?;
-        file.sync().map_err(failed("sync the header"))?;
+        file.sync().map_err(not_synced)?;
         let database = Self::attach_redb(file, kind, Level::FIRST, false)?;
         database.write(tables)?;
         file.write(0, &header(kind, Header::Made(Level::FIRST))).map_err(failed("write the header"))?;
-        file.sync().map_err(failed("sync the header"))?;
+        file.sync().map_err(not_synced)?;
         Ok(database)
     }
 

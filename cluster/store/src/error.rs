@@ -87,12 +87,15 @@ impl StoreError {
     pub(crate) fn disk(file: &'static str, tried: &'static str, error: &io::Error) -> Self {
         let found = error.to_string();
         match error.kind() {
-            // A sync reports an earlier write that has failed, whose pages Linux may have dropped by now.
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded if !tried.starts_with("sync") => {
-                Self::Full { file, tried, found }
-            }
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::Full { file, tried, found },
             _ => Self::Disk { file, tried, found },
         }
+    }
+
+    /// A failed sync is never [`Self::Full`]. It reports an earlier write that has failed, whose pages Linux may have
+    /// dropped by now.
+    pub(crate) fn sync(file: &'static str, tried: &'static str, error: &io::Error) -> Self {
+        Self::Disk { file, tried, found: error.to_string() }
     }
 }
 

@@ -81,7 +81,7 @@ impl ApiState {
     /// What `status` says is wrong with a link, as warnings.
     pub(super) async fn link_problems(&self, call: &ApiRequest, link: &str) -> Vec<String> {
         let (status, warning) = self.status_with_fleet(call).await;
-        let is_of_link = |problem: &Problem| problem.subject.split(' ').take(2).eq(["link", link]);
+        let is_of_link = |problem: &Problem| problem.noun() == "link" && problem.name() == link;
         status.problems.into_iter().filter(is_of_link).map(|problem| problem.message).chain(warning).collect()
     }
 

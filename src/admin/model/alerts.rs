@@ -101,8 +101,9 @@ fn is_said_of(alert: &Problem, node: &str, known: &[Problem]) -> bool {
 fn of(alert: Problem, nodes: &[&str]) -> Problem {
     let Some((first, others)) = nodes.split_first() else { return alert };
     let others = if others.is_empty() { String::new() } else { format!("; also {}", some(others)) };
-    // Commands about an actor need its node.
-    let on = if alert.hint.contains("postroad actor ") { format!(" --on {first}") } else { String::new() };
+    // The hints of these end in a command about an actor, which needs its node.
+    let is_about_actor = matches!(alert.code.as_str(), "MAILBOX_GROWS" | "ACTOR_STUCK" | "ACTOR_RESTARTS");
+    let on = if is_about_actor { format!(" --on {first}") } else { String::new() };
     Problem {
         subject: format!("{} on {}", alert.subject, nodes.join(", ")),
         message: format!("{first} reports: {}{others}", alert.message),

@@ -27,7 +27,7 @@ impl<'a> Incident<'a> {
 
 /// The name in a subject such as `relay fra-1` or `link sql on web-1`.
 pub fn name(problem: &Problem) -> &str {
-    problem.subject.split(' ').nth(1).unwrap_or_default()
+    problem.name()
 }
 
 /// Whether the problem says that a node is lost.
@@ -58,16 +58,21 @@ fn follows(problem: &Problem, lost: &str, all: &[Problem]) -> bool {
             name(problem) == lost
         }
         "RELAYS_ONE" | "RELAYS_ON_CONTROL" | "CIRCUIT_NO_SPARE" | "WORKLOAD_FEW_VOTERS" => {
-            all.iter().any(|it| it.subject.starts_with("relay ") && name(it) == lost)
+            all.iter().any(|other| other.noun() == "relay" && other.name() == lost)
         }
         // It names no node, and the workload's own line says the same.
         "WORKLOAD_NO_SPARE" => true,
         "LINK_DOWN" | "WORKLOAD_DOWN" | "WORKLOAD_FEW_COPIES" | "WORKLOAD_UNFENCED" | "MEDIA_BALANCER_SILENT" => {
-            // The first two words name the subject, which may be called like a node.
-            problem.message.split([' ', ',', ':', ';', '(', ')']).skip(2).any(|word| word == lost)
+            message_names_node(problem, lost)
         }
         _ => false,
     }
+}
+
+/// No release has a field for the nodes that a problem involves, so this looks for the name among the message's words.
+/// The first two words are skipped: they name the subject, which may be called like a node.
+fn message_names_node(problem: &Problem, node: &str) -> bool {
+    problem.message.split([' ', ',', ':', ';', '(', ')']).skip(2).any(|word| word == node)
 }
 
 #[cfg(test)]

@@ -87,9 +87,7 @@ impl Command {
             output
                 .warnings
                 .extend(result.warnings.iter().map(|it| printable(&format!("{}: {it}", change.title())).into_owned()));
-            // The way back is the earlier file, and a command would make the cluster differ from both.
-            let lines = result.human.lines().filter(|line| !line.starts_with("To undo: "));
-            let text = lines.map(printable).collect::<Vec<_>>().join("\n");
+            let text = result.human.lines().map(printable).collect::<Vec<_>>().join("\n");
             if result.exit.is_some() {
                 output.data["outcome"] = result.data["outcome"].clone();
                 let human =

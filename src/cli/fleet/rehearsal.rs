@@ -90,8 +90,10 @@ fn refusals(model: &mut Model, waiting: &[Change], files: &Files) -> Failure {
         waiting.iter().filter_map(|change| Some((change, model.rehearse(change, files).err()?.into()))).collect();
     // What only waits for one of the others has no error of its own.
     let is_cause = |(change, failure): &(&Change, Failure)| {
-        let lacks = |other: &Change| failure.message.ends_with(&format!(" {}", other.name));
-        change.action != Action::Remove && !(failure.code == code::LINK_UNKNOWN.as_str() && waiting.iter().any(lacks))
+        let missing = model.first_missing_link(change);
+        let waits_for_link = failure.code == code::LINK_UNKNOWN.as_str()
+            && missing.is_some_and(|link| waiting.iter().any(|other| other.name == link.as_str()));
+        change.action != Action::Remove && !waits_for_link
     };
     if refused.iter().any(is_cause) {
         refused.retain(is_cause);
@@ -191,6 +193,23 @@ impl Model {
             (_, Kind::Server, _) => self.server(name, &files.servers[name].1),
             _ => Ok(()),
         }
+    }
+
+    /// The first link or workload that a workload's change links to, and that the model lacks. The rules refuse the
+    /// change for that one.
+    fn first_missing_link<'a>(&self, change: &'a Change) -> Option<&'a Name> {
+        let spec: &types::WorkloadSpec = match &change.work {
+            Work::Workload(prepared) => &prepared.draft.spec,
+            Work::Links(_, spec) => spec,
+            _ => return None,
+        };
+        let exists = |link: &Name| {
+            link.as_str() == change.name
+                || self.state.link_by_name(link).is_some()
+                || self.state.workloads.workloads.contains_key(link)
+                || self.unknown.iter().any(|(_, name)| name == link.as_str())
+        };
+        spec.links.keys().find(|link| !exists(link))
     }
 
     fn apply(&mut self, action: command::Action) -> Result<(), Refusal> {

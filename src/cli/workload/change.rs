@@ -22,6 +22,14 @@ use super::{
 };
 use crate::cli::{Context, certificate, confirm, options::Parsed, passphrase, read};
 
+/// Whether the result of a change ends with the command that undoes it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Undo {
+    Printed,
+    /// For the files of a fleet. The way back is the earlier file, and a command would make the cluster differ from both.
+    LeftOut,
+}
+
 pub(super) fn add(context: &Context, name: &Name, flags: &Flags, yes: bool, detach: bool) -> Result<Output, Failure> {
     let mut draft = Draft::added(name, flags)?;
     images::resolve(context, &mut draft, flags, None)?;
@@ -109,7 +117,8 @@ pub(super) fn set(
     if !flags.has("url") {
         draft.warnings.extend(addresses::replaced(&before.spec.from, &draft.spec.from));
     }
-    set_draft(context, &before, draft, following, if is_deploy { Subject::deploy } else { Subject::change })
+    let subject = if is_deploy { Subject::deploy } else { Subject::change };
+    set_draft(context, &before, draft, following, subject, Undo::Printed)
 }
 
 /// Changes a workload, and waits until the change has taken effect.
@@ -119,10 +128,11 @@ pub(super) fn set_draft(
     draft: Draft,
     following: &Following,
     subject: fn(u64) -> Subject,
+    undo: Undo,
 ) -> Result<Output, Failure> {
     let steps = plan(Wanted::Workload(&draft), &Present::from(before.clone()))?;
     let answer = carry_out(&context.client()?, &steps)?;
-    await_change(context, before, draft, answer, following, subject)
+    await_change(context, before, draft, answer, following, subject, undo)
 }
 
 fn await_change(
@@ -132,6 +142,7 @@ fn await_change(
     answer: Output,
     following: &Following,
     subject: fn(u64) -> Subject,
+    undo: Undo,
 ) -> Result<Output, Failure> {
     let name = &before.name;
     let accepted: Workload = read(&answer)?;
@@ -160,8 +171,8 @@ fn await_change(
         output.human.extend(data::introduction(&after).iter().flat_map(|line| ["\n", line]));
     }
     output = draft.done.add_to(output);
-    if output.data["outcome"] != Outcome::Superseded.as_str() {
-        output.human.extend(undo::advice(before, &after).map(|undo| format!("\nTo undo: {undo}")));
+    if undo == Undo::Printed && output.data["outcome"] != Outcome::Superseded.as_str() {
+        output.human.extend(undo::advice(before, &after).map(|command| format!("\nTo undo: {command}")));
     }
     Ok(output.warn(draft.warnings))
 }
@@ -195,7 +206,7 @@ pub(super) fn apply(
     urls::publish(context, &mut draft, &flags, before.as_ref(), Some(yes))?;
     let answer = carry_out(&client, &steps)?;
     if let Some(before) = before {
-        return await_change(context, &before, draft, answer, following, Subject::deploy);
+        return await_change(context, &before, draft, answer, following, Subject::deploy, Undo::Printed);
     }
     draft.warn_of_default_mode(&flags);
     await_addition(context, draft, answer, following).map(|output| with_undo(&name, output))

@@ -15,7 +15,7 @@ use postroad_cluster::id::Name;
 use postroad_host::output::progress::ProgressOutput;
 
 use super::{
-    change::{set_draft, waited},
+    change::{Undo, set_draft, waited},
     follow::Following,
     give_back::give_back,
     wait::wait,
@@ -41,7 +41,7 @@ pub(super) fn disable(context: &Context, name: &Name, on: Option<&str>, yes: boo
         format!("the original {original} stays stopped; to return to it: postroad workload disable {name} --on {node}")
     });
     let draft = failover::kept_on(&before, survivor);
-    let changed = set_draft(context, &before, draft, &Following::default(), Subject::change)?;
+    let changed = set_draft(context, &before, draft, &Following::default(), Subject::change, Undo::Printed)?;
     let output = await_move(context, &before, survivor, changed)?;
     let human = format!("failover is off: workload {name} may run only on {survivor}, {mode}\n{}", output.human);
     Ok(Output { human, ..output }.warn(left))

@@ -88,9 +88,7 @@ impl Exec {
         let (service, command) = (service.clone(), command.clone());
         let task = Task::Exec { workload: name.clone(), service, command, timeout_seconds: self.timeout };
         let result: ExecResult = jobs::run(client, node, task).map_err(|failure| {
-            // So answers a release that looks only for containers.
-            let wants_containers = failure.code == "NO_ENGINE" || failure.message.contains(": no container of ");
-            if workload.spec.containers.is_some() || !wants_containers {
+            if workload.spec.containers.is_some() || !is_refusal_of_a_process_by_release_0_2(&failure) {
                 return failure;
             }
             Failure::refused("NODE_TOO_OLD", format!("{node} runs an earlier release, with exec only in containers"))
@@ -99,6 +97,12 @@ impl Exec {
         let (stdout, stderr) = (decoded(&result.stdout_base64)?, decoded(&result.stderr_base64)?);
         Ok(ExecOutput { exit_code: result.exit_code, stdout, stderr, is_cut: result.is_cut })
     }
+}
+
+/// Release 0.2.0 runs commands only in containers. If its node has an engine, the refusal has no code of its own, so
+/// its sentence is read. No later release writes that sentence.
+fn is_refusal_of_a_process_by_release_0_2(failure: &Failure) -> bool {
+    failure.code == "NO_ENGINE" || failure.message.contains(": no container of ")
 }
 
 impl Wanted {

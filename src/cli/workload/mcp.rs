@@ -20,7 +20,10 @@ use rmcp::{
 };
 use tokio::sync::Mutex;
 
-use self::{stdio::StdioTransport, tools::Call};
+use self::{
+    stdio::StdioTransport,
+    tools::{Call, WrongArguments},
+};
 use super::{Command, Verb, logs::Logs};
 use crate::cli::{Context, Global};
 
@@ -154,9 +157,13 @@ impl ServerHandler for Server {
             .ok_or_else(|| ErrorData::invalid_params("there is no such tool", None))?;
         // Since this revision that also holds for arguments that do not fit the tool's schema.
         let is_older = context.protocol_version().is_none_or(|it| it.as_str() < ProtocolVersion::V_2025_11_25.as_str());
-        if let Some(failure) = call.as_ref().err().filter(|failure| is_older && tools::misses_schema(failure)) {
-            return Err(ErrorData::invalid_params(failure.message.clone(), None));
-        }
+        let call = match call {
+            Ok(call) => Ok(call),
+            Err(WrongArguments::Schema(failure)) if is_older => {
+                return Err(ErrorData::invalid_params(failure.message, None));
+            }
+            Err(WrongArguments::Schema(failure) | WrongArguments::Value(failure)) => Err(failure),
+        };
         tokio::select! {
             biased;
             // Nobody gets this answer.

@@ -23,7 +23,9 @@ use postroad_client::{
     plan::{
         data,
         draft::Draft,
-        hosts, jobs,
+        hosts,
+        images::sentence,
+        jobs,
         mounts::{self, Known, NewSource},
     },
 };
@@ -155,7 +157,9 @@ pub(super) fn settle(
         return Err(failure);
     }
     if node.is_some() && too_old.is_none() {
-        draft.warnings.retain(|warning| !OF_OTHER_HOSTS.iter().any(|code| warning.contains(code)));
+        let notes = described.iter().flat_map(|description| &description.warnings);
+        let needless: Vec<String> = notes.filter(|note| OF_OTHER_HOSTS.contains(&&*note.code)).map(sentence).collect();
+        draft.warnings.retain(|warning| !needless.contains(warning));
     }
 
     let is_open = mounted.mounts.iter().any(|it| it.mount.is_relative() && it.state == SourceState::Open);

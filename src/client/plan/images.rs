@@ -425,7 +425,7 @@ fn choose(
 }
 
 /// A finding in one line, with its code.
-fn sentence(Obstacle { code, message, hint }: &Obstacle) -> String {
+pub fn sentence(Obstacle { code, message, hint }: &Obstacle) -> String {
     printable(&format!("{message} ({code}). {hint}")).into_owned()
 }
 

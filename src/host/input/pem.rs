@@ -68,19 +68,19 @@ fn encrypted(text: &str, path: &Path) -> Option<String> {
 fn lacks(wanted: &str, text: &str, path: &Path) -> io::Error {
     let convert = |command: &str| format!("; this prints it in PEM: openssl {command} -in {}", quoted_path(path));
     let others = [
-        ("CERTIFICATE REQUEST-----", "a certificate request", String::new()),
-        ("BEGIN PKCS7-----", "a PKCS#7 bundle", convert("pkcs7 -print_certs")),
-        ("BEGIN TRUSTED CERTIFICATE-----", "a certificate with OpenSSL's trust settings", convert("x509")),
-        ("BEGIN OPENSSH PRIVATE KEY-----", "a key of OpenSSH", String::new()),
-        ("PRIVATE KEY-----", "a private key", String::new()),
-        ("BEGIN CERTIFICATE-----", "a certificate", String::new()),
-        ("PUBLIC KEY-----", "a public key", String::new()),
+        ("CERTIFICATE REQUEST-----", "certificate request", String::new()),
+        ("BEGIN PKCS7-----", "PKCS#7 bundle", convert("pkcs7 -print_certs")),
+        ("BEGIN TRUSTED CERTIFICATE-----", "certificate with OpenSSL's trust settings", convert("x509")),
+        ("BEGIN OPENSSH PRIVATE KEY-----", "key of OpenSSH", String::new()),
+        ("PRIVATE KEY-----", "private key", String::new()),
+        ("BEGIN CERTIFICATE-----", "certificate", String::new()),
+        ("PUBLIC KEY-----", "public key", String::new()),
     ];
     invalid(match others.into_iter().find(|(label, ..)| text.contains(label)) {
-        Some((_, found, _)) if found.strip_prefix("a ") == Some(wanted) => {
+        Some((_, found, _)) if found == wanted => {
             format!("its {wanted} is damaged, or of a type that TLS does not use")
         }
-        Some((_, found, step)) => format!("it has {found}, not a {wanted}{step}"),
+        Some((_, found, step)) => format!("it has a {found}, not a {wanted}{step}"),
         None if text.trim().is_empty() => "it is empty".to_owned(),
         None => format!("it has no {wanted} in PEM, which begins with a line -----BEGIN"),
     })

@@ -59,6 +59,20 @@ pub struct Problem {
 }
 
 impl Problem {
+    /// The noun of a subject such as `relay fra-1` or `link sql on web-1`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn noun(&self) -> &str {
+        self.subject.split(' ').next().unwrap_or_default()
+    }
+
+    /// The name that follows the subject's noun. It is empty if there is none.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.subject.split(' ').nth(1).unwrap_or_default()
+    }
+
     /// Whether this problem of the fleet says what `node` reports of itself as `own`.
     #[must_use]
     pub fn covers(&self, own: &Self, node: &str) -> bool {

@@ -69,8 +69,7 @@ pub(super) struct RelayFacts<'a> {
 const ANSWER_OLD_MS: u64 = 5_000;
 
 fn restarts<'a>(overview: &'a Overview, node: &str) -> Option<&'a Problem> {
-    let is_its =
-        |problem: &&Problem| problem.code == "WORKER_RESTARTS" && problem.subject.split(' ').nth(1) == Some(node);
+    let is_its = |problem: &&Problem| problem.code == "WORKER_RESTARTS" && problem.name() == node;
     overview.problems.iter().find(is_its)
 }
 
@@ -97,9 +96,10 @@ impl<'a> RelayFacts<'a> {
                 .filter(|(node, _)| restarts(overview, node).is_none())
                 .map(|(node, it)| (*node, it.last_error.as_deref().unwrap_or("being dialled")))
                 .collect(),
-            distrust: overview.problems.iter().find(|problem| {
-                problem.code == "RELAY_DISTRUSTS_CLUSTER" && problem.subject.strip_prefix("relay ") == Some(&relay.name)
-            }),
+            distrust: overview
+                .problems
+                .iter()
+                .find(|problem| problem.code == "RELAY_DISTRUSTS_CLUSTER" && problem.name() == relay.name),
             restarts: restarts(overview, &relay.name),
             has_leader: overview.problems.iter().all(|problem| problem.code != "CONTROL_NO_LEADER"),
             now: overview.now,

@@ -25,7 +25,9 @@ use postroad_cluster::{id::Name, workload::container::ContainerSpec};
 use postroad_services::workload::docker::{compose::Tool, definition::service_with_port};
 
 use super::super::{
-    Following, change, images, mounts, order,
+    Following,
+    change::{self, Undo},
+    images, mounts, order,
     place::{Choice, is_afar},
     urls,
     wait::wait,
@@ -203,7 +205,7 @@ impl Prepared {
         let asks = !(yes && passphrase::is_interactive());
         urls::publish(context, &mut draft, &flags, before.as_ref(), asks.then_some(false))?;
         match before {
-            Some(before) => change::set_draft(context, &before, draft, following, Subject::deploy),
+            Some(before) => change::set_draft(context, &before, draft, following, Subject::deploy, Undo::LeftOut),
             None => change::add_draft(context, draft, following),
         }
     }
@@ -218,7 +220,8 @@ pub(in crate::cli) fn link(
 ) -> Result<Output, Failure> {
     let before = stored(&context.client()?, name)?;
     let spec = WorkloadSpec { links: wanted.links.clone(), aliases: wanted.aliases.clone(), ..before.spec.clone() };
-    let output = change::set_draft(context, &before, Draft::new(name, spec), following, Subject::change)?;
+    let output =
+        change::set_draft(context, &before, Draft::new(name, spec), following, Subject::change, Undo::LeftOut)?;
     if following.detach || !before.status.is_some_and(|status| status.is_wanted()) {
         return Ok(output);
     }

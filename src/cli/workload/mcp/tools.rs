@@ -72,31 +72,35 @@ fn reader(name: &'static str, verb: &str, parser: &clap::Command) -> Tool {
         .with_annotations(ToolAnnotations::new().read_only(true).open_world(false))
 }
 
+/// Why the arguments of a call are refused.
+pub(super) enum WrongArguments {
+    /// They do not fit the tool's schema.
+    Schema(Failure),
+    /// A value is wrong.
+    Value(Failure),
+}
+
 /// Nothing if there is no such tool, and an error if its arguments are wrong.
-pub(super) fn call(tool: &str, arguments: JsonObject) -> Option<Result<Call, Failure>> {
+pub(super) fn call(tool: &str, arguments: JsonObject) -> Option<Result<Call, WrongArguments>> {
     let arguments = Value::Object(arguments);
     if tool == MANAGE {
         return Some(typed(&arguments).map(|ManageArguments { command }| Call::Change(command)));
     }
     if tool == docker::NAME {
-        return Some(docker::words(&arguments).map(Call::Change));
+        return Some(docker::words(&arguments).map(Call::Change).map_err(WrongArguments::Value));
     }
     let (_, verb) = READERS.iter().find(|(name, _)| *name == tool)?;
     Some(read(verb, &arguments).map(Call::Read))
 }
 
-const SEE_SCHEMA: &str = "The tool's input schema describes them";
-
-fn typed<T: DeserializeOwned>(arguments: &Value) -> Result<T, Failure> {
-    T::deserialize(arguments)
-        .map_err(|error| Failure::usage(format!("the arguments are wrong: {error}")).hint(SEE_SCHEMA))
+fn typed<T: DeserializeOwned>(arguments: &Value) -> Result<T, WrongArguments> {
+    T::deserialize(arguments).map_err(|error| {
+        let failure = Failure::usage(format!("the arguments are wrong: {error}"));
+        WrongArguments::Schema(failure.hint("The tool's input schema describes them"))
+    })
 }
 
-pub(super) fn misses_schema(failure: &Failure) -> bool {
-    failure.hint.as_deref() == Some(SEE_SCHEMA)
-}
-
-fn read(verb: &str, arguments: &Value) -> Result<Vec<String>, Failure> {
+fn read(verb: &str, arguments: &Value) -> Result<Vec<String>, WrongArguments> {
     let mut words = vec![verb.to_owned()];
     if verb == "logs" {
         let LogsArguments { lines, node } = typed(arguments)?;
@@ -105,7 +109,9 @@ fn read(verb: &str, arguments: &Value) -> Result<Vec<String>, Failure> {
     }
     if verb != "list" {
         let WorkloadArguments { workload } = typed(arguments)?;
-        let name: Name = workload.parse().map_err(|error| Failure::usage(format!("workload is wrong: {error}")))?;
+        let name: Name = workload
+            .parse()
+            .map_err(|error| WrongArguments::Value(Failure::usage(format!("workload is wrong: {error}"))))?;
         words.extend(["--".to_owned(), name.to_string()]);
     }
     Ok(words)

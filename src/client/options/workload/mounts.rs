@@ -3,7 +3,7 @@
 use postroad_api::types::WorkloadSpec;
 use postroad_cluster::{
     printable::printable,
-    workload::container::mount::{Mount, MountKind},
+    workload::container::mount::{Mount, MountKind, MountOrigin},
 };
 
 use super::{Entry, values::items};
@@ -60,7 +60,8 @@ fn declaration(text: &str) -> Result<(&str, Option<MountKind>), String> {
 pub fn describe(mount: &Mount) -> String {
     let what = match mount.kind {
         MountKind::Data => format!("in {}", mount.storage()),
-        MountKind::Host => format!("each host's own {}", mount.storage().trim_start_matches("the ")),
+        MountKind::Host if mount.origin == MountOrigin::Bind => format!("each host's own {}", mount.source),
+        MountKind::Host => format!("each host's own volume {}", mount.source),
         MountKind::Config => format!("stored from {}", mount.name),
         MountKind::Scratch => "new for each replica".to_owned(),
     };

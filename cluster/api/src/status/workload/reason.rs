@@ -145,20 +145,24 @@ impl WorkloadStatus {
         if !self.replicas.is_empty() {
             return format!("it is stopping on {}", some(self.replicas.iter().map(|replica| &replica.node)));
         }
-        let doubts = self.doubts();
-        match doubts.strip_prefix("; ") {
-            Some(doubts) if self.voters.is_empty() => doubts.to_owned(),
+        match self.doubt() {
+            Some(doubt) if self.voters.is_empty() => doubt,
             _ => "its last lease has not expired yet".to_owned(),
         }
     }
 
-    /// The nodes that may have a replica that nobody sees, as an addition to a sentence.
-    fn doubts(&self) -> String {
+    /// The nodes that may have a replica that nobody sees, as a clause.
+    fn doubt(&self) -> Option<String> {
         let silent: Vec<String> = self.unseen().map(|(node, obstacle)| format!("{node} ({obstacle})")).collect();
         if silent.is_empty() {
-            return String::new();
+            return None;
         }
-        format!("; it may still be running on {}", some(silent))
+        Some(format!("it may still be running on {}", some(silent)))
+    }
+
+    /// The same as an addition to a sentence.
+    fn doubts(&self) -> String {
+        self.doubt().map(|doubt| format!("; {doubt}")).unwrap_or_default()
     }
 
     /// The nodes whose replicas do not serve.

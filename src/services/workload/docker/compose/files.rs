@@ -168,10 +168,9 @@ impl Source<'_> {
     fn refuse(&self, found: &mut Description, error: ToolError) {
         match error {
             ToolError::Missing(why) if self.tool.is_afar => {
-                let message = why.replace("on this host", "on this machine, which reads the project's files");
                 let hint =
                     "Install Docker Compose 2 or later here. Docker itself is needed only for --build and --push";
-                found.refuse(COMPOSE_MISSING, message, hint);
+                found.refuse(COMPOSE_MISSING, why, hint);
             }
             ToolError::Missing(why) => found.refuse(COMPOSE_MISSING, why, INSTALL),
             ToolError::Failed(why) | ToolError::TimedOut(why) => {

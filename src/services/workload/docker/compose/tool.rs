@@ -104,7 +104,8 @@ impl Tool {
         let path = variable("PATH").unwrap_or_default();
         let directories = plugins.chain(env::split_paths(&path)).filter(|directory| directory.is_absolute());
         let found = directories.map(|directory| directory.join(PROGRAM)).find(|program| program.is_file());
-        found.ok_or_else(|| ToolError::Missing("the Compose tool is not installed on this host".to_owned()))
+        let place = if self.is_afar { "this machine, which reads the project's files" } else { "this host" };
+        found.ok_or_else(|| ToolError::Missing(format!("the Compose tool is not installed on {place}")))
     }
 
     /// Runs a command that needs no engine. With `has_shell`, the project's files see this process's variables.
