@@ -261,6 +261,10 @@ pub(super) fn name_or_host(given: Option<&Name>, config: &Config) -> Result<Name
     })
 }
 
+/// How the failure of a command begins that had no terminal to ask on. A command on another machine, which may be of
+/// another release, reads the question from it, so these words stay.
+pub(super) const NEEDS_CONFIRMATION: &str = "this needs a confirmation: ";
+
 /// Asks before something that cannot be undone.
 pub(super) fn confirm(yes: bool, what: &str) -> Result<(), Failure> {
     confirm_by("yes", yes, what)
@@ -271,9 +275,8 @@ pub(super) fn confirm_by(word: &str, yes: bool, what: &str) -> Result<(), Failur
     if yes {
         return Ok(());
     }
-    let refused = || {
-        Failure::refused("NOT_CONFIRMED", format!("this needs a confirmation: {what}")).hint("To confirm, add --yes")
-    };
+    let refused =
+        || Failure::refused("NOT_CONFIRMED", format!("{NEEDS_CONFIRMATION}{what}")).hint("To confirm, add --yes");
     if !passphrase::is_interactive() {
         return Err(refused());
     }

@@ -94,15 +94,14 @@ fn advice(name: &Name, record: &ServerRecord, newest: Option<&ProbeError>) -> St
     let accusers = record.verdict.as_ref().map_or(&[][..], |found| &found.accusers[..]);
     let zones: Vec<&str> = accusers.iter().flatten().map(Name::as_str).collect();
     let is_of_zones = !zones.is_empty() && zones.len() == accusers.len();
-    let says = |words: &str| newest.is_some_and(|error| error.detail.contains(words));
     // Over QUIC the handshake is the first thing that can stay without an answer.
     let is_over_tcp = !matches!(record.spec.probe.protocol, Protocol::Quic | Protocol::Relay);
     let advice = match (newest.map(|error| error.step), verdict) {
         (Some(ProbeStep::Name), _) => "Check the name in its address, and its records in DNS",
-        (Some(ProbeStep::Handshake), _) if says("certificate") => {
+        (Some(ProbeStep::Handshake), _) if newest.is_some_and(ProbeError::is_about_certificate) => {
             "Check its certificate, and the name that clients use"
         }
-        (Some(ProbeStep::Answer), _) if !is_of_zones || says("status ") => {
+        (Some(ProbeStep::Answer), _) if !is_of_zones || newest.is_some_and(ProbeError::has_http_status) => {
             "It accepts connections, so read the log of its service, and check what the probe expects"
         }
         (Some(ProbeStep::Handshake), _) if is_over_tcp && !is_of_zones => {
@@ -114,7 +113,9 @@ fn advice(name: &Name, record: &ServerRecord, newest: Option<&ProbeError>) -> St
             let address = record.spec.address.as_deref().unwrap_or(name.as_str());
             return format!("Check firewalls and network routes between {} and {address}", zones.join(", "));
         }
-        _ if says("connection refused") => "Check that its service runs and listens on that address and port",
+        _ if newest.is_some_and(ProbeError::is_connection_refused) => {
+            "Check that its service runs and listens on that address and port"
+        }
         _ => "Check its host, port and uplink",
     };
     advice.to_owned()

@@ -158,7 +158,7 @@ fn clears(record: &ServerRecord, now: WallTime) -> Option<String> {
     Some(match verdict.verdict {
         Verdict::Unavailable => "it ends once its own node finds the service up".to_owned(),
         Verdict::Blocked => "it ends once a checker reaches it, or is itself in doubt".to_owned(),
-        Verdict::Unreachable if verdict.evidence.starts_with(evidence::NO_GOOD_ADDRESS) => {
+        Verdict::Unreachable if verdict.is_by_address() => {
             "it ends once one of its addresses is reached from where it fails now".to_owned()
         }
         Verdict::Unreachable => {

@@ -163,10 +163,8 @@ fn is_same_check(one: &Target, other: &Target) -> bool {
 /// address, so only failures of the listener itself count. The path is a matter of the vote.
 fn with_front(success: ProbeSuccess) -> Result<ProbeSuccess, ProbeError> {
     match &success.front {
-        Some(Err(ProbeError { step, detail }))
-            if *step == ProbeStep::Handshake || detail.contains("connection refused") =>
-        {
-            Err(ProbeError { step: *step, detail: format!("at the clients' address: {detail}") })
+        Some(Err(error)) if error.step == ProbeStep::Handshake || error.is_connection_refused() => {
+            Err(ProbeError { step: error.step, detail: format!("at the clients' address: {}", error.detail) })
         }
         _ => Ok(success),
     }

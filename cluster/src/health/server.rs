@@ -139,6 +139,19 @@ pub struct VerdictRecord {
     pub evidence: String,
 }
 
+/// How the evidence begins if a verdict follows from those on the server's addresses. Records up to level 3 have no
+/// field for that, so these words are part of the format.
+pub(super) const NO_GOOD_ADDRESS: &str = "each of its addresses is bad";
+
+impl VerdictRecord {
+    /// Whether the verdict follows from those on the server's addresses.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_by_address(&self) -> bool {
+        self.evidence.starts_with(NO_GOOD_ADDRESS)
+    }
+}
+
 /// Why others are preferred to a server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
@@ -155,7 +168,8 @@ pub struct Mark {
 /// The addresses of a server that DNS leaves out, each with its accusers as in [`VerdictRecord::accusers`] (MH-28).
 pub type BadAddresses = BTreeMap<IpAddr, Vec<Option<Name>>>;
 
-/// The evidence of a server's first mark.
+/// The evidence of a server's first mark. Records up to level 3 tell that mark only by these words, so they are part of
+/// the format.
 const NOT_REACHED_YET: &str = "no node has reached it yet";
 
 impl Mark {
@@ -218,5 +232,20 @@ impl ServerRecord {
     #[must_use]
     pub fn domain<'a>(&'a self, nodes: &BTreeMap<NodeId, &'a FailureDomain>) -> &'a FailureDomain {
         self.spec.node.and_then(|node| nodes.get(&node).copied()).unwrap_or(&self.spec.domain)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_released_words_of_stored_evidence_are_recognised() {
+        let since = WallTime(0);
+        assert!(
+            Mark { evidence: "no node has reached it yet".to_owned(), ..Mark::new_server(since) }.is_of_new_server()
+        );
+        let evidence = "each of its addresses is bad; 2 of 2 probers fail at one of them".to_owned();
+        assert!(VerdictRecord { verdict: Verdict::Unreachable, accusers: Vec::new(), since, evidence }.is_by_address());
     }
 }

@@ -126,6 +126,34 @@ pub struct ProbeError {
 }
 
 impl ProbeError {
+    // Reports up to level 3 have a cause only within `detail`, so the words that are read here are part of the format.
+    #[doc(hidden)]
+    pub const CONNECTION_REFUSED: &'static str = "connection refused";
+    /// What stands before the number of an HTTP status.
+    #[doc(hidden)]
+    pub const STATUS: &'static str = "status ";
+
+    /// Whether nothing listens at the server's address.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_connection_refused(&self) -> bool {
+        self.detail.contains(Self::CONNECTION_REFUSED)
+    }
+
+    /// Whether the server has answered over HTTP, but not as expected.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_http_status(&self) -> bool {
+        self.detail.contains(Self::STATUS)
+    }
+
+    /// Whether the server's certificate was refused. The word may also come from the TLS library.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_about_certificate(&self) -> bool {
+        self.detail.contains("certificate")
+    }
+
     /// This error with a text that is safe to show and send, since some texts quote the server.
     #[must_use]
     pub fn cleaned(self) -> Self {
@@ -206,6 +234,20 @@ fn own_probe(spec: &ServerSpec) -> ProbeSpec {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_released_words_of_a_failed_probe_are_recognised() {
+        for (detail, expected) in [
+            ("connection refused", [true, false, false]),
+            ("status 503 instead of 200", [false, true, false]),
+            ("its certificate has expired", [false, false, true]),
+            ("no answer in time", [false, false, false]),
+        ] {
+            let error = ProbeError { step: ProbeStep::Answer, detail: detail.to_owned() };
+            let found = [error.is_connection_refused(), error.has_http_status(), error.is_about_certificate()];
+            assert_eq!(found, expected, "{detail}");
+        }
+    }
 
     #[test]
     fn a_node_checks_its_own_service_under_the_name_that_clients_use() {

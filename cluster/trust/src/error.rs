@@ -7,6 +7,7 @@ use postroad_cluster::{
     id::{Name, NodeId, Role},
     limits::{CERTIFICATE_BYTES_MAX, CERTIFICATE_CHAIN_MAX},
     refusal::{Code, code},
+    relays::session::failure::WAS_REVOKED,
 };
 use postroad_core::time::WallTime;
 use time::OffsetDateTime;
@@ -218,7 +219,7 @@ impl fmt::Display for TrustError {
                 write!(f, "the certificate belongs to cluster {found}, not {expected}: check the address")
             }
             Self::CertificateRevoked(node) => {
-                write!(f, "the node {node} was revoked; if that was a mistake, join the node again")
+                write!(f, "the node {node}{WAS_REVOKED}; if that was a mistake, join the node again")
             }
             Self::CertificatePathTooLong => {
                 f.write_str("the chain has an issuer issued by another issuer; only the authority certifies issuers")

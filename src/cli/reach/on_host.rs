@@ -20,7 +20,10 @@ use postroad_host::{
 
 use crate::cli::{
     Context, confirm,
-    context::route::{self, THIS_HOST},
+    context::{
+        NEEDS_CONFIRMATION,
+        route::{self, THIS_HOST},
+    },
     passphrase,
 };
 
@@ -140,6 +143,6 @@ fn token(leaf: &ArgMatches) -> Result<Option<String>, Failure> {
 /// What a command without a terminal would have asked.
 fn question(stderr: &[u8]) -> Option<String> {
     let text = String::from_utf8_lossy(stderr);
-    let (_, rest) = text.split_once("this needs a confirmation: ")?;
+    let (_, rest) = text.split_once(NEEDS_CONFIRMATION)?;
     Some(rest.split_once(" (NOT_CONFIRMED)")?.0.to_owned())
 }

@@ -3,10 +3,7 @@
 use std::time::Duration;
 
 use postroad_api::{status::workload::ReplicaStatus, types::Workload};
-use postroad_cluster::workload::{
-    check_plan::START_PERIOD_SECONDS,
-    report::{STRANGER, ServiceReport},
-};
+use postroad_cluster::workload::{check_plan::START_PERIOD_SECONDS, report::ServiceReport};
 
 /// How long a command waits for the services of a project, before its start period. The node gives their order of
 /// start 10 minutes, and the last service then has its own check to pass.
@@ -24,7 +21,7 @@ impl StartTime {
     pub(super) fn spend(&mut self, workload: &Workload, pause: Duration) -> bool {
         let Some(period) = start_period(workload) else { return false };
         let mut services = starting(workload).flat_map(|replica| &replica.services);
-        if self.of_services < SERVICES_MAX && services.any(is_coming_up) {
+        if self.of_services < SERVICES_MAX && services.any(ServiceReport::is_coming_up) {
             self.of_services += pause;
             return true;
         }
@@ -36,7 +33,7 @@ impl StartTime {
 /// The workload's start period, if a replica is starting now.
 pub fn start_period(workload: &Workload) -> Option<Duration> {
     // Time does not help a replica whose port another program holds.
-    starting(workload).find(|replica| !replica.failed_check.as_ref().is_some_and(|why| why.starts_with(STRANGER)))?;
+    starting(workload).find(|replica| replica.port_conflict().is_none())?;
     let chosen = workload.spec.check.as_ref().and_then(|check| check.start_period_seconds);
     Some(Duration::from_secs(chosen.unwrap_or(START_PERIOD_SECONDS).into()))
 }
@@ -45,13 +42,4 @@ pub fn start_period(workload: &Workload) -> Option<Duration> {
 pub fn starting(workload: &Workload) -> impl Iterator<Item = &ReplicaStatus> {
     let replicas = workload.status.iter().filter(|status| status.is_wanted()).flat_map(|status| &status.replicas);
     replicas.filter(|replica| !replica.is_stopping() && (replica.obstacle.is_some() || replica.next_slot.is_some()))
-}
-
-/// Whether a service holds up its project's start period. Nodes report its state only in words.
-fn is_coming_up(service: &ServiceReport) -> bool {
-    match service.state.as_str() {
-        "is healthy" | "has finished" | "is being restarted" => false,
-        "runs" => service.is_one_off,
-        state => !service.has_trouble && !state.contains("cannot start"),
-    }
 }

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use postroad_cluster::health::view::ProbeError;
 use postroad_transport::network::race::race;
 use tokio::{
     net::{TcpSocket, TcpStream},
@@ -115,7 +116,7 @@ pub fn plain(error: &io::Error) -> String {
         TimedOut, UnexpectedEof,
     };
     let text = match error.kind() {
-        ConnectionRefused => "connection refused",
+        ConnectionRefused => ProbeError::CONNECTION_REFUSED,
         ConnectionReset | ConnectionAborted => "connection reset",
         BrokenPipe | UnexpectedEof => "the server closed the connection",
         HostUnreachable => "no route to the host",

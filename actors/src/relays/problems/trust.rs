@@ -2,7 +2,7 @@
 //!
 //! Such a relay sends no reports. The control nodes know it by the reason for which it refuses their sessions.
 
-use postroad_cluster::id::NodeId;
+use postroad_cluster::{id::NodeId, relays::session::failure::SessionFailure};
 use postroad_core::level::Level;
 
 use crate::{
@@ -11,6 +11,7 @@ use crate::{
     relays::status::{Relay, Session},
 };
 
+/// Reports up to level 3 have no field for this reason, so its words are part of the format.
 const REFUSED_AS_REVOKED: &str = "the relay refuses this node as revoked";
 
 /// What a node reports of a relay with which it has no session. Other reasons would change the report with every dial.
@@ -19,7 +20,7 @@ pub(in crate::relays) fn reported_reason(last_error: Option<&str>) -> &'static s
 }
 
 pub(super) fn is_revoked(session_error: &str) -> bool {
-    session_error.contains("(CERTIFICATE_REVOKED)")
+    SessionFailure(session_error).is_refused_as_revoked()
 }
 
 pub(super) fn find(relays: &[Relay], input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
@@ -38,8 +39,7 @@ pub(super) fn find(relays: &[Relay], input: &StatusInput<'_>, collector: &mut Pr
 pub(super) fn revoked_control(session: &Session, input: &StatusInput<'_>, collector: &mut ProblemCollector<'_>) {
     let Some((state, error)) = input.agreed.as_ref().zip(session.last_error.as_deref()) else { return };
     let (name, subject) = (&session.name, format!("control {}", session.name));
-    // This node's own refusal of a certificate has no code.
-    if state.awaits_host(session.relay) && error.contains(" was revoked") {
+    if state.awaits_host(session.relay) && SessionFailure(error).is_about_revocation() {
         let message = format!(
             "the lost control node {name} runs again at {}, and is refused; with other lost ones it may go on as a \
              cluster of its own, and run workloads a second time",
@@ -117,6 +117,7 @@ mod tests {
     fn only_the_control_nodes_mark_a_relay_and_only_if_it_accepts_none_of_them() {
         let failed = |error| Err(reported_reason(Some(error)).to_owned());
         let (refused, silent) = (failed("lost: n1 was revoked (CERTIFICATE_REVOKED)"), failed("no answer"));
+        assert_eq!(refused, Err("the relay refuses this node as revoked".to_owned()));
         let seen = ProblemAges::default();
         for (first, second, plain, is_marked) in [
             (&refused, &refused, &Ok(1), true),

@@ -8,7 +8,7 @@ use postroad_cluster::{
     workload::{
         limits::{END_BYTES_MAX, SERVICES_MAX},
         record::WorkloadRecord,
-        report::{ReplicaCondition, STRANGER, ServiceReport},
+        report::{ReplicaCondition, ServiceReport},
         view::RunningReport,
     },
 };
@@ -103,8 +103,8 @@ fn revision(record: &WorkloadRecord, node: NodeId, version: Version) -> Option<u
 
 /// Why a replica that runs gets no connections. The check may have a typo, so it is named.
 fn why_unhealthy(record: &WorkloadRecord, node: NodeId, replica: &ReplicaStatus) -> String {
-    if let Some(why) = replica.failed_check.as_ref().filter(|why| why.starts_with(STRANGER)) {
-        return why.clone();
+    if let Some(why) = replica.port_conflict() {
+        return why.to_owned();
     }
     let template = record.template_on(node);
     let command = template.check.as_ref().and_then(|check| check.command.as_ref()?.first());

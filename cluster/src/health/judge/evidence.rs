@@ -4,15 +4,15 @@ use postroad_core::collect::StableSort;
 
 use super::{Judge, LastVote, ballot::Numbers, memory::ProbeMemory};
 use crate::{
-    health::{limits::EVIDENCE_BYTES_MAX, server::ServerRecord, view::ProbeError},
+    health::{
+        limits::EVIDENCE_BYTES_MAX,
+        server::{NO_GOOD_ADDRESS, ServerRecord},
+        view::ProbeError,
+    },
     id::{Name, NodeId},
     printable::some,
     vote::{Count, Doubt, Finding, Group, Opinion, Verdict},
 };
-
-/// How the evidence begins if a verdict follows from those on the server's addresses.
-#[doc(hidden)]
-pub const NO_GOOD_ADDRESS: &str = "each of its addresses is bad";
 
 /// The votes about a server.
 pub(super) fn sentence(

@@ -9,6 +9,10 @@ use crate::{id::NodeId, refusal::code};
 
 const ANOTHER_KEY: &str = "another key";
 
+/// What follows a node's id when this node refuses its certificate as revoked. That refusal has no code in its sentence.
+#[doc(hidden)]
+pub const WAS_REVOKED: &str = " was revoked";
+
 /// A peer has another key than the cluster knows.
 #[derive(Clone, Copy, Debug)]
 pub enum WrongKey {
@@ -49,6 +53,20 @@ impl SessionFailure<'_> {
         self.0.contains(ANOTHER_KEY) || self.0.contains("CERTIFICATE_")
     }
 
+    /// Whether the relay has refused this node's certificate as revoked.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_refused_as_revoked(self) -> bool {
+        self.0.contains(&format!("({})", code::CERTIFICATE_REVOKED.as_str()))
+    }
+
+    /// Whether either end has refused the other's certificate as revoked.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_about_revocation(self) -> bool {
+        self.0.contains(WAS_REVOKED)
+    }
+
     /// Whether the relay has no usable policy, or one that does not admit the node.
     #[must_use]
     pub fn is_of_authorization(self) -> bool {
@@ -80,6 +98,14 @@ mod tests {
             assert_eq!(wrong.to_string(), released);
             assert!(SessionFailure(released).is_of_identity());
         }
+    }
+
+    #[test]
+    fn a_revocation_keeps_its_released_wording_and_is_recognised() {
+        let by_the_relay = SessionFailure("lost: the node n1 was revoked (CERTIFICATE_REVOKED)");
+        assert!(by_the_relay.is_about_revocation() && by_the_relay.is_refused_as_revoked());
+        let by_this_node = SessionFailure("the node n2 was revoked; if that was a mistake, join the node again");
+        assert!(by_this_node.is_about_revocation() && !by_this_node.is_refused_as_revoked());
     }
 
     #[test]

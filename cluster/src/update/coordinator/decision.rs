@@ -18,6 +18,8 @@ use crate::{
     },
 };
 
+/// The note of a step that waits for its node to stop leading. The log up to level 3 tells that hold only by these words,
+/// and a leader of another release may have written them, so they are part of the format.
 const LEADS: &str = "it leads; waiting for another control node to take over";
 
 pub(super) enum Decision {

@@ -21,7 +21,8 @@ const OUTPUT_BYTES_MAX: usize = 2 << 10;
 /// The most characters of one line, so that a long line leaves room for others.
 const LINE_CHARS_MAX: usize = 300;
 
-/// How the reason of a failed check begins if the port is not the replica's.
+/// How the reason of a failed check begins if the port is not the replica's. Reports up to level 3 have no field for
+/// that, so these words are part of the format.
 #[doc(hidden)]
 pub const STRANGER: &str = "another program listens";
 
@@ -72,6 +73,30 @@ pub struct ServiceReport {
 }
 
 impl ServiceReport {
+    // Reports of level 3 have a service's state only in words, so the words that `is_coming_up` reads are part of the
+    // format.
+    #[doc(hidden)]
+    pub const IS_HEALTHY: &'static str = "is healthy";
+    #[doc(hidden)]
+    pub const HAS_FINISHED: &'static str = "has finished";
+    #[doc(hidden)]
+    pub const IS_RESTARTED: &'static str = "is being restarted";
+    #[doc(hidden)]
+    pub const RUNS: &'static str = "runs";
+    #[doc(hidden)]
+    pub const CANNOT_START: &'static str = "cannot start";
+
+    /// Whether the service is still starting, and so holds up its project's start period.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_coming_up(&self) -> bool {
+        match self.state.as_str() {
+            Self::IS_HEALTHY | Self::HAS_FINISHED | Self::IS_RESTARTED => false,
+            Self::RUNS => self.is_one_off,
+            state => !self.has_trouble && !state.contains(Self::CANNOT_START),
+        }
+    }
+
     /// The report with its texts printable and within their bounds, whatever another node has written.
     #[must_use]
     pub fn bounded(&self) -> Self {
@@ -142,6 +167,22 @@ impl ReplicaFailure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_released_words_about_a_start_are_recognised() {
+        for (state, is_coming_up) in [
+            ("is healthy", false),
+            ("has finished", false),
+            ("is being restarted", false),
+            ("runs", false),
+            ("the service db is unhealthy, so web cannot start", false),
+            ("waits for db", true),
+        ] {
+            let service = ServiceReport { state: state.to_owned(), ..ServiceReport::default() };
+            assert_eq!(service.is_coming_up(), is_coming_up, "{state}");
+        }
+        assert_eq!(STRANGER, "another program listens");
+    }
 
     #[test]
     fn a_failure_keeps_the_end_of_the_output() {

@@ -5,7 +5,7 @@ use std::io::Read;
 use flate2::read::{DeflateDecoder, MultiGzDecoder, ZlibDecoder};
 use http_body_util::Full;
 use hyper::{Request, StatusCode, header};
-use postroad_cluster::health::server::ProbeSpec;
+use postroad_cluster::health::{server::ProbeSpec, view::ProbeError};
 use postroad_host::system::http::USER_AGENT;
 use postroad_http::{Answer, Stream};
 
@@ -39,7 +39,7 @@ pub(super) async fn get(stream: impl Stream, host: &str, expected: &ProbeSpec) -
         return Err(unexpected(status, expected.status));
     }
     let Some(text) = &expected.text else { return Ok(()) };
-    search(answer, text).await.map_err(|why| format!("status {}, but {why}", status.as_u16()))
+    search(answer, text).await.map_err(|why| format!("{}{}, but {why}", ProbeError::STATUS, status.as_u16()))
 }
 
 /// Reads an answer until it has the text. Some servers compress although nobody has asked for it; that is read whole first.
@@ -91,7 +91,7 @@ fn decoder<'a>(encoding: &str, body: &'a [u8]) -> Result<Box<dyn Read + 'a>, Str
 
 fn unexpected(found: StatusCode, wanted: Option<u16>) -> String {
     let wanted = wanted.map(|wanted| format!(" instead of {wanted}")).unwrap_or_default();
-    format!("status {}{wanted}", found.as_u16())
+    format!("{}{}{wanted}", ProbeError::STATUS, found.as_u16())
 }
 
 #[cfg(test)]

@@ -54,7 +54,9 @@ impl Services {
             match self.is_met(need) {
                 Ok(false) => awaited = awaited.or(Some(&need.service)),
                 Err(why) if need.is_required => {
-                    return Some(Holdup::Failed(format!("the service {} {why}, so {name} cannot start", need.service)));
+                    let reason =
+                        format!("the service {} {why}, so {name} {}", need.service, ServiceReport::CANNOT_START);
+                    return Some(Holdup::Failed(reason));
                 }
                 Ok(true) | Err(_) => {}
             }
@@ -79,7 +81,7 @@ impl Services {
         let name = &service.name;
         let record = self.service_records.get(name)?;
         if self.wanted(name).any(|container| self.life(container) == Life::Healing) {
-            return Some(Holdup::Waiting(format!("the service {name} is being restarted")));
+            return Some(Holdup::Waiting(format!("the service {name} {}", ServiceReport::IS_RESTARTED)));
         }
         if record.progress != Progress::Unstarted || service.scale == 0 {
             return None;
@@ -261,10 +263,10 @@ fn container_trouble(container: &Container) -> Option<String> {
 /// The state of a service that has no trouble and waits for nothing. `running` is one of its running containers.
 fn untroubled_state(service: &Service, record: &ServiceRecord, running: Option<&Container>) -> &'static str {
     match running.map(|container| &container.health) {
-        None if record.progress.is_done() || service.scale == 0 => "has finished",
-        None => "is being restarted",
-        Some(None) => "runs",
-        Some(Some(health)) if health.is_healthy.is_some() => "is healthy",
+        None if record.progress.is_done() || service.scale == 0 => ServiceReport::HAS_FINISHED,
+        None => ServiceReport::IS_RESTARTED,
+        Some(None) => ServiceReport::RUNS,
+        Some(Some(health)) if health.is_healthy.is_some() => ServiceReport::IS_HEALTHY,
         Some(Some(_)) => "has not passed its own health check yet",
     }
 }

@@ -4,13 +4,13 @@ use std::{fmt, time::Duration};
 
 use postroad_cluster::workload::{
     lease::keeper::Phase,
-    report::ServiceReport,
+    report::{STRANGER, ServiceReport},
     view::{KillReason, ReplicaUsage},
 };
 use postroad_core::time::{MonotonicTime, WallTime};
 use serde::{Deserialize, Serialize};
 
-/// Why a replica that is not wanted gets no connections.
+/// Why a replica that is not wanted gets no connections. Commands of release 0.3.0 recognise these words, so they stay.
 #[doc(hidden)]
 pub const ABOUT_TO_STOP: &str = "it is about to stop";
 
@@ -54,6 +54,13 @@ impl ReplicaStatus {
     #[must_use]
     pub fn is_stopping(&self) -> bool {
         self.obstacle.as_deref() == Some(ABOUT_TO_STOP)
+    }
+
+    /// Why its latest check failed, if that was because another program holds its port.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn port_conflict(&self) -> Option<&str> {
+        self.failed_check.as_deref().filter(|why| why.starts_with(STRANGER))
     }
 }
 
