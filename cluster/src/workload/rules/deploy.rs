@@ -1,7 +1,9 @@
 //! Applies rollouts to a record: how they begin, advance, fail and are rolled back, and each placement's revision.
 
-use postroad_core::{level::Level, time::WallTime};
+use postroad_core::level::Level;
 
+use self::command::{begin_command, cancel_command, end_command};
+pub(super) use self::command::{reopen, set_command};
 use super::{
     container, data, history,
     refusals::{check_at_rest, name_of, unknown},
@@ -9,11 +11,10 @@ use super::{
 };
 use crate::{
     capability::{Applied, ClusterInfo, Entry},
-    id::{Name, NodeId, Version},
+    id::{Name, NodeId},
     printable::printable,
     refusal::{Refusal, code},
     workload::{
-        before_rollout::{CommandOutcome, CommandRun},
         change::RolloutStep,
         health::http_probe::CheckOrigin,
         limits::{END_BYTES_MAX, ROLLOUT_ATTEMPTS_MAX},
@@ -23,6 +24,8 @@ use crate::{
         routing::ingress,
     },
 };
+
+mod command;
 
 /// The revision to which a new rollout would return: the last proven one, unless a rollback to that has just failed
 /// and another proven one was serving.
@@ -363,79 +366,6 @@ fn fail(
             enter(known, entry, RolloutState::Failed);
             Some(format!("failed with revision {number}{place}, and has no proven revision to return to"))
         }
-    }
-}
-
-fn begin_command(
-    known: &mut WorkloadRecord,
-    entry: Entry,
-    node: NodeId,
-    started: WallTime,
-    cluster: &dyn ClusterInfo,
-) -> Option<String> {
-    if !known.may_run_command() || known.history.command.run.is_some() || !known.may_use_data_on(node) {
-        return None;
-    }
-    known.history.command.run = Some(CommandRun { id: entry.version, node, started, is_cancelled: false });
-    Some(format!("runs its command before revision {} on {}", known.history.current, name_of(node, cluster)))
-}
-
-/// Lets the rollout go on, or fails it. The outcome of a run that is no longer wanted says nothing.
-fn end_command(
-    known: &mut WorkloadRecord,
-    entry: Entry,
-    id: Version,
-    outcome: CommandOutcome,
-    cluster: &dyn ClusterInfo,
-) -> Option<String> {
-    let run = known.history.command.run.take_if(|run| run.id == id)?;
-    if run.is_cancelled || !known.is_command_due() {
-        return None;
-    }
-    match outcome {
-        CommandOutcome::Succeeded => {
-            known.history.command.is_due = false;
-            release(known, entry);
-            known.lease.revision = entry.version.0;
-            None
-        }
-        CommandOutcome::Failed(_) if !known.is_wanted() => None,
-        CommandOutcome::Failed(found) => {
-            reopen(known, entry);
-            let (found, kind) = (found.bounded_for_log(cluster), FailureKind::BeforeRollout);
-            let failure = Failure { kind, node: Some(run.node), at: entry.at, reason: found.reason };
-            fail(known, entry, failure, found.output.join("\n"), cluster)
-        }
-    }
-}
-
-const fn cancel_command(known: &mut WorkloadRecord) {
-    if let Some(run) = &mut known.history.command.run {
-        run.is_cancelled = true;
-    }
-}
-
-/// Gives the command before the rollout another attempt, if it has had no proven revision to return to.
-pub(super) fn reopen(known: &mut WorkloadRecord, entry: Entry) {
-    let is_due = known.is_command_due();
-    if let Some(rollout) = known.history.rollouts.last_mut().filter(|it| is_due && it.state == RolloutState::Failed) {
-        (rollout.state, rollout.since, rollout.is_dismissed) = (RolloutState::Proving, entry.at, false);
-        rollout.failures.clear();
-        rollout.output.clear();
-    }
-}
-
-/// Takes another command. Unless a new rollout follows, one that waits for the earlier command gets this one instead.
-pub(super) fn set_command(known: &mut WorkloadRecord, entry: Entry, words: &[String], is_rollout: bool) {
-    let before = core::mem::replace(&mut known.spec.before_rollout, words.to_vec());
-    if is_rollout || before == words || !known.is_command_due() {
-        return;
-    }
-    cancel_command(known);
-    reopen(known, entry);
-    known.history.command.is_due = !words.is_empty();
-    if words.is_empty() && !known.needs_preparation() {
-        release(known, entry);
     }
 }
 
