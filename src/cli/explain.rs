@@ -53,7 +53,7 @@ fn explain_name(context: &Context, name: &str) -> Result<Output, Failure> {
     }
     match explain_workload(context, name) {
         Err(failure) if is_no_workload(context, name, &failure) => {
-            Err(Failure::refused("NAME_UNKNOWN", format!("there is no link, relay or workload {name:?}"))
+            Err(Failure::refused("NAME_UNKNOWN", format!("this node knows no link, relay or workload {name:?}"))
                 .hint("See them: postroad link list, postroad relay list, postroad workload list"))
         }
         answer => answer,
@@ -83,8 +83,8 @@ pub(super) fn explain_workload(context: &Context, name: &str) -> Result<Output, 
     Ok(output)
 }
 
-/// A node of an earlier release refuses to explain any workload, so it is asked whether this one exists.
+/// Without a leader, or with one of an earlier release, no workload is explained. The node is then asked whether it
+/// knows this one, so that a mistyped name has the same code as ever.
 fn is_no_workload(context: &Context, name: &str, failure: &Failure) -> bool {
-    failure.code == "WORKLOAD_UNKNOWN"
-        || failure.code == "NODE_TOO_OLD" && context.send(endpoint::WORKLOAD_SHOW.request(name)).is_err()
+    failure.code == "WORKLOAD_UNKNOWN" || context.send(endpoint::WORKLOAD_SHOW.request(name)).is_err()
 }

@@ -78,7 +78,7 @@ fn three_hosts_that_can_lose_any_one_are_ok() {
     let (exit, text) = screen(&hosts, &["status"], survives);
     assert_eq!((exit, text.lines().count()), (Some(0), 6), "{text}");
     assert!(line_of(&text, "shop").contains(" running ") && line_of(&text, "shop").ends_with(URL), "{text}");
-    screen(&hosts, &["status", "--verbose"], |text| text.contains("3 of 3 voters"));
+    screen(&hosts, &["status", "--verbose"], |text| text.contains("3 of 3 voting"));
     // The console shows this page. The loss of a second relay would end the lease.
     hosts.until(0, "diagnose", |found| {
         let page = &found["overview"];

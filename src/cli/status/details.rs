@@ -114,7 +114,7 @@ fn control_line(control: &ControlView, now: WallTime) -> String {
     // Only the leader knows which of them answer.
     let there =
         if control.voters().all(|member| member.live.is_some()) { format!("{there} of ") } else { String::new() };
-    format!("{there}{voters} voters{learners}, {leader}, log {log}{slowest}")
+    format!("{there}{voters} voting{learners}, {leader}, log {log}{slowest}")
 }
 
 fn relays_line(status: &Status) -> String {

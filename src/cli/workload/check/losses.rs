@@ -53,14 +53,10 @@ fn host_lines(status: &WorkloadStatus, verdict: &Verdict) -> Vec<String> {
 
 /// Whether a replica could be lost with no node left to run it.
 pub(super) fn lacks_spare(workload: &Workload, status: &WorkloadStatus) -> bool {
-    match &status.verdict {
-        Some(verdict) => {
-            verdict.applies_to_a_host(&Reason::NoOtherNode) || verdict.applies_to_a_host(&Reason::StandbyLost)
-        }
-        // Without a verdict, the node still says whether any node is next.
-        None => {
-            let may_move = status.data.is_none() && !workload.has_no_failover();
-            may_move && status.is_wanted() && status.next.is_none() && !status.awaits_spare()
-        }
+    if let Some(verdict) = &status.verdict {
+        return verdict.applies_to_a_host(&Reason::NoOtherNode) || verdict.applies_to_a_host(&Reason::StandbyLost);
     }
+    // Without a verdict, the node still says whether any node is next.
+    let may_move = status.data.is_none() && !workload.has_no_failover();
+    may_move && status.is_wanted() && status.next.is_none() && !status.awaits_spare()
 }
